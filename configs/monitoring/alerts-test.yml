@@ -1,5 +1,5 @@
 # promtool test rules configs/monitoring/alerts-test.yml
-# Each case names all alarms that fire 45 s after its fault began. The suite `watching` checks that no rule is left out.
+# Each case names all alerts that fire 45 s after its fault began. The suite `watching` checks that no rule is left out.
 rule_files: [alerts.yml]
 evaluation_interval: 5s
 tests:
@@ -438,16 +438,16 @@ tests:
   - name: a failover with write-ack local
     interval: 5s
     input_series:
-      - {series: 'holdfast_log_set_aside_files{job="holdfast", instance="a"}', values: 0 1x99}
+      - {series: 'holdfast_log_quarantined_files{job="holdfast", instance="a"}', values: 0 1x99}
       - {series: 'holdfast_write_ack_local{job="holdfast", instance="a"}', values: 1x999}
     promql_expr_test:
       - expr: group by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 45s
-        exp_samples: [{labels: '{alertname="HoldfastWritesSetAside"}', value: 1}]
-  - name: what is set aside otherwise was never acknowledged
+        exp_samples: [{labels: '{alertname="HoldfastWritesQuarantined"}', value: 1}]
+  - name: what is quarantined otherwise was never acknowledged
     interval: 5s
     input_series:
-      - {series: 'holdfast_log_set_aside_files{job="holdfast", instance="a"}', values: 0 1x99}
+      - {series: 'holdfast_log_quarantined_files{job="holdfast", instance="a"}', values: 0 1x99}
       - {series: 'holdfast_write_ack_local{job="holdfast", instance="a"}', values: 0x999}
     promql_expr_test:
       - expr: group by (alertname) (ALERTS{alertstate="firing"})

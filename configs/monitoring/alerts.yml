@@ -1,7 +1,7 @@
-# Prometheus's alert rules for holdfast. docs/watching.md says how to install them.
+# Prometheus's alert rules for holdfast. docs/monitoring.md says how to install them.
 #
 # They expect one job for each cluster, whose name begins with "holdfast", and that is scraped every 10 s or more often.
-# A fault gives one alarm: a rule for a consequence is silent while the alarm for its cause is pending or firing ("unless ... ALERTS").
+# A fault gives one alert: a rule for a consequence is silent while the alert for its cause is pending or firing ("unless ... ALERTS").
 # So causes stand first. "warning": the cluster serves, and has less to spare. "critical": clients notice, or data are in danger.
 groups:
   - name: holdfast
@@ -195,17 +195,17 @@ groups:
         annotations:
           summary: "Shard {{ $labels.shard }} of {{ $labels.job }} may have lost acknowledged writes"
           runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastuncleanfailover
-      - alert: HoldfastWritesSetAside
+      - alert: HoldfastWritesQuarantined
         expr: |
           (
-            holdfast_log_set_aside_files > min_over_time(holdfast_log_set_aside_files[1h])
-            or holdfast_log_set_aside_files > last_over_time(holdfast_log_set_aside_files[1d] offset 1h)
+            holdfast_log_quarantined_files > min_over_time(holdfast_log_quarantined_files[1h])
+            or holdfast_log_quarantined_files > last_over_time(holdfast_log_quarantined_files[1d] offset 1h)
           )
           and holdfast_write_ack_local == 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has set writes aside that may have been acknowledged"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastwritessetaside
+          summary: "{{ $labels.instance }} has quarantined writes that may have been acknowledged"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastwritesquarantined
       - alert: HoldfastStartsSlowly
         expr: redis_loading_dump_file == 1 and on (job, instance) holdfast_build_info
         for: 10m

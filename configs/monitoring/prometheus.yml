@@ -14,7 +14,7 @@ scrape_configs:
           - 192.0.2.13:9000
           - 192.0.2.13:9001
 
-# Who is told. Without it, alarms only show on Prometheus's page /alerts.
+# Who is told. Without it, alerts only show on Prometheus's page /alerts.
 #alerting:
 #  alertmanagers:
 #    - static_configs:

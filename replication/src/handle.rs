@@ -10,12 +10,12 @@ use arc_swap::{ArcSwap, Cache};
 use holdfast_cluster::gossip::view::{Routes, View};
 use holdfast_cluster::interface::Settings;
 use holdfast_cluster::interface::events::Event;
-use holdfast_cluster::interface::requests::{Ask, Failover};
+use holdfast_cluster::interface::requests::{AdminRequest, Failover};
 use holdfast_cluster::membership::join::Target;
 use holdfast_cluster::registry::change::{Change, Outcome, Refusal};
 use holdfast_cluster::registry::shard_config::Pending;
 use holdfast_cluster::registry::stored_users::UsersChange;
-use holdfast_cluster::slots::migration_queue::{SlotOrders, SlotRequest};
+use holdfast_cluster::slots::migration_queue::{MigrationQueue, SlotRequest};
 use holdfast_ids::{NodeId, SlotId, SlotRange};
 use holdfast_net::links::address_book::AddressBook;
 use holdfast_net::links::connect::BusConnection;
@@ -31,14 +31,14 @@ use crate::pubsub::PubSub;
 use crate::repair::source::LogByteSource;
 use crate::requests::{Announced, Request, Requests};
 use crate::status::Status;
-use crate::status::moves::{MoveName, MoveRequest, SlotMove};
+use crate::status::moves::{Migration, MigrationName, MoveRequest};
 use crate::status::replication::{CatchUps, MasterLink, ReplicaInfo, SyncState};
 use crate::stream::replicas::Replicas;
 
 /// CLUSTER FAILOVER answers after this time at the latest.
-const FAILOVER_PATIENCE_MS: u64 = 10_000;
+const FAILOVER_TIMEOUT_MS: u64 = 10_000;
 /// Cancelled moves of slots have to end within this time.
-const CANCELLING_PATIENCE_MS: u64 = 10_000;
+const CANCELLING_TIMEOUT_MS: u64 = 10_000;
 
 /// The server's handle to the cluster. It is cheap to clone.
 #[derive(Clone)]
@@ -197,13 +197,13 @@ impl Handle {
     }
 
     /// The moves of slots in which this node takes part or took part, oldest first.
-    pub fn moves(&self) -> Vec<SlotMove> {
+    pub fn moves(&self) -> Vec<Migration> {
         self.status.moves.list()
     }
 
     /// Looks at the slots that this master was ordered to give away.
-    pub fn with_orders<R>(&self, look: impl FnOnce(&SlotOrders) -> R) -> R {
-        look(&self.status.orders.borrow())
+    pub fn with_queue<R>(&self, look: impl FnOnce(&MigrationQueue) -> R) -> R {
+        look(&self.status.queue.borrow())
     }
 
     // ---- published messages ----
@@ -267,7 +267,7 @@ impl Handle {
         self.requests.send(request).await.map_err(|failure| failure.to_string())
     }
 
-    async fn ask(&self, ask: Ask) -> Result<(), String> {
+    async fn ask(&self, ask: AdminRequest) -> Result<(), String> {
         self.send_request(Request::Core(ask)).await.map(drop)
     }
 
@@ -276,7 +276,7 @@ impl Handle {
     /// # Errors
     /// The text of the error reply. The functions below return the same.
     pub async fn propose(&self, change: Change) -> Result<Outcome, String> {
-        self.send_request(Request::Core(Ask::Change(change))).await
+        self.send_request(Request::Core(AdminRequest::Change(change))).await
     }
 
     /// Proposes a change of the users. `false`: another change came first, and this one is void.
@@ -289,38 +289,43 @@ impl Handle {
 
     /// Returns when no node goes by older users than those of this version.
     pub async fn await_users(&self, version: u64) -> Result<(), String> {
-        self.ask(Ask::AwaitUsers { version }).await
+        self.ask(AdminRequest::AwaitUsers { version }).await
     }
 
     /// Begins to move slots of one shard to another master; they are served all the while.
-    pub async fn move_slots(&self, name: MoveName, slots: Vec<SlotRange>, to: NodeId) -> Result<(), String> {
+    pub async fn move_slots(
+        &self,
+        name: MigrationName,
+        slots: Vec<SlotRange>,
+        to: NodeId,
+    ) -> Result<(), String> {
         let request = MoveRequest { name, slots, to };
         self.send_request(Request::MoveSlots { request, is_waited_for: false }).await.map(drop)
     }
 
     /// Has one slot moved. Returns when it has, or when its master has committed the order:
     /// [`holdfast_cluster::slots::migration_queue`] says which.
-    pub async fn order_slot(&self, request: SlotRequest) -> Result<(), String> {
-        self.send_request(Request::OrderSlot(request)).await.map(drop)
+    pub async fn queue_slot(&self, request: SlotRequest) -> Result<(), String> {
+        self.send_request(Request::QueueSlot(request)).await.map(drop)
     }
 
     /// Deletes this master's orders for the slots that `is_meant` selects. A move that has begun goes on.
-    pub async fn withdraw_orders(&self, is_meant: impl Fn(&SlotId) -> bool) -> Result<(), String> {
+    pub async fn withdraw_queued(&self, is_meant: impl Fn(&SlotId) -> bool) -> Result<(), String> {
         let slots: Vec<SlotId> =
-            self.with_orders(|orders| orders.all().keys().copied().filter(is_meant).collect());
+            self.with_queue(|queue| queue.all().keys().copied().filter(is_meant).collect());
         if slots.is_empty() {
             return Ok(());
         }
-        self.send_request(Request::WithdrawOrders(slots)).await.map(drop)
+        self.send_request(Request::WithdrawQueued(slots)).await.map(drop)
     }
 
     /// Gives up all moves of slots from and to this node, except one whose change of owner is being decided.
     /// Returns these moves when they have ended, each with its last stage.
-    pub async fn cancel_moves(&self) -> Result<Vec<SlotMove>, String> {
+    pub async fn cancel_moves(&self) -> Result<Vec<Migration>, String> {
         let names = || self.moves().into_iter().filter(|one| !one.stage.is_over()).map(|one| one.name);
-        let mut under_way: BTreeSet<MoveName> = names().collect();
+        let mut under_way: BTreeSet<MigrationName> = names().collect();
         // The orders go first. Otherwise they would begin the next move.
-        self.withdraw_orders(|_| true).await?;
+        self.withdraw_queued(|_| true).await?;
         under_way.extend(names());
         self.send_request(Request::CancelMoves).await?;
         let asked_ms = platform::now_ms();
@@ -330,7 +335,7 @@ impl Handle {
             if moves.iter().all(|one| one.stage.is_over()) {
                 return Ok(moves);
             }
-            if platform::now_ms().saturating_sub(asked_ms) >= CANCELLING_PATIENCE_MS {
+            if platform::now_ms().saturating_sub(asked_ms) >= CANCELLING_TIMEOUT_MS {
                 return Err(
                     "ERR a move of slots has not ended yet: CLUSTER GETSLOTMIGRATIONS shows how it ends"
                         .into(),
@@ -342,12 +347,12 @@ impl Handle {
 
     /// CLUSTER MEET with the node whose bus has this address.
     pub async fn meet(&self, ip: IpAddr, bus_port: u16) -> Result<(), String> {
-        self.ask(Ask::Meet(Target { ip: ip.to_string(), bus_port })).await
+        self.ask(AdminRequest::Meet(Target { ip: ip.to_string(), bus_port })).await
     }
 
     /// CLUSTER RESET. With `hard` the node takes a new id.
     pub async fn reset(&self, hard: bool) -> Result<(), String> {
-        self.ask(Ask::Reset { hard }).await
+        self.ask(AdminRequest::Reset { hard }).await
     }
 
     /// Stops the bus. After this returns nothing is sent or received any more.
@@ -362,7 +367,7 @@ impl Handle {
     /// # Errors
     /// When the bus has stopped.
     pub async fn pass_vote_on(&self) -> Result<(), String> {
-        self.ask(Ask::PassVoteOn).await
+        self.ask(AdminRequest::PassVoteOn).await
     }
 
     /// Has this replica, which is about to stop, dropped from the in-sync set, so that no write waits for it.
@@ -371,7 +376,7 @@ impl Handle {
     /// When the metadata group did not decide it. The master then notices the replica's absence by itself, a
     /// little later.
     pub async fn leave_in_sync_set(&self) -> Result<(), String> {
-        self.ask(Ask::LeaveInSyncSet).await
+        self.ask(AdminRequest::LeaveInSyncSet).await
     }
 
     /// Says whether a thread that serves clients hangs. Then this node leads no shard if another member can.
@@ -385,15 +390,15 @@ impl Handle {
         self.send_request(Request::PingDriver).await.ok();
     }
 
-    /// CLUSTER FAILOVER. Returns when this node leads its shard, or after [`FAILOVER_PATIENCE_MS`] with the
+    /// CLUSTER FAILOVER. Returns when this node leads its shard, or after [`FAILOVER_TIMEOUT_MS`] with the
     /// reason why it does not yet. With [`Failover::MasterStops`], and when it only asks, it returns at
     /// once.
     pub async fn failover(&self, mode: Failover) -> Result<(), String> {
-        self.ask(Ask::Failover(mode)).await?;
+        self.ask(AdminRequest::Failover(mode)).await?;
         let asked_ms = platform::now_ms();
         let is_done = matches!(mode, Failover::MasterStops | Failover::AcceptLoss { only_asks: true });
         while !is_done && !self.leads() {
-            if platform::now_ms().saturating_sub(asked_ms) >= FAILOVER_PATIENCE_MS {
+            if platform::now_ms().saturating_sub(asked_ms) >= FAILOVER_TIMEOUT_MS {
                 let why = match self.view().routes.down {
                     Some(down) => down.name(),
                     None => "a member of the shard that is in sync has not answered, or no member may win",
@@ -410,8 +415,9 @@ impl Handle {
     fn leads(&self) -> bool {
         let view = self.view();
         let own = view.registry.shard_of(view.routes.me);
-        own.is_some_and(|(_, register)| {
-            register.master == view.routes.me && !matches!(register.pending, Some(Pending::Election { .. }))
+        own.is_some_and(|(_, shard_config)| {
+            shard_config.master == view.routes.me
+                && !matches!(shard_config.pending, Some(Pending::Election { .. }))
         })
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use holdfast_cluster::interface::Settings;
-use holdfast_cluster::interface::requests::{self, Ask, AskError, ProposalError, Ticket};
+use holdfast_cluster::interface::requests::{self, AdminError, AdminRequest, ProposalError, Ticket};
 use holdfast_cluster::registry::change::{NodeAddress, Outcome};
 use holdfast_cluster::slots::migration_queue::SlotRequest;
 use holdfast_ids::SlotId;
@@ -28,7 +28,7 @@ pub struct Announced {
 #[derive(Debug)]
 pub enum Request {
     /// Something that the cluster core judges.
-    Core(Ask),
+    Core(AdminRequest),
     /// Answered as soon as the driver runs.
     PingDriver,
     /// Move slots to another master.
@@ -40,9 +40,9 @@ pub enum Request {
     },
     /// Move one slot, now or together with others. The outcome is [`Outcome::Done`] if it has moved, and
     /// [`Outcome::Unchanged`] if its master has committed the order.
-    OrderSlot(SlotRequest),
+    QueueSlot(SlotRequest),
     /// Delete this master's orders for these slots.
-    WithdrawOrders(Vec<SlotId>),
+    WithdrawQueued(Vec<SlotId>),
     /// Give up all moves of slots, except one whose change of owner is being decided.
     CancelMoves,
     /// CONFIG SET of a directive that the cluster core uses.
@@ -67,11 +67,11 @@ pub enum RequestFailure {
     OutcomeUnknown(String),
 }
 
-impl From<AskError> for RequestFailure {
-    fn from(error: AskError) -> Self {
+impl From<AdminError> for RequestFailure {
+    fn from(error: AdminError) -> Self {
         match error {
             // Also without a leader: to say too little is safe.
-            AskError::NotMade(
+            AdminError::NotMade(
                 ProposalError::NoLeader | ProposalError::Stopped(_) | ProposalError::OutcomeUnknown(_),
             ) => Self::OutcomeUnknown(error.to_string()),
             _ => Self::Refused(error.to_string()),

@@ -93,11 +93,11 @@ impl Standalone {
     /// before a power cut, or a Redis server that follows, if this directory is a backup.
     fn epoch_at_start(&self) -> io::Result<Epoch> {
         let store = &self.member.store;
-        let (last, is_followed) = (store.log().epoch(), store.slots().has_follower_notes());
+        let (last, is_followed) = (store.log().epoch(), store.slots().has_psync_replica_notes());
         Ok(match () {
             () if self.member.is_trusted() && !is_followed => last,
             () if last >= FIRST_DETACHED_EPOCH => detached_epoch(last, chance()?),
-            // The original of a backup has begun the next epoch, too, and the follower has records of it.
+            // The original of a backup has begun the next epoch, too, and the replica has records of it.
             () if is_followed => Epoch(last.next().0 + u64::from(chance()? % LEAP_MAX)),
             () => last.next(),
         })

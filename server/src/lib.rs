@@ -11,13 +11,13 @@ mod logging;
 mod stats;
 /// Judges what the nodes of a cluster report: are we safe?
 pub mod health;
-/// Users and their rights (ACL).
+/// Users and their permissions (ACL).
 pub mod acl;
 /// The server's side of the cluster: routing, handovers, and the settings of the bus.
 mod cluster;
 /// Uploads the log to the archive, and makes backups.
 mod archive;
-/// What such followers are sent: a file, then the log as commands.
+/// What such psync replicas are sent: a file, then the log as commands.
 mod psync;
 /// Clients and their state: sessions, subscriptions, caches, pauses and logs of commands.
 pub mod client;

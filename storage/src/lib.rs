@@ -34,5 +34,5 @@ pub mod store;
 pub mod migration;
 
 pub use platform::allocator::Allocator;
-pub use slots::notes::{FILLING, FOLLOWER, MOVING, MoveNote, is_note};
+pub use slots::notes::{IMPORT_NOTE, MOVING, MigrationNote, PSYNC_NOTE, is_note};
 pub use types::deferred_free::{deferred_free_counts, reset_deferred_free_counts};

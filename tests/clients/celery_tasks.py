@@ -72,7 +72,7 @@ def main():
     node = Redis.from_url(URL)
     wait_until(lambda: not node.exists("celery", "unacked"))
     # A task that was on its way to the worker when the node died is lost.
-    wait_until(lambda: all(result.successful() for result in results), patience_s=5)
+    wait_until(lambda: all(result.successful() for result in results), timeout_s=5)
     for number, result in enumerate(results):
         if result.successful():
             assert result.result == 2 * number

@@ -8,7 +8,7 @@ from redis.exceptions import RedisError
 from harness import URL, kill_server_of, note
 
 MESSAGES = 300
-PATIENCE_S = 60
+TIMEOUT_S = 60
 
 
 async def kill_server():
@@ -48,7 +48,7 @@ async def queued_messages():
         await asyncio.sleep(0.001)
     await kill_server()
     await send(range(MESSAGES // 2, MESSAGES + 1))
-    await asyncio.wait_for(receiver, PATIENCE_S)
+    await asyncio.wait_for(receiver, TIMEOUT_S)
 
 
 async def published_messages():
@@ -98,4 +98,4 @@ async def published_messages():
 
 
 asyncio.run(queued_messages())
-asyncio.run(asyncio.wait_for(published_messages(), PATIENCE_S))
+asyncio.run(asyncio.wait_for(published_messages(), TIMEOUT_S))

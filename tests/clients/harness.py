@@ -40,8 +40,8 @@ class PatientCluster(RedisCluster):
                 time.sleep(0.1)
 
 
-def wait_until(is_done, patience_s=60):
+def wait_until(is_done, timeout_s=60):
     """Waits, but not for ever. The test finds what is missing then."""
-    end = time.monotonic() + patience_s
+    end = time.monotonic() + timeout_s
     while not is_done() and time.monotonic() < end:
         time.sleep(0.02)

@@ -72,7 +72,7 @@ REWORDED = [
 ]
 ROUNDS = 60
 # A test without output for this long counts as hanging.
-PATIENCE_S = 150
+TIMEOUT_S = 150
 # Replaces redis-server where the suite looks for it. The suite waits for the line with the process id, and expects
 # that each start has the users of its files.
 STAND_IN = """#!/bin/sh
@@ -240,7 +240,7 @@ def output_of(words, place):
     threading.Thread(target=read, daemon=True).start()
     output = []
     try:
-        while (line := lines.get(timeout=PATIENCE_S)) is not None:
+        while (line := lines.get(timeout=TIMEOUT_S)) is not None:
             output.append(re.sub(r"\x1b\[[0-9;]*m", "", line.decode(errors="replace")))
     except queue.Empty:
         running = re.findall(r"^\[testing\]: (.*)", "".join(output), re.M)

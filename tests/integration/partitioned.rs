@@ -21,23 +21,23 @@ const OPTIONS: &[&str] = &["--cluster-require-full-coverage", "no"];
 static CLUSTERS: ClusterPool = ClusterPool::new(SUITE, OPTIONS);
 
 /// A partitioned set with a name on each master. The first name is that of the set, the others are aliases.
-struct Board {
+struct Leaderboard {
     names: Vec<String>,
 }
 
-impl Board {
+impl Leaderboard {
     fn create(cluster: &ClusterUnderTest, name: &str) -> Self {
         let masters = cluster.shards(cluster.running()[0]).into_iter().map(|(master, _)| master);
-        let board = Self { names: masters.map(|master| cluster.key_served_by(master, name)).collect() };
-        for (name, mut client) in board.names.iter().zip(board.clients(cluster)) {
-            let words = match *name == board.names[0] {
+        let leaderboard = Self { names: masters.map(|master| cluster.key_served_by(master, name)).collect() };
+        for (name, mut client) in leaderboard.names.iter().zip(leaderboard.clients(cluster)) {
+            let args = match *name == leaderboard.names[0] {
                 true => vec!["HF.ZPARTITION", name],
-                false => vec!["HF.ZPARTITION", name, "ALIAS", &board.names[0]],
+                false => vec!["HF.ZPARTITION", name, "ALIAS", &leaderboard.names[0]],
             };
-            let reply = client.call(&words);
-            assert!(reply.is_ok(), "{words:?}: {reply}\n{}", cluster.logs());
+            let reply = client.call(&args);
+            assert!(reply.is_ok(), "{args:?}: {reply}\n{}", cluster.logs());
         }
-        board
+        leaderboard
     }
 
     /// The master that serves the name with this number.
@@ -53,9 +53,9 @@ impl Board {
     /// Runs a command with one of the names, which `z` stands for.
     fn run(&self, clients: &mut [Client], at: usize, command: &str) -> Reply {
         let name = &self.names[at];
-        let words: Vec<&str> =
+        let args: Vec<&str> =
             command.split(' ').map(|word| if word == "z" { name.as_str() } else { word }).collect();
-        clients[at].call(&words)
+        clients[at].call(&args)
     }
 }
 
@@ -86,8 +86,8 @@ fn random_command(rng: &mut Rng) -> String {
 /// Moves slots, and waits until they are there.
 fn move_slots(cluster: &ClusterUnderTest, from: usize, to: usize, (first, last): (u16, u16)) {
     let (range, id) = ([first.to_string(), last.to_string()], cluster.id(to));
-    let words = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &range[0], &range[1], "NODE", &id];
-    assert!(cluster.ask(from, &words).is_ok());
+    let args = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &range[0], &range[1], "NODE", &id];
+    assert!(cluster.ask(from, &args).is_ok());
     cluster.wait_until("the slots to move", TIMEOUT, || {
         let all = cluster.running().into_iter();
         let behind = all.filter(|node| cluster.master_of_slot(*node, last) != to).count();
@@ -98,20 +98,25 @@ fn move_slots(cluster: &ClusterUnderTest, from: usize, to: usize, (first, last):
 #[test]
 fn replies_are_those_of_an_ordinary_sorted_set_through_moves_and_restarts() {
     let mut cluster = CLUSTERS.lend();
-    let board = Board::create(&cluster, "board");
+    let leaderboard = Leaderboard::create(&cluster, "board");
     let plain = "plain";
     let mut rng = Rng::with_seed(5);
     let mut compare = |cluster: &ClusterUnderTest, count: usize| {
-        let mut clients = board.clients(cluster);
+        let mut clients = leaderboard.clients(cluster);
         let home = cluster.master_of_slot(cluster.running()[0], slot_of(plain));
         let mut ordinary = cluster.client(home);
         for _ in 0..count {
             let command = random_command(&mut rng);
             let at = rng.usize(..clients.len());
-            let words: Vec<&str> =
+            let args: Vec<&str> =
                 command.split(' ').map(|word| if word == "z" { plain } else { word }).collect();
-            let expected = ordinary.call(&words);
-            assert_eq!(board.run(&mut clients, at, &command), expected, "{command}\n{}", cluster.logs());
+            let expected = ordinary.call(&args);
+            assert_eq!(
+                leaderboard.run(&mut clients, at, &command),
+                expected,
+                "{command}\n{}",
+                cluster.logs()
+            );
         }
     };
     compare(&cluster, 1000);
@@ -134,10 +139,10 @@ fn replies_are_those_of_an_ordinary_sorted_set_through_moves_and_restarts() {
 #[test]
 fn unsupported_commands_are_refused_and_a_deleted_set_does_not_come_back() {
     let cluster = CLUSTERS.lend();
-    let board = Board::create(&cluster, "refused");
-    let (mut clients, name) = (board.clients(&cluster), &board.names[0]);
-    let sum = |clients: &mut [Client]| board.run(clients, 1, "ZCARD z");
-    assert_eq!(board.run(&mut clients, 0, "ZADD z 1 a 2 b 3 c"), Reply::Integer(3));
+    let leaderboard = Leaderboard::create(&cluster, "refused");
+    let (mut clients, name) = (leaderboard.clients(&cluster), &leaderboard.names[0]);
+    let sum = |clients: &mut [Client]| leaderboard.run(clients, 1, "ZCARD z");
+    assert_eq!(leaderboard.run(&mut clients, 0, "ZADD z 1 a 2 b 3 c"), Reply::Integer(3));
     let client = &mut clients[0];
     let is_refused =
         |reply: &Reply| matches!(reply, Reply::Error(text) if text.contains("partitioned sorted set"));
@@ -153,15 +158,15 @@ fn unsupported_commands_are_refused_and_a_deleted_set_does_not_come_back() {
     assert!(client.call(&["HF.ZPARTITION", name]).is_error_code("BUSYKEY"));
     assert_eq!(sum(&mut clients), Reply::Integer(3));
 
-    assert_eq!(board.run(&mut clients, 0, "DEL z"), Reply::Integer(1));
+    assert_eq!(leaderboard.run(&mut clients, 0, "DEL z"), Reply::Integer(1));
     cluster.wait_until("the parts to be deleted", TIMEOUT, || match sum(&mut clients) {
         Reply::Error(text) if text.contains("was deleted") => None,
         other => Some(other.to_string()),
     });
     // A late writer with the old directory cannot bring a part back.
-    assert!(board.run(&mut clients, 1, "ZADD z 1 a").is_error_code("ERR"));
-    assert!(board.run(&mut clients, 0, "HF.ZPARTITION z").is_ok());
-    assert_eq!(board.run(&mut clients, 0, "ZCARD z"), Reply::Integer(0));
+    assert!(leaderboard.run(&mut clients, 1, "ZADD z 1 a").is_error_code("ERR"));
+    assert!(leaderboard.run(&mut clients, 0, "HF.ZPARTITION z").is_ok());
+    assert_eq!(leaderboard.run(&mut clients, 0, "ZCARD z"), Reply::Integer(0));
     assert!(sum(&mut clients).is_error_code("ERR"), "the alias is one of the old set");
 }
 
@@ -169,11 +174,14 @@ fn unsupported_commands_are_refused_and_a_deleted_set_does_not_come_back() {
 fn clients_that_pop_at_the_same_time_get_each_member_once() {
     const MEMBERS: usize = 400;
     let cluster = CLUSTERS.lend();
-    let board = Board::create(&cluster, "popped");
-    let mut clients = board.clients(&cluster);
+    let leaderboard = Leaderboard::create(&cluster, "popped");
+    let mut clients = leaderboard.clients(&cluster);
     let pairs: Vec<String> = (0..MEMBERS).map(|number| format!("{number} m{number}")).collect();
-    assert_eq!(board.run(&mut clients, 0, &format!("ZADD z {}", pairs.join(" "))).integer(), MEMBERS as i64);
-    let (port, name) = (cluster.nodes[board.master(&cluster, 0)].port, &board.names[0]);
+    assert_eq!(
+        leaderboard.run(&mut clients, 0, &format!("ZADD z {}", pairs.join(" "))).integer(),
+        MEMBERS as i64
+    );
+    let (port, name) = (cluster.nodes[leaderboard.master(&cluster, 0)].port, &leaderboard.names[0]);
     let pop = || {
         let mut client = Client::connect(port).expect("a master");
         let pop = || client.call(&["ZPOPMIN", name]).array().first().map(Reply::text);
@@ -191,10 +199,10 @@ fn clients_that_pop_at_the_same_time_get_each_member_once() {
 #[test]
 fn a_client_that_has_closed_its_side_gets_all_replies() {
     let cluster = CLUSTERS.lend();
-    let board = Board::create(&cluster, "closed");
-    let port = cluster.nodes[board.master(&cluster, 0)].port;
+    let leaderboard = Leaderboard::create(&cluster, "closed");
+    let port = cluster.nodes[leaderboard.master(&cluster, 0)].port;
     let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).expect("a master");
-    let name = &board.names[0];
+    let name = &leaderboard.names[0];
     let commands: String = (0..100).map(|number| format!("ZADD {name} {number} m{number}\r\n")).collect();
     stream.write_all(commands.as_bytes()).expect("the node reads");
     stream.shutdown(Shutdown::Write).expect("a connection");
@@ -227,14 +235,14 @@ fn the_example_program_in_the_document_works() {
 fn a_master_that_is_killed_takes_no_acknowledged_member_with_it() {
     const WRITERS: usize = 6;
     let mut cluster = CLUSTERS.lend();
-    let board = Board::create(&cluster, "killed");
-    let victim = board.master(&cluster, 2);
+    let leaderboard = Leaderboard::create(&cluster, "killed");
+    let victim = leaderboard.master(&cluster, 2);
     let heir = cluster.replica_of(victim, victim);
     cluster.wait_replicas_caught_up();
     let (stop, began) = (AtomicBool::new(false), Instant::now());
-    let ports = [0, 1].map(|at| cluster.nodes[board.master(&cluster, at)].port);
+    let ports = [0, 1].map(|at| cluster.nodes[leaderboard.master(&cluster, at)].port);
     let write = |writer: usize| {
-        let (port, name) = (ports[writer % 2], &board.names[writer % 2]);
+        let (port, name) = (ports[writer % 2], &leaderboard.names[writer % 2]);
         let mut client = Client::connect(port).expect("a master that stays");
         let (mut added, mut counted, mut unknown, mut longest) =
             (Vec::new(), [0; 50], [0; 50], Duration::ZERO);
@@ -269,15 +277,15 @@ fn a_master_that_is_killed_takes_no_acknowledged_member_with_it() {
         writers.into_iter().map(|writer| writer.join().expect("a writer does not panic")).collect()
     });
     println!("written for {:?}", began.elapsed());
-    let (mut client, name) = (cluster.client(board.master(&cluster, 0)), &board.names[0]);
+    let (mut client, name) = (cluster.client(leaderboard.master(&cluster, 0)), &leaderboard.names[0]);
     let (mut total, mut lost) = (0, Vec::new());
     for (writer, (added, counted, unknown, longest)) in written.into_iter().enumerate() {
         println!("{} added, longest wait {longest:?}, {} unknown", added.len(), unknown.iter().sum::<i64>());
         total += added.len();
         for members in added.chunks(200) {
             let names = members.iter().map(|(member, _)| member.as_str());
-            let words: Vec<&str> = ["ZMSCORE", name].into_iter().chain(names).collect();
-            let scores = client.call(&words).array();
+            let args: Vec<&str> = ["ZMSCORE", name].into_iter().chain(names).collect();
+            let scores = client.call(&args).array();
             let is_there = |((_, number), score): &(&(String, i32), Reply)| {
                 *score == Reply::Bulk(number.to_string().into())
             };
@@ -304,14 +312,17 @@ fn a_master_that_is_killed_takes_no_acknowledged_member_with_it() {
 fn a_part_that_does_not_answer_gives_an_error_and_no_partial_result() {
     const MEMBERS: usize = 24;
     let cluster = CLUSTERS.lend();
-    let board = Board::create(&cluster, "silent");
-    let mut clients = board.clients(&cluster);
+    let leaderboard = Leaderboard::create(&cluster, "silent");
+    let mut clients = leaderboard.clients(&cluster);
     let pairs: Vec<String> = (0..MEMBERS).map(|number| format!("{number} m{number}")).collect();
-    assert_eq!(board.run(&mut clients, 0, &format!("ZADD z {}", pairs.join(" "))).integer(), MEMBERS as i64);
-    let (entrance, silent) = (board.master(&cluster, 0), board.master(&cluster, 2));
-    let port = cluster.nodes[entrance].port;
+    assert_eq!(
+        leaderboard.run(&mut clients, 0, &format!("ZADD z {}", pairs.join(" "))).integer(),
+        MEMBERS as i64
+    );
+    let (coordinator, silent) = (leaderboard.master(&cluster, 0), leaderboard.master(&cluster, 2));
+    let port = cluster.nodes[coordinator].port;
     let replica = cluster.replica_of(silent, silent);
-    let name = &board.names[0];
+    let name = &leaderboard.names[0];
     let commands: Vec<String> = (0..MEMBERS)
         .map(|number| format!("ZSCORE {name} m{number}"))
         .chain([format!("ZCARD {name}"), format!("ZRANGE {name} 0 2"), format!("ZPOPMIN {name}")])
@@ -319,8 +330,8 @@ fn a_part_that_does_not_answer_gives_an_error_and_no_partial_result() {
     cluster.pause(silent);
     cluster.pause(replica);
     let ask = |command: &String| {
-        let words: Vec<&str> = command.split(' ').collect();
-        Client::connect(port).expect("a master that is not paused").call(&words)
+        let args: Vec<&str> = command.split(' ').collect();
+        Client::connect(port).expect("a master that is not paused").call(&args)
     };
     let replies: Vec<Reply> = std::thread::scope(|scope| {
         let ask = &ask;
@@ -336,6 +347,6 @@ fn a_part_that_does_not_answer_gives_an_error_and_no_partial_result() {
     }
     assert!((4..MEMBERS).contains(&errors), "{errors} errors: {replies:?}");
     cluster.wait_until_whole();
-    let mut clients = board.clients(&cluster);
-    assert_eq!(board.run(&mut clients, 1, "ZCARD z"), Reply::Integer(MEMBERS as i64));
+    let mut clients = leaderboard.clients(&cluster);
+    assert_eq!(leaderboard.run(&mut clients, 1, "ZCARD z"), Reply::Integer(MEMBERS as i64));
 }

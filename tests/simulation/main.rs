@@ -18,7 +18,7 @@ use holdfast_harness::simulation::coverage::Coverage;
 use holdfast_harness::simulation::layout::Layout;
 use holdfast_harness::simulation::processes::{parallel_runs, run, run_in_parallel, run_in_this_process};
 use holdfast_harness::simulation::sabotage::{ALL, Sabotage};
-use holdfast_harness::simulation::scripted::{SCENES, Scene};
+use holdfast_harness::simulation::scripted::{SCRIPTED_SCENARIOS, ScriptedScenario};
 
 const RANDOM_FAULTS: &str = "random-faults";
 const REPLICA_SET_FAULTS: &str = "replica-set-faults";
@@ -30,7 +30,7 @@ const SEEDS: u64 = 40;
 const SEEDS_MAX: u64 = 80;
 /// The number of seeds for a replica set.
 const REPLICA_SET_SEEDS: u64 = 8;
-/// Number of seeds for each scene while no rule is broken.
+/// Number of seeds for each scenario while no rule is broken.
 const KEPT_SEEDS: u64 = 2;
 
 fn number(name: &str) -> Option<u64> {
@@ -82,11 +82,12 @@ mod chance {
 #[test]
 #[ignore = "started by the other tests"]
 fn run_one_seed() {
-    let scene = |name: &str| SCENES.into_iter().find(|scene| format!("{scene:?}") == name);
+    let scripted =
+        |name: &str| SCRIPTED_SCENARIOS.into_iter().find(|scripted| format!("{scripted:?}") == name);
     let layout = |scenario: &str, seed: u64| match scenario {
         REPLICA_SET_FAULTS if seed.is_multiple_of(2) => Some(Layout::TwoCopiesAndWitness),
         REPLICA_SET_FAULTS => Some(Layout::ThreeCopies),
-        _ => scene(scenario.split_once('-')?.0).map(Scene::layout),
+        _ => scripted(scenario.split_once('-')?.0).map(ScriptedScenario::layout),
     };
     run_in_this_process(layout, |scenario, simulation| match scenario {
         RANDOM_FAULTS => simulation.random_faults().map(|report| format!("{report:?}")),
@@ -94,11 +95,11 @@ fn run_one_seed() {
         other => {
             let rule = |name: &str| ALL.into_iter().find(|broken| format!("{:?}", broken.switch) == name);
             match other.split_once('-') {
-                Some((name, "all-rules-kept")) if let Some(scene) = scene(name) => {
-                    simulation.play(scene, None)
+                Some((name, "all-rules-kept")) if let Some(scripted) = scripted(name) => {
+                    simulation.play(scripted, None)
                 }
-                Some((of, name)) if let (Some(scene), Some(broken)) = (scene(of), rule(name)) => {
-                    simulation.play(scene, Some(broken.switch))
+                Some((of, name)) if let (Some(scripted), Some(broken)) = (scripted(of), rule(name)) => {
+                    simulation.play(scripted, Some(broken.switch))
                 }
                 _ => Err(format!("there is no scenario {other:?}")),
             }
@@ -188,7 +189,7 @@ fn the_same_seed_gives_the_same_trace() {
     assert_eq!(runs[0].1.report, runs[1].1.report);
 }
 
-/// The result of a scene with a broken rule.
+/// The result of a scenario with a broken rule.
 struct Tried {
     broken: Sabotage,
     /// The number of seeds until the right finding noticed the broken rule; `None` when it never did.
@@ -200,21 +201,23 @@ struct Tried {
 #[test]
 fn every_sabotage_is_detected() {
     let first = number("HOLDFAST_TEST_SEED").unwrap_or(FIRST_SEED);
-    let kept: Vec<(Scene, u64)> = SCENES
+    let kept: Vec<(ScriptedScenario, u64)> = SCRIPTED_SCENARIOS
         .into_iter()
-        .flat_map(|scene| (first..first + KEPT_SEEDS).map(move |seed| (scene, seed)))
+        .flat_map(|scripted| (first..first + KEPT_SEEDS).map(move |seed| (scripted, seed)))
         .collect();
-    let wrong = run_in_parallel(&kept, |(scene, seed)| {
-        let ended = run(&directory(), &format!("{scene:?}-all-rules-kept"), *seed);
+    let wrong = run_in_parallel(&kept, |(scripted, seed)| {
+        let ended = run(&directory(), &format!("{scripted:?}-all-rules-kept"), *seed);
         let again = again(*seed, "every_sabotage");
         let trace = ended.trace.display().to_string();
         ended.failure.map(|failure| {
-            format!("{scene:?}, all rules kept, seed {seed}: {failure}\n  trace: {trace}\n  again: {again}")
+            format!(
+                "{scripted:?}, all rules kept, seed {seed}: {failure}\n  trace: {trace}\n  again: {again}"
+            )
         })
     });
     let mut wrong: Vec<String> = wrong.into_iter().flatten().collect();
     let tried = run_in_parallel(&ALL, |broken| {
-        let scenario = format!("{:?}-{:?}", broken.scene, broken.switch);
+        let scenario = format!("{:?}-{:?}", broken.scripted, broken.switch);
         let mut others = Vec::new();
         let noticed = (0..broken.seeds).find_map(|tried| {
             let failure = run(&directory(), &scenario, first + tried).failure?;
@@ -227,13 +230,13 @@ fn every_sabotage_is_detected() {
         Tried { broken: *broken, noticed, others }
     });
     println!("{:<24} {:<23} {:>10} {:>6}  noticed as", "broken rule", "scene", "noticed at", "within");
-    for Tried { broken: Sabotage { switch, scene, seeds, finding, .. }, noticed, others } in tried {
-        let (name, scene) = (format!("{switch:?}"), format!("{scene:?}"));
+    for Tried { broken: Sabotage { switch, scripted, seeds, finding, .. }, noticed, others } in tried {
+        let (name, scripted) = (format!("{switch:?}"), format!("{scripted:?}"));
         let at = noticed.map_or("never".to_owned(), |at| at.to_string());
-        println!("{name:<24} {scene:<23} {at:>10} {seeds:>6}  {finding}");
+        println!("{name:<24} {scripted:<23} {at:>10} {seeds:>6}  {finding}");
         if noticed.is_none() {
             wrong.push(format!(
-                "{name} in {scene} is not noticed within {seeds} seeds by \"{finding}\", but by {others:?}"
+                "{name} in {scripted} is not noticed within {seeds} seeds by \"{finding}\", but by {others:?}"
             ));
         }
     }

@@ -55,9 +55,9 @@ impl Podman {
     }
 
     /// Runs a program in the repository.
-    fn try_run<W: AsRef<str>>(&self, words: &[W]) -> Result<String, String> {
+    fn try_run<W: AsRef<str>>(&self, args: &[W]) -> Result<String, String> {
         let output = Command::new("env")
-            .args(words.iter().map(AsRef::as_ref))
+            .args(args.iter().map(AsRef::as_ref))
             .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."))
             .env("CONTAINERS_CONF", self.folder.join("containers.conf"))
             .env("CONTAINERS_STORAGE_CONF", self.folder.join("storage.conf"))
@@ -71,17 +71,17 @@ impl Podman {
         }
     }
 
-    fn run<W: AsRef<str> + std::fmt::Debug>(&self, words: &[W]) -> String {
-        self.try_run(words).unwrap_or_else(|text| panic!("{words:?}: {text}"))
+    fn run<W: AsRef<str> + std::fmt::Debug>(&self, args: &[W]) -> String {
+        self.try_run(args).unwrap_or_else(|text| panic!("{args:?}: {text}"))
     }
 
     fn remove_all(&self) {
-        for words in [
+        for args in [
             &["podman", "rm", "--all", "--force", "--time", "0"][..],
             &["podman", "network", "prune", "--force"],
         ] {
-            if let Err(text) = self.try_run(words) {
-                eprintln!("{words:?}: {text}");
+            if let Err(text) = self.try_run(args) {
+                eprintln!("{args:?}: {text}");
             }
         }
     }
@@ -146,13 +146,10 @@ fn replace_all(podman: &Podman, names: &[String], options: &[&str], replace: imp
 }
 
 fn compose(podman: &Podman) {
-    let compose = |words: &[&str]| {
+    let compose = |args: &[&str]| {
         podman.run(
-            &[
-                &["podman-compose", "--project-name", "try", "--file", "configs/container/compose.yaml"],
-                words,
-            ]
-            .concat(),
+            &[&["podman-compose", "--project-name", "try", "--file", "configs/container/compose.yaml"], args]
+                .concat(),
         );
     };
     let up = |says: &str| {

@@ -59,7 +59,7 @@ fn a_master_whose_disk_hangs_is_replaced_and_no_acknowledged_write_is_lost() {
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
             let mut client = cluster.client(master);
-            client.set_patience(Duration::from_secs(20));
+            client.set_timeout(Duration::from_secs(20));
             // Write until the disk hangs, and then until the connection ends or no reply comes any more.
             while client.try_call(&["RPUSH", &key, "value"]).is_ok_and(|reply| !reply.is_error_code("MOVED"))
             {

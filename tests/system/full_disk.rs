@@ -51,7 +51,7 @@ fn a_node_with_a_full_disk_refuses_writes_serves_reads_and_recovers() {
     let options = ["--wal-segment-size", "1mb", "--checkpoint-log-size", "1gb", "--appendfsync", "always"];
     let mut node = Node::started(BINARY, &disk.path, &options);
     let mut client = node.client();
-    client.set_patience(Duration::from_secs(5));
+    client.set_timeout(Duration::from_secs(5));
 
     let ballast = disk.path.join("ballast");
     std::fs::write(&ballast, vec![0; 12 << 20]).expect("the disk has room for the ballast");
@@ -120,7 +120,7 @@ fn overwriting_never_fills_a_disk_of_the_recommended_size() {
     let node = Node::started(BINARY, &disk.path, &options);
     let overwrite = |seed: u64| {
         let mut client = node.client();
-        client.set_patience(LONG);
+        client.set_timeout(LONG);
         let mut rng = fastrand::Rng::with_seed(seed);
         // What does not shrink when it is compressed.
         let value: String = std::iter::repeat_with(|| rng.alphanumeric()).take(50_000).collect();
@@ -152,7 +152,7 @@ fn a_node_that_was_killed_on_a_full_disk_starts_again_and_refuses_writes() {
     let options = ["--wal-segment-size", "8mb", "--checkpoint-log-size", "1gb"];
     let mut node = Node::started(BINARY, &disk.path, &options);
     let mut client = node.client();
-    client.set_patience(Duration::from_secs(5));
+    client.set_timeout(Duration::from_secs(5));
     assert!(client.call(&["SET", "key", "value"]).is_ok());
     let value = "x".repeat(1_000_000);
     let ballast = disk.path.join("ballast");
@@ -171,7 +171,7 @@ fn a_node_that_was_killed_on_a_full_disk_starts_again_and_refuses_writes() {
         fill(&disk.path.join("more"), 0);
         node.start();
         let mut client = node.client();
-        client.set_patience(TIMEOUT);
+        client.set_timeout(TIMEOUT);
         assert_eq!(client.call(&["GET", "key"]).text(), "value", "with {leftover}");
         let refused = client.call(&["SET", "key", "another"]).flat();
         assert!(refused.contains("MISCONF") && refused.contains("disk_full"), "with {leftover}: {refused}");
@@ -191,7 +191,7 @@ fn a_node_that_was_killed_on_a_full_disk_starts_again_and_refuses_writes() {
     fill(&ballast, 5 << 20);
     node.start();
     let mut client = node.client();
-    client.set_patience(TIMEOUT);
+    client.set_timeout(TIMEOUT);
     let refused = client.call(&["SET", "key", "another"]).flat();
     assert!(refused.contains("MISCONF") && refused.contains("disk_full"), "{refused}");
     std::fs::remove_file(&ballast).expect("the ballast can go");
@@ -212,7 +212,7 @@ fn a_result_that_the_disk_has_no_space_for_is_refused_and_changes_nothing() {
     let options = ["--wal-segment-size", "8mb", "--checkpoint-log-size", "1gb"];
     let node = Node::started(BINARY, &disk.path, &options);
     let mut client = node.client();
-    client.set_patience(TIMEOUT);
+    client.set_timeout(TIMEOUT);
     let value = "x".repeat(20 << 20);
     assert!(client.call(&["SET", "value", &value]).is_ok());
     assert_eq!(client.call(&["RPUSH", "list", &value]).integer(), 1);
@@ -277,7 +277,7 @@ fn a_master_whose_disk_is_full_hands_over_at_once_and_follows_when_there_is_spac
     fill(&ballast, 8 << 20);
     let value = "x".repeat(10_000);
     let mut client = cluster.client(master);
-    client.set_patience(TIMEOUT);
+    client.set_timeout(TIMEOUT);
     let mut acknowledged = 0;
     while client.try_call(&["RPUSH", &key, &value]).is_ok_and(|reply| !matches!(reply, Reply::Error(_))) {
         acknowledged += 1;

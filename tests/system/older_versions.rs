@@ -69,8 +69,8 @@ fn nodes_at_kept_addresses(name: &str) -> ClusterUnderTest {
 /// Sends a command, given as text, to the node that serves its key. If a node does not answer, another one is
 /// asked.
 fn ask_cluster(router: &mut Router, command: &str) -> Reply {
-    let words: Vec<_> = command.split(' ').collect();
-    let mut replies = (0..NODES).map(|_| router.call(&words));
+    let args: Vec<_> = command.split(' ').collect();
+    let mut replies = (0..NODES).map(|_| router.call(&args));
     replies.find_map(Result::ok).expect("a node of the cluster answers")
 }
 

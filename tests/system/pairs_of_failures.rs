@@ -125,7 +125,7 @@ fn lost(pair: [Failure; 2], [master, replica]: [usize; 2]) -> &'static str {
 fn write(nodes: &[SocketAddr], key: &str, deadline: Instant) -> Option<Instant> {
     let is_acknowledged = |address: &SocketAddr| {
         let Ok(mut client) = Client::connect_to(*address, ANSWER) else { return false };
-        client.set_patience(ANSWER);
+        client.set_timeout(ANSWER);
         client.try_call(&["SET", key, "1"]).is_ok_and(|reply| reply.is_ok())
     };
     while Instant::now() < deadline {
@@ -210,9 +210,9 @@ fn whichever_two_things_fail_at_once_shards_go_on_as_the_table_says_and_no_write
             let try_shard = |(members, tag): (&[usize; 2], &String)| {
                 let left = members.iter().filter(|node| pair.iter().all(|failure| !failure.takes(**node)));
                 let left: Vec<SocketAddr> = left.map(|node| cluster.nodes[*node].address()).collect();
-                let patience = if goes_on(pair, &voters, *members) { TIMEOUT / 4 } else { NODE_TIMEOUT };
+                let timeout = if goes_on(pair, &voters, *members) { TIMEOUT / 4 } else { NODE_TIMEOUT };
                 let key = format!("{tag} after {pair:?}");
-                scope.spawn(move || (key.clone(), write(&left, &key, began + patience)))
+                scope.spawn(move || (key.clone(), write(&left, &key, began + timeout)))
             };
             let threads: Vec<_> = shards.iter().zip(&tags).map(try_shard).collect();
             threads.into_iter().map(|thread| thread.join().expect("no panic")).collect()

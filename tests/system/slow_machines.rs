@@ -79,7 +79,7 @@ fn a_node_that_gets_no_processor_for_seconds_is_met() {
             cluster.resume(1);
         });
         let mut client = cluster.client(0);
-        client.set_patience(2 * TIMEOUT);
+        client.set_timeout(2 * TIMEOUT);
         let reply = client.try_call(&["CLUSTER", "MEET", "127.0.0.1", &cluster.nodes[1].port.to_string()]);
         assert!(reply.as_ref().is_ok_and(|reply| reply.is_ok()), "{reply:?}");
     });

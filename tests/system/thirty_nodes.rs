@@ -22,7 +22,7 @@ const OPTIONS: &[&str] = &[
     "3000",
 ];
 /// What a node logs when it is fed from then on.
-const IS_FED: &str = "another node tells this one what the metadata group decides";
+const USES_SYNC: &str = "another node tells this one what the metadata group decides";
 
 /// Waits until every running node knows as many nodes.
 fn wait_until_all_know(cluster: &ClusterUnderTest, count: usize) {
@@ -43,7 +43,7 @@ fn every_node_learns_of_a_new_master_and_of_nodes_that_join_and_leave() {
     cluster.form();
     step("one cluster");
     cluster.wait_until("most nodes to be outside the metadata group", TIMEOUT, || {
-        let fed = cluster.nodes.iter().filter(|node| node.log().contains(IS_FED)).count();
+        let fed = cluster.nodes.iter().filter(|node| node.log().contains(USES_SYNC)).count();
         (fed < NODES - GROUP_MEMBERS_MAX).then(|| format!("{fed} are"))
     });
     step("most nodes are fed");

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::str::FromStr;
 
 use clap::ValueEnum;
-use holdfast_archive::names::StretchId;
+use holdfast_archive::names::TimelineId;
 use holdfast_ids::{DatabaseId, Lsn};
 use holdfast_server::acl::lines::STORED_KEY;
 use holdfast_storage::is_note;
@@ -40,31 +40,31 @@ impl Kind {
     }
 }
 
-/// Some records of one shard: `SHARD/STRETCH:FROM-END`.
+/// Some records of one shard: `SHARD/TIMELINE:FROM-END`.
 #[derive(Clone, Debug)]
 pub struct Place {
     /// The beginning of the shard's id.
     shard: String,
-    stretch: u64,
+    timeline: u64,
     /// Where the records begin and end.
     pub lsns: Range<Lsn>,
 }
 
 impl Place {
-    /// These records of this stretch.
-    pub fn new(stretch: StretchId, lsns: Range<Lsn>) -> Self {
-        Self { shard: short(stretch.shard), stretch: stretch.number, lsns }
+    /// These records of this timeline.
+    pub fn new(timeline: TimelineId, lsns: Range<Lsn>) -> Self {
+        Self { shard: short(timeline.shard), timeline: timeline.number, lsns }
     }
 
-    /// Whether it is in this stretch.
-    pub fn is_in(&self, stretch: StretchId) -> bool {
-        self.stretch == stretch.number && stretch.shard.to_string().starts_with(&self.shard)
+    /// Whether it is in this timeline.
+    pub fn is_in(&self, timeline: TimelineId) -> bool {
+        self.timeline == timeline.number && timeline.shard.to_string().starts_with(&self.shard)
     }
 }
 
 impl fmt::Display for Place {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}:{}-{}", self.shard, self.stretch, self.lsns.start.0, self.lsns.end.0)
+        write!(f, "{}/{}:{}-{}", self.shard, self.timeline, self.lsns.start.0, self.lsns.end.0)
     }
 }
 
@@ -73,14 +73,14 @@ impl FromStr for Place {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let read = || {
-            let [shard, stretch, from, end] = text.split(['/', ':', '-']).collect::<Vec<_>>()[..] else {
+            let [shard, timeline, from, end] = text.split(['/', ':', '-']).collect::<Vec<_>>()[..] else {
                 return None;
             };
             let lsns = Lsn(from.parse().ok()?)..Lsn(end.parse().ok()?);
-            let place = Self { shard: shard.to_owned(), stretch: stretch.parse().ok()?, lsns };
+            let place = Self { shard: shard.to_owned(), timeline: timeline.parse().ok()?, lsns };
             (shard.len() >= 8 && !place.lsns.is_empty()).then_some(place)
         };
-        read().ok_or("a place is SHARD/STRETCH:FROM-END: copy the line that `holdfast wal diff` prints")
+        read().ok_or("a place is SHARD/TIMELINE:FROM-END: copy the line that `holdfast wal diff` prints")
     }
 }
 

@@ -9,9 +9,9 @@ use holdfast_server::platform::time::utc;
 
 use crate::archives::{DEFAULT_NODE, Position};
 use crate::login::Login;
-use crate::mark::connect_to_masters;
 use crate::nodes::NodeClient;
 use crate::print::print_line;
+use crate::restore_point::connect_to_masters;
 
 /// For so long a master may have an error, or not lead. It retries every few seconds.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -25,7 +25,7 @@ pub struct ArchiveArguments {
 
 #[derive(Subcommand)]
 enum Action {
-    /// Read every object, and upload afresh what is missing or garbled. Of two timelines, this cluster's is
+    /// Read every object, and upload afresh what is missing or garbled. Of two branches, this cluster's is
     /// chosen. Moments that cannot be mended are named once, and no longer reported
     Repair {
         /// Any node of the cluster, or a lone node
@@ -54,7 +54,7 @@ pub fn archive(arguments: &ArchiveArguments) -> Result<()> {
         .map(|error| format!("{error:#}"))
         .collect();
     ensure!(troubles.is_empty(), "the archive is not repaired\n{}", troubles.join("\n"));
-    print_line("Marks and backups were not read: holdfast restore --verify does that");
+    print_line("Restore points and backups were not read: holdfast restore --verify does that");
     Ok(())
 }
 

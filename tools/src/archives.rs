@@ -10,9 +10,9 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_archive::ArchiveError;
 use holdfast_archive::catalog::{self, Catalog, Occurrence};
-use holdfast_archive::names::StretchId;
+use holdfast_archive::names::TimelineId;
 use holdfast_archive::objects::Objects;
-use holdfast_archive::stretch::Stretch;
+use holdfast_archive::timeline::Timeline;
 use holdfast_ids::{ClusterId, ShardId};
 use holdfast_protocol::resp::quoting;
 use holdfast_server::platform::time::utc;
@@ -24,7 +24,7 @@ use crate::print::human_bytes;
 /// The node that is asked when none is named: the first one of `holdfast up`.
 pub const DEFAULT_NODE: &str = "127.0.0.1:7000";
 /// For so long the masters may upload what the archive lacks, before it is read as it is.
-const UPLOAD_PATIENCE: Duration = Duration::from_secs(30);
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Which archive a command reads.
 #[derive(Args, Clone, Default)]
@@ -40,7 +40,7 @@ pub struct ArchiveOptions {
     /// The beginning of a cluster's id, if the archive has several; `holdfast wal ls URL` shows them
     #[arg(long, value_name = "ID", help_heading = "Archive")]
     pub cluster: Option<String>,
-    /// Do without this shard, or this stretch of its log (SHARD/STRETCH)
+    /// Do without this shard, or this timeline of its log (SHARD/TIMELINE)
     #[arg(long, value_name = "SHARD", value_parser = parse_shard, help_heading = "Archive")]
     pub without: Vec<String>,
     /// If a clock went back, so that a time came twice: `last` if it had been ahead, `first` if it was right
@@ -92,12 +92,12 @@ fn parse_occurrence(text: &str) -> Result<Occurrence, &'static str> {
     }
 }
 
-/// What the operator can do about a shard with these timelines.
-pub fn fork_advice(heads: &[StretchId]) -> String {
+/// What the operator can do about a shard with these branches.
+pub fn fork_advice(heads: &[TimelineId]) -> String {
     let without: Vec<String> =
         heads.iter().map(|head| format!("--without {}/{}", head.shard, head.number)).collect();
     format!(
-        "A node on a copy of a directory has written to the archive, or an older directory was put back. If the right master runs, `holdfast archive repair` chooses its timeline for good. Otherwise leave the wrong one out: {}",
+        "A node on a copy of a directory has written to the archive, or an older directory was put back. If the right master runs, `holdfast archive repair` chooses its branch for good. Otherwise leave the wrong one out: {}",
         without.join(" or ")
     )
 }
@@ -148,14 +148,14 @@ pub fn bring_up_to_date(masters: &mut [NodeClient], url: &str) -> Vec<String> {
                 return Ok(());
             }
             // An error may be from before the storage came back.
-            let has_failed = !now.text("error").is_empty() && began.elapsed() > UPLOAD_PATIENCE / 10;
+            let has_failed = !now.text("error").is_empty() && began.elapsed() > UPLOAD_TIMEOUT / 10;
             ensure!(!has_failed, "{}: {}", master.address, now.text("error"));
             ensure!(
-                now.number("leads") == 1 || began.elapsed() < UPLOAD_PATIENCE / 10,
+                now.number("leads") == 1 || began.elapsed() < UPLOAD_TIMEOUT / 10,
                 "{} does not lead its shard now",
                 master.address
             );
-            ensure!(began.elapsed() < UPLOAD_PATIENCE, "{} is still uploading", master.address);
+            ensure!(began.elapsed() < UPLOAD_TIMEOUT, "{} is still uploading", master.address);
             std::thread::sleep(Duration::from_millis(20));
         }
     };
@@ -232,7 +232,7 @@ impl ArchiveOptions {
         let read = |cluster| Catalog::read(objects.clone(), cluster, &self.without);
         let mut catalogs =
             clusters.into_iter().map(read).collect::<Result<Vec<_>, _>>().with_context(|| url.clone())?;
-        catalogs.retain(|catalog| !catalog.stretches.is_empty());
+        catalogs.retain(|catalog| !catalog.timelines.is_empty());
         catalogs.iter_mut().for_each(|catalog| catalog.occurrence = self.occurrence);
         ensure!(
             !catalogs.is_empty(),
@@ -259,7 +259,7 @@ impl Archive {
         ensure!(self.catalogs.len() == 1, "{}", self.several());
         if let Some(heads) = self.catalogs[0].fork() {
             let (shard, advice) = (short(heads[0].shard), fork_advice(&heads));
-            bail!("the shard {shard} has more than one timeline. {advice}\n\n{}", self.contents());
+            bail!("the shard {shard} has more than one branch. {advice}\n\n{}", self.contents());
         }
         Ok(self.catalogs.remove(0))
     }
@@ -294,7 +294,7 @@ impl Archive {
         format!("{} has several clusters: choose one with --cluster ID\n\n{}", self.url, self.contents())
     }
 
-    /// Which moments each shard has, and the marks.
+    /// Which moments each shard has, and the restore points.
     pub fn contents(&self) -> String {
         self.catalogs.iter().map(contents).collect::<Vec<_>>().join("\n\n")
     }
@@ -303,8 +303,8 @@ impl Archive {
 /// A key from the command line. In double quotes it is read as screens print it, with `\xff`.
 pub fn key_of(word: &OsStr) -> Vec<u8> {
     let is_quoted = word.as_bytes().starts_with(b"\"");
-    match quoting::split(word.as_bytes()).ok().filter(|words| is_quoted && words.len() == 1) {
-        Some(mut words) => words.remove(0),
+    match quoting::split(word.as_bytes()).ok().filter(|args| is_quoted && args.len() == 1) {
+        Some(mut args) => args.remove(0),
         None => word.as_bytes().to_vec(),
     }
 }
@@ -316,12 +316,12 @@ pub fn short(shard: ShardId) -> String {
 
 fn contents(catalog: &Catalog) -> String {
     let mut lines = vec![format!("cluster {}", catalog.cluster)];
-    let describe = |stretch: &Stretch| {
-        let span = |(first_ms, last_ms): (u64, u64)| match stretch.id.is_backup {
+    let describe = |timeline: &Timeline| {
+        let span = |(first_ms, last_ms): (u64, u64)| match timeline.id.is_backup {
             false => format!("every moment from {} to {}", utc(first_ms), utc(last_ms)),
-            true => format!("images of {}, for a backup if a mark follows", utc(first_ms)),
+            true => format!("images of {}, for a backup if a restore point follows", utc(first_ms)),
         };
-        let moments = match stretch.whole_spans(&*catalog.objects) {
+        let moments = match timeline.whole_spans(&*catalog.objects) {
             Err(error) => error.to_string(),
             Ok(spans) if spans.is_empty() => {
                 "no moment: its images are not complete, or objects are missing".to_owned()
@@ -329,23 +329,23 @@ fn contents(catalog: &Catalog) -> String {
             Ok(spans) => spans.into_iter().map(span).collect::<Vec<_>>().join(", then objects are MISSING, "),
         };
         let lost =
-            if stretch.has_lost_records() { "; it also has writes that a failover has lost" } else { "" };
-        let heads = catalog.heads(stretch.id.shard);
-        let fork = match heads.len() > 1 && heads.iter().any(|head| head.id == stretch.id) {
-            true => "; ONE OF SEVERAL TIMELINES",
-            false if stretch.is_overruled => "; a timeline that was not chosen",
+            if timeline.has_lost_records() { "; it also has writes that a failover has lost" } else { "" };
+        let heads = catalog.heads(timeline.id.shard);
+        let fork = match heads.len() > 1 && heads.iter().any(|head| head.id == timeline.id) {
+            true => "; ONE OF SEVERAL BRANCHES",
+            false if timeline.is_overruled => "; a branch that was not chosen",
             false => "",
         };
         format!(
-            "{moments}{lost}{fork}; LSN {} to {}, {}, stretch {}",
-            stretch.first(),
-            stretch.end(),
-            human_bytes(stretch.bytes),
-            stretch.id.number
+            "{moments}{lost}{fork}; LSN {} to {}, {}, timeline {}",
+            timeline.first(),
+            timeline.end(),
+            human_bytes(timeline.bytes),
+            timeline.id.number
         )
     };
     for (shard, gone_ms) in catalog.shards() {
-        let own = catalog.stretches.iter().filter(|stretch| stretch.id.shard == shard);
+        let own = catalog.timelines.iter().filter(|timeline| timeline.id.shard == shard);
         let mut rows: Vec<String> = own.map(describe).collect();
         if rows.is_empty() {
             rows.push(
@@ -356,10 +356,12 @@ fn contents(catalog: &Catalog) -> String {
         rows.extend(gone_ms.filter(|ms| *ms > 0).map(|ms| format!("no slots since {}", utc(ms))));
         lines.extend(rows.into_iter().map(|row| format!("  shard {}  {row}", short(shard))));
     }
-    for name in &catalog.marks {
+    for name in &catalog.restore_points {
         lines.push(format!(
-            "  mark {name}  {}",
-            catalog.mark(name).map_or_else(|error| error.to_string(), |mark| utc(mark.at_ms))
+            "  restore point {name}  {}",
+            catalog
+                .restore_point(name)
+                .map_or_else(|error| error.to_string(), |restore_point| utc(restore_point.at_ms))
         ));
     }
     lines.join("\n")

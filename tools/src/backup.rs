@@ -1,6 +1,6 @@
 //! `holdfast backup`: an archive that runs once. Each master makes the objects, and this program stores them.
 //! So a folder is one of this machine, and the nodes need no access to the storage. When all have sent their
-//! images, a mark gives the moment; the log up to it follows.
+//! images, a restore point gives the moment; the log up to it follows.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
-use holdfast_archive::contents::{self, Mark, ShardBytes};
+use holdfast_archive::contents::{self, RestorePoint, ShardBytes};
 use holdfast_archive::names::{self, Object};
 use holdfast_archive::objects::Objects;
 use holdfast_ids::{ClusterId, Lsn};
@@ -18,11 +18,11 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::archives::{DEFAULT_NODE, KeyOption, Position};
 use crate::login::Login;
-use crate::mark::{MarkArguments, connect_to_masters, prepare, present_moment, store};
 use crate::nodes::NodeClient;
 use crate::print::{counted, human_bytes, print_line};
+use crate::restore_point::{RestorePointArguments, connect_to_masters, prepare, present_moment, store};
 
-/// A master may need this long for an answer, and for the log up to the mark.
+/// A master may need this long for an answer, and for the log up to the restore point.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Arguments of `holdfast backup`.
@@ -45,7 +45,7 @@ struct Backup {
     bar: ProgressBar,
     /// Number of masters whose images are stored.
     imaged: AtomicUsize,
-    mark: OnceLock<(Mark, Instant)>,
+    restore_point: OnceLock<(RestorePoint, Instant)>,
     has_failed: AtomicBool,
 }
 
@@ -59,7 +59,8 @@ pub fn backup(arguments: &BackupArguments) -> Result<()> {
     let first = Position::ask(&mut masters[0], "POSITION")?;
     let cluster = first.text("cluster").parse()?;
     let objects = arguments.keys.open(url, true, Some(&first))?;
-    let name = |mark: &Mark| format!("backup-{}", utc(mark.at_ms).replace(['-', ':'], ""));
+    let name =
+        |restore_point: &RestorePoint| format!("backup-{}", utc(restore_point.at_ms).replace(['-', ':'], ""));
     let name = make(masters, &arguments.login, objects, cluster, &name, None)?;
     print_line(format!(
         "To bring it back: holdfast restore --archive {url} --cluster {cluster:.8} --until {name} --into HOST:PORT",
@@ -68,11 +69,11 @@ pub fn backup(arguments: &BackupArguments) -> Result<()> {
     Ok(())
 }
 
-/// `holdfast mark --keep`: a backup with the mark's name, in the archive.
+/// `holdfast restore-point --keep`: a backup with the restore point's name, in the archive.
 ///
 /// # Errors
 /// As [`backup`], and when the cluster has no archive or the name is taken.
-pub fn kept_mark(arguments: &MarkArguments) -> Result<()> {
+pub fn kept_restore_point(arguments: &RestorePointArguments) -> Result<()> {
     let (masters, first, objects) = prepare(arguments)?;
     let (cluster, days) = (first.text("cluster").parse()?, arguments.keep.filter(|days| *days > 0));
     let name = make(masters, &arguments.login, objects, cluster, &|_| arguments.name.clone(), days)?;
@@ -89,7 +90,7 @@ fn make(
     login: &Login,
     objects: Arc<dyn Objects>,
     cluster: ClusterId,
-    name: &dyn Fn(&Mark) -> String,
+    name: &dyn Fn(&RestorePoint) -> String,
     keep_days: Option<u16>,
 ) -> Result<String> {
     let began = Instant::now();
@@ -100,7 +101,7 @@ fn make(
         objects,
         bar,
         imaged: AtomicUsize::new(0),
-        mark: OnceLock::new(),
+        restore_point: OnceLock::new(),
         has_failed: AtomicBool::new(false),
     };
     let done = std::thread::scope(|scope| {
@@ -112,7 +113,9 @@ fn make(
         // New connections, because `timeout` may have closed the others.
         let mut marked = || {
             masters = masters.iter().map(|master| master.connect_again(login)).collect::<Result<_>>()?;
-            present_moment(&mut masters).map(|(mark, _)| backup.mark.get_or_init(|| (mark, Instant::now())))
+            present_moment(&mut masters).map(|(restore_point, _)| {
+                backup.restore_point.get_or_init(|| (restore_point, Instant::now()))
+            })
         };
         let marked = (!backup.has_failed.load(SeqCst))
             .then(&mut marked)
@@ -121,34 +124,34 @@ fn make(
         let join = |thread: std::thread::ScopedJoinHandle<'_, _>| {
             thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         };
-        let stretches = threads.into_iter().map(join).collect::<Result<Vec<Option<_>>>>()?;
-        let (mark, _) = marked?.context("a master has failed")?;
-        let keep_until_ms = keep_days.map(|days| mark.at_ms + u64::from(days) * 86_400_000);
-        let kept = contents::Backup { stretches: stretches.into_iter().flatten().collect(), keep_until_ms };
-        anyhow::Ok(Mark { backup: Some(kept), ..mark.clone() })
+        let timelines = threads.into_iter().map(join).collect::<Result<Vec<Option<_>>>>()?;
+        let (restore_point, _) = marked?.context("a master has failed")?;
+        let keep_until_ms = keep_days.map(|days| restore_point.at_ms + u64::from(days) * 86_400_000);
+        let kept = contents::Backup { timelines: timelines.into_iter().flatten().collect(), keep_until_ms };
+        anyhow::Ok(RestorePoint { backup: Some(kept), ..restore_point.clone() })
     });
     backup.bar.finish_and_clear();
-    let mark = done.context("there is no backup; run this again")?;
-    let name = name(&mark);
-    store(&backup.objects, cluster, &name, &mark)?;
+    let restore_point = done.context("there is no backup; run this again")?;
+    let name = name(&restore_point);
+    store(&backup.objects, cluster, &name, &restore_point)?;
     let (shards, bytes, seconds) = (
-        counted(mark.shards.len() as u64, "shard"),
+        counted(restore_point.shards.len() as u64, "shard"),
         human_bytes(backup.bar.position()),
         began.elapsed().as_secs_f64(),
     );
-    print_line(format!("{shards} as of {}: {bytes} in {seconds:.1} s", utc(mark.at_ms)));
+    print_line(format!("{shards} as of {}: {bytes} in {seconds:.1} s", utc(restore_point.at_ms)));
     Ok(name)
 }
 
 impl Backup {
-    /// Stores one master's objects until they reach the mark, or another master has failed. Returns its
-    /// shard, and the number of its stretch.
+    /// Stores one master's objects until they reach the restore point, or another master has failed. Returns
+    /// its shard, and the number of its timeline.
     fn receive(&self, master: &mut NodeClient) -> Result<Option<(ShardBytes, u64)>> {
         master.set_answer_timeout(TIMEOUT)?;
         let (mut shard, mut end) = (None, Lsn::ZERO);
         while !self.has_failed.load(SeqCst) {
-            if let Some((mark, marked)) = self.mark.get() {
-                let place = mark
+            if let Some((restore_point, marked)) = self.restore_point.get() {
+                let place = restore_point
                     .shards
                     .iter()
                     .find(|(id, ..)| shard.is_some_and(|(own, _)| own == *id))
@@ -162,14 +165,14 @@ impl Backup {
             else {
                 continue;
             };
-            let (stretch, object) = names::parse(&name)
+            let (timeline, object) = names::parse(&name)
                 .with_context(|| format!("{} has sent an object {name:?}", master.address))?;
             self.bar.inc(bytes.len() as u64);
             self.objects.put(&name, bytes)?;
             match object {
                 Object::Log(log) => end = end.max(log.end),
                 Object::Index(index) => {
-                    (shard, end) = (Some((stretch.shard.0, stretch.number)), end.max(index.end));
+                    (shard, end) = (Some((timeline.shard.0, timeline.number)), end.max(index.end));
                     self.imaged.fetch_add(1, SeqCst);
                 }
                 Object::Images(..) | Object::Setup(_) | Object::Complete => {}

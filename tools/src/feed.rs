@@ -4,7 +4,7 @@
 //! ```text
 //! a change   {"shard", "lsn", "time_ms", "slot", "database", "writer", "more_follows", "mutation", and its fields as in `wal dump --json`}
 //! a gap      {"shard", "gap": why}
-//! --resume   {shard: [stretch, LSN, epoch of the record before it]}
+//! --resume   {shard: [timeline, LSN, epoch of the record before it]}
 //! ```
 //!
 //! The shards are merged by time. A shard passes the records of a move only when the others have come as far,
@@ -20,7 +20,7 @@ use clap::Args;
 use holdfast_archive::ArchiveError;
 use holdfast_archive::catalog::Catalog;
 use holdfast_archive::records::Records;
-use holdfast_archive::stretch::{Piece, Stretch};
+use holdfast_archive::timeline::{Chunk, Timeline};
 use holdfast_ids::{Lsn, ShardId};
 use holdfast_server::platform::{replace_file, time};
 use holdfast_storage::log::MORE_FOLLOWS;
@@ -34,7 +34,7 @@ use crate::wal::dump::json;
 /// How often the archive is listed, and the positions are saved.
 const PERIOD: Duration = Duration::from_secs(2);
 /// For so long a shard without slots is waited for. It may have been switched off.
-const GONE_PATIENCE_MS: u64 = 120_000;
+const GONE_TIMEOUT_MS: u64 = 120_000;
 
 /// Arguments of `holdfast feed`.
 #[derive(Args)]
@@ -52,15 +52,15 @@ pub struct FeedArguments {
     from: ArchiveOptions,
 }
 
-/// The stretch, the LSN, and the epoch of the record before it.
+/// The timeline, the LSN, and the epoch of the record before it.
 type Position = (u64, u64, u64);
 
 /// Where the feed is in one shard.
 #[derive(Default)]
-struct Lane {
+struct ShardReader {
     /// What was printed.
     position: Option<Position>,
-    /// Set once the lane has been placed in its stretch. Reading begins earlier, for the writers' notes.
+    /// Set once the lane has been placed in its timeline. Reading begins earlier, for the writers' notes.
     read: Option<Lsn>,
     records: Option<Records>,
     changes: ChangeReader,
@@ -76,9 +76,11 @@ struct Lane {
 /// When a key of the archive is wrong, or the output is closed. It waits for a storage that does not answer,
 /// and prints a gap for log that is missing or damaged.
 pub fn feed(arguments: &FeedArguments, out: &mut dyn Write) -> Result<()> {
-    let mut lanes = arguments.resume.as_deref().map(read_positions).transpose()?.unwrap_or_default();
+    let mut shard_readers = arguments.resume.as_deref().map(read_positions).transpose()?.unwrap_or_default();
     let mut archive = arguments.from.open(None)?;
-    archive.prefer(|catalog| catalog.stretches.iter().any(|stretch| lanes.contains_key(&stretch.id.shard)));
+    archive.prefer(|catalog| {
+        catalog.timelines.iter().any(|timeline| shard_readers.contains_key(&timeline.id.shard))
+    });
     let mut catalog = archive.into_one()?;
     ensure!(
         catalog.is_continuous(),
@@ -86,22 +88,24 @@ pub fn feed(arguments: &FeedArguments, out: &mut dyn Write) -> Result<()> {
     );
     let shards = catalog.shards();
     ensure!(
-        lanes.is_empty() || lanes.keys().any(|shard| shards.contains_key(shard)),
+        shard_readers.is_empty() || shard_readers.keys().any(|shard| shards.contains_key(shard)),
         "the file of --resume is of another cluster"
     );
     let (since_ms, out) =
-        (arguments.since.filter(|_| lanes.is_empty()).unwrap_or(0), &mut BufWriter::new(out));
+        (arguments.since.filter(|_| shard_readers.is_empty()).unwrap_or(0), &mut BufWriter::new(out));
     loop {
-        let save = |lanes: &BTreeMap<ShardId, Lane>, out: &mut dyn Write| -> Result<()> {
+        let save = |shard_readers: &BTreeMap<ShardId, ShardReader>, out: &mut dyn Write| -> Result<()> {
             out.flush()?;
-            let positions: BTreeMap<_, _> =
-                lanes.iter().filter_map(|(shard, lane)| Some((shard.to_string(), lane.position?))).collect();
+            let positions: BTreeMap<_, _> = shard_readers
+                .iter()
+                .filter_map(|(shard, shard_reader)| Some((shard.to_string(), shard_reader.position?)))
+                .collect();
             let Some(path) = &arguments.resume else { return Ok(()) };
             replace_file(path, &serde_json::to_vec(&positions)?)
                 .with_context(|| format!("cannot write {}", path.display()))
         };
-        let printed = print_all(&catalog, &mut lanes, since_ms, out, &save).and_then(|awaited| {
-            save(&lanes, out)?;
+        let printed = print_all(&catalog, &mut shard_readers, since_ms, out, &save).and_then(|awaited| {
+            save(&shard_readers, out)?;
             if !arguments.once {
                 std::thread::sleep(PERIOD);
                 catalog.list_new_log()?;
@@ -115,7 +119,7 @@ pub fn feed(arguments: &FeedArguments, out: &mut dyn Write) -> Result<()> {
                 if !arguments.once && matches!(error.downcast_ref(), Some(ArchiveError::Storage(_))) =>
             {
                 eprintln!("warning: {error}; the feed tries again");
-                lanes.values_mut().for_each(|lane| lane.records = None);
+                shard_readers.values_mut().for_each(|shard_reader| shard_reader.records = None);
                 std::thread::sleep(PERIOD);
             }
             Ok(()) if !arguments.once => {}
@@ -124,7 +128,7 @@ pub fn feed(arguments: &FeedArguments, out: &mut dyn Write) -> Result<()> {
     }
 }
 
-fn read_positions(path: &Path) -> Result<BTreeMap<ShardId, Lane>> {
+fn read_positions(path: &Path) -> Result<BTreeMap<ShardId, ShardReader>> {
     let read = || -> Result<_> {
         let positions: BTreeMap<String, Position> = match std::fs::read(path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
@@ -136,18 +140,20 @@ fn read_positions(path: &Path) -> Result<BTreeMap<ShardId, Lane>> {
         };
         positions
             .into_iter()
-            .map(|(shard, at)| Ok((shard.parse()?, Lane { position: Some(at), ..Lane::default() })))
+            .map(|(shard, at)| {
+                Ok((shard.parse()?, ShardReader { position: Some(at), ..ShardReader::default() }))
+            })
             .collect()
     };
     read().with_context(|| format!("cannot use the positions in {}", path.display()))
 }
 
-type Save<'s> = &'s dyn Fn(&BTreeMap<ShardId, Lane>, &mut dyn Write) -> Result<()>;
+type Save<'s> = &'s dyn Fn(&BTreeMap<ShardId, ShardReader>, &mut dyn Write) -> Result<()>;
 
 /// Prints what the catalog has. Returns the shard for which a move has to wait, if there is one.
 fn print_all(
     catalog: &Catalog,
-    lanes: &mut BTreeMap<ShardId, Lane>,
+    shard_readers: &mut BTreeMap<ShardId, ShardReader>,
     since_ms: u64,
     out: &mut dyn Write,
     save: Save<'_>,
@@ -155,7 +161,7 @@ fn print_all(
     let (shards, mut saved) = (catalog.shards(), Instant::now());
     let mut heads = BTreeMap::new();
     for &shard in shards.keys() {
-        heads.insert(shard, lanes.entry(shard).or_default().head(catalog, shard, since_ms, out)?);
+        heads.insert(shard, shard_readers.entry(shard).or_default().head(catalog, shard, since_ms, out)?);
     }
     while let Some(((at_ms, is_move), shard)) =
         heads.iter().filter_map(|(shard, head)| Some(((*head)?, *shard))).min()
@@ -163,34 +169,38 @@ fn print_all(
         let is_behind = |(other, head): &(&ShardId, &Option<_>)| {
             // A shard that has given away its last slots may not have uploaded its last changes.
             let has_just_gone = |gone_ms: u64| {
-                lanes[*other].complete_ms < gone_ms && wall_clock_ms() < gone_ms + GONE_PATIENCE_MS
+                shard_readers[*other].complete_ms < gone_ms && wall_clock_ms() < gone_ms + GONE_TIMEOUT_MS
             };
-            head.is_none() && lanes[*other].complete_ms < at_ms && shards[*other].is_none_or(has_just_gone)
+            head.is_none()
+                && shard_readers[*other].complete_ms < at_ms
+                && shards[*other].is_none_or(has_just_gone)
         };
         if let Some((behind, _)) = heads.iter().find(|head| is_move && is_behind(head)) {
             return Ok(Some(*behind));
         }
-        let lane = lanes.entry(shard).or_default();
-        lane.print_group(shard, since_ms, out)?;
-        heads.insert(shard, lane.head(catalog, shard, since_ms, out)?);
+        let shard_reader = shard_readers.entry(shard).or_default();
+        shard_reader.print_group(shard, since_ms, out)?;
+        heads.insert(shard, shard_reader.head(catalog, shard, since_ms, out)?);
         if saved.elapsed() > PERIOD {
-            save(lanes, out)?;
+            save(shard_readers, out)?;
             saved = Instant::now();
         }
     }
-    for (shard, lane) in lanes.iter_mut().filter(|(_, lane)| !lane.has_ended) {
-        let gone_ms = shards.get(shard).copied().flatten().filter(|gone_ms| lane.complete_ms < *gone_ms);
-        if gone_ms.is_some_and(|gone_ms| gone_ms >= since_ms && wall_clock_ms() >= gone_ms + GONE_PATIENCE_MS)
+    for (shard, shard_reader) in shard_readers.iter_mut().filter(|(_, shard_reader)| !shard_reader.has_ended)
+    {
+        let gone_ms =
+            shards.get(shard).copied().flatten().filter(|gone_ms| shard_reader.complete_ms < *gone_ms);
+        if gone_ms.is_some_and(|gone_ms| gone_ms >= since_ms && wall_clock_ms() >= gone_ms + GONE_TIMEOUT_MS)
         {
             let why = "the shard has left before it had uploaded its last changes";
             writeln!(out, "{}", json!({ "shard": shard.to_string(), "gap": why }))?;
-            lane.has_ended = true;
+            shard_reader.has_ended = true;
         }
     }
     Ok(None)
 }
 
-impl Lane {
+impl ShardReader {
     /// The time of the next record, and whether it is of a move.
     fn head(
         &mut self,
@@ -214,15 +224,15 @@ impl Lane {
             };
             self.records = None;
             let own = self.position.map(|(number, ..)| number);
-            let Some(stretch) =
-                catalog.of_shard(shard).find(|stretch| own.is_none_or(|own| stretch.id.number >= own))
+            let Some(timeline) =
+                catalog.of_shard(shard).find(|timeline| own.is_none_or(|own| timeline.id.number >= own))
             else {
                 return Ok(None);
             };
-            let from = self.place(stretch, since_ms, &mut gap)?;
-            // Of a later stretch, too, which may have no log yet.
-            self.complete_ms = catalog.of_shard(shard).map(Stretch::last_ms).max().unwrap_or_default();
-            let rest = &stretch.pieces[stretch.pieces.partition_point(|piece| piece.end <= from)..];
+            let from = self.place(timeline, since_ms, &mut gap)?;
+            // Of a later timeline, too, which may have no log yet.
+            self.complete_ms = catalog.of_shard(shard).map(Timeline::last_ms).max().unwrap_or_default();
+            let rest = &timeline.chunks[timeline.chunks.partition_point(|chunk| chunk.end <= from)..];
             if let Some(run) = rest.chunk_by(|one, next| one.end == next.first).next() {
                 match damage {
                     _ if from < run[0].first => {
@@ -230,17 +240,17 @@ impl Lane {
                     }
                     Some(error) => self.skip_to(run[0].end, &error.to_string(), &mut gap)?,
                     None => {
-                        let pieces = stretch.between(from, run[run.len() - 1].end)?;
-                        self.records = Some(Records::new(&catalog.objects, stretch.id, &pieces));
+                        let chunks = timeline.between(from, run[run.len() - 1].end)?;
+                        self.records = Some(Records::new(&catalog.objects, timeline.id, &chunks));
                     }
                 }
                 continue;
             }
-            if let Some(said) = stretch.complete.as_ref().filter(|_| stretch.check_end().is_err()) {
+            if let Some(said) = timeline.complete.as_ref().filter(|_| timeline.check_end().is_err()) {
                 self.skip_to(Lsn(said.lsn), "their objects are missing", &mut gap)?;
             }
             let Some(next) =
-                catalog.of_shard(shard).find(|next| next.id > stretch.id && !next.pieces.is_empty())
+                catalog.of_shard(shard).find(|next| next.id > timeline.id && !next.chunks.is_empty())
             else {
                 return Ok(None);
             };
@@ -265,39 +275,39 @@ impl Lane {
         Ok(())
     }
 
-    /// Where reading goes on in this stretch.
+    /// Where reading goes on in this timeline.
     fn place(
         &mut self,
-        stretch: &Stretch,
+        timeline: &Timeline,
         since_ms: u64,
         gap: &mut dyn FnMut(&str) -> std::io::Result<()>,
     ) -> Result<Lsn> {
         let notes_from = |at_ms: u64| {
-            let has_notes = |piece: &&Piece| piece.name.newest_ms.saturating_add(NOTE_LASTS_MS) >= at_ms;
-            stretch.pieces.iter().find(has_notes).map_or(stretch.end(), |piece| piece.first)
+            let has_notes = |chunk: &&Chunk| chunk.name.newest_ms.saturating_add(NOTE_LASTS_MS) >= at_ms;
+            timeline.chunks.iter().find(has_notes).map_or(timeline.end(), |chunk| chunk.first)
         };
         let Some((number, lsn, epoch)) = self.position else {
-            if stretch.pieces.is_empty() {
-                // The beginning of a stretch that is new may not be known yet.
-                return Ok(stretch.end());
+            if timeline.chunks.is_empty() {
+                // The beginning of a timeline that is new may not be known yet.
+                return Ok(timeline.end());
             }
             let mut from = notes_from(since_ms);
-            if from == stretch.first() {
+            if from == timeline.first() {
                 // The log that an index needs is missing if it begins later.
-                let needed = stretch.indexes.first().filter(|index| index.at_ms >= since_ms);
+                let needed = timeline.indexes.first().filter(|index| index.at_ms >= since_ms);
                 from = needed.map_or(from, |index| index.from.min(from));
             }
-            (self.position, self.read) = (Some((stretch.id.number, from.0, 0)), Some(from));
+            (self.position, self.read) = (Some((timeline.id.number, from.0, 0)), Some(from));
             return Ok(from);
         };
-        if number != stretch.id.number {
+        if number != timeline.id.number {
             gap(
                 "the archive no longer has the changes that are next: they are older than archive-keep, or it was emptied",
             )?;
             *self = Self::default();
-            return self.place(stretch, since_ms, gap);
+            return self.place(timeline, since_ms, gap);
         }
-        let newer = stretch.pieces.get(stretch.pieces.partition_point(|piece| piece.name.epoch.0 <= epoch));
+        let newer = timeline.chunks.get(timeline.chunks.partition_point(|chunk| chunk.name.epoch.0 <= epoch));
         if let Some(newer) = newer.filter(|newer| epoch > 0 && newer.first.0 < lsn) {
             gap(&format!(
                 "the changes from LSN {} on that were printed were lost in a failover",
@@ -307,9 +317,9 @@ impl Lane {
             return Ok(newer.first);
         }
         let before = || {
-            stretch.piece_before(Lsn(lsn)).map_or(Lsn(lsn), |piece| {
-                notes_from(stretch.piece_before(piece.first).map_or(0, |before| before.name.newest_ms))
-                    .min(piece.first)
+            timeline.chunk_before(Lsn(lsn)).map_or(Lsn(lsn), |chunk| {
+                notes_from(timeline.chunk_before(chunk.first).map_or(0, |before| before.name.newest_ms))
+                    .min(chunk.first)
             })
         };
         Ok(*self.read.get_or_insert_with(before))

@@ -1,7 +1,7 @@
 //! The `holdfast` command: a local cluster (`up`, `down`), the state of a cluster (`status`), keys from
-//! elsewhere (`import`), past moments (`restore`, `undo`, `mark`, `backup`, `feed`), the offline log tool
-//! (`wal`), slots and recovery of a cluster (`cluster`), damaged logs (`salvage`). It is a library, so that
-//! the tests run the same entry point. Modules in layer order, lowest first.
+//! elsewhere (`import`), past moments (`restore`, `undo`, `restore_point`, `backup`, `feed`), the offline log
+//! tool (`wal`), slots and recovery of a cluster (`cluster`), damaged logs (`salvage`). It is a library, so
+//! that the tests run the same entry point. Modules in layer order, lowest first.
 
 /// Keeps the files that the program makes from other users.
 mod permissions;
@@ -13,22 +13,22 @@ pub mod nodes;
 mod print;
 /// A progress bar for reading a log.
 mod progress;
+/// Notes Ctrl-C and SIGTERM.
+mod interrupt;
 /// Finds a cluster's archive, and has its masters bring it up to date.
 mod archives;
 /// The words by which `wal diff` names an accident for `undo`.
 mod accident;
 /// `holdfast wal`: the offline log tool.
 mod wal;
-/// `holdfast up` and `holdfast down`: a local cluster.
-mod up;
 /// `holdfast status`: the state of a running cluster.
 mod status;
 /// `holdfast import`: copies keys into a cluster.
 mod import;
 /// `holdfast restore` and `holdfast undo`: bring back a past moment, or what an accident has removed.
 mod restore;
-/// `holdfast mark`: names the present moment.
-mod mark;
+/// `holdfast restore-point`: names the present moment.
+mod restore_point;
 /// `holdfast backup`: one backup of a running cluster.
 mod backup;
 /// `holdfast archive`: has the masters check and mend their archive.
@@ -37,6 +37,8 @@ mod archive_repair;
 mod feed;
 /// `holdfast cluster`: moves slots between masters, and recovers a cluster that has lost a majority for good.
 mod cluster;
+/// `holdfast up` and `holdfast down`: a local cluster.
+mod up;
 /// `holdfast salvage`: repairs a damaged log, or lets its node go on without the lost part.
 mod salvage;
 /// Manual pages and completions, for packages.
@@ -74,7 +76,7 @@ enum Verb {
     /// Make one backup of a running cluster, as of one moment
     Backup(backup::BackupArguments),
     /// Give the present moment a name in the archive, exactly over all shards
-    Mark(mark::MarkArguments),
+    RestorePoint(restore_point::RestorePointArguments),
     /// Have the masters read their whole archive, and mend what is wrong there
     Archive(archive_repair::ArchiveArguments),
     /// Print every change in the archive as a line of JSON, and wait for more
@@ -100,14 +102,14 @@ enum Verb {
 
 /// Entry point of the `holdfast` command.
 pub fn main() -> ExitCode {
-    let words = holdfast_server::config::secrets::command_line();
+    let args = holdfast_server::config::secrets::command_line();
     permissions::keep_new_files_private();
-    if let [name, arguments @ ..] = &words[..]
+    if let [name, arguments @ ..] = &args[..]
         && Path::new(name).ends_with(holdfast_server::config::secrets::SERVER_NAME)
     {
         return holdfast_server::main(arguments.to_vec());
     }
-    let done = match Arguments::parse_from(words).verb {
+    let done = match Arguments::parse_from(args).verb {
         Verb::Server { arguments } => return holdfast_server::main(arguments),
         Verb::WriteManuals { folder } => {
             permissions::as_started(|| manuals::write(Arguments::command(), &folder))
@@ -123,8 +125,8 @@ pub fn main() -> ExitCode {
         Verb::Undo(arguments) => restore::undo(&arguments),
         Verb::Backup(arguments) => backup::backup(&arguments),
         Verb::Archive(arguments) => archive_repair::archive(&arguments),
-        Verb::Mark(arguments) if arguments.keep.is_some() => backup::kept_mark(&arguments),
-        Verb::Mark(arguments) => mark::mark(&arguments),
+        Verb::RestorePoint(arguments) if arguments.keep.is_some() => backup::kept_restore_point(&arguments),
+        Verb::RestorePoint(arguments) => restore_point::restore_point(&arguments),
         Verb::Feed(arguments) => feed::feed(&arguments, &mut std::io::stdout().lock()),
         Verb::Cluster(arguments) => {
             cluster::cluster(&arguments, &mut std::io::stdin().lock(), &mut std::io::stdout().lock())

@@ -59,7 +59,7 @@ impl NodeClient {
         connection.set_write_timeout(Some(timeout))?;
         let mut client =
             Self { connection, host: host.to_owned(), port, uses_tls: login.uses_tls(), address };
-        match login.auth_command().map(|words| client.call::<()>(&words)) {
+        match login.auth_command().map(|args| client.call::<()>(&args)) {
             // While a first password is being set, some nodes have none yet.
             Some(Err(error)) if !error.to_string().contains("without any password configured") => Err(error),
             _ => Ok(client),
@@ -86,19 +86,19 @@ impl NodeClient {
     ///
     /// # Errors
     /// When the connection fails or the node answers with an error, which the message quotes.
-    pub fn call<T: redis::FromRedisValue>(&mut self, words: &[&str]) -> Result<T> {
-        self.call_with(words, &[])
+    pub fn call<T: redis::FromRedisValue>(&mut self, args: &[&str]) -> Result<T> {
+        self.call_with(args, &[])
     }
 
     /// Sends a command whose last arguments (`payloads`) are binary. Error messages do not quote these.
     ///
     /// # Errors
     /// As [`Self::call`].
-    pub fn call_with<T: redis::FromRedisValue>(&mut self, words: &[&str], payloads: &[&[u8]]) -> Result<T> {
-        let mut command = redis::cmd(words[0]);
-        command.arg(&words[1..]).arg(payloads);
+    pub fn call_with<T: redis::FromRedisValue>(&mut self, args: &[&str], payloads: &[&[u8]]) -> Result<T> {
+        let mut command = redis::cmd(args[0]);
+        command.arg(&args[1..]).arg(payloads);
         command.query(&mut self.connection).map_err(|error: redis::RedisError| {
-            let what = format!("{} to {} failed", to_text(words), self.address);
+            let what = format!("{} to {} failed", to_text(args), self.address);
             match error.code() {
                 Some("NOAUTH") => {
                     anyhow!("{what}: NOAUTH: give the password with --password or HOLDFAST_PASSWORD, and perhaps --user")
@@ -205,8 +205,8 @@ impl NodeClient {
     ///
     /// # Errors
     /// As [`Self::call`].
-    pub fn fields(&mut self, words: &[&str]) -> Result<BTreeMap<String, String>> {
-        Ok(parse_fields(&self.call::<String>(words)?))
+    pub fn fields(&mut self, args: &[&str]) -> Result<BTreeMap<String, String>> {
+        Ok(parse_fields(&self.call::<String>(args)?))
     }
 
     /// Has this node meet another one, and returns when both are in one cluster.
@@ -258,11 +258,11 @@ pub fn writable_node(address: &str, login: &Login) -> Result<(String, u16)> {
 }
 
 /// A command as text, without its passwords.
-fn to_text(words: &[&str]) -> String {
-    let bytes: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
+fn to_text(args: &[&str]) -> String {
+    let bytes: Vec<&[u8]> = args.iter().map(|word| word.as_bytes()).collect();
     let hidden = secrets::password_positions(&bytes);
-    let words = words.iter().enumerate().filter(|(index, _)| !hidden.contains(index));
-    words.map(|(_, word)| *word).collect::<Vec<_>>().join(" ")
+    let args = args.iter().enumerate().filter(|(index, _)| !hidden.contains(index));
+    args.map(|(_, word)| *word).collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]

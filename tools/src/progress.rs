@@ -24,11 +24,11 @@ pub struct WalkProgress {
 
 impl WalkProgress {
     /// Progress through all segments that were found. The end of an open log is not known yet, so its durable
-    /// mark is used.
+    /// watermark is used.
     pub fn through(found: &FoundLog) -> Self {
         let first_lsn = found.segments.first().map_or(Lsn::ZERO, |segment| segment.header.first_lsn);
         let last_lsn = found.segments.last().map_or(Lsn::ZERO, |segment| segment.header.first_lsn);
-        let end_lsn = last_lsn.max(found.mark.durable_lsn);
+        let end_lsn = last_lsn.max(found.watermark.durable_lsn);
         Self {
             first_lsn,
             length: end_lsn.0.saturating_sub(first_lsn.0),

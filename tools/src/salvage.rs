@@ -87,7 +87,7 @@ pub fn salvage(arguments: &SalvageArguments, out: &mut dyn Write) -> Result<()> 
             dir.display()
         );
     } else if losses.need_no_salvage() && losses.harmless.is_empty() {
-        bail!("the log in {} is sound: start the node", dir.display());
+        bail!("the log in {} is valid: start the node", dir.display());
     }
     if !losses.is_interrupted {
         write!(out, "{}", describe_losses(losses, salvage.keys()))?;
@@ -213,7 +213,7 @@ fn repair_from_member(dir: &Path, other: &Path, out: &mut dyn Write) -> Result<(
         "there is damage that --with does not repair. `holdfast salvage {}`, without --with, shows it",
         dir.display()
     );
-    ensure!(!repaired.places.is_empty(), "the log in {} is sound: start the node", dir.display());
+    ensure!(!repaired.places.is_empty(), "the log in {} is valid: start the node", dir.display());
     writeln!(
         out,
         "\nDone, nothing is lost: start the node. If the other member is damaged, too, it repairs itself with this node's help."
@@ -244,14 +244,14 @@ fn others(dir: &Path, out: &mut dyn Write) -> Result<Option<Vec<OtherMember>>> {
         }
     };
     let registry = &group.known().registry;
-    let Some((shard, register)) = registry.shard_of(identity.node) else { return Ok(Some(Vec::new())) };
+    let Some((shard, shard_config)) = registry.shard_of(identity.node) else { return Ok(Some(Vec::new())) };
     let members =
         registry.nodes.values().filter(|record| record.shard == shard && record.id != identity.node);
     let other = |record: &NodeRecord| {
         let address = show::address(record).parse::<SocketAddr>();
         OtherMember {
             name: format!("{} ({})", show::address(record), record.id),
-            is_in_sync: register.in_sync.contains(&record.id),
+            is_in_sync: shard_config.in_sync.contains(&record.id),
             answers: address
                 .is_ok_and(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok()),
         }

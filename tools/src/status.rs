@@ -9,7 +9,7 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use holdfast_ids::Cause;
 use holdfast_server::health::node_line::Fields;
-use holdfast_server::health::report::{Figures, Node};
+use holdfast_server::health::report::{Node, NodeStats};
 use holdfast_server::health::state::{self, Answer, ClusterState, NoAnswer};
 use holdfast_server::health::{safety, summary};
 
@@ -75,7 +75,7 @@ pub(crate) fn ask(host: &str, port: u16, login: &Login) -> Result<ClusterState> 
     // A user without the right to ask this would find all nodes dead.
     if !entry.is_in_cluster_mode()? {
         entry.check_own_port()?;
-        return Ok(ClusterState::of_lone_node(host, port, entry.fields(&["INFO", "everything"])?));
+        return Ok(ClusterState::for_lone_node(host, port, entry.fields(&["INFO", "everything"])?));
     }
     let info = entry.fields(&["CLUSTER", "INFO"])?;
     let is_copy = info.get("cluster_down_reason").is_some_and(|reason| reason == Cause::CopyOfNode.name());
@@ -108,10 +108,10 @@ fn fields_of(line: &NodeLine, login: &Login) -> Result<Answer> {
         return Ok(Err(NoAnswer::AnotherNode));
     }
     let mut all = Fields::new();
-    for words in [["INFO", "everything"], ["CLUSTER", "INFO"]] {
+    for args in [["INFO", "everything"], ["CLUSTER", "INFO"]] {
         let left = deadline.saturating_duration_since(Instant::now());
         client.set_answer_timeout(left.max(Duration::from_millis(1)))?;
-        all.extend(client.fields(&words)?);
+        all.extend(client.fields(&args)?);
     }
     Ok(Ok(all))
 }
@@ -145,10 +145,13 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
     text.extend(memory(&cluster.nodes).map(|memory| format!("memory   {memory}\n")));
     text.extend(disk(&cluster.nodes).map(|disk| format!("disk     {disk}\n")));
     text.extend(summary::archive(&cluster.nodes).map(|archive| format!("archive  {archive}\n")));
-    for (node, figures) in figures(&cluster.nodes).filter(|(_, figures)| !figures.set_aside.is_empty()) {
-        text += &format!("aside    {}  {}: may hold deleted values\n", node.address, figures.set_aside);
+    for (node, stats) in stats(&cluster.nodes).filter(|(_, stats)| !stats.quarantine.is_empty()) {
+        text += &format!(
+            "kept     {}  quarantined in {}: may hold deleted values\n",
+            node.address, stats.quarantine
+        );
     }
-    let certificates = figures(&cluster.nodes).filter_map(|(_, figures)| figures.certificate_ends_at);
+    let certificates = stats(&cluster.nodes).filter_map(|(_, stats)| stats.certificate_ends_at);
     text.extend(
         certificates.min().map(|end| format!("tls      certificates last until {}\n", safety::date(end))),
     );
@@ -166,7 +169,7 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
             },
         );
     }
-    let with_old_secret = figures(&cluster.nodes).map(|(_, figures)| figures.nodes_with_old_secret).max();
+    let with_old_secret = stats(&cluster.nodes).map(|(_, stats)| stats.nodes_with_old_secret).max();
     if let Some(count) = with_old_secret.filter(|count| *count > 0) {
         text += &format!("secret   being changed; nodes that may have only the old one: {count}\n");
     }
@@ -201,31 +204,28 @@ fn ways_out(cluster: &ClusterState) -> String {
     cluster.nodes.iter().filter(waits).map(line).collect()
 }
 
-fn figures(nodes: &[Node]) -> impl Iterator<Item = (&Node, &Figures)> {
-    nodes.iter().filter_map(|node| Some((node, node.figures.as_ref()?)))
+fn stats(nodes: &[Node]) -> impl Iterator<Item = (&Node, &NodeStats)> {
+    nodes.iter().filter_map(|node| Some((node, node.stats.as_ref()?)))
 }
 
 /// The node whose memory is fullest.
 fn memory(nodes: &[Node]) -> Option<String> {
-    let (node, figures) =
-        figures(nodes).max_by_key(|(_, figures)| (figures.memory_percent(), figures.used_memory))?;
-    Some(match figures.memory_percent() {
+    let (node, stats) = stats(nodes).max_by_key(|(_, stats)| (stats.memory_percent(), stats.used_memory))?;
+    Some(match stats.memory_percent() {
         Some(percent) => format!("up to {percent} % of maxmemory used ({})", node.address),
-        None => format!(
-            "up to {} used ({}); there is no maxmemory",
-            human_bytes(figures.used_memory),
-            node.address
-        ),
+        None => {
+            format!("up to {} used ({}); there is no maxmemory", human_bytes(stats.used_memory), node.address)
+        }
     })
 }
 
 /// The node whose disk has the least room.
 fn disk(nodes: &[Node]) -> Option<String> {
-    let room = |(node, figures): (&Node, &Figures)| {
-        let (free, needed) = (figures.disk_free_bytes?, figures.checkpoint_needs_bytes?);
+    let room = |(node, stats): (&Node, &NodeStats)| {
+        let (free, needed) = (stats.disk_free_bytes?, stats.checkpoint_needs_bytes?);
         Some((i128::from(free) - i128::from(needed), free, needed, node.address.clone()))
     };
-    let (_, free, needed, address) = figures(nodes).filter_map(room).min()?;
+    let (_, free, needed, address) = stats(nodes).filter_map(room).min()?;
     Some(format!("{} free ({address}); a checkpoint may need {}", human_bytes(free), human_bytes(needed)))
 }
 
@@ -274,12 +274,12 @@ mod tests {
             behind_bytes: (!is_master).then_some(0),
             state: if is_master { "ok" } else { "in sync" }.into(),
             is_well: true,
-            figures: Some(Figures {
+            stats: Some(NodeStats {
                 used_memory: 3 << 30,
                 maxmemory: 8 << 30,
                 disk_free_bytes: Some((100 - number as u64) << 30),
                 checkpoint_needs_bytes: Some(3 << 30),
-                ..Figures::default()
+                ..NodeStats::default()
             }),
             ..Node::default()
         }

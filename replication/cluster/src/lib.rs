@@ -26,11 +26,11 @@
 //!    Feed [`Input::HoldsKeys`] when it changes, and [`Input::OwnRecord`] when this node learns its own
 //!    address (the local address of a bus connection will do). `now_ms` is a monotonic clock that starts well
 //!    above 0 (0 means "never" in [`Liveness`]).
-//! 3. Act on [`Outputs`] field by field: publish the view, log the events, carry out the [`Order`]s, propose,
-//!    send, answer. A message to a node goes to the address that the registry has for it; a message that
-//!    cannot be sent is dropped. Changes are proposed through the metadata leader (forwarded if that is
+//! 3. Act on [`Outputs`] field by field: publish the view, log the events, carry out the [`Action`]s,
+//!    propose, send, answer. A message to a node goes to the address that the registry has for it; a message
+//!    that cannot be sent is dropped. Changes are proposed through the metadata leader (forwarded if that is
 //!    another node).
-//! 4. Pass on what clients ask for as [`Input::Asked`]. The display text of an [`AskError`] is the text of
+//! 4. Pass on what clients ask for as [`Input::Asked`]. The display text of an [`AdminError`] is the text of
 //!    the error reply.
 //!
 //! # Where a judgement is
@@ -61,27 +61,27 @@
 //!    the other voters at once.
 //! 2. A majority of voters suspects the node: [`Event::Failed`], which the voters broadcast.
 //! 3. The metadata leader's core proposes [`Change::BeginElection`].
-//! 4. Once that is committed, every member of the shard gets [`Order::Fence`]. Its driver stops taking frames
-//!    of the old epoch and feeds `LogReport` with `fence` at the new one. Gossip carries these positions to
-//!    the leader.
+//! 4. Once that is committed, every member of the shard gets [`Action::Fence`]. Its driver stops taking
+//!    frames of the old epoch and feeds `LogReport` with `fence` at the new one. Gossip carries these
+//!    positions to the leader.
 //! 5. When all living members have answered, or after a time limit, the leader proposes [`Change::Promote`]
 //!    of the freshest member. It waits until the old master can no longer serve ([`lease`]).
-//! 6. Once that is committed, every member of the shard gets [`Order::Role`].
+//! 6. Once that is committed, every member of the shard gets [`Action::Role`].
 //!
 //! Everything needed to go on is in the registry and in the positions that members repeat with each message,
 //! so a new metadata leader can finish a failover that another one began.
 //!
 //! # A planned failover
 //!
-//! 1. [`Ask::Failover`] on the replica leads to [`Change::BeginHandover`].
-//! 2. The master gets [`Order::PauseWrites`], answers with [`Input::WritesPaused`] and tells the replica
+//! 1. [`AdminRequest::Failover`] on the replica leads to [`Change::BeginHandover`].
+//! 2. The master gets [`Action::PauseWrites`], answers with [`Input::WritesPaused`] and tells the replica
 //!    where its log ends.
 //! 3. When the replica has applied the log up to that end, as its `LogReport` show, it proposes
 //!    [`Change::Promote`].
-//! 4. Both get [`Order::Role`], and the old master gets [`Order::ResumeWrites`].
+//! 4. Both get [`Action::Role`], and the old master gets [`Action::ResumeWrites`].
 //!
-//! When this takes too long, [`Change::AbortHandover`] and the promotion compete for one register, and writes
-//! resume only after the abort was committed.
+//! When this takes too long, [`Change::AbortHandover`] and the promotion compete for one shard config, and
+//! writes resume only after the abort was committed.
 //!
 //! # Not here
 //!
@@ -92,7 +92,7 @@ extern crate std;
 
 /// How far replicas are, and which of them should be in the in-sync set.
 pub mod in_sync;
-/// The metadata state machine: members, slots, registers and voters; `apply(Change) → Outcome`.
+/// The metadata state machine: members, slots, shard configs and voters; `apply(Change) → Outcome`.
 pub mod registry;
 /// Messages between nodes, failure detection, and the view that clients get.
 pub mod gossip;
@@ -117,13 +117,13 @@ pub use gossip::message::{
     SyncedLog, Whereabouts,
 };
 pub use gossip::view::{
-    DownReason, Figures, Health, Liveness, NodeView, Owner, Routes, ShardRoute, ShardView, View,
+    ClusterStats, DownReason, Health, Liveness, NodeView, Owner, Routes, ShardRoute, ShardView, View,
 };
 pub use in_sync::keeper::InSyncKeeper;
 pub use in_sync::{Ack, SetChange, WriteAck};
-pub use interface::actions::{Done, Job, Order, Role, SlotContents, Work};
+pub use interface::actions::{Action, Done, Job, Role, SlotContents, Work};
 pub use interface::events::Event;
-pub use interface::requests::{Ask, AskError, Failover, ProposalError, Ticket};
+pub use interface::requests::{AdminError, AdminRequest, Failover, ProposalError, Ticket};
 pub use interface::{Destination, GroupPart, Input, Outputs, OwnRecord, Send, Settings};
 pub use machine::Cluster;
 pub use membership::join::Target;
@@ -132,6 +132,6 @@ pub use registry::Registry;
 pub use registry::change::{Change, Expected, NodeAddress, NodeRecord, Outcome, Refusal, SetMember};
 pub use registry::delta::{RegistryDelta, RegistryHistory};
 pub use registry::durations::Durations;
-pub use registry::shard_config::{Pending, ShardRegister};
+pub use registry::shard_config::{Pending, ShardConfig};
 pub use registry::slot_table::SlotTable;
 pub use registry::start_claim::StartClaim;

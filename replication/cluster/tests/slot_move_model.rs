@@ -16,7 +16,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use holdfast_cluster::slots::outcome::{MoveOutcome, move_outcome, voiding_change};
-use holdfast_cluster::{Change, Expected, NodeAddress, NodeRecord, Outcome, Registry, ShardRegister};
+use holdfast_cluster::{Change, Expected, NodeAddress, NodeRecord, Outcome, Registry, ShardConfig};
 use holdfast_ids::{ClusterId, Epoch, Incarnation, NodeId, ShardId, SlotId, SlotRange, Zone};
 
 /// What keeps a moving slot safe. When one protection is switched off, a fault must be found.
@@ -24,10 +24,10 @@ use holdfast_ids::{ClusterId, Epoch, Incarnation, NodeId, ShardId, SlotId, SlotR
 enum Protection {
     /// The source closes the slot before it asks for the change of owner.
     ClosedFirst,
-    /// The change is void when the source's register is not as it was when the slot was closed.
-    SourceRegister,
-    /// The change is void when the target's register is not as it was when the target had everything.
-    TargetRegister,
+    /// The change is void when the source's shard config is not as it was when the slot was closed.
+    SourceConfig,
+    /// The change is void when the target's shard config is not as it was when the target had everything.
+    TargetConfig,
     /// The target has everything only when it is committed there.
     CommittedFirst,
     /// The source serves the slot again only when the change can no longer take effect.
@@ -39,8 +39,8 @@ enum Protection {
 impl Protection {
     const ALL: [Self; 6] = [
         Self::ClosedFirst,
-        Self::SourceRegister,
-        Self::TargetRegister,
+        Self::SourceConfig,
+        Self::TargetConfig,
         Self::CommittedFirst,
         Self::SourceKnowsOutcome,
         Self::TargetKnowsOutcome,
@@ -68,13 +68,13 @@ enum Part {
     Nothing,
     /// Source: the slot is copied while clients use it.
     Copying,
-    /// Source: the slot is closed. The register of its shard was like this.
+    /// Source: the slot is closed. The shard config of its shard was like this.
     Closed(Expected),
     /// Source: it has asked for the change of owner.
     Proposed(Expected),
     /// Target: the slot's keys arrive, and are hidden.
     Receiving,
-    /// Target: it has told the source that it has everything. The register of its shard was like this.
+    /// Target: it has told the source that it has everything. The shard config of its shard was like this.
     Agreed(Expected),
 }
 
@@ -230,7 +230,7 @@ impl State {
         }
     }
 
-    fn register(&self, n: usize) -> &ShardRegister {
+    fn shard_config(&self, n: usize) -> &ShardConfig {
         &self.registry.shards[&shard(n)]
     }
 
@@ -278,7 +278,7 @@ impl State {
             let owns = self.masters[n].is_some_and(|master| master.owns);
             key.extend([part, u64::from(owns), u64::from(self.logs[n]), u64::from(self.committed[n])]);
             key.extend(seen.map_or([0; 4], numbers));
-            key.extend(numbers(self.register(n).expected()));
+            key.extend(numbers(self.shard_config(n).expected()));
         }
         let of_proposal =
             |proposal: &Proposal| (proposal.from as u64, numbers(proposal.source), numbers(proposal.target));
@@ -338,11 +338,11 @@ impl Model {
     fn decide(&self, s: &mut State, event: Event, place: usize) -> Option<()> {
         let Proposal { from, mut source, mut target } = s.proposals.remove(place);
         let proposed = Part::Proposed(source);
-        if self.is_off(Protection::SourceRegister) {
-            source = s.register(from).expected();
+        if self.is_off(Protection::SourceConfig) {
+            source = s.shard_config(from).expected();
         }
-        if self.is_off(Protection::TargetRegister) {
-            target = s.register(1 - from).expected();
+        if self.is_off(Protection::TargetConfig) {
+            target = s.shard_config(1 - from).expected();
         }
         let (slots, to) = (vec![slot()], shard(1 - from));
         let is_done = s.apply(&Change::MoveSlots { slots, from: shard(from), source, to, target });
@@ -356,8 +356,9 @@ impl Model {
 
     /// The shard gets a master, or an election that will give it one.
     fn change_master(s: &mut State, event: Event, n: usize) -> Option<()> {
-        let register = s.register(n);
-        let (shard, expected, is_electing) = (shard(n), register.expected(), register.pending.is_some());
+        let shard_config = s.shard_config(n);
+        let (shard, expected, is_electing) =
+            (shard(n), shard_config.expected(), shard_config.pending.is_some());
         if event == Event::BeginElection {
             // It can end only when the master has ended.
             need(!is_electing && (s.masters[n].is_none() || s.left.crashes > 0))?;
@@ -365,11 +366,11 @@ impl Model {
         }
         need(s.masters[n].is_none())?;
         let change = if event == Event::Promote {
-            Change::Promote { shard, expected, master: *register.replicas.first()? }
+            Change::Promote { shard, expected, master: *shard_config.replicas.first()? }
         } else {
             need(!is_electing)?;
             let NodeRecord { id, address, zone, incarnation, no_failover, .. } =
-                s.registry.nodes[&register.master].clone();
+                s.registry.nodes[&shard_config.master].clone();
             Change::UpdateNode {
                 node: id,
                 address,
@@ -416,7 +417,7 @@ impl Model {
     fn act(&self, s: &mut State, event: Event, n: usize) -> Option<()> {
         let Master { owns, part } = s.masters[n]?;
         let (other, target) = (1 - n, s.masters[1 - n]);
-        let is_electing = s.register(n).pending.is_some();
+        let is_electing = s.shard_config(n).pending.is_some();
         match event {
             Event::Write => {
                 need(self.serves(s, n) && s.left.writes > 0)?;
@@ -449,7 +450,7 @@ impl Model {
             }
             Event::Close => {
                 need(part == Part::Copying && !is_electing)?;
-                s.take_part(n, owns, Part::Closed(s.register(n).expected()));
+                s.take_part(n, owns, Part::Closed(s.shard_config(n).expected()));
             }
             Event::Reopen => {
                 need(matches!(part, Part::Closed(_)))?;
@@ -458,10 +459,12 @@ impl Model {
             Event::Propose => {
                 let Part::Closed(source) = part else { return None };
                 let target = target.filter(|target| target.part == Part::Receiving)?;
-                need(s.left.moves > 0 && s.register(other).pending.is_none() && s.logs[other] == s.logs[n])?;
+                need(
+                    s.left.moves > 0 && s.shard_config(other).pending.is_none() && s.logs[other] == s.logs[n],
+                )?;
                 need(s.committed[other] == s.logs[other] || self.is_off(Protection::CommittedFirst))?;
                 s.left.moves -= 1;
-                let agreed = s.register(other).expected();
+                let agreed = s.shard_config(other).expected();
                 s.proposals.push(Proposal { from: n, source, target: agreed });
                 s.take_part(n, owns, Part::Proposed(source));
                 s.take_part(other, target.owns, Part::Agreed(agreed));

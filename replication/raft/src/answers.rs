@@ -99,24 +99,24 @@ async fn answer_in(run: &Run, question: Question) -> Answer {
 /// Waits until something is new for a node that has this, or for a while.
 async fn news(run: &Run, having: &Having) -> Answer {
     let mut state = run.watch();
-    let until_ms = platform::now_ms() + run.settings.feed_pause_ms();
+    let until_ms = platform::now_ms() + run.settings.sync_pause_ms();
     loop {
         let registry = state.borrow_and_update().registry.clone();
         // In a small cluster the leader sends the registry to all nodes through Raft. Only a node that it
         // does not reach stays behind.
         let is_behind = having.version > 0 && having.version < registry.version;
         if registry.standbys.is_none() && !is_behind {
-            return Answer::NotFed;
+            return Answer::NoSync;
         }
         // A node that is fed itself does not pass on who leads. Otherwise two such nodes could go on telling
         // each other of a leader that has failed.
-        let leader = run.leader().filter(|_| !run.feed.is_fed() && run.has_leader());
-        if let Some(news) = run.feed.news_for(having, leader) {
+        let leader = run.leader().filter(|_| !run.sync_client.uses_sync() && run.has_leader());
+        if let Some(news) = run.sync_client.news_for(having, leader) {
             return Answer::News(Box::new(news));
         }
         let wait_ms = until_ms.saturating_sub(platform::now_ms());
         if !matches!(platform::within_ms(wait_ms, state.changed()).await, Some(Ok(()))) {
-            return Answer::News(Box::new(run.feed.no_news(leader)));
+            return Answer::News(Box::new(run.sync_client.no_news(leader)));
         }
     }
 }

@@ -142,7 +142,7 @@ impl LeaderWatch {
             return metrics.millis_since_quorum_ack.is_some_and(|ms| ms < settings.lease_ms() + slow_ms);
         }
         let last = self.last.lock();
-        !last.has_ended && platform::now_ms() < last.heard_ms + settings.patience_ms() + slow_ms
+        !last.has_ended && platform::now_ms() < last.heard_ms + settings.timeout_ms() + slow_ms
     }
 }
 
@@ -212,7 +212,7 @@ fn is_due(leader_watch: &LeaderWatch, metrics: &Metrics, settings: Settings) -> 
     let (silent_ms, turn_ms) = match ended_leader {
         // Raft's members vote for no other leader before that.
         Some(_) => (settings.raft_lease_ms(), TURN_MS),
-        None => (settings.patience_ms() + Settings::slow_silence_ms(&leader_watch.disk), settings.turn_ms()),
+        None => (settings.timeout_ms() + Settings::slow_silence_ms(&leader_watch.disk), settings.turn_ms()),
     };
     leader_watch.is_vacant_since(silent_ms + turn_ms * turn(metrics, ended_leader))
 }

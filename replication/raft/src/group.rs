@@ -215,7 +215,7 @@ impl MetadataGroup {
     pub fn on_gossip(&self, header: &Header) {
         if let Some(run) = self.run().filter(|run| run.cluster == header.cluster) {
             run.note_heard(header.sender);
-            run.feed.on_gossip(header.sender, header.registry_version);
+            run.sync_client.on_gossip(header.sender, header.registry_version);
         }
     }
 

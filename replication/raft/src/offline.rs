@@ -124,8 +124,9 @@ fn read_known(store: &LogStore) -> Result<KnownMetadata, GroupError> {
             EntryPayload::Blank => {}
         }
     }
-    if let Some(fed) = store.fed().filter(|fed| fed.registry.is_founded() && fed.entry > last) {
-        (registry, last) = (Registry::clone(&fed.registry), fed.entry);
+    if let Some(synced) = store.synced().filter(|synced| synced.registry.is_founded() && synced.entry > last)
+    {
+        (registry, last) = (Registry::clone(&synced.registry), synced.entry);
         membership = None;
     }
     let voting = membership.map_or_else(Vec::new, |membership| {

@@ -136,7 +136,7 @@ async fn ask(run: &Run, member: NodeId, change: &LoggedChange) -> Attempt {
     let mut client = run.clients.client_for(&RaftMember::new(member));
     // The host of a process that stands still accepts connections, and then no hello comes.
     let falls_silent = async {
-        platform::sleep_ms(run.settings.patience_ms()).await;
+        platform::sleep_ms(run.settings.timeout_ms()).await;
         while !run.has_fallen_silent(member) {
             platform::sleep_ms(PAUSE_MS).await;
         }

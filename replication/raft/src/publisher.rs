@@ -38,7 +38,7 @@ pub struct Decided {
 #[derive(Default)]
 struct Sources {
     raft: Decided,
-    feed: Decided,
+    synced: Decided,
     has_stopped: bool,
     /// Raft's registries before the entry with this index are not published.
     skips_until: Option<u64>,
@@ -46,13 +46,13 @@ struct Sources {
 
 impl Sources {
     /// Whether the feed's decisions are the ones that count.
-    fn is_fed(&self, me: NodeId) -> bool {
-        let (raft, feed) = (&self.raft.state.registry, &self.feed.state.registry);
-        feed.version > raft.version || (feed.version == raft.version && !feed.is_in_group(me))
+    fn uses_sync(&self, me: NodeId) -> bool {
+        let (raft, synced) = (&self.raft.state.registry, &self.synced.state.registry);
+        synced.version > raft.version || (synced.version == raft.version && !synced.is_in_group(me))
     }
 
     fn newest(&self, me: NodeId) -> Decided {
-        let mut newest = if self.is_fed(me) { self.feed.clone() } else { self.raft.clone() };
+        let mut newest = if self.uses_sync(me) { self.synced.clone() } else { self.raft.clone() };
         newest.state.has_stopped = self.has_stopped;
         newest
     }
@@ -129,8 +129,8 @@ impl Publisher {
     }
 
     /// Publishes what a member of the group has told this node.
-    pub fn set_fed(&self, decided: Decided) {
-        self.change(|sources| sources.feed = decided);
+    pub fn set_synced(&self, decided: Decided) {
+        self.change(|sources| sources.synced = decided);
     }
 
     /// Receives what is published.
@@ -144,8 +144,8 @@ impl Publisher {
     }
 
     /// Whether this node gets the decisions from a feed now.
-    pub fn is_fed(&self) -> bool {
-        self.sources.lock().is_fed(self.me)
+    pub fn uses_sync(&self) -> bool {
+        self.sources.lock().uses_sync(self.me)
     }
 
     /// The version of the newest registry.

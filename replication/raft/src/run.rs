@@ -24,7 +24,7 @@ use super::member_progress::MemberProgress;
 use super::network::MemberClients;
 use super::publisher::{GroupState, Publisher};
 use super::raft_state::{Metrics, leader_of, voting};
-use super::registry_sync::client::{self, Feed};
+use super::registry_sync::client::{self, SyncClient};
 use super::settings::{ENTRIES_AT_ONCE, Settings};
 use super::state_machine::StateMachine;
 use super::write_queue::WriteQueue;
@@ -62,7 +62,7 @@ pub struct Run {
     /// The group's log.
     pub store: LogStore,
     /// What this node tells nodes outside the group, or is told itself.
-    pub feed: Feed,
+    pub sync_client: SyncClient,
     publisher: Publisher,
     queue: WriteQueue,
     /// When gossip last came from each node.
@@ -99,7 +99,7 @@ impl Run {
             disk: disk.clone(),
             progress: progress.clone(),
         };
-        let feed = Feed::begin(publisher.clone(), &store, &clients);
+        let sync_client = SyncClient::begin(publisher.clone(), &store, &clients);
         let raft = Raft::new(me, Arc::new(config), clients.clone(), store.clone(), state_machine)
             .await
             .map_err(GroupError::raft)?;
@@ -120,9 +120,9 @@ impl Run {
         );
         platform::spawn_in(
             &mut tasks,
-            client::follow(feed.clone(), clients.clone(), leader_watch.clone(), settings),
+            client::follow(sync_client.clone(), clients.clone(), leader_watch.clone(), settings),
         );
-        platform::spawn_in(&mut tasks, client::keep(feed.clone(), store.clone()));
+        platform::spawn_in(&mut tasks, client::keep(sync_client.clone(), store.clone()));
         Ok(Self {
             cluster,
             identity,
@@ -131,7 +131,7 @@ impl Run {
             leader_watch,
             settings,
             store,
-            feed,
+            sync_client,
             publisher,
             queue: WriteQueue::default(),
             heard_ms: Mutex::default(),
@@ -142,7 +142,7 @@ impl Run {
     /// Whether the disk hangs. Raft waits for it and does nothing else, so its report of itself is outdated.
     /// The other members hear nothing from it and soon elect another leader.
     pub fn has_hanging_disk(&self) -> bool {
-        self.is_disk_late_by(self.settings.patience_ms())
+        self.is_disk_late_by(self.settings.timeout_ms())
     }
 
     /// Whether the write that is under way has taken this much longer than two syncs usually do.
@@ -177,7 +177,7 @@ impl Run {
     pub fn has_fallen_silent(&self, node: NodeId) -> bool {
         let heard_ms = self.heard_ms.lock().get(&node).copied();
         heard_ms
-            .is_some_and(|heard_ms| platform::now_ms().saturating_sub(heard_ms) > self.settings.patience_ms())
+            .is_some_and(|heard_ms| platform::now_ms().saturating_sub(heard_ms) > self.settings.timeout_ms())
     }
 
     /// The newest registry this node has.
@@ -197,7 +197,7 @@ impl Run {
 
     /// The node that leads the group. A node outside the group knows it from the member that feeds it.
     pub fn leader(&self) -> Option<NodeId> {
-        match self.publisher.is_fed() {
+        match self.publisher.uses_sync() {
             true => self.publisher.newest().state.leader,
             false => leader_of(&self.raft.metrics().borrow()),
         }
@@ -206,7 +206,7 @@ impl Run {
     /// Waits until this node's registry has the entry at this index, for at most this time. A node outside
     /// the group is not told of an entry that had no effect.
     pub async fn wait_for_entry(&self, index: u64, has_effect: bool, within: Duration) {
-        if !self.publisher.is_fed() {
+        if !self.publisher.uses_sync() {
             self.wait(within, |metrics| metrics.last_applied.is_some_and(|last| last.index >= index)).await;
             return;
         }
@@ -283,7 +283,8 @@ impl Run {
         let until_ms = platform::now_ms() + ELECTION_SYNCS * disk.sync_ms();
         while disk.is_slow() && platform::now_ms() < until_ms {
             platform::sleep_ms(self.settings.heartbeat_ms()).await;
-            let is_electing = self.registry().shards.values().any(|register| register.pending.is_some());
+            let is_electing =
+                self.registry().shards.values().any(|shard_config| shard_config.pending.is_some());
             if !is_electing && !self.queue.has(|change| matches!(change, Change::BeginElection { .. })) {
                 return;
             }

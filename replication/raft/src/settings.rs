@@ -53,7 +53,7 @@ impl Settings {
     /// How long a member keeps to a leader after its last message, ms, unless the leader's process is known
     /// to have ended. A member stands for election only when a majority has not heard from a leader for that
     /// long either (`elections.rs`). In all, a new leader is elected within about half the node timeout.
-    pub fn patience_ms(&self) -> u64 {
+    pub fn timeout_ms(&self) -> u64 {
         self.lease_ms() * 3 / 2
     }
 
@@ -65,20 +65,20 @@ impl Settings {
 
     /// How long after a leader's last message Raft's members vote for no other one, ms: a little more than a
     /// heartbeat, the shortest time that openraft accepts. How long members really keep to a leader is
-    /// decided by [`Self::patience_ms`].
+    /// decided by [`Self::timeout_ms`].
     pub fn raft_lease_ms(&self) -> u64 {
         self.heartbeat_ms() + RAFT_LEASE_MORE_MS
     }
 
     /// A member of the group that feeds a node answers it at least this often, ms. So the node hears of a
     /// leader often enough.
-    pub fn feed_pause_ms(&self) -> u64 {
+    pub fn sync_pause_ms(&self) -> u64 {
         self.lease_ms()
     }
 
     /// A node that is fed gives a question up after this time, ms.
-    pub fn feed_limit_ms(&self) -> u64 {
-        2 * self.feed_pause_ms()
+    pub fn sync_timeout_ms(&self) -> u64 {
+        2 * self.sync_pause_ms()
     }
 
     /// What a slow disk adds to the time for which a leader may be silent, ms.
@@ -136,7 +136,7 @@ mod tests {
         for node_timeout_ms in [1, 100, 500, 1000, 2000, 5000, 15_000, 60_000, 10_000_000] {
             let settings = Settings::new(node_timeout_ms);
             let config = settings.raft_config(ClusterId::default()).unwrap();
-            let earliest = settings.patience_ms();
+            let earliest = settings.timeout_ms();
             assert!(config.heartbeat_interval * 3 <= earliest, "{node_timeout_ms}: {earliest}");
             // A silent leader is noticed at least twice per heartbeat. Raft acts at its ticks, which are one
             // and a half heartbeats apart.
@@ -146,7 +146,7 @@ mod tests {
                 "{node_timeout_ms}: Raft's own times have passed by then"
             );
             assert!(latest <= (node_timeout_ms / 2).max(450), "{node_timeout_ms}: {latest}");
-            assert!(settings.feed_pause_ms() < earliest, "a fed node hears of the leader in time");
+            assert!(settings.sync_pause_ms() < earliest, "a fed node hears of the leader in time");
         }
     }
 }

@@ -5,7 +5,7 @@
 use std::io::Cursor;
 use std::sync::Arc;
 
-use holdfast_cluster::{Change, Expected, Registry, ShardRegister};
+use holdfast_cluster::{Change, Expected, Registry, ShardConfig};
 use holdfast_ids::ShardId;
 use holdfast_net::platform::sabotage::{self, Switch};
 use holdfast_net::wire::body::{self, BodyError};
@@ -56,15 +56,15 @@ impl StateMachine {
     }
 }
 
-/// Returns the change as it is. Only [`Switch::RegistersNotCompared`] makes a late request to move slots look
-/// like a new one.
-fn with_present_registers(change: Change, registry: &Registry) -> Change {
+/// Returns the change as it is. Only [`Switch::ShardConfigsNotCompared`] makes a late request to move slots
+/// look like a new one.
+fn with_present_shard_configs(change: Change, registry: &Registry) -> Change {
     match change {
         Change::MoveSlots { slots, from, source, to, target }
-            if sabotage::is_on(Switch::RegistersNotCompared) =>
+            if sabotage::is_on(Switch::ShardConfigsNotCompared) =>
         {
             let present = |shard: ShardId, seen: Expected| {
-                registry.shards.get(&shard).map_or(seen, ShardRegister::expected)
+                registry.shards.get(&shard).map_or(seen, ShardConfig::expected)
             };
             let (source, target) = (present(from, source), present(to, target));
             Change::MoveSlots { slots, from, source, to, target }
@@ -106,7 +106,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             outcomes.push(match entry.payload {
                 EntryPayload::Normal(LoggedChange(change)) => {
                     let registry = Arc::make_mut(&mut self.applied.registry);
-                    let change = with_present_registers(change, registry);
+                    let change = with_present_shard_configs(change, registry);
                     registry.apply(&change).into()
                 }
                 EntryPayload::Membership(membership) => {

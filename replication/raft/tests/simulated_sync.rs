@@ -8,8 +8,8 @@ use holdfast_ids::{ClusterId, Epoch, Incarnation, NodeId, ShardId, Zone};
 use holdfast_net::platform::sabotage::{self, Switch};
 use holdfast_raft::GroupState;
 use holdfast_raft::publisher::Decided;
-use holdfast_raft::registry_sync::schedule::FedNode;
-use holdfast_raft::registry_sync::source::Feeder;
+use holdfast_raft::registry_sync::schedule::SyncSchedule;
+use holdfast_raft::registry_sync::source::SyncSource;
 use holdfast_raft::settings::Settings;
 
 fn id(n: u8) -> NodeId {
@@ -38,14 +38,14 @@ fn times_noticed() -> u64 {
     let mut registry = Registry::default();
     registry.apply(&Change::Found { cluster: ClusterId([7; 20]), node: record(1) });
     registry.apply(&Change::AddNode { node: record(2), epoch: Epoch::ZERO, claims: Vec::new() });
-    let (mut feeder, mut known) = (Feeder::default(), Decided::default());
-    let mut node = FedNode::new(id(3), Settings::new(5000), 1);
+    let (mut sync_source, mut known) = (SyncSource::default(), Decided::default());
+    let mut node = SyncSchedule::new(id(3), Settings::new(5000), 1);
     for round in 0..10 {
         registry.apply(&Change::BumpEpoch { node: id(1 + round % 2) });
         let newest = decided(&registry);
         while known.state.registry.version < registry.version {
             let having = node.having(&known.state.registry);
-            let news = feeder.news_for(&having, &newest).expect("the node lacks something");
+            let news = sync_source.news_for(&having, &newest).expect("the node lacks something");
             known = node.on_news(id(1), &known, news).unwrap_or(known);
         }
         assert_eq!(*known.state.registry, registry);

@@ -10,7 +10,7 @@ use holdfast_net::links::connect::BusConnection;
 use holdfast_net::platform;
 
 use super::config::AcceptServer;
-use crate::migration::{self, MoveContext, MoveQueue, OrderKeeper, OwnerLine};
+use crate::migration::{self, MoveContext, MoveQueue, OwnerLine, QueueKeeper};
 use crate::pubsub::PubSub;
 use crate::requests::{Answer, RequestFailure};
 use crate::status::moves::MoveRequest;
@@ -27,7 +27,7 @@ pub struct Services {
     /// What moves of slots need, in both directions.
     move_context: Arc<MoveContext>,
     moves: MoveQueue,
-    orders: Arc<OrderKeeper>,
+    queue: Arc<QueueKeeper>,
     owner_line: Arc<OwnerLine>,
 }
 
@@ -40,12 +40,12 @@ impl Services {
         move_context: Arc<MoveContext>,
     ) -> Self {
         let moves = thread.enter(|| MoveQueue::start(move_context.clone()));
-        let orders = Arc::new(OrderKeeper::new(move_context.clone(), moves.clone()));
+        let queue = Arc::new(QueueKeeper::new(move_context.clone(), moves.clone()));
         thread.enter(|| {
-            platform::spawn(orders.clone().run());
+            platform::spawn(queue.clone().run());
             platform::spawn(move_context.clone().end_interrupted_moves());
         });
-        Self { thread, pubsub, accept_server, move_context, moves, orders, owner_line: Arc::default() }
+        Self { thread, pubsub, accept_server, move_context, moves, queue, owner_line: Arc::default() }
     }
 
     /// Receives the messages that are published on another node.
@@ -70,27 +70,26 @@ impl Services {
     }
 
     /// Moves one slot, or has its master take the order.
-    pub fn order_slot(&self, request: SlotRequest, answer: Answer) {
-        let (context, orders, line) =
-            (self.move_context.clone(), self.orders.clone(), self.owner_line.clone());
+    pub fn queue_slot(&self, request: SlotRequest, answer: Answer) {
+        let (context, queue, line) = (self.move_context.clone(), self.queue.clone(), self.owner_line.clone());
         let is_mine = self.is_master_of(request.slot);
         let serving = async move {
             let outcome =
-                if is_mine { orders.serve(request).await } else { line.order(&context, request).await };
+                if is_mine { queue.serve(request).await } else { line.forward(&context, request).await };
             answer.send(outcome).ok();
         };
         self.thread.enter(|| platform::spawn(serving));
     }
 
     /// Deletes this master's orders for these slots.
-    pub fn withdraw_orders(&self, slots: Vec<SlotId>, answer: Answer) {
-        let orders = self.orders.clone();
-        self.answer_with(Some(answer), async move { orders.withdraw(slots).await });
+    pub fn withdraw_queued(&self, slots: Vec<SlotId>, answer: Answer) {
+        let queue = self.queue.clone();
+        self.answer_with(Some(answer), async move { queue.withdraw(slots).await });
     }
 
     fn is_master_of(&self, slot: SlotId) -> bool {
         let (registry, me) = (self.move_context.registry(), self.move_context.me.identity().node);
-        let own = registry.shard_of(me).filter(|(_, register)| register.master == me);
+        let own = registry.shard_of(me).filter(|(_, shard_config)| shard_config.master == me);
         own.is_some_and(|(shard, _)| registry.slots.owner(slot) == Some(shard))
     }
 

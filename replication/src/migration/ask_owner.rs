@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use super::context::MoveContext;
 use crate::requests::RequestFailure;
-use crate::status::moves::{MoveName, MoveRequest, MoveStage, SlotMove};
+use crate::status::moves::{Migration, MigrationName, MigrationStage, MoveRequest};
 
 /// This node learns of a decision at most about this much later than the other nodes.
 const DECISION_DELAY_MS_MAX: u64 = 2000;
@@ -32,18 +32,22 @@ pub fn ask_owner(
     let MoveRequest { name, slots, to } = request;
     let registry = context.registry();
     let owner = slots.first().and_then(|range| registry.slots.owner(range.first));
-    let master = owner.and_then(|shard| registry.shards.get(&shard)).map(|register| register.master);
+    let master = owner.and_then(|shard| registry.shards.get(&shard)).map(|shard_config| shard_config.master);
     if to == context.me.identity().node
         && let Some(master) = master.filter(|master| *master != to)
     {
-        context.status.moves.add(SlotMove::new(name, false, slots.clone(), master, to));
+        context.status.moves.add(Migration::new(name, false, slots.clone(), master, to));
     }
     async move {
         let done = move_slots(&context, name, slots, to).await;
         match &done {
-            Ok(()) => context.status.moves.set_stage(name, MoveStage::Success, ""),
-            Err(RequestFailure::Cancelled) => context.status.moves.set_stage(name, MoveStage::Cancelled, ""),
-            Err(failure) => context.status.moves.set_stage(name, MoveStage::Failed, &failure.to_string()),
+            Ok(()) => context.status.moves.set_stage(name, MigrationStage::Success, ""),
+            Err(RequestFailure::Cancelled) => {
+                context.status.moves.set_stage(name, MigrationStage::Cancelled, "")
+            }
+            Err(failure) => {
+                context.status.moves.set_stage(name, MigrationStage::Failed, &failure.to_string())
+            }
         }
         done
     }
@@ -51,7 +55,7 @@ pub fn ask_owner(
 
 async fn move_slots(
     context: &MoveContext,
-    name: MoveName,
+    name: MigrationName,
     slots: Vec<SlotRange>,
     to: NodeId,
 ) -> Result<(), RequestFailure> {
@@ -67,11 +71,11 @@ async fn move_slots(
 pub struct OwnerLine(Mutex<Option<BusConnection>>);
 
 impl OwnerLine {
-    /// As [`OrderKeeper::serve`](super::orders::OrderKeeper::serve), for a slot of another master.
+    /// As [`QueueKeeper::serve`](crate::migration::queue::QueueKeeper::serve), for a slot of another master.
     ///
     /// # Errors
     /// The same, and when that master does not answer.
-    pub async fn order(
+    pub async fn forward(
         &self,
         context: &MoveContext,
         request: SlotRequest,
@@ -120,9 +124,9 @@ fn master_to_ask(
     if slots.iter().flat_map(|range| range.slots()).any(|slot| registry.slots.owner(slot) != Some(owner)) {
         return Err(refused("the slots belong to several shards: move those of one at a time"));
     }
-    let register = registry.shards.get(&owner);
-    let register = register.ok_or_else(|| refused("the slots' shard does not exist any more"))?;
-    Ok((owner != target).then_some(register.master))
+    let shard_config = registry.shards.get(&owner);
+    let shard_config = shard_config.ok_or_else(|| refused("the slots' shard does not exist any more"))?;
+    Ok((owner != target).then_some(shard_config.master))
 }
 
 enum Answer {
@@ -160,7 +164,7 @@ async fn conclude(
 
 async fn dial(context: &MoveContext, master: NodeId) -> Result<BusConnection, PeerError> {
     let address = context.book.bus_of(master).ok_or(PeerError::UnknownAddress)?;
-    Ok(connect(&context.me.identity(), address, FrameKind::SlotTransfer, Some(master)).await?.0)
+    Ok(connect(&context.me.identity(), address, FrameKind::SlotMigration, Some(master)).await?.0)
 }
 
 async fn ask(

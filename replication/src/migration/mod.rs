@@ -7,7 +7,7 @@
 //! | images, then the log's records of the slots | source → target, which logs them | the move ends; the target drops what it received |
 //! | the slots are closed, the last records are sent | source | as before |
 //! | all of it is committed at the target | target | as before |
-//! | [`MoveSlots`](holdfast_cluster::Change::MoveSlots), valid while both registers are unchanged | metadata group | it is done, or void |
+//! | [`MoveSlots`](holdfast_cluster::Change::MoveSlots), valid while both shard configs are unchanged | metadata group | it is done, or void |
 //! | the target serves the slots, the source drops them | both | their successors do it, because notes in the slots tell them |
 
 /// What source and target share: the registry, proposals and their outcome.
@@ -15,7 +15,7 @@ pub mod context;
 /// At the source: copies the slots, closes them, proposes the change of owner.
 pub mod source;
 /// At the source: takes orders for single slots, and moves them together.
-pub mod orders;
+pub mod queue;
 /// At the target: writes the received slots to its shard's log.
 pub mod target;
 /// On any node: asks the source master to move slots.
@@ -23,5 +23,5 @@ pub mod ask_owner;
 
 pub use ask_owner::{OwnerLine, ask_owner};
 pub use context::MoveContext;
-pub use orders::OrderKeeper;
+pub use queue::QueueKeeper;
 pub use source::MoveQueue;

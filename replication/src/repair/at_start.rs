@@ -31,7 +31,7 @@ use crate::log_span::LogSpan;
 const AGAIN_MS: u64 = 1000;
 
 /// After this time without the bytes an error in the log asks an operator to act.
-const PATIENCE_MS: u64 = 15_000;
+const TIMEOUT_MS: u64 = 15_000;
 
 /// Called with a status text while the start waits, for the program that supervises this node.
 pub type SetStatus<'a> = &'a dyn Fn(&str);
@@ -161,7 +161,7 @@ fn known_shard(
     let group = OfflineGroup::open(&directory.metadata(), directory.boot());
     let group = group.map_err(|error| error.to_string())?;
     let registry = &group.known().registry;
-    let Some((_, register)) = registry.shard_of(node) else { return Ok(None) };
+    let Some((_, shard_config)) = registry.shard_of(node) else { return Ok(None) };
     let me = Identity {
         start: own_start(&directory.identity()),
         bus_port: registry.nodes.get(&node).map_or(0, |record| record.address.bus_port),
@@ -172,12 +172,12 @@ fn known_shard(
         let key = MemberKey::read(&directory.metadata()).map_err(|error| format!("member-key: {error}"))?;
         me.secrets.set_membership(Membership { cluster: registry.cluster, key });
     }
-    let others = members_to_ask(register, node).into_iter().map(|other| {
+    let others = members_to_ask(shard_config, node).into_iter().map(|other| {
         let address = registry.nodes.get(&other).map(|node| &node.address);
         let places = address.and_then(|address| platform::look_up(&address.ip, address.bus_port).ok());
         OtherMember { node: other, bus: places.and_then(|places| places.first().copied()) }
     });
-    Ok(Some(KnownShard { me, epoch: register.epoch, others: others.collect() }))
+    Ok(Some(KnownShard { me, epoch: shard_config.epoch, others: others.collect() }))
 }
 
 /// Repairs the log, and returns the damaged places, which have the right bytes again. Waits for as long as no
@@ -230,7 +230,7 @@ fn repair_with_members(
             }
             Err(RepairLogError::Repair(error @ RepairError::NoBytes { .. })) => {
                 // When all nodes start at the same time, the others are there in a moment.
-                let is_urgent = platform::now_ms() - began_ms >= PATIENCE_MS;
+                let is_urgent = platform::now_ms() - began_ms >= TIMEOUT_MS;
                 let state = Some((error.to_string(), is_urgent));
                 if last_logged != state {
                     if is_urgent {

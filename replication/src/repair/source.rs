@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use holdfast_cluster::registry::shard_config::ShardRegister;
+use holdfast_cluster::registry::shard_config::ShardConfig;
 use holdfast_ids::{Lsn, NodeId};
 use holdfast_net::links::SharedIdentity;
 use holdfast_net::links::address_book::AddressBook;
@@ -17,9 +17,9 @@ use super::connection::LogByteConnection;
 use super::question::LogDescription;
 
 /// The members to ask, in this order: the master, then the in-sync replicas, then the others.
-pub fn members_to_ask(register: &ShardRegister, me: NodeId) -> Vec<NodeId> {
-    let mut others: Vec<NodeId> = register.members().filter(|member| *member != me).collect();
-    others.sort_by_key(|member| (*member != register.master, !register.in_sync.contains(member)));
+pub fn members_to_ask(shard_config: &ShardConfig, me: NodeId) -> Vec<NodeId> {
+    let mut others: Vec<NodeId> = shard_config.members().filter(|member| *member != me).collect();
+    others.sort_by_key(|member| (*member != shard_config.master, !shard_config.in_sync.contains(member)));
     others
 }
 

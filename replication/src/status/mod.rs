@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use arc_swap::{ArcSwap, Cache};
 use holdfast_cluster::gossip::view::{Routes, View};
 use holdfast_cluster::interface::events::Event;
-use holdfast_cluster::slots::migration_queue::SlotOrders;
+use holdfast_cluster::slots::migration_queue::MigrationQueue;
 use holdfast_ids::NodeId;
 use holdfast_net::links::connection_list::Link;
 use holdfast_net::platform;
@@ -32,7 +32,7 @@ pub struct Status {
     /// The moves of slots.
     pub moves: MoveList,
     /// The slots that this master was ordered to give away.
-    pub orders: watch::Sender<SlotOrders>,
+    pub queue: watch::Sender<MigrationQueue>,
     view: ArcSwap<View>,
     routes: Arc<ArcSwap<Routes>>,
     is_replica: AtomicBool,
@@ -67,7 +67,7 @@ impl Status {
         let is_replica = view.myself().is_some_and(|me| me.replica_of.is_some());
         Arc::new(Self {
             moves: MoveList::default(),
-            orders: watch::Sender::default(),
+            queue: watch::Sender::default(),
             routes: Arc::new(ArcSwap::new(view.routes.clone())),
             view: ArcSwap::new(view),
             is_replica: AtomicBool::new(is_replica),

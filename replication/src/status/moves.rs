@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 /// How far a move of slots has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum MoveStage {
+pub enum MigrationStage {
     /// Other moves come first.
     Waiting,
     /// The source connects to the target.
@@ -26,7 +26,7 @@ pub enum MoveStage {
     Cancelled,
 }
 
-impl MoveStage {
+impl MigrationStage {
     /// The stage's name in the reply of CLUSTER GETSLOTMIGRATIONS.
     pub const fn name(self) -> &'static str {
         match self {
@@ -48,18 +48,18 @@ impl MoveStage {
 }
 
 /// The name of a move of slots, the same on both nodes.
-pub type MoveName = [u8; 20];
+pub type MigrationName = [u8; 20];
 
 /// A random name for a new move.
-pub fn new_move_name() -> MoveName {
+pub fn new_migration_name() -> MigrationName {
     std::array::from_fn(|_| fastrand::u8(..))
 }
 
 /// A move of slots in which this node takes part, or took part.
 #[derive(Clone, Debug)]
-pub struct SlotMove {
+pub struct Migration {
     /// Its name.
-    pub name: MoveName,
+    pub name: MigrationName,
     /// Whether this node is the source.
     pub is_source: bool,
     /// The slots.
@@ -73,17 +73,23 @@ pub struct SlotMove {
     /// When its stage last changed (wall clock, ms).
     pub updated_at_ms: u64,
     /// How far the move has come.
-    pub stage: MoveStage,
+    pub stage: MigrationStage,
     /// Why it failed; empty if it did not.
     pub last_error: String,
 }
 
-impl SlotMove {
+impl Migration {
     /// A move that begins now.
-    pub fn new(name: MoveName, is_source: bool, slots: Vec<SlotRange>, from: NodeId, to: NodeId) -> Self {
+    pub fn new(
+        name: MigrationName,
+        is_source: bool,
+        slots: Vec<SlotRange>,
+        from: NodeId,
+        to: NodeId,
+    ) -> Self {
         let now_ms = platform::wall_clock_ms();
         let (created_at_ms, updated_at_ms) = (now_ms, now_ms);
-        let (stage, last_error) = (MoveStage::Waiting, String::new());
+        let (stage, last_error) = (MigrationStage::Waiting, String::new());
         Self { name, is_source, slots, from, to, created_at_ms, updated_at_ms, stage, last_error }
     }
 }
@@ -93,24 +99,24 @@ const MOVES_SHOWN: usize = 1000;
 
 /// The moves of slots, oldest first.
 #[derive(Default)]
-pub struct MoveList(Mutex<Vec<SlotMove>>);
+pub struct MoveList(Mutex<Vec<Migration>>);
 
 impl MoveList {
     /// All moves.
-    pub fn list(&self) -> Vec<SlotMove> {
+    pub fn list(&self) -> Vec<Migration> {
         self.0.lock().clone()
     }
 
     /// Adds a move that begins.
-    pub fn add(&self, begun: SlotMove) {
+    pub fn add(&self, begun: Migration) {
         Self::add_to(&mut self.0.lock(), begun);
     }
 
     /// As [`Self::add`], for a move whose source has connected to this node. Returns `false`, and adds
     /// nothing, if a client has cancelled the move while it waited for its source.
-    pub fn add_arrival(&self, begun: SlotMove) -> bool {
+    pub fn add_arrival(&self, begun: Migration) -> bool {
         let mut moves = self.0.lock();
-        let is_cancelled = |old: &SlotMove| old.name == begun.name && old.stage == MoveStage::Cancelled;
+        let is_cancelled = |old: &Migration| old.name == begun.name && old.stage == MigrationStage::Cancelled;
         let may_begin = !moves.iter().any(is_cancelled);
         if may_begin {
             Self::add_to(&mut moves, begun);
@@ -121,12 +127,12 @@ impl MoveList {
     /// Cancels the moves to this node whose source has not connected yet.
     pub fn cancel_waiting_arrivals(&self) {
         let mut moves = self.0.lock();
-        for waiting in moves.iter_mut().filter(|one| !one.is_source && one.stage == MoveStage::Waiting) {
-            (waiting.stage, waiting.updated_at_ms) = (MoveStage::Cancelled, platform::wall_clock_ms());
+        for waiting in moves.iter_mut().filter(|one| !one.is_source && one.stage == MigrationStage::Waiting) {
+            (waiting.stage, waiting.updated_at_ms) = (MigrationStage::Cancelled, platform::wall_clock_ms());
         }
     }
 
-    fn add_to(moves: &mut Vec<SlotMove>, begun: SlotMove) {
+    fn add_to(moves: &mut Vec<Migration>, begun: Migration) {
         moves.retain(|old| old.name != begun.name);
         let mut too_many = (moves.len() + 1).saturating_sub(MOVES_SHOWN);
         moves.retain(|old| {
@@ -139,7 +145,7 @@ impl MoveList {
 
     /// Notes that a move has reached a stage. A move that is over stays as it ended: the task that notices
     /// the end first knows the reason, and others only see that the move does not go on.
-    pub fn set_stage(&self, name: MoveName, stage: MoveStage, last_error: &str) {
+    pub fn set_stage(&self, name: MigrationName, stage: MigrationStage, last_error: &str) {
         let mut moves = self.0.lock();
         if let Some(known) = moves.iter_mut().rev().find(|known| known.name == name)
             && !known.stage.is_over()
@@ -157,31 +163,31 @@ mod tests {
     #[test]
     fn a_move_that_is_over_stays_as_it_ended_until_it_begins_again() {
         let (moves, name) = (MoveList::default(), [7; 20]);
-        let begun = || SlotMove::new(name, false, Vec::new(), NodeId([1; 20]), NodeId([2; 20]));
+        let begun = || Migration::new(name, false, Vec::new(), NodeId([1; 20]), NodeId([2; 20]));
         moves.add(begun());
-        moves.set_stage(name, MoveStage::Copying, "");
-        moves.set_stage(name, MoveStage::Cancelled, "");
-        moves.set_stage(name, MoveStage::Failed, "the source says that it was refused");
+        moves.set_stage(name, MigrationStage::Copying, "");
+        moves.set_stage(name, MigrationStage::Cancelled, "");
+        moves.set_stage(name, MigrationStage::Failed, "the source says that it was refused");
         let shown = |moves: &MoveList| moves.list().pop().map(|shown| (shown.stage, shown.last_error));
-        assert_eq!(shown(&moves), Some((MoveStage::Cancelled, String::new())));
+        assert_eq!(shown(&moves), Some((MigrationStage::Cancelled, String::new())));
         moves.add(begun());
-        moves.set_stage(name, MoveStage::Success, "");
-        assert_eq!(shown(&moves), Some((MoveStage::Success, String::new())));
+        moves.set_stage(name, MigrationStage::Success, "");
+        assert_eq!(shown(&moves), Some((MigrationStage::Success, String::new())));
     }
 
     #[test]
     fn a_move_that_was_cancelled_before_its_source_connected_does_not_begin() {
         let moves = MoveList::default();
         let one = |name: u8, is_source| {
-            SlotMove::new([name; 20], is_source, Vec::new(), NodeId([1; 20]), NodeId([2; 20]))
+            Migration::new([name; 20], is_source, Vec::new(), NodeId([1; 20]), NodeId([2; 20]))
         };
         moves.add(one(1, false));
         moves.add(one(2, true));
         assert!(moves.add_arrival(one(3, false)));
-        moves.set_stage([3; 20], MoveStage::Copying, "");
+        moves.set_stage([3; 20], MigrationStage::Copying, "");
         moves.cancel_waiting_arrivals();
-        let stages: Vec<MoveStage> = moves.list().iter().map(|one| one.stage).collect();
-        assert_eq!(stages, [MoveStage::Cancelled, MoveStage::Waiting, MoveStage::Copying]);
+        let stages: Vec<MigrationStage> = moves.list().iter().map(|one| one.stage).collect();
+        assert_eq!(stages, [MigrationStage::Cancelled, MigrationStage::Waiting, MigrationStage::Copying]);
         assert!(!moves.add_arrival(one(1, false)), "its source must be told that it was cancelled");
         assert!(moves.add_arrival(one(3, false)), "the next part of a move comes on another connection");
     }
@@ -191,7 +197,7 @@ mod tests {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MoveRequest {
     /// The move's name, by which nodes show it.
-    pub name: MoveName,
+    pub name: MigrationName,
     /// The slots, all of one shard.
     pub slots: Vec<SlotRange>,
     /// The master that is to get them.

@@ -59,7 +59,7 @@ impl CopyIn {
         history: EpochHistory,
     ) -> Result<Self, CopyInError> {
         if store.shard_id() == shard && has_given_up_changes(store, &history) {
-            store.set_aside_given_up_data()?;
+            store.quarantine_given_up_data()?;
         }
         store.restart_as_empty_member(store.node_id(), shard, start_lsn, history)?;
         let receiver = store.image_receiver();

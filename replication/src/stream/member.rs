@@ -39,7 +39,7 @@ pub struct ShardMember {
     fence: Mutex<(ShardId, Epoch)>,
     stream_down_since_ms: AtomicU64,
     /// If one write or sync takes longer than this, the disk counts as hanging.
-    disk_patience_ms: u64,
+    disk_timeout_ms: u64,
     /// Notified when positions changed in a way that the cluster core or a replica has to learn of at once.
     pub changed: Notify,
     /// Notified when this replica wants its master to have it dropped from the in-sync set.
@@ -48,15 +48,15 @@ pub struct ShardMember {
 
 impl ShardMember {
     /// The member as it is after a start: its fence is the epoch of its log. If one write or sync takes
-    /// longer than `disk_patience_ms`, this node reports that its log cannot be written.
-    pub fn new(store: Arc<Store>, now_ms: u64, disk_patience_ms: u64) -> Arc<Self> {
+    /// longer than `disk_timeout_ms`, this node reports that its log cannot be written.
+    pub fn new(store: Arc<Store>, now_ms: u64, disk_timeout_ms: u64) -> Arc<Self> {
         let fence = Mutex::new((store.shard_id(), store.log().epoch()));
         Arc::new(Self {
             store,
             working: LongMutex::default(),
             fence,
             stream_down_since_ms: AtomicU64::new(now_ms),
-            disk_patience_ms,
+            disk_timeout_ms,
             changed: Notify::new(),
             leave_requested: Notify::new(),
         })
@@ -155,7 +155,7 @@ impl ShardMember {
     pub fn has_hanging_disk(&self) -> bool {
         // At the end of a segment one sync covers two files and their directory.
         let log = self.store.log();
-        log.busy_ms() >= self.disk_patience_ms.saturating_add(3 * log.slow_sync_ms())
+        log.busy_ms() >= self.disk_timeout_ms.saturating_add(3 * log.slow_sync_ms())
     }
 
     /// The end of what was handed to the kernel.

@@ -10,7 +10,7 @@ use crate::log_span::{LogSpan, common_point};
 pub enum Rejoin {
     /// Its log is the beginning of the master's log. The master sends the log from here.
     Continue(Lsn),
-    /// Its log is the same as the master's up to here. It sets the rest aside; then the master sends the log
+    /// Its log is the same as the master's up to here. It quarantines the rest; then the master sends the log
     /// from here.
     TruncateTo(Lsn),
     /// The master does not have the bytes that the replica lacks, or the logs have nothing in common.

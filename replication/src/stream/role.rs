@@ -13,13 +13,13 @@ use holdfast_storage::store::{RebuildError, StoreError};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::member::ShardMember;
-use super::receiver::{FollowTarget, Follower, FollowerContext};
+use super::receiver::{FollowTarget, LogReceiver, ReceiverContext};
 use super::replicas::{Replicas, ReplicationRole};
 use super::sender::Mastership;
 
 /// What the driver passes on of an order of the cluster core. [`holdfast_cluster::Order`] explains each.
 #[derive(Debug)]
-pub enum RoleOrder {
+pub enum RoleAction {
     /// An election is under way: accept nothing of older epochs.
     Fence {
         /// The shard.
@@ -113,11 +113,11 @@ pub type HoldWrites = Arc<dyn Fn(bool) + Send + Sync>;
 
 /// Carries out the core's orders.
 pub struct RoleKeeper {
-    context: Arc<FollowerContext>,
+    context: Arc<ReceiverContext>,
     replicas: Arc<Replicas>,
     mastership: watch::Sender<Option<Mastership>>,
     hold_writes: HoldWrites,
-    follower: Option<Follower>,
+    receiver: Option<LogReceiver>,
     /// The role that could not be taken because the log cannot be written. It is tried again.
     pending_role: Option<(ShardId, Epoch, Role)>,
     /// The epoch of the last handover for which writes were paused, and where the log ended then. The new
@@ -129,15 +129,15 @@ pub struct RoleKeeper {
 }
 
 impl RoleKeeper {
-    /// Starts the task, which runs until it gets [`RoleOrder::Stop`]. No command may change slots before this
-    /// node is master.
+    /// Starts the task, which runs until it gets [`RoleAction::Stop`]. No command may change slots before
+    /// this node is master.
     pub fn start(
-        context: Arc<FollowerContext>,
+        context: Arc<ReceiverContext>,
         replicas: Arc<Replicas>,
         mastership: watch::Sender<Option<Mastership>>,
         hold_writes: HoldWrites,
-    ) -> (mpsc::UnboundedSender<RoleOrder>, mpsc::UnboundedReceiver<RoleDone>) {
-        let (orders, ordered) = mpsc::unbounded_channel();
+    ) -> (mpsc::UnboundedSender<RoleAction>, mpsc::UnboundedReceiver<RoleDone>) {
+        let (actions, ordered) = mpsc::unbounded_channel();
         let (done, dones) = mpsc::unbounded_channel();
         context.member.store.slots().close_to_commands();
         let keeper = Self {
@@ -145,32 +145,32 @@ impl RoleKeeper {
             replicas,
             mastership,
             hold_writes,
-            follower: None,
+            receiver: None,
             pending_role: None,
             last_handover: None,
             is_resetting: false,
             done,
         };
         platform::spawn(keeper.run(ordered));
-        (orders, dones)
+        (actions, dones)
     }
 
-    async fn run(mut self, mut orders: mpsc::UnboundedReceiver<RoleOrder>) {
-        while let Some(order) = self.next_order(&mut orders).await {
-            let what = format!("{order:?}");
-            if let RoleOrder::Stop { done } = order {
+    async fn run(mut self, mut actions: mpsc::UnboundedReceiver<RoleAction>) {
+        while let Some(action) = self.next_action(&mut actions).await {
+            let what = format!("{action:?}");
+            if let RoleAction::Stop { done } = action {
                 self.leave_role().await;
                 // The task that asked may have given up waiting.
                 done.send(()).ok();
                 return;
             }
             let is_repeated = self.pending_role.is_some();
-            if let Err(error) = self.carry_out(order).await
+            if let Err(error) = self.carry_out(action).await
                 && !(is_repeated && self.pending_role.is_some())
                 && !matches!(error, RoleError::Append(AppendError::Ended))
             {
                 // This node's positions do not show the order as done, so the cluster does not rely on it.
-                tracing::error!(%error, order = what, "what the cluster decided could not be carried out on this node");
+                tracing::error!(%error, action = what, "what the cluster decided could not be carried out on this node");
             }
         }
         self.leave_role().await;
@@ -178,16 +178,16 @@ impl RoleKeeper {
 
     /// The next order. If the last role could not be taken and no other order arrives, that role is ordered
     /// again.
-    async fn next_order(&self, orders: &mut mpsc::UnboundedReceiver<RoleOrder>) -> Option<RoleOrder> {
-        let Some((shard, epoch, role)) = self.pending_role else { return orders.recv().await };
-        let again = RoleOrder::Role { shard, epoch, role };
-        platform::within_ms(ROLE_AGAIN_MS, orders.recv()).await.unwrap_or(Some(again))
+    async fn next_action(&self, actions: &mut mpsc::UnboundedReceiver<RoleAction>) -> Option<RoleAction> {
+        let Some((shard, epoch, role)) = self.pending_role else { return actions.recv().await };
+        let again = RoleAction::Role { shard, epoch, role };
+        platform::within_ms(ROLE_AGAIN_MS, actions.recv()).await.unwrap_or(Some(again))
     }
 
-    async fn carry_out(&mut self, order: RoleOrder) -> Result<(), RoleError> {
-        match order {
-            RoleOrder::Fence { shard, epoch } => self.fence(shard, epoch).await,
-            RoleOrder::Role { shard, epoch, role: Role::Master } => {
+    async fn carry_out(&mut self, action: RoleAction) -> Result<(), RoleError> {
+        match action {
+            RoleAction::Fence { shard, epoch } => self.fence(shard, epoch).await,
+            RoleAction::Role { shard, epoch, role: Role::Master } => {
                 let result = self.lead(shard, epoch).await;
                 // The cluster has decided and takes this node for the master, so it does not repeat the
                 // order.
@@ -195,11 +195,11 @@ impl RoleKeeper {
                 self.pending_role = is_full.then_some((shard, epoch, Role::Master));
                 result
             }
-            RoleOrder::Role { shard, epoch, role: Role::Replica { master } } => {
+            RoleAction::Role { shard, epoch, role: Role::Replica { master } } => {
                 self.follow(FollowTarget { master, shard, epoch }).await
             }
-            RoleOrder::Pause { epoch } => self.pause(epoch).await,
-            RoleOrder::Resume => {
+            RoleAction::Pause { epoch } => self.pause(epoch).await,
+            RoleAction::Resume => {
                 self.last_handover = None;
                 if self.mastership.borrow().is_some() {
                     self.open_slots();
@@ -207,7 +207,7 @@ impl RoleKeeper {
                 (self.hold_writes)(false);
                 Ok(())
             }
-            RoleOrder::CloseSlots { done } => {
+            RoleAction::CloseSlots { done } => {
                 self.is_resetting = true;
                 self.run_blocking(|member| {
                     member.store.slots().close_to_commands();
@@ -218,7 +218,7 @@ impl RoleKeeper {
                 done.send(()).ok();
                 Ok(())
             }
-            RoleOrder::Reopen => {
+            RoleAction::Reopen => {
                 self.is_resetting = false;
                 // During a handover or an election the successor may lead already.
                 let fence = self.context.member.fence();
@@ -228,7 +228,7 @@ impl RoleKeeper {
                 }
                 Ok(())
             }
-            RoleOrder::Reset { node, shard, done } => {
+            RoleAction::Reset { node, shard, done } => {
                 (self.pending_role, self.is_resetting) = (None, false);
                 self.leave_role().await;
                 // A checkpoint that waits for the members of the former shard ends now. Else it would keep
@@ -241,7 +241,7 @@ impl RoleKeeper {
                 done.send(result).ok();
                 Ok(())
             }
-            RoleOrder::Stop { .. } => Ok(()),
+            RoleAction::Stop { .. } => Ok(()),
         }
     }
 
@@ -268,8 +268,8 @@ impl RoleKeeper {
     async fn leave_role(&mut self) {
         self.mastership.send_replace(None);
         self.replicas.set_role(ReplicationRole::Undecided);
-        if let Some(follower) = self.follower.take() {
-            follower.stop().await;
+        if let Some(receiver) = self.receiver.take() {
+            receiver.stop().await;
         }
         let member = self.context.member.clone();
         let closed = platform::spawn_blocking(move || member.store.slots().close_to_commands()).await;
@@ -357,7 +357,7 @@ impl RoleKeeper {
         .await?;
         self.replicas.set_role(ReplicationRole::Replica);
         self.context.member.set_stream(false, platform::now_ms());
-        self.follower = Some(Follower::start(self.context.clone(), target));
+        self.receiver = Some(LogReceiver::start(self.context.clone(), target));
         self.pending_role = None;
         self.report_settled();
         Ok(())
@@ -387,7 +387,7 @@ impl RoleKeeper {
     async fn reset_to_empty(&mut self, node: NodeId, shard: ShardId) -> Result<(), RoleError> {
         self.run_blocking(move |member| {
             if let Err(error) = member.write_appended() {
-                tracing::warn!(%error, "the log cannot be written: its newest records are not among the data that are set aside");
+                tracing::warn!(%error, "the log cannot be written: its newest records are not among the data that are quarantined");
             }
             member.store.leave_shard(node, shard)?;
             member.store.mark_complete()?;

@@ -9,9 +9,9 @@ use holdfast_storage::store::Store;
 use tokio::sync::{mpsc, watch};
 
 use super::member::ShardMember;
-use super::receiver::FollowerContext;
+use super::receiver::ReceiverContext;
 use super::replicas::Replicas;
-use super::role::{HoldWrites, RoleDone, RoleKeeper, RoleOrder};
+use super::role::{HoldWrites, RoleAction, RoleDone, RoleKeeper};
 use super::sender::{Mastership, Sender};
 use crate::repair::source::LogByteSource;
 use crate::status::Status;
@@ -27,7 +27,7 @@ pub struct StreamConfig {
     /// A connection is given up when the other node has been silent for this time.
     pub timeout_ms: u64,
     /// If one write or sync takes longer than this, the node reports that its log cannot be written.
-    pub disk_patience_ms: u64,
+    pub disk_timeout_ms: u64,
     /// The port of the node's clients.
     pub data_port: u16,
 }
@@ -45,7 +45,7 @@ pub struct ShardStream {
     /// The shard that this node leads.
     pub mastership: watch::Receiver<Option<Mastership>>,
     /// Orders for the task that makes this node master or replica.
-    pub orders: mpsc::UnboundedSender<RoleOrder>,
+    pub actions: mpsc::UnboundedSender<RoleAction>,
 }
 
 impl ShardStream {
@@ -57,8 +57,8 @@ impl ShardStream {
         config: StreamConfig,
         hold_writes: HoldWrites,
     ) -> (Self, mpsc::UnboundedReceiver<RoleDone>) {
-        let StreamConfig { me, book, status, timeout_ms, disk_patience_ms, data_port } = config;
-        let member = ShardMember::new(store.clone(), platform::now_ms(), disk_patience_ms);
+        let StreamConfig { me, book, status, timeout_ms, disk_timeout_ms, data_port } = config;
+        let member = ShardMember::new(store.clone(), platform::now_ms(), disk_timeout_ms);
         let replicas = Replicas::new(store.clone(), status.clone(), book.clone());
         let byte_source = LogByteSource::new(me.clone(), book.clone(), store);
         let (leads, mastership) = watch::channel(None);
@@ -70,8 +70,8 @@ impl ShardStream {
             byte_source.clone(),
             timeout_ms,
         );
-        let context = FollowerContext::new(me, member.clone(), status, book, timeout_ms, data_port);
-        let (orders, done) = RoleKeeper::start(context, replicas.clone(), leads, hold_writes);
-        (Self { member, replicas, sender, byte_source, mastership, orders }, done)
+        let context = ReceiverContext::new(me, member.clone(), status, book, timeout_ms, data_port);
+        let (actions, done) = RoleKeeper::start(context, replicas.clone(), leads, hold_writes);
+        (Self { member, replicas, sender, byte_source, mastership, actions }, done)
     }
 }

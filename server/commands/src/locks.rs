@@ -42,12 +42,12 @@ pub fn is_held(data: &LockedSlots<'_>, name: &[u8], token: i64) -> CommandResult
     Ok(holder(data, name)?.is_some_and(|(_, holding)| holding == token))
 }
 
-/// The time at which a lock ends that is taken now. `words` are `PX milliseconds`.
-fn end_ms(data: &LockedSlots<'_>, words: [&[u8]; 2], command: &'static str) -> CommandResult<u64> {
-    if !is(words[0], "PX") {
+/// The time at which a lock ends that is taken now. `args` are `PX milliseconds`.
+fn end_ms(data: &LockedSlots<'_>, args: [&[u8]; 2], command: &'static str) -> CommandResult<u64> {
+    if !is(args[0], "PX") {
         return Err(CommandError::Syntax);
     }
-    let ms = u64::try_from(integer(words[1])?).ok().filter(|&ms| ms > 0);
+    let ms = u64::try_from(integer(args[1])?).ok().filter(|&ms| ms > 0);
     let end_ms =
         ms.and_then(|ms| data.now_ms().checked_add(ms)).filter(|&at_ms| i64::try_from(at_ms).is_ok());
     end_ms.ok_or(CommandError::InvalidExpire { command })

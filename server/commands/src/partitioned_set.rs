@@ -38,7 +38,7 @@ pub const PART_COUNT: usize = 60;
 /// The score of a directory's member.
 pub const DIRECTORY_SCORE: f64 = -0.0;
 /// A directory's member begins with these bytes.
-const MARK: &str = "\0partitioned ";
+const MARKER: &str = "\0partitioned ";
 const VERSION: &str = "1";
 
 /// For each slot, the lowest number whose decimal digits hash to it.
@@ -47,7 +47,7 @@ static TAGS: LazyLock<Box<[u32]>> = LazyLock::new(|| {
     let mut tags = vec![NONE; usize::from(SLOT_COUNT)].into_boxed_slice();
     let mut left = tags.len();
     for number in 0..NONE {
-        let tag = &mut tags[SlotId::of_key(itoa::Buffer::new().format(number).as_bytes()).index()];
+        let tag = &mut tags[SlotId::from_key(itoa::Buffer::new().format(number).as_bytes()).index()];
         if *tag == NONE {
             *tag = number;
             left -= 1;
@@ -96,14 +96,14 @@ impl SetId {
     }
 
     /// The id in a key that [`Self::set_key`] made.
-    pub fn of_set_key(key: &[u8]) -> Option<Self> {
+    pub fn for_set_key(key: &[u8]) -> Option<Self> {
         let (_, id) = std::str::from_utf8(key).ok()?.split_once("}set:")?;
         Self::parse(id)
     }
 
     /// Whether this value names the set. Further names do not count.
     pub fn is_named_by(self, value: Option<ValueRef<'_>>) -> bool {
-        Directory::of_value(value).is_some_and(|directory| directory.id == self && !directory.is_alias)
+        Directory::from_value(value).is_some_and(|directory| directory.id == self && !directory.is_alias)
     }
 }
 
@@ -111,7 +111,7 @@ impl SetId {
 /// counts until it is deleted.
 pub fn for_each_name(keys: &Keyspace, mut show: impl FnMut(SetId, &[u8])) {
     keys.for_each(|key, value, _| {
-        if let Some(Directory { id, is_alias: false, .. }) = Directory::of_value(Some(value)) {
+        if let Some(Directory { id, is_alias: false, .. }) = Directory::from_value(Some(value)) {
             show(id, key);
         }
     });
@@ -137,12 +137,12 @@ impl Directory {
     /// The member that stands for the directory.
     pub fn to_member(self) -> Vec<u8> {
         let alias = if self.is_alias { " alias" } else { "" };
-        format!("{MARK}{VERSION} {} {}{alias}", self.id, self.parts).into_bytes()
+        format!("{MARKER}{VERSION} {} {}{alias}", self.id, self.parts).into_bytes()
     }
 
     /// Reads what [`Self::to_member`] returned. `None` if another version has written it.
-    pub fn of_member(member: &[u8]) -> Option<Self> {
-        let text = std::str::from_utf8(member).ok()?.strip_prefix(MARK)?;
+    pub fn for_member(member: &[u8]) -> Option<Self> {
+        let text = std::str::from_utf8(member).ok()?.strip_prefix(MARKER)?;
         let words: Vec<&str> = text.split(' ').collect();
         let (id, parts, is_alias) = match *words {
             [VERSION, id, parts] => (id, parts, false),
@@ -154,9 +154,9 @@ impl Directory {
     }
 
     /// The directory in a key's value, if it is one that this version knows.
-    pub fn of_value(value: Option<ValueRef<'_>>) -> Option<Self> {
+    pub fn from_value(value: Option<ValueRef<'_>>) -> Option<Self> {
         match value {
-            Some(ValueRef::SortedSet(set)) if is_directory(set) => Self::of_member(set.nth(0)?.0),
+            Some(ValueRef::SortedSet(set)) if is_directory(set) => Self::for_member(set.nth(0)?.0),
             _ => None,
         }
     }
@@ -201,13 +201,13 @@ impl Directory {
 pub fn is_directory(set: &SortedSet) -> bool {
     // Every command for a sorted set calls this, so the cheap test comes first: hardly any set has a single
     // member.
-    set.len() == 1 && has_mark(set)
+    set.len() == 1 && has_marker(set)
 }
 
 #[cold]
-fn has_mark(set: &SortedSet) -> bool {
+fn has_marker(set: &SortedSet) -> bool {
     set.nth(0).is_some_and(|(member, score)| {
-        score.to_bits() == DIRECTORY_SCORE.to_bits() && member.starts_with(MARK.as_bytes())
+        score.to_bits() == DIRECTORY_SCORE.to_bits() && member.starts_with(MARKER.as_bytes())
     })
 }
 
@@ -245,12 +245,12 @@ mod tests {
         let set = Directory::new(SetId(0x1f));
         let text = b"\0partitioned 1 0000000000000000000000000000001f 60";
         assert_eq!((set.to_member(), DIRECTORY_SCORE.to_bits()), (text.to_vec(), 1 << 63));
-        assert_eq!(Directory::of_member(text), Some(set));
+        assert_eq!(Directory::for_member(text), Some(set));
         let alias = Directory { is_alias: true, ..set };
         assert_eq!(alias.to_member(), [&text[..], b" alias"].concat());
-        assert_eq!(Directory::of_member(&alias.to_member()), Some(alias));
+        assert_eq!(Directory::for_member(&alias.to_member()), Some(alias));
         for other in ["\0partitioned 2 1f 60", "\0partitioned 1 1f 60", "partitioned 1", ""] {
-            assert_eq!(Directory::of_member(other.as_bytes()), None, "{other}");
+            assert_eq!(Directory::for_member(other.as_bytes()), None, "{other}");
         }
         assert_eq!((set.slot(0).number(), set.slot(59).number()), (27, 16_138));
         assert_eq!((set.part_of(b"a"), set.part_of(b"b"), set.part_of(b"")), (7, 10, 42));
@@ -262,14 +262,14 @@ mod tests {
         assert_eq!(open_key_of(b"{game}part:1"), None, "a client's key");
         assert_eq!(part_key_of(&set.open_key(0)), Some(set.part_key(0)));
         assert_eq!(part_key_of(&set.part_key(0)), None);
-        assert_eq!(SetId::of_set_key(&set.id.set_key(set.slot(3))), Some(set.id));
-        assert_eq!(SetId::of_set_key(&set.part_key(3)), None);
+        assert_eq!(SetId::for_set_key(&set.id.set_key(set.slot(3))), Some(set.id));
+        assert_eq!(SetId::for_set_key(&set.part_key(3)), None);
     }
 
     #[test]
     fn every_slot_has_a_tag_of_its_own() {
         for slot in SlotId::all() {
-            assert_eq!(SlotId::of_key(&SetId(1).set_key(slot)), slot);
+            assert_eq!(SlotId::from_key(&SetId(1).set_key(slot)), slot);
         }
     }
 

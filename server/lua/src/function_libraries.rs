@@ -49,7 +49,7 @@ impl ScriptFlags {
     ///
     /// # Errors
     /// When the line is malformed, or names an unknown engine, option or flag.
-    pub fn of_script(script: &[u8]) -> CommandResult<(Option<Self>, &[u8])> {
+    pub fn from_script(script: &[u8]) -> CommandResult<(Option<Self>, &[u8])> {
         if !script.starts_with(b"#!") {
             return Ok((None, script));
         }
@@ -201,7 +201,7 @@ mod tests {
     fn a_stored_library_is_read_back() {
         let flags = ScriptFlags { no_writes: true, ..ScriptFlags::default() };
         let function = FunctionInfo { name: "f".into(), description: Some("what it does".into()), flags };
-        let slot = SlotId::of_key(b"k");
+        let slot = SlotId::from_key(b"k");
         let code = b"#!lua name=x\n\xff";
         let library =
             Library { code: Arc::from(&code[..]), sha: Sha::of(code), functions: vec![function], slot };
@@ -210,14 +210,14 @@ mod tests {
 
     #[test]
     fn the_first_line_gives_a_scripts_flags_and_a_librarys_name() {
-        let (flags, rest) = ScriptFlags::of_script(b"#!lua flags=no-writes,allow-oom\nreturn 1").unwrap();
+        let (flags, rest) = ScriptFlags::from_script(b"#!lua flags=no-writes,allow-oom\nreturn 1").unwrap();
         assert_eq!(
             (flags.unwrap().names().collect::<Vec<_>>(), rest),
             (vec!["no-writes", "allow-oom"], &b"\nreturn 1"[..])
         );
-        assert_eq!(ScriptFlags::of_script(b"return 1").unwrap(), (None, &b"return 1"[..]));
+        assert_eq!(ScriptFlags::from_script(b"return 1").unwrap(), (None, &b"return 1"[..]));
         for script in ["#!lua", "#!python\n", "#!lua name=x\n", "#!lua flags=fast\n"] {
-            assert!(ScriptFlags::of_script(script.as_bytes()).is_err(), "{script}");
+            assert!(ScriptFlags::from_script(script.as_bytes()).is_err(), "{script}");
         }
         assert_eq!(library_name(b"#!lua name=some_1\nx"), Ok("some_1".to_owned()));
         for code in [

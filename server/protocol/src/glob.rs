@@ -42,7 +42,7 @@ pub fn matches_ignoring_case(pattern: &[u8], text: &[u8]) -> bool {
 pub fn only_slot(pattern: &[u8]) -> Option<SlotId> {
     let literal = pattern.split(|byte| b"*?[\\".contains(byte)).next()?;
     let is_decided = literal.len() == pattern.len() || hash_tag(literal).len() < literal.len();
-    is_decided.then(|| SlotId::of_key(literal))
+    is_decided.then(|| SlotId::from_key(literal))
 }
 
 /// If the element of the pattern at `at` matches the byte: where the pattern goes on.

@@ -20,7 +20,7 @@ pub struct Subject<'c> {
     /// Its row; for a container, that of the subcommand.
     pub spec: &'static CommandSpec,
     /// Its name and arguments.
-    pub words: Arguments<'c>,
+    pub args: Arguments<'c>,
     /// The database in which it would run.
     pub database: DatabaseId,
 }
@@ -61,8 +61,8 @@ impl User {
     /// Whether a quick look shows that [`Self::check`] allows the command, as it does for nearly all
     /// requests. It asks for the most that a command with one key can do to it.
     #[inline(always)]
-    pub fn allows_at_once(&self, id: CommandId, spec: &CommandSpec, words: Arguments<'_>) -> bool {
-        let ([selector, ..], [_, key, ..]) = (&self.selectors[..], words) else { return false };
+    pub fn allows_at_once(&self, id: CommandId, spec: &CommandSpec, args: Arguments<'_>) -> bool {
+        let ([selector, ..], [_, key, ..]) = (&self.selectors[..], args) else { return false };
         let is_read = spec.has(Flag::Readonly);
         spec.has(Flag::OneKey)
             && (is_read || spec.has(Flag::Write))
@@ -98,11 +98,11 @@ impl User {
 
 #[inline]
 fn check(selector: &Selector, subject: &Subject<'_>) -> Result<(), Denial> {
-    let Subject { id, spec, words, .. } = *subject;
+    let Subject { id, spec, args, .. } = *subject;
     if !selector.has_all_databases() {
         check_databases(selector, subject)?;
     }
-    if !selector.allows_command(id, spec, words.get(1).copied()) && !spec.has(Flag::NoAuth) {
+    if !selector.allows_command(id, spec, args.get(1).copied()) && !spec.has(Flag::NoAuth) {
         return Err(Denial::Command(spec.name));
     }
     match spec.key_specs {
@@ -112,8 +112,8 @@ fn check(selector: &Selector, subject: &Subject<'_>) -> Result<(), Denial> {
                 && key.is_key()
                 && !matches!(id, CommandId::HfZpartition | CommandId::HfZrestore) =>
         {
-            let access = access_of(keys::flags_of(spec, key, words));
-            if selector.allows_key(words[1], access) { Ok(()) } else { Err(Denial::Key(1)) }
+            let access = access_of(keys::flags_of(spec, key, args));
+            if selector.allows_key(args[1], access) { Ok(()) } else { Err(Denial::Key(1)) }
         }
         _ => check_operands(selector, subject),
     }
@@ -127,29 +127,29 @@ fn access_of(flags: &[KeyFlag]) -> Access {
 
 #[inline(never)]
 fn check_operands(selector: &Selector, subject: &Subject<'_>) -> Result<(), Denial> {
-    let Subject { id, spec, words, .. } = *subject;
+    let Subject { id, spec, args, .. } = *subject;
     if keys::has_keys(spec) && !selector.has_all_keys(Access::BOTH) {
-        let mut uses: Vec<(usize, Access)> = keys::of_command(words)
+        let mut uses: Vec<(usize, Access)> = keys::of_command(args)
             .unwrap_or_default()
             .iter()
             .map(|key| (key.index, access_of(key.flags)))
             .collect();
-        if key_indexes_with_spec(spec, words).count() > uses.len() {
+        if key_indexes_with_spec(spec, args).count() > uses.len() {
             // The arguments are odd, and it is not known what the command would do with the keys that it
             // locks.
-            uses.extend(key_indexes_with_spec(spec, words).map(|index| (index, Access::BOTH)));
+            uses.extend(key_indexes_with_spec(spec, args).map(|index| (index, Access::BOTH)));
         }
         if let Some((index, _)) =
-            uses.into_iter().find(|(index, access)| !selector.allows_key(words[*index], *access))
+            uses.into_iter().find(|(index, access)| !selector.allows_key(args[*index], *access))
         {
             return Err(Denial::Key(index));
         }
     }
     let channels = match id {
         CommandId::Publish | CommandId::Spublish => 1..2,
-        CommandId::Subscribe | CommandId::Ssubscribe | CommandId::Psubscribe => 1..words.len(),
+        CommandId::Subscribe | CommandId::Ssubscribe | CommandId::Psubscribe => 1..args.len(),
         CommandId::Sort | CommandId::SortRo if !selector.has_all_keys(Access::READ) => {
-            return check_sort(words);
+            return check_sort(args);
         }
         // It reads the members of any partitioned sorted set.
         CommandId::HfZparts if !selector.has_all_keys(Access::READ) => {
@@ -157,7 +157,7 @@ fn check_operands(selector: &Selector, subject: &Subject<'_>) -> Result<(), Deni
         }
         // A backup has all keys, and the tokens are those of all locks.
         CommandId::HfArchive
-            if words.iter().any(|word| {
+            if args.iter().any(|word| {
                 word.eq_ignore_ascii_case(b"BACKUP") && !selector.has_all_keys(Access::READ)
                     || word.eq_ignore_ascii_case(b"TOKENS") && !selector.has_all_keys(Access::BOTH)
             }) =>
@@ -169,32 +169,32 @@ fn check_operands(selector: &Selector, subject: &Subject<'_>) -> Result<(), Deni
             return Err(Denial::Command(spec.name));
         }
         CommandId::HfZpartition
-            if words.get(3).is_some_and(|name| !selector.allows_key(name, Access::BOTH)) =>
+            if args.get(3).is_some_and(|name| !selector.allows_key(name, Access::BOTH)) =>
         {
             return Err(Denial::Key(3));
         }
         CommandId::HfFenced => return check_fenced(selector, subject),
         _ => return Ok(()),
     };
-    let is_refused = |index: &usize| !selector.allows_channel(words[*index], id == CommandId::Psubscribe);
+    let is_refused = |index: &usize| !selector.allows_channel(args[*index], id == CommandId::Psubscribe);
     channels.into_iter().find(is_refused).map_or(Ok(()), |index| Err(Denial::Channel(index)))
 }
 
 /// The patterns of BY and GET can name any key.
-fn check_sort(words: Arguments<'_>) -> Result<(), Denial> {
+fn check_sort(args: Arguments<'_>) -> Result<(), Denial> {
     let is_pattern = |pair: &[&[u8]], option| is(pair[0], option) && pair[1].contains(&b'*');
     let option = |pair: &[&[u8]]| ["BY", "GET"].into_iter().find(|option| is_pattern(pair, option));
-    words[2..].windows(2).find_map(option).map_or(Ok(()), |option| Err(Denial::SortOption(option)))
+    args[2..].windows(2).find_map(option).map_or(Ok(()), |option| Err(Denial::SortOption(option)))
 }
 
-/// The command within HF.FENCED needs its own rights. Its keys were checked with those of the outer one.
+/// The command within HF.FENCED needs its own permissions. Its keys were checked with those of the outer one.
 fn check_fenced(selector: &Selector, subject: &Subject<'_>) -> Result<(), Denial> {
-    let words = &subject.words[3..];
+    let args = &subject.args[3..];
     // An unknown command does not run, nor does HF.FENCED within itself.
-    let Some((id, spec)) = resolve(words).ok().filter(|(id, _)| *id != CommandId::HfFenced) else {
+    let Some((id, spec)) = resolve(args).ok().filter(|(id, _)| *id != CommandId::HfFenced) else {
         return Ok(());
     };
-    check(selector, &Subject { id, spec, words, ..*subject }).map_err(|denial| match denial {
+    check(selector, &Subject { id, spec, args, ..*subject }).map_err(|denial| match denial {
         Denial::Key(index) => Denial::Key(index + 3),
         Denial::Channel(index) => Denial::Channel(index + 3),
         other => other,
@@ -203,12 +203,12 @@ fn check_fenced(selector: &Selector, subject: &Subject<'_>) -> Result<(), Denial
 
 #[inline(never)]
 fn check_databases(selector: &Selector, subject: &Subject<'_>) -> Result<(), Denial> {
-    let Subject { id, spec, words, database } = *subject;
+    let Subject { id, spec, args, database } = *subject;
     let named: Vec<&[u8]> = match id {
-        CommandId::Select | CommandId::Swapdb => words[1..].to_vec(),
-        CommandId::Move => vec![words[2]],
+        CommandId::Select | CommandId::Swapdb => args[1..].to_vec(),
+        CommandId::Move => vec![args[2]],
         CommandId::Copy => {
-            words[3..].windows(2).filter(|pair| is(pair[0], "DB")).map(|pair| pair[1]).collect()
+            args[3..].windows(2).filter(|pair| is(pair[0], "DB")).map(|pair| pair[1]).collect()
         }
         _ => Vec::new(),
     };
@@ -246,7 +246,7 @@ mod tests {
     fn the_quick_look_allows_nothing_that_the_check_refuses() {
         let mut quick = 0;
         for rule in ["~a*", "%R~a*", "%W~a*", "~abcdefghi*", "~a?*"] {
-            let mut user = User::of_password("");
+            let mut user = User::from_password("");
             ["resetkeys", "resetchannels", rule]
                 .iter()
                 .for_each(|rule| user.selectors[0].apply(rule).unwrap());
@@ -254,15 +254,15 @@ mod tests {
                 CommandId::all().flat_map(|id| ["", "a", "abcdefgh", "abcdefghij", "b"].map(|key| (id, key)))
             {
                 let (spec, key) = (id.spec(), key.as_bytes());
-                let words = [spec.name.as_bytes(), key, b"GET", b"b*", b"GET"];
-                if user.allows_at_once(id, spec, &words) {
+                let args = [spec.name.as_bytes(), key, b"GET", b"b*", b"GET"];
+                if user.allows_at_once(id, spec, &args) {
                     quick += 1;
                     assert!(
                         holdfast_protocol::glob::matches(rule.rsplit('~').next().unwrap().as_bytes(), key),
                         "{rule}"
                     );
                     assert_eq!(
-                        user.check(&Subject { id, spec, words: &words, database: DatabaseId::ZERO }),
+                        user.check(&Subject { id, spec, args: &args, database: DatabaseId::ZERO }),
                         Ok(()),
                         "{rule} {}",
                         spec.name

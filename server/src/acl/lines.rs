@@ -104,11 +104,12 @@ fn read(lines: &[Line], config: &Config) -> Result<UserRules, String> {
     if errors.is_empty() { Ok(rules) } else { Err(errors.join("; ")) }
 }
 
-/// Removes a user `default` that has all rights, and no other password than `requirepass`. Redis writes such
-/// a line into every file that it rewrites, and it must not switch `requirepass` off.
+/// Removes a user `default` that has all permissions, and no other password than `requirepass`. Redis writes
+/// such a line into every file that it rewrites, and it must not switch `requirepass` off.
 pub fn remove_plain_default(rules: &mut UserRules, requirepass: &str) {
-    let is_plain =
-        |text: &String| ["", requirepass].iter().any(|password| *text == User::of_password(password).text());
+    let is_plain = |text: &String| {
+        ["", requirepass].iter().any(|password| *text == User::from_password(password).text())
+    };
     rules.retain(|name, text| name != DEFAULT || !is_plain(text));
 }
 
@@ -130,7 +131,7 @@ mod tests {
             "%R~a* resetchannels &b db=1 -@all +get (~* &* +@all -del)\n"
         );
         let user =
-            User::of_text("app", "on >abc %R~a* &b db=1 +get (allkeys allchannels +@all -del)").unwrap();
+            User::from_text("app", "on >abc %R~a* &b db=1 +get (allkeys allchannels +@all -del)").unwrap();
         let rules = UserRules::from([("app".to_owned(), user.text())]);
         assert_eq!((text_of(&rules).as_str(), rules_of(text.as_bytes())), (text, rules));
     }

@@ -1,7 +1,7 @@
-//! Users and their rights (ACL). The modules are in layer order, lowest first. Above the node,
+//! Users and their permissions (ACL). The modules are in layer order, lowest first. Above the node,
 //! `permission.rs` checks commands by them, and `user_changes.rs` stores changes.
 
-/// One set of rights, and the rules that change it.
+/// One set of permissions, and the rules that change it.
 mod selector;
 /// A user: passwords and selectors.
 mod user;

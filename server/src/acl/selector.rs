@@ -1,4 +1,4 @@
-//! One set of rights: commands, keys, channels and databases. A user has one, and may have more in
+//! One set of permissions: commands, keys, channels and databases. A user has one, and may have more in
 //! parentheses. The rules are Redis's (redis.io, "ACL"); those about databases are Valkey's.
 
 use std::collections::BTreeSet;
@@ -62,7 +62,7 @@ impl KeyPattern {
     }
 }
 
-/// One set of rights. A command needs all of its rights from the same one.
+/// One set of permissions. A command needs all of its permissions from the same one.
 #[derive(Clone, Debug)]
 pub struct Selector {
     /// For each row of the command table, whether it is allowed.
@@ -237,7 +237,7 @@ impl Selector {
         Some(if numbers.is_empty() { "resetdbs".to_owned() } else { format!("db={}", numbers.join(",")) })
     }
 
-    /// Rules that give these rights, whatever `acl-pubsub-default` is.
+    /// Rules that give these permissions, whatever `acl-pubsub-default` is.
     pub(super) fn text(&self) -> String {
         let reset = if self.has_all_channels() { "" } else { "resetchannels" };
         let databases = self.databases_text().unwrap_or_default();
@@ -271,7 +271,7 @@ impl Selector {
     /// For a command without subcommands. Rules about its first argument do not count.
     #[inline]
     pub(super) fn has_whole_command(&self, id: CommandId) -> bool {
-        self.rows[RowNumber::of_command(id).number()]
+        self.rows[RowNumber::for_command(id).number()]
     }
 
     pub(super) fn has_all_keys(&self, wanted: Access) -> bool {

@@ -81,7 +81,7 @@ impl Users {
     ///
     /// # Errors
     /// What is wrong with the files.
-    pub fn of_files(config: &SharedConfig) -> Result<Arc<Self>, String> {
+    pub fn from_files(config: &SharedConfig) -> Result<Arc<Self>, String> {
         let snapshot = config.snapshot();
         let mut files = lines::read_configured(&snapshot, config.user_lines())?;
         lines::remove_plain_default(&mut files, &snapshot.requirepass);
@@ -182,7 +182,7 @@ impl Users {
         let rules =
             sources.stored.as_ref().filter(|_| !sources.prefers_files).unwrap_or(&sources.files).clone();
         let (before, mut texts) = (self.table(), UserRules::clone(&rules));
-        texts.entry(DEFAULT.to_owned()).or_insert_with(|| User::of_password(&sources.requirepass).text());
+        texts.entry(DEFAULT.to_owned()).or_insert_with(|| User::from_password(&sources.requirepass).text());
         let (version, mut changed) = (before.version + 1, Vec::new());
         let mut entry = |name: &String, text: String| {
             let known = before.users.get(name);
@@ -191,7 +191,7 @@ impl Users {
                 .map(|known| known.user.clone())
                 .unwrap_or_else(|| {
                     changed.push(name.clone());
-                    Arc::new(User::of_text(name, &text).unwrap_or_else(|why| {
+                    Arc::new(User::from_text(name, &text).unwrap_or_else(|why| {
                         tracing::error!(
                             user = name,
                             why,

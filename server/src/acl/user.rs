@@ -32,7 +32,7 @@ pub struct User {
     pub passwords: Vec<String>,
     /// The selector without parentheses, then the others.
     pub selectors: Vec<Selector>,
-    has_all_rights: bool,
+    has_all_permissions: bool,
 }
 
 impl User {
@@ -45,25 +45,25 @@ impl User {
             skips_sanitizing: false,
             passwords: Vec::new(),
             selectors: vec![Selector::new(has_all_channels)],
-            has_all_rights: false,
+            has_all_permissions: false,
         }
     }
 
-    /// The user `default` as `requirepass` makes it: it has all rights.
-    pub fn of_password(requirepass: &str) -> Self {
+    /// The user `default` as `requirepass` makes it: it has all permissions.
+    pub fn from_password(requirepass: &str) -> Self {
         let login = if requirepass.is_empty() {
             "nopass".to_owned()
         } else {
             format!("#{}", hash_of(requirepass.as_bytes()))
         };
-        Self::of_text(DEFAULT, &format!("on {login} ~* &* +@all")).expect("valid rules")
+        Self::from_text(DEFAULT, &format!("on {login} ~* &* +@all")).expect("valid rules")
     }
 
     /// The user that [`Self::text`] describes.
     ///
     /// # Errors
     /// As [`Self::with`].
-    pub fn of_text(name: &str, text: &str) -> Result<Self, String> {
+    pub fn from_text(name: &str, text: &str) -> Result<Self, String> {
         Self::new(name, false).applied(&text.split(' ').map(str::as_bytes).collect::<Vec<_>>(), false)
     }
 
@@ -100,7 +100,7 @@ impl User {
         let user = self.applied(rules, has_all_channels)?;
         // The text is what is stored. It must not mean something else, as after `(~a) +get)`.
         let text = user.text();
-        match Self::of_text(&user.name, &text) {
+        match Self::from_text(&user.name, &text) {
             Ok(again) if again.text() == text && again.selectors.len() == user.selectors.len() => Ok(user),
             Err(why) if why.starts_with("A user has") => Err(why),
             _ => Err("A pattern within a selector must not end with a parenthesis".to_owned()),
@@ -121,7 +121,7 @@ impl User {
                 format!("Error in ACL SETUSER modifier '{}': {why}", String::from_utf8_lossy(shown))
             })?;
         }
-        self.has_all_rights = self.selectors[0].allows_everything();
+        self.has_all_permissions = self.selectors[0].allows_everything();
         Ok(self)
     }
 
@@ -187,8 +187,8 @@ impl User {
     }
 
     /// Whether nothing needs to be checked for it.
-    pub fn has_all_rights(&self) -> bool {
-        self.has_all_rights
+    pub fn has_all_permissions(&self) -> bool {
+        self.has_all_permissions
     }
 
     /// Whether any password is right, or would be if the user were on.

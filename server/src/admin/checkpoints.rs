@@ -48,10 +48,10 @@ pub fn bgrewriteaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next
 /// NOW and FORCE skip the handover to a replica.
 pub fn shutdown(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     const OPTIONS: [&str; 5] = ["NOSAVE", "SAVE", "NOW", "FORCE", "ABORT"];
-    let words = &context.call.arguments[1..];
-    let has = |option: &str| words.iter().any(|word| is(word, option));
-    let are_known = words.iter().all(|word| OPTIONS.iter().any(|option| is(word, option)));
-    let aborts_only = words.iter().all(|word| is(word, "ABORT"));
+    let args = &context.call.arguments[1..];
+    let has = |option: &str| args.iter().any(|word| is(word, option));
+    let are_known = args.iter().all(|word| OPTIONS.iter().any(|option| is(word, option)));
+    let aborts_only = args.iter().all(|word| is(word, "ABORT"));
     if !are_known || has("SAVE") && has("NOSAVE") || has("ABORT") && !aborts_only {
         return Err(CommandError::Syntax);
     }

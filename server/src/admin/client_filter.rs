@@ -36,11 +36,11 @@ impl<'a> ClientFilter<'a> {
     ///
     /// # Errors
     /// What is wrong with the first bad one.
-    pub fn parse(mut words: &[&'a [u8]], node: &Node) -> CommandResult<Self> {
+    pub fn parse(mut args: &[&'a [u8]], node: &Node) -> CommandResult<Self> {
         let mut filter = Self::default();
-        while let [option, value, rest @ ..] = words {
+        while let [option, value, rest @ ..] = args {
             let option = String::from_utf8_lossy(option).to_ascii_uppercase();
-            words = rest;
+            args = rest;
             match option.as_str() {
                 "ID" | "NOT-ID" => {
                     let ids = if option == "ID" { &mut filter.ids } else { &mut filter.not_ids };
@@ -49,7 +49,7 @@ impl<'a> ClientFilter<'a> {
                         let id = integer(word).ok().filter(|id| *id > 0);
                         ids.insert(id.ok_or_else(|| error("client-id should be greater than 0"))? as u64);
                     }
-                    words = &rest[more..];
+                    args = &rest[more..];
                 }
                 "SKIPME" if value.eq_ignore_ascii_case(b"yes") => filter.skips_caller = Some(true),
                 "SKIPME" if value.eq_ignore_ascii_case(b"no") => filter.skips_caller = Some(false),
@@ -59,7 +59,7 @@ impl<'a> ClientFilter<'a> {
                 }
             }
         }
-        if words.is_empty() { Ok(filter) } else { Err(CommandError::Syntax) }
+        if args.is_empty() { Ok(filter) } else { Err(CommandError::Syntax) }
     }
 
     /// The connected clients that are meant. `skips_caller` applies if SKIPME is not given.

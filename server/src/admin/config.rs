@@ -18,8 +18,8 @@ use crate::config::{Caller, SetError};
 use crate::node::Node;
 
 fn caller(node: &Node, session: &Session) -> Caller {
-    let (id, words): (_, &[&[u8]]) = (CommandId::Acl, &[b"acl", b"setuser", DEFAULT.as_bytes()]);
-    let set_user = Subject { id, spec: id.spec_for(words), words, database: session.database() };
+    let (id, args): (_, &[&[u8]]) = (CommandId::Acl, &[b"acl", b"setuser", DEFAULT.as_bytes()]);
+    let set_user = Subject { id, spec: id.spec_for(args), args, database: session.database() };
     Caller {
         manages_users: session.login.user.check(&set_user).is_ok(),
         // A node that is cut off may have missed the end of this user. An archive would outlast the doubt.
@@ -86,8 +86,8 @@ fn get(node: &Node, patterns: &[&[u8]], caller: Caller, reply: &mut ReplyWriter<
     }
 }
 
-fn set(node: &Node, words: &[&[u8]], caller: Caller) -> CommandResult {
-    let (pairs, []) = words.as_chunks::<2>() else { return Err(CommandError::Syntax) };
+fn set(node: &Node, args: &[&[u8]], caller: Caller) -> CommandResult {
+    let (pairs, []) = args.as_chunks::<2>() else { return Err(CommandError::Syntax) };
     let pairs: Vec<(&[u8], &[u8])> = pairs.iter().map(|&[name, value]| (name, value)).collect();
     let announced = pairs.iter().find(|(name, _)| name.eq_ignore_ascii_case(b"cluster-announce-ip"));
     if let Some((_, host)) = announced.filter(|_| node.cluster.is_some()) {

@@ -59,7 +59,7 @@ pub fn debug(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             context.call.reply.array(keys.len());
             let now_ms = context.call.data.now_ms();
             for key in keys {
-                let digest = context.call.data.visit(SlotId::of_key(key), |slot| {
+                let digest = context.call.data.visit(SlotId::from_key(key), |slot| {
                     slot.peek(key, now_ms).map_or(0, holdfast_storage::types::digest::of_value)
                 });
                 context.call.reply.simple(&format!("{digest:040x}"));
@@ -68,7 +68,7 @@ pub fn debug(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         (b"object", [key]) => {
             // At this time no key has expired: one that has is shown until it is deleted.
             const BEGINNING_MS: u64 = 0;
-            let shown = context.call.data.visit(SlotId::of_key(key), |slot| {
+            let shown = context.call.data.visit(SlotId::from_key(key), |slot| {
                 let mut bytes = Vec::new();
                 value_format::encode(slot.peek(key, BEGINNING_MS)?, &mut bytes);
                 let encoding = slot.encoding(key, BEGINNING_MS)?;

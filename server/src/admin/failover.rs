@@ -26,16 +26,16 @@ pub fn failover(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             }
         }));
     };
-    let (protocol, mut words) = (context.session.protocol, &context.call.arguments[1..]);
-    if matches!(words, [word] if is(word, "ABORT")) {
+    let (protocol, mut args) = (context.session.protocol, &context.call.arguments[1..]);
+    if matches!(args, [word] if is(word, "ABORT")) {
         return Ok(Next::ok_later(
             protocol,
             async move { handover::abort(&cluster, None).await.map_err(failed) },
         ));
     }
     let (mut target, mut timeout_ms) = (None, None);
-    while !words.is_empty() {
-        words = match words {
+    while !args.is_empty() {
+        args = match args {
             [word, ms, rest @ ..] if is(word, "TIMEOUT") && timeout_ms.is_none() => {
                 let ms = u64::try_from(integer(ms)?).ok().filter(|ms| *ms > 0);
                 timeout_ms = Some(ms.ok_or_else(|| refused("FAILOVER timeout must be greater than 0"))?);

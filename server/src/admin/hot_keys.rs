@@ -74,22 +74,22 @@ fn options_of(node: &Node, arguments: Arguments<'_>) -> CommandResult<Options> {
     if !by_time && !by_bytes {
         return Err(refused("ERR METRICS no valid metrics passed. Supported: CPU|NET"));
     }
-    let mut words = OptionReader::after(arguments, 4 + count);
+    let mut args = OptionReader::after(arguments, 4 + count);
     let mut options =
         Options { by_time, by_bytes, count: 10, duration_ms: None, sample_ratio: 1, slots: Vec::new() };
-    while words.next_word().is_some() {
-        if words.is("COUNT") {
-            options.count = up_to(words.value()?, 64, "ERR COUNT must be between 1 and 64")?;
-        } else if words.is("DURATION") {
-            let seconds = up_to(words.value()?, 1_000_000, "ERR DURATION must be between 1 and 1000000")?;
+    while args.next_word().is_some() {
+        if args.is("COUNT") {
+            options.count = up_to(args.value()?, 64, "ERR COUNT must be between 1 and 64")?;
+        } else if args.is("DURATION") {
+            let seconds = up_to(args.value()?, 1_000_000, "ERR DURATION must be between 1 and 1000000")?;
             options.duration_ms = Some(seconds as u64 * 1000);
-        } else if words.is("SAMPLE") {
-            let ratio = up_to(words.value()?, i32::MAX.into(), "ERR SAMPLE ratio must be positive")?;
+        } else if args.is("SAMPLE") {
+            let ratio = up_to(args.value()?, i32::MAX.into(), "ERR SAMPLE ratio must be positive")?;
             options.sample_ratio = ratio as u32;
-        } else if !words.is("SLOTS") {
+        } else if !args.is("SLOTS") {
             return Err(CommandError::Syntax);
         } else if options.slots.is_empty() {
-            options.slots = slots_of(node, &mut words)?;
+            options.slots = slots_of(node, &mut args)?;
         } else {
             return Err(refused("ERR SLOTS parameter already specified"));
         }
@@ -98,17 +98,17 @@ fn options_of(node: &Node, arguments: Arguments<'_>) -> CommandResult<Options> {
 }
 
 /// Reads what follows SLOTS. Returns the slots in ascending order.
-fn slots_of(node: &Node, words: &mut OptionReader<'_>) -> CommandResult<Vec<SlotId>> {
+fn slots_of(node: &Node, args: &mut OptionReader<'_>) -> CommandResult<Vec<SlotId>> {
     let Some(cluster) = &node.cluster else {
         return Err(refused("ERR SLOTS parameter cannot be used in non-cluster mode"));
     };
-    let count = up_to(words.value()?, SLOT_COUNT.into(), "ERR SLOTS count must be between 1 and 16384")?;
-    if words.remaining() < count {
+    let count = up_to(args.value()?, SLOT_COUNT.into(), "ERR SLOTS count must be between 1 and 16384")?;
+    if args.remaining() < count {
         return Err(refused("ERR not enough slot numbers provided"));
     }
     let (view, mut slots) = (cluster.view(), BTreeSet::new());
     for _ in 0..count {
-        let slot = slot_number(words.value()?)?;
+        let slot = slot_number(args.value()?)?;
         if !is_of_own_shard(&view, slot) {
             return Err(CommandError::Text(format!("ERR slot {slot} not handled by this node").into()));
         }
@@ -124,7 +124,7 @@ fn write_result(reply: &mut ReplyWriter<'_>, node: &Node, search: &Search, now_m
     let ended = search.ended.unwrap_or_else(|| Clocks::at(now_ms));
     let has_slots = !options.slots.is_empty();
     let has_samples = has_slots && options.sample_ratio > 1;
-    let figures = [
+    let stats = [
         (has_samples, "sampled-commands-selected-slots-us", sampled.nanoseconds / 1000),
         (has_slots, "all-commands-selected-slots-us", selected.nanoseconds / 1000),
         (true, "all-commands-all-slots-us", all.nanoseconds / 1000),
@@ -137,23 +137,23 @@ fn write_result(reply: &mut ReplyWriter<'_>, node: &Node, search: &Search, now_m
         (options.by_time, "total-cpu-time-sys-ms", ended.system_ms.saturating_sub(began.system_ms)),
         (options.by_bytes, "total-net-bytes", all.bytes),
     ];
-    let figures: Vec<_> = figures.into_iter().filter(|(is_shown, ..)| *is_shown).collect();
+    let stats: Vec<_> = stats.into_iter().filter(|(is_shown, ..)| *is_shown).collect();
     let rankings = [
         (options.by_time, "by-cpu-time-us", &search.by_time, 1000),
         (options.by_bytes, "by-net-bytes", &search.by_bytes, 1),
     ];
     let rankings: Vec<_> = rankings.into_iter().filter(|(is_shown, ..)| *is_shown).collect();
     reply.array(1);
-    reply.map(3 + figures.len() + rankings.len());
+    reply.map(3 + stats.len() + rankings.len());
     reply.bulk(b"tracking-active");
     reply.integer(search.ended.is_none().into());
     reply.bulk(b"sample-ratio");
     reply.integer(options.sample_ratio.into());
     reply.bulk(b"selected-slots");
     write_slots(reply, node, &options.slots);
-    for (_, name, figure) in figures {
+    for (_, name, stat) in stats {
         reply.bulk(name.as_bytes());
-        reply.integer(figure as i64);
+        reply.integer(stat as i64);
     }
     for (_, name, ranking, unit) in rankings {
         let top = ranking.top(options.count);

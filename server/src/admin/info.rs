@@ -13,12 +13,12 @@ use holdfast_storage::slots::Survey;
 
 use super::context::{Next, NodeContext};
 use super::info_replication;
-use super::memory::MemoryFigures;
+use super::memory::MemoryStats;
 use crate::client::pause::PauseMode;
 use crate::client::pubsub::SubscriptionKind;
 use crate::config::AppendFsync;
 use crate::node::Node;
-use crate::node::service_state::Way;
+use crate::node::service_state::ServiceTarget;
 use crate::platform;
 use crate::stats::counters::{DurationBucket, Rate};
 
@@ -173,7 +173,7 @@ fn clients(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
 }
 
 fn memory(node: &Node, text: &mut String) {
-    let memory = MemoryFigures::of(node);
+    let memory = MemoryStats::of(node);
     let config = node.config.snapshot();
     let (pending, freed) = holdfast_storage::deferred_free_counts();
     let libraries = node.libraries.now();
@@ -323,7 +323,7 @@ fn archive(node: &Node, text: &mut String) {
         "archive_state": health.name(),
         "archive_url": config.archive,
         "archive_behind_s": report.behind_ms() / 1000,
-        "archive_restorable_from_ms": report.progress.stretch.and(report.progress.restorable_from_ms).unwrap_or(0),
+        "archive_restorable_from_ms": report.progress.timeline.and(report.progress.restorable_from_ms).unwrap_or(0),
         "archive_last_error": report.trouble(health),
         "archive_checked_ms": report.verdict.checked_ms,
         "archive_lost_until_ms": report.verdict.lost_until_ms.unwrap_or(0),
@@ -359,15 +359,15 @@ fn log(node: &Node, text: &mut String) {
         "log_last_fsync_us": stats.last_fsync_us,
         "log_slow_fsync_ms": log.slow_sync_ms(),
         "log_checkpoint_lsn": node.store.checkpoint_stats().covered_lsn,
-        "set_aside_folders": node.store.set_aside_folders().map_or_else(|error| error.to_string(), |folders| folders.join(" ")),
-        "log_set_aside": node.store.set_aside_count().map_or_else(|error| error.to_string(), |count| count.to_string()),
+        "quarantined_folders": node.store.quarantined_folders().map_or_else(|error| error.to_string(), |folders| folders.join(" ")),
+        "log_quarantined": node.store.quarantine_count().map_or_else(|error| error.to_string(), |count| count.to_string()),
     );
 }
 
 fn stats(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
     let stats = &node.stats;
     let tracking = node.tracking.sizes();
-    let catch_ups = node.peers().map(|peers| peers.catch_ups()).unwrap_or_default();
+    let catch_ups = node.replication().map(|peers| peers.catch_ups()).unwrap_or_default();
     let (slots, rates) = (node.store.slots(), &stats.rates);
     let kbps = |rate: &Rate| format!("{:.2}", rate.per_second() as f64 / 1024.0);
     let expired_percent = if slots.volatile_count() > 0 { survey.expired_percent() } else { 0.0 };
@@ -379,8 +379,8 @@ fn stats(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
         "instantaneous_p99_usec": rates.p99().map_or(0, DurationBucket::microseconds),
         "total_net_input_bytes": stats.input_bytes.get(),
         "total_net_output_bytes": stats.output_bytes.get(),
-        "total_net_repl_input_bytes": node.peers().map_or(0, |peers| peers.stream_received_bytes()),
-        "total_net_repl_output_bytes": node.peers().map_or(0, |peers| peers.stream_sent_bytes()),
+        "total_net_repl_input_bytes": node.replication().map_or(0, |peers| peers.stream_received_bytes()),
+        "total_net_repl_output_bytes": node.replication().map_or(0, |peers| peers.stream_sent_bytes()),
         "instantaneous_input_kbps": kbps(&rates.input),
         "instantaneous_output_kbps": kbps(&rates.output),
         "instantaneous_input_repl_kbps": kbps(&rates.stream_input),
@@ -505,12 +505,12 @@ fn cluster(node: &Node, text: &mut String) {
         fields!(
             text,
             "replica_set": node.config.snapshot().replica_set,
-            "service_port_state": match node.service.course.borrow().way {
+            "service_port_state": match node.service.service_route.borrow().target {
                 _ if node.config.snapshot().service_port == 0 => "off",
-                Way::Closed(_) => "closed",
+                ServiceTarget::Closed(_) => "closed",
                 _ if node.service.cannot_listen.load(Relaxed) => "failed",
-                Way::Waiting => "waiting",
-                Way::To(..) => "open",
+                ServiceTarget::Waiting => "waiting",
+                ServiceTarget::To(..) => "open",
             },
             "forwarded_clients": clients.iter().filter(|client| client.is_forwarded.load(Relaxed)).count(),
         );

@@ -9,13 +9,13 @@ use holdfast_replication::{LinkState, OwnPart, SyncState};
 use crate::config::WriteAck;
 use crate::node::Node;
 use crate::platform;
-use crate::psync::replicas::Follower;
+use crate::psync::replicas::PsyncReplica;
 
 /// Writes all fields, with one call of `field` for each.
 pub fn write(node: &Node, mut field: impl FnMut(&str, Arguments<'_>)) {
-    let replicas = node.peers().map(|peers| peers.replicas()).unwrap_or_default();
+    let replicas = node.replication().map(|peers| peers.replicas()).unwrap_or_default();
     let end = node.store.log().positions().written_lsn();
-    match node.peers().and_then(|peers| peers.master_link()) {
+    match node.replication().and_then(|peers| peers.master_link()) {
         Some(link) => {
             field("role", format_args!("slave"));
             field("master_host", format_args!("{}", link.address.ip()));
@@ -62,23 +62,25 @@ pub fn write(node: &Node, mut field: impl FnMut(&str, Arguments<'_>)) {
             ),
         );
     }
-    let (followers, now_ms) = (node.followers.connected(), platform::monotonic_ms());
-    for (index, Follower { address, place, is_online, heard_ms, .. }) in followers.into_iter().enumerate() {
+    let (psync_replicas, now_ms) = (node.psync_replicas.connected(), platform::monotonic_ms());
+    for (index, PsyncReplica { address, place, is_online, heard_ms, .. }) in
+        psync_replicas.into_iter().enumerate()
+    {
         let (ip, port, lag) = (address.ip(), address.port(), now_ms.saturating_sub(heard_ms) / 1000);
         let (state, offset) = (if is_online { "online" } else { "copy" }, place.lsn);
         field(
-            &format!("follower{index}"),
+            &format!("psync_replica{index}"),
             format_args!("ip={ip},port={port},state={state},offset={offset},lag={lag}"),
         );
     }
-    if let Some(source) = node.store.slots().filled_from() {
-        field("filled_from", format_args!("{source}"));
+    if let Some(source) = node.store.slots().import_source() {
+        field("import_source", format_args!("{source}"));
     }
-    let register = view.as_ref().and_then(|view| view.registry.shard_of(node.store.node_id()));
-    if let Some((_, register)) = register {
-        let allowed = if register.unclean_failover { "yes" } else { "no" };
+    let shard_config = view.as_ref().and_then(|view| view.registry.shard_of(node.store.node_id()));
+    if let Some((_, shard_config)) = shard_config {
+        let allowed = if shard_config.unclean_failover { "yes" } else { "no" };
         field("unclean_failover", format_args!("{allowed}"));
-        field("last_unclean_failover_epoch", format_args!("{}", register.unclean_epoch));
+        field("last_unclean_failover_epoch", format_args!("{}", shard_config.unclean_epoch));
     }
     field("master_failover_state", format_args!("no-failover"));
     field("master_replid", format_args!("{}", node.store.shard_id()));

@@ -17,7 +17,7 @@ const DOCTOR: &[u8] =
     MEMORY USAGE a key's share.\n";
 
 /// The node's memory at one moment, in bytes.
-pub struct MemoryFigures {
+pub struct MemoryStats {
     /// What counts for `maxmemory`: the sum of `startup`, `clients` and `dataset`.
     pub used: u64,
     /// The most that `used` has been.
@@ -58,7 +58,7 @@ impl Excess {
     }
 }
 
-impl MemoryFigures {
+impl MemoryStats {
     /// Measures them.
     pub fn of(node: &Node) -> Self {
         let (slots, clients) = (node.store.slots(), client_memory::of_all(&node.clients));
@@ -130,7 +130,7 @@ pub fn memory(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 }
 
 fn write_stats(reply: &mut ReplyWriter<'_>, node: &Node) {
-    let (memory, slots) = (MemoryFigures::of(node), node.store.slots());
+    let (memory, slots) = (MemoryStats::of(node), node.store.slots());
     let mut databases = Vec::new();
     let mut keys = 0;
     for (database, number) in slots.survey(platform::wall_clock_ms()).databases.into_iter().zip(0..=u8::MAX) {

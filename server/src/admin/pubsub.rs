@@ -168,7 +168,7 @@ mod tests {
         let test = TestNode::cluster();
         let (mut subscriber, mut other) = (test.client(), test.client());
         assert_eq!(subscriber.call("SSUBSCRIBE news"), "[ssubscribe news 1]");
-        assert_eq!(other.call(&format!("CLUSTER DELSLOTS {}", SlotId::of_key(b"news"))), "OK");
+        assert_eq!(other.call(&format!("CLUSTER DELSLOTS {}", SlotId::from_key(b"news"))), "OK");
         wait_until("the slot is gone", || other.call("GET news").starts_with("CLUSTERDOWN"));
         assert_eq!(subscriber.call("SUNSUBSCRIBE news"), "[sunsubscribe news 0]");
     }

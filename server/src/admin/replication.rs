@@ -10,7 +10,7 @@ use crate::platform;
 /// ROLE
 pub fn role(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let (node, reply) = (context.node, &mut context.call.reply);
-    match node.peers().and_then(|peers| peers.master_link()) {
+    match node.replication().and_then(|peers| peers.master_link()) {
         Some(link) => {
             reply.array(5);
             reply.bulk(b"slave");
@@ -28,7 +28,7 @@ pub fn role(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             reply.integer(-1);
         }
         None => {
-            let replicas = node.peers().map(|peers| peers.replicas()).unwrap_or_default();
+            let replicas = node.replication().map(|peers| peers.replicas()).unwrap_or_default();
             reply.array(3);
             reply.bulk(b"master");
             reply.integer(node.store.log().positions().written_lsn().0 as i64);
@@ -87,7 +87,7 @@ pub fn replicaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 /// REPLCONF option value [option value …]
 pub fn replconf(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let (pairs, []) = context.call.arguments[1..].as_chunks() else { return Err(CommandError::Syntax) };
-    let wishes = &mut context.session.follower;
+    let wishes = &mut context.session.psync_replica;
     for [option, value] in pairs {
         match &option.to_ascii_lowercase()[..] {
             b"listening-port" => wishes.port = u16::try_from(integer(value)?).unwrap_or(0),
@@ -111,7 +111,7 @@ pub fn replconf(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 
 /// PSYNC id offset, SYNC. The connection takes no more commands; `connection/psync.rs` answers.
 pub fn sync(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
-    let wishes = &mut context.session.follower;
+    let wishes = &mut context.session.psync_replica;
     wishes.goes_on_at = match context.call.arguments {
         _ if context.in_transaction => return Err(CommandError::NotInTransaction),
         [_] => None,

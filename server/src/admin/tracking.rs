@@ -199,8 +199,8 @@ pub fn tracking_info(context: &mut NodeContext<'_, '_, '_>) {
 mod tests {
     use super::*;
 
-    fn prefixes(words: &str) -> Vec<Box<[u8]>> {
-        words.split_whitespace().map(|word| word.as_bytes().into()).collect()
+    fn prefixes(args: &str) -> Vec<Box<[u8]>> {
+        args.split_whitespace().map(|word| word.as_bytes().into()).collect()
     }
 
     #[test]

@@ -157,7 +157,7 @@ async fn wait_until_enough<R>(
         }
         // The pause ends even if no replica reports anything, so that the conditions above are checked again.
         let pause = platform::sleep_ms(pauses.next_ms(deadline));
-        match node.peers() {
+        match node.replication() {
             Some(peers) => tokio::select! {
                 () = peers.replicas_changed() => {}
                 () = pause => {}
@@ -269,7 +269,7 @@ mod tests {
         assert_eq!(master.client().call("WAIT 1 20000"), "1");
         // A client of the replica reads for long.
         let mut scratch = Scratch::default();
-        let read = replica.node.store.lock(&[SlotId::of_key(b"key")], 1, &mut scratch);
+        let read = replica.node.store.lock(&[SlotId::from_key(b"key")], 1, &mut scratch);
         set("new");
         assert_eq!(master.client().call("WAIT 1 500"), "0");
         drop(read);

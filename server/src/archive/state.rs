@@ -82,7 +82,7 @@ impl Health {
 impl Report {
     /// Notes what the node is, before a step.
     pub fn note_role(&mut self, leads: bool, is_replica: bool) {
-        let is_due = leads || self.progress.stretch.is_some();
+        let is_due = leads || self.progress.timeline.is_some();
         self.due_since_ms = is_due.then(|| self.due_since_ms.unwrap_or_else(platform::wall_clock_ms));
         self.is_replica = is_replica;
     }
@@ -105,12 +105,12 @@ impl Report {
 
     /// The state in a word.
     pub fn health(&self, store: &Store, config: &Config) -> Health {
-        let Progress { archived, stretch, restorable_from_ms, .. } = self.progress;
+        let Progress { archived, timeline, restorable_from_ms, .. } = self.progress;
         let is_released = archived.is_some_and(|archived| archived < store.log().first_lsn());
         match () {
             () if config.archive.is_empty() => Health::Off,
             () if self.due_since_ms.is_some()
-                && (is_released || stretch.is_some() && restorable_from_ms.is_none()) =>
+                && (is_released || timeline.is_some() && restorable_from_ms.is_none()) =>
             {
                 Health::Gap
             }
@@ -118,10 +118,10 @@ impl Report {
             () if !self.error.is_empty() || self.behind_ms() > config.archive_delay * 1000 + GRACE_MS => {
                 Health::Behind
             }
-            () if !self.has_begun || self.due_since_ms.is_some() && stretch.is_none() => Health::Starting,
+            () if !self.has_begun || self.due_since_ms.is_some() && timeline.is_none() => Health::Starting,
             () if !self.verdict.rivals.is_empty() => Health::Forked,
             () if self.verdict.damage.is_some() || self.verdict.is_mending => Health::Damaged,
-            () if !self.verdict.absent.is_empty() && (self.is_replica || stretch.is_some()) => {
+            () if !self.verdict.absent.is_empty() && (self.is_replica || timeline.is_some()) => {
                 Health::Unshared
             }
             () if self.verdict.other_key.is_some() => Health::Unshared,
@@ -134,9 +134,9 @@ impl Report {
         let Verdict { rivals, absent, other_key, damage, .. } = &self.verdict;
         match health {
             Health::Forked => {
-                let (own, others) = (self.progress.stretch.unwrap_or_default().number, rivals.iter());
+                let (own, others) = (self.progress.timeline.unwrap_or_default().number, rivals.iter());
                 let others: Vec<String> = others.map(u64::to_string).collect();
-                format!("this node writes the stretch {own}, and another log is in {}", others.join(" and "))
+                format!("this node writes the timeline {own}, and another log is in {}", others.join(" and "))
             }
             Health::Damaged if !self.lacks_key => {
                 damage.clone().unwrap_or_else(|| "another node has written to it".to_owned())

@@ -30,7 +30,7 @@ const ERASE_PERIOD_MS: u64 = 600_000;
 /// Requests to a folder have no price, so this many times as much is read again there as in a bucket.
 const FOLDER_READING: u64 = 16;
 /// A backup ends when its client has taken nothing for this long.
-const BACKUP_PATIENCE_MS: u64 = 120_000;
+const BACKUP_TIMEOUT_MS: u64 = 120_000;
 
 /// What this node is, as far as an archive is concerned.
 pub fn role(node: &dyn Host) -> Role {
@@ -49,7 +49,7 @@ pub fn role(node: &dyn Host) -> Role {
     let slots =
         owners.clone().find(|owner| owner.id == shard).map(|own| own.slots.clone()).unwrap_or_default();
     // An empty node that is being put into its cluster, or was removed from it, would leave a folder behind.
-    let is_in_use = match view.figures.slots_assigned {
+    let is_in_use = match view.stats.slots_assigned {
         0 => false,
         _ if store.slots().key_count() > 0 => true,
         _ if slots.is_empty() => store.changes_since_checkpoint() > 0 || store.manifest().image_bytes() > 0,
@@ -134,7 +134,7 @@ pub async fn look_after(node: Arc<dyn Host>) {
         let health = if is_settled { health } else { said.0 };
         match (std::mem::replace(&mut said.0, health), health) {
             (before, Health::Forked) if before != health => {
-                tracing::error!(error, "the archive has forked: a restore asks which timeline is meant");
+                tracing::error!(error, "the archive has forked: a restore asks which branch is meant");
             }
             (before, Health::Unshared) if before != health => {
                 tracing::warn!(
@@ -250,12 +250,12 @@ impl Archive {
 
 /// Before a master stops: gives the archive a moment to get the end of the log.
 pub async fn upload_the_rest(node: &dyn Host) {
-    const PATIENCE_MS: u64 = 2000;
+    const TIMEOUT_MS: u64 = 2000;
     let (config, asked_ms) = (node.config().snapshot().clone(), platform::wall_clock_ms());
     node.archive().is_asked.store(true, Relaxed);
-    for _ in 0..PATIENCE_MS / PERIOD_MS {
+    for _ in 0..TIMEOUT_MS / PERIOD_MS {
         let Report { progress, error, .. } = node.archive().report(&config);
-        if progress.stretch.is_none()
+        if progress.timeline.is_none()
             || progress.published_ms >= asked_ms
             || !error.is_empty()
             || !role(node).leads
@@ -271,7 +271,7 @@ struct ToClient(mpsc::Sender<BackupObject>);
 
 impl ToClient {
     fn send(&self, mut object: BackupObject) -> Result<()> {
-        for _ in 0..BACKUP_PATIENCE_MS {
+        for _ in 0..BACKUP_TIMEOUT_MS {
             object = match self.0.try_send(object) {
                 Ok(()) => return Ok(()),
                 Err(TrySendError::Full(object)) => object,
@@ -343,8 +343,8 @@ fn back_up(node: &dyn Host, client: &Arc<ToClient>) -> Result<()> {
         uploader.setup = Some(setup.current(node));
         let uploaded = uploader.progress.uploaded_objects;
         let has_more = uploader.step(node.store(), &|| role(node), settings)?;
-        let (stretch, archived) = (uploader.progress.stretch, uploader.progress.archived);
-        if stretch.is_none() || *first.get_or_insert(stretch) != stretch {
+        let (timeline, archived) = (uploader.progress.timeline, uploader.progress.archived);
+        if timeline.is_none() || *first.get_or_insert(timeline) != timeline {
             return Err(ArchiveError::Node(
                 "this node is no master with slots now, or has released log that the backup lacks".into(),
             ));
@@ -352,7 +352,7 @@ fn back_up(node: &dyn Host, client: &Arc<ToClient>) -> Result<()> {
         *node.archive().backup.lock() = archived;
         if uploader.progress.uploaded_objects > uploaded {
             taken_ms = platform::monotonic_ms();
-        } else if platform::monotonic_ms() - taken_ms > BACKUP_PATIENCE_MS {
+        } else if platform::monotonic_ms() - taken_ms > BACKUP_TIMEOUT_MS {
             // A quiet shard notices in this way that its client hangs.
             client.put("", Vec::new())?;
             taken_ms = platform::monotonic_ms();

@@ -44,7 +44,7 @@ struct QueueEntry {
 }
 
 impl QueueEntry {
-    fn words(&self) -> SmallVec<[&[u8]; 8]> {
+    fn args(&self) -> SmallVec<[&[u8]; 8]> {
         self.arguments.iter().map(|word| &**word).collect()
     }
 
@@ -53,8 +53,8 @@ impl QueueEntry {
         if self.node.users.version() == self.login.version {
             return false;
         }
-        let (table, words) = (self.node.users.table(), self.words());
-        let subject = Subject { id: self.id, spec: self.id.spec(), words: &words, database };
+        let (table, args) = (self.node.users.table(), self.args());
+        let subject = Subject { id: self.id, spec: self.id.spec(), args: &args, database };
         table
             .same_as_in(self.login.version, &self.login.user.name)
             .is_none_or(|user| user.check(&subject).is_err())
@@ -75,12 +75,12 @@ impl QueuedClient for QueueEntry {
     }
 
     fn destination(&self) -> Option<SlotId> {
-        self.command.destination.map(|index| SlotId::of_key(&self.arguments[index]))
+        self.command.destination.map(|index| SlotId::from_key(&self.arguments[index]))
     }
 
     fn serve(&self, data: &mut LockedSlots<'_>, key: &[u8]) -> Serving {
         // What an import brings is still at its source, so no client may take it here.
-        if self.has_lost_right(data.database()) || data.is_being_filled() {
+        if self.has_lost_right(data.database()) || data.is_import_target() {
             // The client runs its request again, and gets the refusal.
             self.blocked.recheck();
             return Serving::Gone;
@@ -97,16 +97,16 @@ impl QueuedClient for QueueEntry {
                 data.mutate(&Mutation::Delete { key: destination.into(), reason: DeleteReason::Expired });
             }
         }
-        let (began_ns, words, mut bytes) = (platform::monotonic_ns(), self.words(), Vec::new());
+        let (began_ns, args, mut bytes) = (platform::monotonic_ns(), self.args(), Vec::new());
         let mut reply = ReplyWriter::new(&mut bytes, self.protocol);
-        data.begin(&words);
-        let taken = (self.command.take)(data, &mut reply, &words, Some(key));
+        data.begin(&args);
+        let taken = (self.command.take)(data, &mut reply, &args, Some(key));
         // An element that the log's disk has no space for stays where it is.
         match data.take_refusal().map_or(taken, |why| Err(CommandError::refused(why))) {
             Ok(true) => {}
             Ok(false) => {
                 self.blocked.not_served();
-                let ready_at_ms = self.command.ready_at_ms.and_then(|ready| ready(data, &words, Some(key)));
+                let ready_at_ms = self.command.ready_at_ms.and_then(|ready| ready(data, &args, Some(key)));
                 if ready_at_ms.is_some_and(|at_ms| self.ready_at_ms.is_none_or(|known_ms| at_ms < known_ms)) {
                     // The client would wake too late. It finds the new time when it runs its request again.
                     self.blocked.recheck();
@@ -125,10 +125,10 @@ impl QueuedClient for QueueEntry {
     fn finish(&self, committed: &Result<Lsn, AppendError>, era: u64) {
         let (mut bytes, nanoseconds) = std::mem::take(&mut *self.taken.lock());
         // Before the answer, so that a client that has it finds its command in the slow log.
-        let words = self.words();
+        let args = self.args();
         self.node.note_cost(
             self.id,
-            &Cost { words: &words, nanoseconds, reply_bytes: bytes.len() as u64 },
+            &Cost { args: &args, nanoseconds, reply_bytes: bytes.len() as u64 },
             &self.client,
         );
         let lsn = committed.as_ref().copied().unwrap_or_else(|error| {
@@ -174,22 +174,22 @@ impl BlockedRequest {
         node: &Arc<Node>,
         session: &mut Session,
         command: &'static BlockingCommand,
-        words: Arguments<'_>,
+        args: Arguments<'_>,
         keys: impl Iterator<Item = usize>,
         data: &mut LockedSlots<'_>,
         roles: Option<Receiver<()>>,
     ) -> CommandResult<Box<Self>> {
-        let id = CommandId::lookup(words[0]).ok_or_else(|| CommandError::unknown_command(words))?;
+        let id = CommandId::lookup(args[0]).ok_or_else(|| CommandError::unknown_command(args))?;
         let mut queue_position = match session.queue_position.take() {
             Some(position) => position,
-            None => last_position(node, (command.timeout_ms)(words)?.unwrap_or(0)),
+            None => last_position(node, (command.timeout_ms)(args)?.unwrap_or(0)),
         };
         let (protocol, mut bytes) = (session.protocol, Vec::new());
         // As in Redis, this is the reply after every timeout, even if the command has another one for a
         // missing element.
         ReplyWriter::new(&mut bytes, protocol).null_array();
         let blocked = Arc::new(BlockedClient::new(bytes, data.reply_point()));
-        let mut arguments: Arc<[Box<[u8]>]> = words.iter().map(|&word| word.into()).collect();
+        let mut arguments: Arc<[Box<[u8]>]> = args.iter().map(|&word| word.into()).collect();
         if let (Some(fix_arguments), Some(arguments)) = (command.fix_arguments, Arc::get_mut(&mut arguments))
         {
             fix_arguments(data, arguments);
@@ -202,7 +202,7 @@ impl BlockedRequest {
             .collect();
         keys.sort_unstable();
         keys.dedup();
-        let ready_at_ms = command.ready_at_ms.and_then(|ready| ready(data, words, None));
+        let ready_at_ms = command.ready_at_ms.and_then(|ready| ready(data, args, None));
         let again_at_ms = ready_at_ms.map(|at_ms| {
             platform::monotonic_ms() + at_ms.saturating_sub(data.now_ms()).clamp(1, WAIT_MS_MAX)
         });

@@ -143,7 +143,7 @@ fn slots_of_first(
     now_ms: u64,
     scratch: &mut Scratch,
 ) -> Option<SmallVec<[SlotId; 2]>> {
-    let (key, own) = (&*changed.key, SlotId::of_key(&changed.key));
+    let (key, own) = (&*changed.key, SlotId::from_key(&changed.key));
     let mut data = node.store.lock(&[own], now_ms, scratch);
     data.select(changed.database);
     let value = Some(data.keyspace(key).peek(key, now_ms)?);

@@ -16,7 +16,7 @@ use crate::admin::{
     info, latency, memory, pubsub, replication, time, wait,
 };
 use Handler::{
-    AllSlots, Blocking, Data, Durable, Fenced, Fill, KeyOrNode, Migrate, Node, NodeSlotBySlot, Patterns,
+    AllSlots, Blocking, Data, Durable, Fenced, Import, KeyOrNode, Migrate, Node, NodeSlotBySlot, Patterns,
     Plain, Script, SlotBySlot, Transaction,
 };
 
@@ -59,7 +59,7 @@ pub enum Handler {
     /// server has answered.
     Migrate,
     /// Run by `request/import.rs`, which locks the slots itself.
-    Fill,
+    Import,
     /// Run by `request` itself: the commands of transactions.
     Transaction,
 }

@@ -76,7 +76,7 @@ impl GroupLimit {
     #[inline]
     pub fn count(self, data: &mut LockedSlots<'_>, call: &Call<'_>, config: &Config) {
         if config.maxmemory > 0 && call.spec.has(Flag::Write) {
-            data.count_memory(call.keys().map(SlotId::of_key));
+            data.count_memory(call.keys().map(SlotId::from_key));
         }
     }
 }

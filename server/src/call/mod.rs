@@ -38,7 +38,7 @@ pub struct Call<'c> {
     /// How it is run.
     pub handler: &'static Handler,
     /// Its name and arguments.
-    pub words: Arguments<'c>,
+    pub args: Arguments<'c>,
 }
 
 /// Where a command runs.
@@ -53,8 +53,8 @@ pub enum Within {
 impl<'c> Call<'c> {
     /// The call of a command that was resolved to this row.
     #[inline]
-    pub fn new(id: CommandId, spec: &'static CommandSpec, words: Arguments<'c>) -> Self {
-        Self { id, spec, handler: handler(id), words }
+    pub fn new(id: CommandId, spec: &'static CommandSpec, args: Arguments<'c>) -> Self {
+        Self { id, spec, handler: handler(id), args }
     }
 
     /// The number of its row, for statistics.
@@ -62,27 +62,27 @@ impl<'c> Call<'c> {
         RowNumber::of(self.id, self.spec)
     }
 
-    /// What a user's rights are checked for, if it runs in this database.
+    /// What a user's permissions are checked for, if it runs in this database.
     #[inline]
     pub fn subject(&self, database: DatabaseId) -> Subject<'c> {
-        Subject { id: self.id, spec: self.spec, words: self.words, database }
+        Subject { id: self.id, spec: self.spec, args: self.args, database }
     }
 
     /// The positions of its keys among its words.
     pub fn key_indexes(&self) -> KeyIndexes<'c> {
-        key_indexes_with_spec(self.spec, self.words)
+        key_indexes_with_spec(self.spec, self.args)
     }
 
     /// Its keys.
     pub fn keys(&self) -> impl Iterator<Item = &'c [u8]> + use<'c> {
-        let words = self.words;
-        self.key_indexes().map(move |index| words[index])
+        let args = self.args;
+        self.key_indexes().map(move |index| args[index])
     }
 
     /// Bytes of its words.
     #[inline]
     pub fn bytes(&self) -> usize {
-        self.words.iter().map(|word| word.len()).sum()
+        self.args.iter().map(|word| word.len()).sum()
     }
 
     /// Whether it is a write, or runs a script that may write.
@@ -93,7 +93,7 @@ impl<'c> Call<'c> {
 
     /// Runs the command while its slots are locked: deletes those of its keys that have expired, calls its
     /// handler, and notes what clients with a cache must know. `elsewhere` runs what this layer cannot:
-    /// scripts, MIGRATE, HF.FILL, and commands whose handler has come to a partitioned sorted set.
+    /// scripts, MIGRATE, HF.IMPORT, and commands whose handler has come to a partitioned sorted set.
     ///
     /// # Errors
     /// The command's error. Nothing was changed then, except by a script.
@@ -106,19 +106,19 @@ impl<'c> Call<'c> {
         within: Within,
         elsewhere: impl FnOnce(&mut Session, &mut DataContext<'c, '_>) -> CommandResult<Next>,
     ) -> CommandResult<Next> {
-        context.arguments = self.words;
+        context.arguments = self.args;
         let mut audited = None;
         match self.handler.uses_declared_keys() {
             true => self.expire_keys(node, context.data),
-            false => audited = AuditedCommand::of(self.spec, self.words, &session.info),
+            false => audited = AuditedCommand::of(self.spec, self.args, &session.info),
         }
         let here = match self.handler {
             // Nearly all requests.
             Handler::Data(run) => {
-                context.data.begin(self.words);
+                context.data.begin(self.args);
                 Some(run(context).map(|()| Next::Reply))
             }
-            Handler::Script(_) | Handler::Migrate | Handler::Fill => None,
+            Handler::Script(_) | Handler::Migrate | Handler::Import => None,
             handler => Some(call_any_handler(node, session, handler, context, within)),
         };
         let result = match here {
@@ -217,7 +217,9 @@ fn call_any_handler(
                 (_, true) => Next::Reply,
             })
         }
-        Handler::Script(_) | Handler::Migrate | Handler::Fill => unreachable!("`Call::run` passes these on"),
+        Handler::Script(_) | Handler::Migrate | Handler::Import => {
+            unreachable!("`Call::run` passes these on")
+        }
         // Of these only UNWATCH can be queued. The keys are unwatched when the transaction ends.
         Handler::Transaction => {
             context.reply.simple("OK");

@@ -54,13 +54,13 @@ impl AuditedCommand {
         let shown = |word: &Vec<u8>| {
             if is_plain(word) { String::from_utf8_lossy(word).into_owned() } else { quoting::quoted(word) }
         };
-        let words = logged_words(spec, arguments);
+        let args = logged_words(spec, arguments);
         let this = Box::new(Self {
             client: client.address,
             user: client.user.lock().escape_debug().to_string(),
             name: String::from_utf8_lossy(&client.name.lock()).chars().take(128).collect(),
-            command: words.iter().map(shown).collect::<Vec<_>>().join(" "),
-            has_password: words.iter().any(|word| word == secrets::REDACTED),
+            command: args.iter().map(shown).collect::<Vec<_>>().join(" "),
+            has_password: args.iter().any(|word| word == secrets::REDACTED),
         });
         // It may end the process, or stop its worker.
         if spec.name == "debug" {

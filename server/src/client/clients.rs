@@ -106,7 +106,7 @@ pub struct ClientInfo {
     /// It has connected to `service-port`, of this member or of another one.
     pub is_of_service_port: bool,
     /// For such a client: which master has its session.
-    pub stay: Stay,
+    pub session_epoch: SessionEpoch,
     /// Another member has its session, and this one forwards its bytes.
     pub is_forwarded: AtomicBool,
     /// The member that forwards it has said that it has closed its side.
@@ -210,14 +210,15 @@ impl ClientInfo {
 
     /// Whether its session is leaving a master, or waits for one.
     pub fn is_between_masters(&self) -> bool {
-        let has_none = self.stay.epoch().is_none() && self.is_logged_in.load(Ordering::Relaxed);
-        self.is_of_service_port && (has_none || self.stay.is_recalled())
+        let has_none = self.session_epoch.epoch().is_none() && self.is_logged_in.load(Ordering::Relaxed);
+        self.is_of_service_port && (has_none || self.session_epoch.is_recalled())
     }
 
     /// Has its session leave its master between two commands, if `is_over` says so of that master's epoch.
     pub fn recall(&self, is_over: impl Fn(Epoch) -> bool) {
-        let recalled = |state: u64| Stay::epoch_of(state).filter(|it| is_over(*it)).map(|_| state | 1);
-        if self.stay.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, recalled).is_ok() {
+        let recalled =
+            |state: u64| SessionEpoch::epoch_of(state).filter(|it| is_over(*it)).map(|_| state | 1);
+        if self.session_epoch.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, recalled).is_ok() {
             self.wake.send();
         }
     }
@@ -244,9 +245,9 @@ impl ClientInfo {
 /// A session's stay with one master of a replica set: the master's epoch plus 1, and in the lowest bit
 /// whether the session is recalled. They are one word, so that a late recall cannot hit the next stay.
 #[derive(Debug, Default)]
-pub struct Stay(AtomicU64);
+pub struct SessionEpoch(AtomicU64);
 
-impl Stay {
+impl SessionEpoch {
     /// Begins a stay with the master of this epoch; `None`: the session is with no master.
     pub fn set(&self, epoch: Option<Epoch>) {
         self.0.store(epoch.map_or(0, |epoch| (epoch.0 + 1) << 1), Ordering::SeqCst);
@@ -371,7 +372,7 @@ pub struct Clients {
 impl Clients {
     /// For a member of a replica set. Its ids begin at a random number, because they move to other members
     /// with their clients. They stay below 2^53, which JavaScript can hold.
-    pub fn of_member() -> Self {
+    pub fn for_member() -> Self {
         Self { next_id: AtomicU64::new(platform::rng().u64(1..900_000) * 10_000_000_000), ..Self::default() }
     }
 
@@ -478,7 +479,7 @@ impl Clients {
             killed: AtomicBool::new(false),
             is_over_output_limit: AtomicBool::new(false),
             is_of_service_port: false,
-            stay: Stay::default(),
+            session_epoch: SessionEpoch::default(),
             is_forwarded: AtomicBool::new(false),
             has_hung_up: AtomicBool::new(false),
             gets_no_jobs: AtomicBool::new(false),

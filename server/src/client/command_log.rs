@@ -73,13 +73,13 @@ impl CommandLogs {
             return;
         }
         if self.slow.takes(cost.nanoseconds) {
-            self.slow.add(cost.nanoseconds / 1000, cost.words, client);
+            self.slow.add(cost.nanoseconds / 1000, cost.args, client);
         }
         for (log, bytes) in
             [(&self.large_request, cost.request_bytes()), (&self.large_reply, cost.reply_bytes)]
         {
             if log.takes(bytes) {
-                log.add(bytes, cost.words, client);
+                log.add(bytes, cost.args, client);
             }
         }
     }
@@ -177,7 +177,7 @@ mod tests {
             logs.configure(&Config { slowlog_log_slower_than: threshold_us, ..Config::default() });
             logs.note(
                 CommandId::Get,
-                &Cost { words: &[b"get", b"key"], nanoseconds, reply_bytes: 0 },
+                &Cost { args: &[b"get", b"key"], nanoseconds, reply_bytes: 0 },
                 &client,
             );
             logs.slow.len()
@@ -189,8 +189,8 @@ mod tests {
     #[test]
     fn long_requests_are_shortened_as_in_redis() {
         let long = [b'x'; 200];
-        let words: Vec<&[u8]> = (0..40).map(|_| &long[..]).collect();
-        let short = shorten(&words);
+        let args: Vec<&[u8]> = (0..40).map(|_| &long[..]).collect();
+        let short = shorten(&args);
         assert_eq!(short.len(), 32);
         assert!(short[0].ends_with(b"... (72 more bytes)"));
         assert_eq!(short[31], b"... (9 more arguments)");

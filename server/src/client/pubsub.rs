@@ -176,14 +176,14 @@ fn may_go_together(one: &Published, next: &Published) -> bool {
         && one.bytes().max(next.bytes()) <= TOGETHER_BYTES_MAX
 }
 
-/// Encodes messages of one channel. `words` come before the text of each.
-fn push_messages(words: &[&[u8]], published: &[&Published]) -> Messages {
+/// Encodes messages of one channel. `args` come before the text of each.
+fn push_messages(args: &[&[u8]], published: &[&Published]) -> Messages {
     let mut messages = Messages::default();
     for published in published {
         messages.starts.push(messages.bytes.len());
         let mut reply = ReplyWriter::new(&mut messages.bytes, Protocol::Resp3);
-        reply.push(words.len() + 1);
-        words.iter().for_each(|word| reply.bulk(word));
+        reply.push(args.len() + 1);
+        args.iter().for_each(|word| reply.bulk(word));
         reply.bulk(&published.message);
     }
     messages

@@ -47,7 +47,7 @@ impl WriterNumbers {
         data.note_writer(&key);
         let index = self.index_for(key, now_ms);
         *grant = Grant {
-            number: WriterNumber::of_client(index),
+            number: WriterNumber::for_client(index),
             noted_ms: if index == SHARED { 0 } else { now_ms },
             era: data.era(),
         };

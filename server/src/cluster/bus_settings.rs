@@ -107,10 +107,10 @@ fn configured_secrets(config: &Config) -> Secrets {
 }
 
 /// The password that lets a node join a cluster without `cluster-secret`. A node may do everything, so the
-/// password counts only while it gives a client all rights, too.
+/// password counts only while it gives a client all permissions, too.
 fn join_password(config: &Config, users: &Users) -> Option<String> {
     // Files from Redis have both. After `requirepass` was changed, the old password must not open the bus.
     let password = if config.requirepass.is_empty() { &config.masterauth } else { &config.requirepass };
     let user = users.table().default_user().clone();
-    (user.has_all_rights() && user.accepts(&hash_of(password.as_bytes()))).then(|| password.clone())
+    (user.has_all_permissions() && user.accepts(&hash_of(password.as_bytes()))).then(|| password.clone())
 }

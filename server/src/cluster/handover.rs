@@ -6,7 +6,7 @@ use std::fmt;
 use holdfast_cluster::election::handover::{HANDOVER_MS_MAX, handover_to_best_replica};
 use holdfast_cluster::gossip::view::{Health, NodeView, View};
 use holdfast_cluster::registry::change::{Change, Outcome};
-use holdfast_cluster::registry::shard_config::{Pending, ShardRegister};
+use holdfast_cluster::registry::shard_config::{Pending, ShardConfig};
 use holdfast_ids::{Epoch, NodeId, ShardId};
 use holdfast_replication::Handle;
 
@@ -14,7 +14,7 @@ use super::route::route_of_set;
 use crate::platform;
 
 /// The outcome is awaited for this long. The members give a handover up in half of that time.
-const PATIENCE_MS: u64 = 2 * HANDOVER_MS_MAX;
+const TIMEOUT_MS: u64 = 2 * HANDOVER_MS_MAX;
 /// How long a refused proposal waits for the change that was in its way to reach this member.
 const VIEW_MS_MAX: u64 = 1000;
 
@@ -84,7 +84,7 @@ impl HandoverError {
     }
 }
 
-fn register_of_set(view: &View) -> Result<(ShardId, &ShardRegister), HandoverError> {
+fn shard_config_of_set(view: &View) -> Result<(ShardId, &ShardConfig), HandoverError> {
     let shard = route_of_set(&view.routes).ok_or(HandoverError::NotFormed)?.shard;
     Ok((shard, view.registry.shards.get(&shard).ok_or(HandoverError::NotFormed)?))
 }
@@ -99,22 +99,22 @@ fn is_at(node: &NodeView, (host, port): &(String, u16)) -> bool {
 
 /// The change that begins a handover to the replica at `target`, or else to the best one.
 fn beginning(view: &View, target: Option<&(String, u16)>) -> Result<Change, HandoverError> {
-    let (_, register) = register_of_set(view)?;
+    let (_, shard_config) = shard_config_of_set(view)?;
     let answering = |id| view.node(id).filter(|node| node.liveness.health == Health::Fine);
     let is_meant = |node: &&NodeView| target.is_none_or(|target| is_at(node, target));
-    match register.pending {
+    match shard_config.pending {
         Some(Pending::Handover { .. }) => return Err(HandoverError::UnderWay),
         Some(Pending::Election { .. }) => return Err(HandoverError::Electing),
         None => {}
     }
-    if answering(register.master).is_none() {
+    if answering(shard_config.master).is_none() {
         return Err(HandoverError::MasterSilent);
     }
-    if target.is_some() && !view.replicas_of(register.master).any(|node| is_meant(&node)) {
+    if target.is_some() && !view.replicas_of(shard_config.master).any(|node| is_meant(&node)) {
         return Err(HandoverError::NotAReplica);
     }
     let positions = |id: NodeId| answering(id).filter(is_meant)?.liveness.positions;
-    handover_to_best_replica(&view.registry, register.master, positions)
+    handover_to_best_replica(&view.registry, shard_config.master, positions)
         .map_err(|_| HandoverError::NoSuccessor)
 }
 
@@ -129,7 +129,7 @@ pub async fn hand_over(
     timeout_ms: Option<u64>,
 ) -> Result<(), HandoverError> {
     let (epoch, to) = begin(cluster, target.as_ref()).await?;
-    if let Some(timeout_ms) = timeout_ms.filter(|ms| *ms < PATIENCE_MS) {
+    if let Some(timeout_ms) = timeout_ms.filter(|ms| *ms < TIMEOUT_MS) {
         if let Some(outcome) = platform::within_ms(timeout_ms, outcome(cluster, epoch, to)).await {
             return outcome;
         }
@@ -138,7 +138,7 @@ pub async fn hand_over(
             return Err(HandoverError::TimedOut);
         }
     }
-    platform::within_ms(PATIENCE_MS, outcome(cluster, epoch, to))
+    platform::within_ms(TIMEOUT_MS, outcome(cluster, epoch, to))
         .await
         .unwrap_or(Err(HandoverError::Undecided))
 }
@@ -161,13 +161,13 @@ async fn begin(cluster: &Handle, target: Option<&(String, u16)>) -> Result<(Epoc
         Err(refusal @ HandoverError::NotMade(_)) => refusal,
         outcome => return outcome,
     };
-    let (_, known) = register_of_set(&view)?;
+    let (_, known) = shard_config_of_set(&view)?;
     let newer_view = async {
         loop {
             let view = cluster.view();
-            let (_, register) = register_of_set(&view).ok()?;
-            if register.expected() != known.expected() {
-                return (register.epoch == known.epoch).then(|| view.clone());
+            let (_, shard_config) = shard_config_of_set(&view).ok()?;
+            if shard_config.expected() != known.expected() {
+                return (shard_config.epoch == known.epoch).then(|| view.clone());
             }
             changes.changed().await.ok()?;
         }
@@ -183,9 +183,11 @@ async fn outcome(cluster: &Handle, epoch: Epoch, to: NodeId) -> Result<(), Hando
     let mut changes = cluster.view_changes();
     loop {
         let view = cluster.view();
-        let (_, register) = register_of_set(&view)?;
-        if view.registry.current_epoch >= epoch && register.pending != Some(Pending::Handover { epoch, to }) {
-            return if register.master == to { Ok(()) } else { Err(HandoverError::GivenUp) };
+        let (_, shard_config) = shard_config_of_set(&view)?;
+        if view.registry.current_epoch >= epoch
+            && shard_config.pending != Some(Pending::Handover { epoch, to })
+        {
+            return if shard_config.master == to { Ok(()) } else { Err(HandoverError::GivenUp) };
         }
         changes.changed().await.map_err(|_| HandoverError::Undecided)?;
     }
@@ -197,10 +199,10 @@ async fn outcome(cluster: &Handle, epoch: Epoch, to: NodeId) -> Result<(), Hando
 /// When there is no such handover, or it has ended first.
 pub async fn abort(cluster: &Handle, only: Option<Epoch>) -> Result<(), HandoverError> {
     let view = cluster.view();
-    let (shard, register) = register_of_set(&view)?;
-    match register.pending {
+    let (shard, shard_config) = shard_config_of_set(&view)?;
+    match shard_config.pending {
         Some(Pending::Handover { epoch, .. }) if only.is_none_or(|only| only == epoch) => {
-            let change = Change::AbortHandover { shard, expected: register.expected() };
+            let change = Change::AbortHandover { shard, expected: shard_config.expected() };
             cluster.propose(change).await.map(drop).map_err(HandoverError::NotMade)
         }
         _ => Err(HandoverError::NoneUnderWay),

@@ -13,14 +13,14 @@ const EXPECTED_MS: u64 = 5000;
 
 /// The mark of a slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Mark {
+pub enum MigrationState {
     /// The slot is to come from that node.
     Importing(NodeId),
     /// The slot is to go to that node.
     Migrating(NodeId),
 }
 
-impl Mark {
+impl MigrationState {
     /// As CLUSTER NODES shows it: `[93->-id]`, `[77-<-id]`.
     pub fn as_shown(self, slot: SlotId) -> String {
         match self {
@@ -32,17 +32,22 @@ impl Mark {
 
 /// A mark that a client has set.
 #[derive(Clone, Copy, Debug)]
-pub struct Marked {
+pub struct StateChange {
     /// The mark.
-    pub mark: Mark,
+    pub migration_state: MigrationState,
     /// How often in a row that client's connection has set this mark, this time included.
     pub position: u64,
 }
 
-impl Marked {
+impl StateChange {
     /// The mark of a client whose last one was `last`.
-    pub fn after(last: Option<Self>, mark: Mark) -> Self {
-        Self { mark, position: last.filter(|last| last.mark == mark).map_or(1, |last| last.position + 1) }
+    pub fn after(last: Option<Self>, migration_state: MigrationState) -> Self {
+        Self {
+            migration_state,
+            position: last
+                .filter(|last| last.migration_state == migration_state)
+                .map_or(1, |last| last.position + 1),
+        }
     }
 }
 
@@ -63,30 +68,30 @@ impl ExpectedMove {
 
 /// The marks of this node. They are lost when its process ends.
 #[derive(Default)]
-pub struct SlotMarks {
-    marks: Mutex<BTreeMap<SlotId, Marked>>,
+pub struct MigrationStates {
+    migration_states: Mutex<BTreeMap<SlotId, StateChange>>,
     expected: Mutex<BTreeMap<SlotId, ExpectedMove>>,
 }
 
-impl SlotMarks {
+impl MigrationStates {
     /// Sets a slot's mark.
-    pub fn mark(&self, slot: SlotId, marked: Marked) {
-        self.marks.lock().insert(slot, marked);
+    pub fn migration_state(&self, slot: SlotId, marked: StateChange) {
+        self.migration_states.lock().insert(slot, marked);
     }
 
     /// A slot's mark.
-    pub fn of(&self, slot: SlotId) -> Option<Marked> {
-        self.marks.lock().get(&slot).copied()
+    pub fn of(&self, slot: SlotId) -> Option<StateChange> {
+        self.migration_states.lock().get(&slot).copied()
     }
 
     /// Removes a slot's mark, and returns it.
-    pub fn take(&self, slot: SlotId) -> Option<Marked> {
-        self.marks.lock().remove(&slot)
+    pub fn take(&self, slot: SlotId) -> Option<StateChange> {
+        self.migration_states.lock().remove(&slot)
     }
 
     /// All marks.
-    pub fn all(&self) -> BTreeMap<SlotId, Mark> {
-        self.marks.lock().iter().map(|(slot, marked)| (*slot, marked.mark)).collect()
+    pub fn all(&self) -> BTreeMap<SlotId, MigrationState> {
+        self.migration_states.lock().iter().map(|(slot, marked)| (*slot, marked.migration_state)).collect()
     }
 
     /// Notes that a client was told that the slot leaves the shard `from`. Times are of the monotonic clock.
@@ -104,10 +109,10 @@ impl SlotMarks {
     pub fn remove_outdated(&self, view: &View, now_ms: u64) {
         let is_mine = |slot| matches!(view.owner(slot), Owner::Me(_));
         let is_replica = view.myself().is_some_and(|me| me.replica_of.is_some());
-        self.marks.lock().retain(|&slot, marked| match marked.mark {
+        self.migration_states.lock().retain(|&slot, marked| match marked.migration_state {
             _ if is_replica => false,
-            Mark::Migrating(_) => is_mine(slot),
-            Mark::Importing(_) => !is_mine(slot),
+            MigrationState::Migrating(_) => is_mine(slot),
+            MigrationState::Importing(_) => !is_mine(slot),
         });
         self.expected.lock().retain(|_, one| one.is_awaited(view, now_ms));
     }

@@ -29,8 +29,8 @@ pub enum Status {
 pub enum Secrecy {
     /// Every client that may run CONFIG GET, and the log.
     Public,
-    /// A password, or the name that goes with one. It gives all rights, so only users who may run ACL SETUSER
-    /// see it and set it.
+    /// A password, or the name that goes with one. It gives all permissions, so only users who may run ACL
+    /// SETUSER see it and set it.
     Password,
     /// No command shows it, tests it, or writes it to a file.
     Hidden,

@@ -38,7 +38,7 @@ const NOTES: &[(&str, &str)] = &[
     ),
     (
         "metrics-port",
-        "holdfast's own. HTTP for [metrics, health checks and the page](watching.md); 0 for none. `+2000` means 2000 above `port`.",
+        "holdfast's own. HTTP for [metrics, health checks and the page](monitoring.md); 0 for none. `+2000` means 2000 above `port`.",
     ),
     (
         "metrics-bind",

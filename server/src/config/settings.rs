@@ -146,7 +146,7 @@ settings! {
     appendfsync: AppendFsync = "appendfsync",
     /// Bytes of a log segment.
     wal_segment_size: u64 = "wal-segment-size",
-    /// Bytes of log kept for replicas that are behind, and as much again of what was set aside.
+    /// Bytes of log kept for replicas that are behind, and as much again of what was quarantined.
     wal_retain_size: u64 = "wal-retain-size",
     /// Bytes of log after which a checkpoint is taken.
     checkpoint_log_size: u64 = "checkpoint-log-size",

@@ -66,7 +66,7 @@ pub struct Node {
     /// Its state in a few words.
     pub state: String,
     /// Its memory, disk and so on; `None` here and below when the node does not answer.
-    pub figures: Option<Figures>,
+    pub stats: Option<NodeStats>,
     /// Number of keys.
     pub keys: Option<u64>,
     /// LSN at which its log ends.
@@ -83,7 +83,7 @@ pub struct Node {
 
 /// What a node may run out of, and its load.
 #[derive(Serialize, Default, Debug)]
-pub struct Figures {
+pub struct NodeStats {
     /// Bytes of memory that count for `maxmemory`.
     pub used_memory: u64,
     /// `maxmemory`; 0 for no limit.
@@ -118,8 +118,8 @@ pub struct Figures {
     pub command_p99_us: u64,
     /// How long its last fsync took, microseconds.
     pub last_fsync_us: u64,
-    /// The folders in which it has set data aside; empty for none.
-    pub set_aside: String,
+    /// The folders in which it has quarantined data; empty for none.
+    pub quarantine: String,
     /// How long its fsyncs take if they are slow, milliseconds; else 0.
     pub slow_fsync_ms: u64,
     /// Its archive.
@@ -154,7 +154,7 @@ pub struct Archive {
     pub backlog_max_bytes: u64,
 }
 
-impl Figures {
+impl NodeStats {
     /// How much of `maxmemory` is used; `None` without a limit.
     pub fn memory_percent(&self) -> Option<u64> {
         (self.used_memory * 100).checked_div(self.maxmemory)

@@ -187,12 +187,12 @@ fn keys_without_slots(node: &Node) -> Found {
     let what = format!("it has no slots, but {keys} keys that no client reaches");
     Some((
         what,
-        "CLUSTER FORGET of its shard's nodes sets them aside; FLUSHALL there deletes them".to_owned(),
+        "CLUSTER FORGET of its shard's nodes quarantines them; FLUSHALL there deletes them".to_owned(),
     ))
 }
 
 fn service_port(node: &Node) -> Found {
-    node.figures.as_ref()?.cannot_open_service_port.then(|| {
+    node.stats.as_ref()?.cannot_open_service_port.then(|| {
         let what = "it cannot open its service-port: clients may reach another program there";
         (what.to_owned(), "stop the program that has the port; the node opens it by itself".to_owned())
     })
@@ -200,7 +200,7 @@ fn service_port(node: &Node) -> Found {
 
 /// A replica copies all databases, but as master it lets clients select only as many as it is configured for.
 fn databases(node: &Node, nodes: &[Node]) -> Found {
-    let count = |node: &Node| node.figures.as_ref().filter(|_| !node.is_witness)?.databases;
+    let count = |node: &Node| node.stats.as_ref().filter(|_| !node.is_witness)?.databases;
     let (own, most) = (count(node)?, nodes.iter().filter_map(count).max()?);
     let directive = if node.is_of_replica_set { "databases" } else { "cluster-databases" };
     (own < most).then(|| {
@@ -215,7 +215,7 @@ fn databases(node: &Node, nodes: &[Node]) -> Found {
 
 /// The master's setting counts, so one file that differs takes the promise away with a failover.
 fn write_ack(node: &Node, nodes: &[Node]) -> Found {
-    let is_local = |node: &Node| node.figures.as_ref().filter(|_| !node.is_witness)?.acknowledges_locally;
+    let is_local = |node: &Node| node.stats.as_ref().filter(|_| !node.is_witness)?.acknowledges_locally;
     (node.is_of_replica_set && is_local(node)? && nodes.iter().any(|other| is_local(other) == Some(false))).then(|| {
         let what = "it has write-ack local, others have in-sync: if it fails as master, acknowledged writes are lost";
         (what.to_owned(), "restart it with write-ack in-sync".to_owned())
@@ -223,11 +223,11 @@ fn write_ack(node: &Node, nodes: &[Node]) -> Found {
 }
 
 fn memory(node: &Node) -> Found {
-    let figures = node.figures.as_ref()?;
-    let percent = figures.memory_percent()?;
-    let (used, max) = (human_bytes(figures.used_memory), human_bytes(figures.maxmemory));
+    let stats = node.stats.as_ref()?;
+    let percent = stats.memory_percent()?;
+    let (used, max) = (human_bytes(stats.used_memory), human_bytes(stats.maxmemory));
     let what = match percent {
-        _ if figures.evicts_keys || percent < MEMORY_PERCENT_MAX => return None,
+        _ if stats.evicts_keys || percent < MEMORY_PERCENT_MAX => return None,
         100.. => format!("memory is full ({used} of {max}): writes are refused"),
         _ => format!("memory is {percent} % full ({used} of {max}): at 100 % writes are refused"),
     };
@@ -239,8 +239,8 @@ fn memory(node: &Node) -> Found {
 }
 
 fn disk(node: &Node) -> Found {
-    let figures = node.figures.as_ref()?;
-    let (free, needed) = (figures.disk_free_bytes?, figures.checkpoint_needs_bytes?);
+    let stats = node.stats.as_ref()?;
+    let (free, needed) = (stats.disk_free_bytes?, stats.checkpoint_needs_bytes?);
     // A node that takes no writes for this reason says so in its state.
     (free < needed && !node.state.starts_with("TAKES NO WRITES")).then(|| {
         let what = format!(
@@ -253,7 +253,7 @@ fn disk(node: &Node) -> Found {
 }
 
 fn slow_disk(node: &Node) -> Found {
-    let ms = node.figures.as_ref()?.slow_fsync_ms;
+    let ms = node.stats.as_ref()?.slow_fsync_ms;
     (ms > 0).then(|| {
         let what = format!("its disk is slow: an fsync takes {ms} ms, and a failover needs up to a dozen");
         (what, "find out what else uses the disk, or whether its provider throttles it".to_owned())
@@ -261,7 +261,7 @@ fn slow_disk(node: &Node) -> Found {
 }
 
 fn checkpoints(node: &Node) -> Found {
-    let what = match node.figures.as_ref()?.failed_checkpoints {
+    let what = match node.stats.as_ref()?.failed_checkpoints {
         0 => return None,
         1 => "its last checkpoint has failed".to_owned(),
         count => format!("its last {count} checkpoints have failed"),
@@ -270,7 +270,7 @@ fn checkpoints(node: &Node) -> Found {
 }
 
 fn certificate(node: &Node, now_s: u64) -> Found {
-    let ends_at_s = node.figures.as_ref()?.certificate_ends_at?;
+    let ends_at_s = node.stats.as_ref()?.certificate_ends_at?;
     let verb = if ends_at_s <= now_s { "ended" } else { "ends" };
     (ends_at_s < now_s + CERTIFICATE_S_MIN).then(|| {
         let what = format!("its TLS certificate {verb} on {}", date(ends_at_s));
@@ -280,7 +280,7 @@ fn certificate(node: &Node, now_s: u64) -> Found {
 
 fn secret(node: &Node) -> Found {
     // A node that is down for this reason says so in its state.
-    let refused = node.figures.as_ref().filter(|_| node.is_well)?.refused_nodes;
+    let refused = node.stats.as_ref().filter(|_| node.is_well)?.refused_nodes;
     (refused > 0).then(|| {
         let nodes = if refused == 1 { "a node".to_owned() } else { format!("{refused} nodes") };
         let what = format!("it and {nodes} refuse each other: they have different secrets");
@@ -289,12 +289,9 @@ fn secret(node: &Node) -> Found {
 }
 
 fn archive(node: &Node, nodes: &[Node]) -> Found {
-    let own = &node.figures.as_ref().filter(|_| !node.is_witness)?.archive;
+    let own = &node.stats.as_ref().filter(|_| !node.is_witness)?.archive;
     let urls = || {
-        nodes
-            .iter()
-            .filter_map(|node| Some(&node.figures.as_ref()?.archive.url))
-            .filter(|url| !url.is_empty())
+        nodes.iter().filter_map(|node| Some(&node.stats.as_ref()?.archive.url)).filter(|url| !url.is_empty())
     };
     let usual = urls().max_by_key(|url| urls().filter(|other| other == url).count())?;
     if own.url != *usual {
@@ -315,7 +312,7 @@ fn archive(node: &Node, nodes: &[Node]) -> Found {
         "starting" => "it has not looked at the archive yet".to_owned(),
         "damaged" => format!("the present moment may not be restorable from the archive{why}"),
         "forked" => {
-            format!("the archive has two timelines of its shard, so a restore asks which is meant{why}")
+            format!("the archive has two branches of its shard, so a restore asks which is meant{why}")
         }
         "unshared" => {
             format!("the archive that it sees is not whole, so nothing can be restored from it{why}")
@@ -344,7 +341,7 @@ fn archive(node: &Node, nodes: &[Node]) -> Found {
 }
 
 fn archive_loss(node: &Node) -> Found {
-    let until = utc(node.figures.as_ref()?.archive.lost_until_ms?);
+    let until = utc(node.stats.as_ref()?.archive.lost_until_ms?);
     Some((
         format!(
             "objects of the archive were deleted or changed: moments of its shard before {until} are lost"
@@ -356,10 +353,10 @@ fn archive_loss(node: &Node) -> Found {
     ))
 }
 
-/// After a failover the replica's settings count, and the shortest `archive-keep` deletes the marks.
+/// After a failover the replica's settings count, and the shortest `archive-keep` deletes the restore points.
 fn archive_settings(node: &Node, nodes: &[Node]) -> Found {
     let settings = |node: &Node| {
-        let own = &node.figures.as_ref().filter(|figures| !figures.archive.url.is_empty())?.archive;
+        let own = &node.stats.as_ref().filter(|stats| !stats.archive.url.is_empty())?.archive;
         Some([
             format!("archive-keep {}", own.keep_days),
             format!("archive-delay {}", own.delay_s),
@@ -382,7 +379,7 @@ pub fn date(seconds: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::report::Figures;
+    use super::super::report::NodeStats;
     use super::*;
 
     /// Three machines with a master and a replica of another machine's master each, and a voter on each.
@@ -398,7 +395,7 @@ mod tests {
             is_alive: true,
             is_copy: true,
             state: "ok".into(),
-            figures: Some(Figures::default()),
+            stats: Some(NodeStats::default()),
             ..Node::default()
         };
         (0..6).map(node).collect()
@@ -429,11 +426,11 @@ mod tests {
         assert_eq!(spare(&nodes), 0, "all on one machine");
     }
 
-    fn found(change: impl FnOnce(&mut Node, &mut Figures)) -> Vec<String> {
+    fn found(change: impl FnOnce(&mut Node, &mut NodeStats)) -> Vec<String> {
         let mut nodes = three_machines();
-        let mut figures = Figures::default();
-        change(&mut nodes[1], &mut figures);
-        nodes[1].figures = Some(figures);
+        let mut stats = NodeStats::default();
+        change(&mut nodes[1], &mut stats);
+        nodes[1].stats = Some(stats);
         problems(&nodes, 1_000_000_000).into_iter().map(|problem| problem.what).collect()
     }
 
@@ -441,27 +438,27 @@ mod tests {
     fn each_trouble_is_named_before_it_stops_the_node() {
         assert_eq!(found(|_, _| ()), [""; 0]);
         let memory = |used, evicts_keys| {
-            found(|_, figures| {
-                (figures.maxmemory, figures.used_memory, figures.evicts_keys) = (100, used, evicts_keys);
+            found(|_, stats| {
+                (stats.maxmemory, stats.used_memory, stats.evicts_keys) = (100, used, evicts_keys);
             })
         };
         assert_eq!(memory(89, false), [""; 0]);
         assert_eq!(memory(100, false), ["memory is full (100 B of 100 B): writes are refused"]);
         assert!(memory(95, false)[0].starts_with("memory is 95 % full"));
         assert_eq!(memory(100, true), [""; 0], "a cache is always full");
-        let disk = found(|_, figures| {
-            (figures.disk_free_bytes, figures.checkpoint_needs_bytes) = (Some(0), Some(1024));
+        let disk = found(|_, stats| {
+            (stats.disk_free_bytes, stats.checkpoint_needs_bytes) = (Some(0), Some(1024));
         });
         assert_eq!(disk, ["its disk is nearly full: 0 B free, a checkpoint may need 1.0 KiB"]);
-        let slow = found(|_, figures| figures.slow_fsync_ms = 400);
+        let slow = found(|_, stats| stats.slow_fsync_ms = 400);
         assert!(slow[0].starts_with("its disk is slow: an fsync takes 400 ms"));
-        let failed = found(|_, figures| figures.failed_checkpoints = 5);
+        let failed = found(|_, stats| stats.failed_checkpoints = 5);
         assert_eq!(failed, ["its last 5 checkpoints have failed"]);
         let certificate =
-            |days: u64| found(|_, figures| figures.certificate_ends_at = Some(1_000_000_000 + days * 86_400));
+            |days: u64| found(|_, stats| stats.certificate_ends_at = Some(1_000_000_000 + days * 86_400));
         assert_eq!(certificate(8), [""; 0]);
         assert_eq!(certificate(1), ["its TLS certificate ends on 2001-09-10"]);
-        let refused = found(|_, figures| figures.refused_nodes = 1);
+        let refused = found(|_, stats| stats.refused_nodes = 1);
         assert_eq!(refused, ["it and a node refuse each other: they have different secrets"]);
         let dead = found(|node, _| {
             (node.is_well, node.is_alive, node.state) = (false, false, "NO ANSWER".into());

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::node_line::{Fields, NodeLine, address_text, parse_parts};
 use super::report::{
-    ANOTHER_NODE, Archive, CUT_OFF, Figures, HANGS, HANGS_FIELD, LACKS_WRITES, NOT_PROMOTED, Node,
+    ANOTHER_NODE, Archive, CUT_OFF, HANGS, HANGS_FIELD, LACKS_WRITES, NOT_PROMOTED, Node, NodeStats,
     OTHER_PASSWORD, Problem, ReplicaSet, Shard, TOO_FEW_REPLICAS,
 };
 use super::safety;
@@ -71,7 +71,7 @@ pub struct ClusterState {
 
 impl ClusterState {
     /// The state of a node without a cluster, from its INFO.
-    pub fn of_lone_node(host: &str, port: u16, own: Fields) -> Self {
+    pub fn for_lone_node(host: &str, port: u16, own: Fields) -> Self {
         let is = |name: &str, value: &str| own.get(name).is_some_and(|own| own == value);
         let (is_replica, is_linked) = (is("role", "slave"), !is("master_link_status", "down"));
         let line = NodeLine {
@@ -283,13 +283,13 @@ fn node(
         writes_wait_for: own
             .filter(|_| !line.has("witness"))
             .and_then(|own| own.get("write_waits_for").cloned()),
-        figures: own.map(figures),
+        stats: own.map(stats),
         ..Node::default()
     }
 }
 
 /// What a node may run out of, and its load.
-pub fn figures(own: &Fields) -> Figures {
+pub fn stats(own: &Fields) -> NodeStats {
     let number = |name: &str| own.get(name).and_then(|value| value.parse().ok());
     let text = |name: &str| own.get(name).cloned().unwrap_or_default();
     let has_expiring_keys = own.iter().any(|(name, value)| {
@@ -299,7 +299,7 @@ pub fn figures(own: &Fields) -> Figures {
     let evicts = |policy: &String| {
         policy.starts_with("allkeys") || policy.starts_with("volatile") && has_expiring_keys
     };
-    Figures {
+    NodeStats {
         used_memory: number("used_memory").unwrap_or(0),
         maxmemory: number("maxmemory").unwrap_or(0),
         cannot_open_service_port: text("service_port_state") == "failed",
@@ -317,7 +317,7 @@ pub fn figures(own: &Fields) -> Figures {
         commands_per_second: number("instantaneous_ops_per_sec").unwrap_or(0),
         command_p99_us: number("instantaneous_p99_usec").unwrap_or(0),
         last_fsync_us: number("log_last_fsync_us").unwrap_or(0),
-        set_aside: text("set_aside_folders"),
+        quarantine: text("quarantined_folders"),
         slow_fsync_ms: number("log_slow_fsync_ms").unwrap_or(0),
         archive: Archive {
             url: text("archive_url"),
@@ -408,7 +408,7 @@ fn state_of_answering_node(
         if !line.slots.is_empty() && get("min_replicas_missing").is_some_and(|count| count != "0") {
             return (TOO_FEW_REPLICAS.to_owned(), false);
         }
-        if let Some(source) = get("filled_from") {
+        if let Some(source) = get("import_source") {
             return (format!("TAKES NO WRITES: import from {source}"), false);
         }
         return ("ok".to_owned(), true);
@@ -487,7 +487,7 @@ mod tests {
             "info_hangs:1",
             "cluster_can_vote:0",
             "min_replicas_missing:1",
-            "filled_from:a:1",
+            "import_source:a:1",
             &format!("{full}0"),
         ] {
             assert!(!is_well(trouble), "{trouble}");
@@ -508,7 +508,7 @@ mod tests {
     #[test]
     fn a_lone_node_has_a_state_too() {
         let of = |text| {
-            let state = ClusterState::of_lone_node("h", 1, fields(text));
+            let state = ClusterState::for_lone_node("h", 1, fields(text));
             (state.nodes[0].role, state.nodes[0].state.clone(), state.is_well)
         };
         assert_eq!(of("role:master"), ("master", "ok".into(), true));
@@ -550,7 +550,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_that_is_being_changed_is_no_alarm() {
+    fn a_password_that_is_being_changed_is_no_alert() {
         let cluster = |line: &str, answers: [Option<&str>; 2]| {
             let answer = |answer: Option<&str>| answer.map(fields).ok_or(NoAnswer::OtherPassword);
             ClusterState::of(

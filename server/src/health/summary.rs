@@ -47,8 +47,7 @@ pub fn copies(cluster: &ClusterState) -> String {
         count => format!(", and {count} witnesses"),
     };
     let is_local = |node: &Node| {
-        !node.slots.is_empty()
-            && node.figures.as_ref().is_some_and(|it| it.acknowledges_locally == Some(true))
+        !node.slots.is_empty() && node.stats.as_ref().is_some_and(|it| it.acknowledges_locally == Some(true))
     };
     let loss =
         if cluster.nodes.iter().any(is_local) { "; write-ack local: a failover may lose writes" } else { "" };
@@ -66,13 +65,13 @@ pub fn addresses(cluster: &ClusterState) -> Vec<(&'static str, String)> {
 pub fn archive(nodes: &[Node]) -> Option<String> {
     let url = nodes
         .iter()
-        .filter_map(|node| Some(&node.figures.as_ref()?.archive.url))
+        .filter_map(|node| Some(&node.stats.as_ref()?.archive.url))
         .find(|url| !url.is_empty())?;
     let of_masters = || {
         nodes
             .iter()
             .filter(|node| !node.slots.is_empty())
-            .map(|node| node.figures.as_ref().map(|figures| &figures.archive))
+            .map(|node| node.stats.as_ref().map(|stats| &stats.archive))
     };
     let behind_s = of_masters().flatten().map(|archive| archive.behind_s).max()?;
     let firsts: Option<Vec<u64>> = of_masters()
@@ -82,7 +81,7 @@ pub fn archive(nodes: &[Node]) -> Option<String> {
                 .restorable_from_ms
         })
         .collect();
-    let is_shared = nodes.iter().flat_map(|node| &node.figures).all(|own| own.archive.state != "unshared");
+    let is_shared = nodes.iter().flat_map(|node| &node.stats).all(|own| own.archive.state != "unshared");
     Some(match firsts.filter(|_| is_shared).and_then(|firsts| firsts.into_iter().max()) {
         Some(first_ms) => {
             format!("{url}  {behind_s} s behind, every moment since {}", crate::platform::time::utc(first_ms))

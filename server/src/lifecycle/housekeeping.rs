@@ -144,10 +144,10 @@ pub async fn once_a_second(node: Arc<Node>) {
         keep_to_maxmemory(&node);
         if let Some(cluster) = &node.cluster {
             let view = cluster.view();
-            node.slot_marks.remove_outdated(&view, platform::monotonic_ms());
+            node.migration_states.remove_outdated(&view, platform::monotonic_ms());
             node.slot_costs.reset(|slot| !route::is_of_own_shard(&view, slot));
         }
-        node.followers.keep_log(&node.store, node.config.snapshot().wal_retain_size);
+        node.psync_replicas.keep_log(&node.store, node.config.snapshot().wal_retain_size);
         close_idle_clients(&node);
         for client in node.clients.close_late_logins(node.config.snapshot().login_timeout * 1000, now_ms) {
             node.refused_logins.add(client.address, "", "none came within login-timeout", now_ms);
@@ -171,7 +171,7 @@ fn sample(node: &Node, elapsed_ms: u64) {
     stats.sample_durations(elapsed_ms);
     rates.input.sample(stats.input_bytes.get(), elapsed_ms);
     rates.output.sample(stats.output_bytes.get(), elapsed_ms);
-    if let Some(peers) = node.peers() {
+    if let Some(peers) = node.replication() {
         rates.stream_input.sample(peers.stream_received_bytes(), elapsed_ms);
         rates.stream_output.sample(peers.stream_sent_bytes(), elapsed_ms);
     }
@@ -209,7 +209,7 @@ pub async fn scrub(node: Arc<Node>) {
         // A tenth of a second's worth, so that a change of the rate takes effect soon.
         let step = move || {
             let (store, max_bytes) = (&scrubbed.store, (rate / 10).max(1));
-            match scrubbed.peers() {
+            match scrubbed.replication() {
                 Some(peers) => peers.with_byte_source(|from| store.scrub(max_bytes, from)),
                 None => store.scrub(max_bytes, &mut no_source),
             }

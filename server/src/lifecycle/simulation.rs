@@ -73,7 +73,7 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
         "data loaded"
     );
     let listeners = listener::bind(&snapshot.bind, snapshot.port, 0, "port")?;
-    let parts = BusParts::new(Users::of_files(&config)?, &store);
+    let parts = BusParts::new(Users::from_files(&config)?, &store);
     let (sender, accepted) = mpsc::unbounded_channel();
     let bus = start::bus_config(
         &snapshot,
@@ -107,7 +107,7 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
     }
     let request = node.shutdown.requested().await;
     let stopped = start::stop(&node, request).await;
-    if let Some(peers) = node.peers() {
+    if let Some(peers) = node.replication() {
         peers.stop().await;
     }
     // The node's other tasks get a moment to end by themselves.

@@ -29,7 +29,7 @@ use crate::client::pause::Pause;
 use crate::cluster::{bus_address, bus_settings};
 use crate::config::{Config, Invocation, SharedConfig, file_limit, secrets};
 use crate::logging;
-use crate::metrics::{self, Watched};
+use crate::metrics::{self, Endpoints};
 use crate::net::listener;
 use crate::net::tls::Tls;
 use crate::net::worker::Accepted;
@@ -89,7 +89,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     let config = SharedConfig::load(source.as_ref(), &options).map_err(|error| error.to_string())?;
     let snapshot = config.snapshot().clone();
     snapshot.check_replica_set()?;
-    let users = Users::of_files(&config)?;
+    let users = Users::from_files(&config)?;
     logging::start(&snapshot)?;
     for line in config.not_needed() {
         tracing::info!("{line}");
@@ -107,7 +107,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
         return Err(format!("holdfast restore has not finished {}: run it again", snapshot.dir));
     }
     // Before the data are loaded, so that a long start is not taken for a dead process.
-    let watched = watch(&snapshot)?;
+    let endpoints = watch(&snapshot)?;
     let tls = Tls::of(&snapshot)?;
     let certificates = tls.as_ref().map(Tls::of_bus).unwrap_or_default();
     let (store, restart) = open_store(&snapshot, &bus_settings::bus_secrets(&config, &users), &certificates)
@@ -131,7 +131,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
         "data loaded"
     );
     let pidfile = write_pidfile(&snapshot)?;
-    let result = serve(store, config, users, &snapshot, tls, &watched);
+    let result = serve(store, config, users, &snapshot, tls, &endpoints);
     if let Some(path) = pidfile
         && let Err(error) = std::fs::remove_file(&path)
     {
@@ -141,17 +141,17 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
 }
 
 /// Serves `metrics-port`, if there is one, on a thread of its own: no client waits for it.
-fn watch(config: &Config) -> Result<Arc<Watched>, String> {
-    let watched = Arc::new(Watched::default());
+fn watch(config: &Config) -> Result<Arc<Endpoints>, String> {
+    let endpoints = Arc::new(Endpoints::default());
     if config.metrics_port != 0 {
-        let (port, shown) = (config.metrics_port, watched.clone());
+        let (port, shown) = (config.metrics_port, endpoints.clone());
         let listeners = listener::bind(&config.metrics_bind, port, BUS_BACKLOG, "metrics-port")?;
         let hosts = metrics::KnownHosts::of(config);
         threads::spawn("metrics", move || block_on(metrics::serve(listeners, hosts, shown)))
             .map_err(|error| format!("cannot start the thread of metrics-port: {error}"))?;
         tracing::info!(port, "metrics and the page are served");
     }
-    Ok(watched)
+    Ok(endpoints)
 }
 
 /// The message for data that cannot be served: the reason, and what to do if no other node can help.
@@ -275,7 +275,7 @@ fn serve(
     users: Arc<Users>,
     snapshot: &Config,
     tls: Option<Tls>,
-    shown: &Arc<Watched>,
+    shown: &Arc<Endpoints>,
 ) -> Result<(), String> {
     let workers = worker_count(snapshot);
     let certificates = tls.as_ref().map(Tls::of_bus).unwrap_or_default();
@@ -329,8 +329,8 @@ fn serve(
         threads::spawn("sentinel", move || block_on(sentinel::serve(node, listeners, tls)))
             .map_err(|error| format!("cannot start the thread of sentinel-port: {error}"))?;
     }
-    let (watched, heartbeat) = (node.clone(), watchdog.watch_thread("main"));
-    let work = move || block_on(watchdog.feed_watchdog(watched));
+    let (endpoints, heartbeat) = (node.clone(), watchdog.watch_thread("main"));
+    let work = move || block_on(watchdog.feed_watchdog(endpoints));
     threads::spawn("watchdog", work)
         .map_err(|error| format!("cannot start the watchdog's thread: {error}"))?;
     block_on(heartbeat.run(async {
@@ -366,7 +366,7 @@ fn serve(
         shown.note_stop();
         systemd::notify_stopping();
         let stopped = stop(&node, request).await;
-        if let Some(peers) = node.peers() {
+        if let Some(peers) = node.replication() {
             peers.stop().await;
         }
         stopped
@@ -401,7 +401,7 @@ pub(crate) fn server_callbacks(
     parts: &BusParts,
     config: &SharedConfig,
     workers: Vec<UnboundedSender<Accepted>>,
-    watched: Arc<Watched>,
+    endpoints: Arc<Endpoints>,
 ) -> ServerCallbacks {
     let give_to_worker = listener::accept_nodes(workers);
     let (channels, users, config) = (parts.channels.clone(), parts.users.clone(), config.shared());
@@ -412,7 +412,7 @@ pub(crate) fn server_callbacks(
             channels.deliver_from_other_node(&published, hard_bytes);
         }),
         accept_server: Arc::new(move |connection| match connection.kind() {
-            FrameKind::Figures => drop(platform::spawn(watched.clone().answer_node(connection))),
+            FrameKind::NodeStats => drop(platform::spawn(endpoints.clone().answer_node(connection))),
             _ => give_to_worker(connection),
         }),
         follow_users: Arc::new(move |stored| {

@@ -160,8 +160,8 @@ impl Watchdog {
             thread: Arc::default(),
             beat: self.interval.map(|interval| interval / BEATS_PER_INTERVAL),
         };
-        let (name, watched) = (name.to_owned(), heartbeat.clone());
-        self.threads.push(WatchedThread { name, heartbeat: watched, cpu_seconds: 0.0, worked_ms: now_ms });
+        let (name, endpoints) = (name.to_owned(), heartbeat.clone());
+        self.threads.push(WatchedThread { name, heartbeat: endpoints, cpu_seconds: 0.0, worked_ms: now_ms });
         heartbeat
     }
 

@@ -17,7 +17,7 @@ use hyper::{Method, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::task::{JoinHandle, LocalSet, spawn_local};
 
-use super::watched::{Reply, Watched};
+use super::endpoints::{Endpoints, Reply};
 use crate::config::{Config, host_and_port};
 use crate::platform::{self, Bound, TcpStream};
 
@@ -58,16 +58,16 @@ fn host_of(authority: &str) -> Option<String> {
 }
 
 /// Serves these ports for as long as the process runs.
-pub async fn serve(listeners: Vec<Bound>, hosts: KnownHosts, watched: Arc<Watched>) {
+pub async fn serve(listeners: Vec<Bound>, hosts: KnownHosts, endpoints: Arc<Endpoints>) {
     let hosts = Arc::new(hosts);
     let tasks = LocalSet::new();
     for listener in listeners {
-        tasks.spawn_local(accept(listener, hosts.clone(), watched.clone()));
+        tasks.spawn_local(accept(listener, hosts.clone(), endpoints.clone()));
     }
     tasks.await;
 }
 
-async fn accept(listener: Bound, hosts: Arc<KnownHosts>, watched: Arc<Watched>) {
+async fn accept(listener: Bound, hosts: Arc<KnownHosts>, endpoints: Arc<Endpoints>) {
     let listener = match platform::listen(listener) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, "metrics-port accepts no connections"),
@@ -91,15 +91,15 @@ async fn accept(listener: Bound, hosts: Arc<KnownHosts>, watched: Arc<Watched>) 
         {
             oldest.abort();
         }
-        connections.push_back((from.ip(), spawn_local(answer(stream, hosts.clone(), watched.clone()))));
+        connections.push_back((from.ip(), spawn_local(answer(stream, hosts.clone(), endpoints.clone()))));
         // The closed connection gives its descriptor back, and those with a request have their turn.
         tokio::task::yield_now().await;
     }
 }
 
-async fn answer(stream: TcpStream, hosts: Arc<KnownHosts>, watched: Arc<Watched>) {
+async fn answer(stream: TcpStream, hosts: Arc<KnownHosts>, endpoints: Arc<Endpoints>) {
     let service = service_fn(|request: hyper::Request<_>| {
-        let watched = watched.clone();
+        let endpoints = endpoints.clone();
         // A browser always names the host. Some health checks do not.
         let is_known = request.headers().get_all(HOST).iter().all(|host| hosts.has(host));
         async move {
@@ -108,7 +108,7 @@ async fn answer(stream: TcpStream, hosts: Arc<KnownHosts>, watched: Arc<Watched>
                     StatusCode::MISDIRECTED_REQUEST,
                     "this node does not know that host name: ask by its address, or add the name to metrics-hosts",
                 ),
-                Method::GET | Method::HEAD => watched.get(request.uri().path()).await,
+                Method::GET | Method::HEAD => endpoints.get(request.uri().path()).await,
                 _ => Reply::plain(StatusCode::METHOD_NOT_ALLOWED, "this port only shows; use GET"),
             };
             Ok::<_, Infallible>(response(reply))

@@ -8,11 +8,11 @@ mod prometheus;
 /// Asks the other nodes for their figures.
 mod others;
 /// `/state.json`: what the page shows.
-mod page;
+mod dashboard;
 /// The paths, and their answers.
-mod watched;
+mod endpoints;
 /// Accepts connections, and limits them.
 mod http;
 
+pub use endpoints::Endpoints;
 pub use http::{KnownHosts, serve};
-pub use watched::Watched;

@@ -45,7 +45,7 @@ impl Others {
                 {
                     return Some((id, answered));
                 }
-                Some((id, ask(cluster.dial_server(id, FrameKind::Figures).await.ok()?).await?))
+                Some((id, ask(cluster.dial_server(id, FrameKind::NodeStats).await.ok()?).await?))
             };
             asked.spawn_local(platform::within_ms(ANSWER_MS_MAX, asking));
         }

@@ -13,7 +13,7 @@ use super::worker::{Accepted, ConnectedClient};
 use crate::config::Config;
 use crate::config::file_limit::OWN_FILES;
 use crate::node::Node;
-use crate::node::service_state::{Course, Way};
+use crate::node::service_state::{ServiceRoute, ServiceTarget};
 use crate::platform::{self, Bound};
 
 /// Binds a port on every address of `bind`. `option` is the name of the directive that the port comes from.
@@ -89,10 +89,10 @@ pub async fn accept_on_service_port(
     tls: Option<Tls>,
     workers: Vec<UnboundedSender<Accepted>>,
 ) {
-    let mut course = node.service.course.subscribe();
-    let is_closed = |course: &Course| matches!(course.way, Way::Closed(_));
+    let mut service_route = node.service.service_route.subscribe();
+    let is_closed = |service_route: &ServiceRoute| matches!(service_route.target, ServiceTarget::Closed(_));
     let cannot_listen = &node.service.cannot_listen;
-    while course.wait_for(|course| !is_closed(course)).await.map(drop).is_ok() {
+    while service_route.wait_for(|service_route| !is_closed(service_route)).await.map(drop).is_ok() {
         let config = node.config.snapshot().clone();
         let error = match bind_service_port(&config) {
             Ok(all) => {
@@ -107,7 +107,7 @@ pub async fn accept_on_service_port(
                     });
                 }
                 cannot_listen.store(false, Ordering::Relaxed);
-                course.wait_for(is_closed).await.map(drop).ok();
+                service_route.wait_for(is_closed).await.map(drop).ok();
                 accepting.shutdown().await;
                 continue;
             }

@@ -32,12 +32,12 @@ impl Node {
             // Its cursor is routed like a key, but is none, and a page has keys of many slots.
             return;
         }
-        let spec = id.spec_for(cost.words);
+        let spec = id.spec_for(cost.args);
         let keys: SmallVec<[&[u8]; 8]> =
-            key_indexes_with_spec(spec, cost.words).map(|index| cost.words[index]).collect();
+            key_indexes_with_spec(spec, cost.args).map(|index| cost.args[index]).collect();
         let Some(first) = keys.first() else { return };
         if self.slot_costs.is_on() {
-            self.slot_costs.count(SlotId::of_key(first), cost);
+            self.slot_costs.count(SlotId::from_key(first), cost);
         }
         // A shard channel has a slot, but is no key.
         if self.hot_keys.is_on() && !spec.has(Flag::Pubsub) {

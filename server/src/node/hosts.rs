@@ -10,7 +10,7 @@ use super::Node;
 use crate::acl::Users;
 use crate::archive::state::ArchiveState;
 use crate::config::SharedConfig;
-use crate::psync::replicas::Followers;
+use crate::psync::replicas::PsyncReplicas;
 use crate::{archive, psync};
 
 impl archive::host::Host for Node {
@@ -56,8 +56,8 @@ impl psync::host::Host for Node {
         self.cluster.as_ref()
     }
 
-    fn followers(&self) -> &Followers {
-        &self.followers
+    fn psync_replicas(&self) -> &PsyncReplicas {
+        &self.psync_replicas
     }
 
     fn ack_level(&self) -> AckLevel {

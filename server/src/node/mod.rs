@@ -49,11 +49,11 @@ use crate::client::pubsub::Channels;
 use crate::client::session::{Login, Session};
 use crate::client::tracking::Tracking;
 use crate::client::writer_numbers::WriterNumbers;
-use crate::cluster::migration_states::SlotMarks;
+use crate::cluster::migration_states::MigrationStates;
 use crate::cluster::route;
 use crate::config::SharedConfig;
 use crate::platform;
-use crate::psync::replicas::Followers;
+use crate::psync::replicas::PsyncReplicas;
 use crate::stats::counters::Stats;
 use crate::stats::hot_keys::HotKeys;
 use crate::stats::latency::Latency;
@@ -119,7 +119,7 @@ pub struct Node {
     /// Libraries of functions.
     pub libraries: Libraries,
     /// Redis servers that follow this node.
-    pub followers: Followers,
+    pub psync_replicas: PsyncReplicas,
     /// How far the archive is.
     pub archive: ArchiveState,
     /// The numbers by which records name their writers.
@@ -133,7 +133,7 @@ pub struct Node {
     /// Messages that no client's request caused.
     pub key_event_queue: KeyEventQueue,
     /// Slots that are marked as migrating or importing.
-    pub slot_marks: SlotMarks,
+    pub migration_states: MigrationStates,
     /// Whether a worker looks after partitioned sorted sets that have ended.
     pub deletes_ended_sets: AtomicBool,
     /// Bytes of keys that MIGRATE is sending.
@@ -190,7 +190,7 @@ impl Node {
             store,
             cluster,
             standalone,
-            clients: if snapshot.is_replica_set() { Clients::of_member() } else { Clients::default() },
+            clients: if snapshot.is_replica_set() { Clients::for_member() } else { Clients::default() },
             service: ServiceState::default(),
             users,
             denials: Denials::default(),
@@ -200,14 +200,14 @@ impl Node {
             latency: Latency::default(),
             scripts: Scripts::default(),
             libraries: Libraries::default(),
-            followers: Followers::default(),
+            psync_replicas: PsyncReplicas::default(),
             archive: ArchiveState::default(),
             writer_numbers: WriterNumbers::default(),
             channels,
             monitors: Monitors::default(),
             tracking: Arc::default(),
             key_event_queue: KeyEventQueue::default(),
-            slot_marks: SlotMarks::default(),
+            migration_states: MigrationStates::default(),
             deletes_ended_sets: AtomicBool::new(false),
             migrating_bytes: AtomicUsize::new(0),
             pause,
@@ -280,13 +280,13 @@ impl Node {
         };
         let view = cluster.view();
         view.cluster_is_up()
-            && view.figures.slots_assigned > 0
+            && view.stats.slots_assigned > 0
             && cluster.knew_users_at(platform::monotonic_ns())
     }
 
     /// The login of a client that has just connected.
     pub fn new_login(&self) -> Login {
-        Login::of_new_client(&self.users, self.is_sure_of_users())
+        Login::for_new_client(&self.users, self.is_sure_of_users())
     }
 
     /// The position of the log that a reply waits for.
@@ -328,7 +328,7 @@ impl Node {
     }
 
     /// The replication of this node's data. A lone node has none.
-    pub fn peers(&self) -> Option<&holdfast_replication::Handle> {
+    pub fn replication(&self) -> Option<&holdfast_replication::Handle> {
         self.cluster.as_ref()
     }
 
@@ -336,7 +336,7 @@ impl Node {
     /// hides them until its master has deleted them, and so does a node that an import fills.
     pub fn may_expire(&self) -> bool {
         !self.is_replica()
-            && !self.store.slots().is_being_filled()
+            && !self.store.slots().is_import_target()
             && matches!(self.store.log().health(), LogHealth::Good)
     }
 

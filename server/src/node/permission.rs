@@ -25,8 +25,8 @@ pub enum Place {
     Script,
 }
 
-/// Gives the client its user's newest rights. `now_ns` was read from the monotonic clock after its requests
-/// had arrived. `false`: the connection is to be closed.
+/// Gives the client its user's newest permissions. `now_ns` was read from the monotonic clock after its
+/// requests had arrived. `false`: the connection is to be closed.
 #[inline]
 pub fn follow_users(node: &Node, session: &mut Session, now_ns: u64) -> bool {
     session.login.set_in_doubt(node.cluster.as_ref().is_some_and(|cluster| !cluster.knew_users_at(now_ns)));
@@ -63,10 +63,10 @@ pub fn check(node: &Node, session: &Session, subject: &Subject<'_>, place: Place
 fn why_in_doubt(node: &Node) -> String {
     let why = match node.cluster.as_ref().and_then(|cluster| cluster.view().routes.down) {
         Some(DownReason::Minority) => {
-            "Most voters do not answer this node, so it cannot tell whether your rights have changed"
+            "Most voters do not answer this node, so it cannot tell whether your permissions have changed"
         }
         _ => {
-            "This node cannot tell yet whether your rights have changed. It waits for the metadata group, which may be electing a leader"
+            "This node cannot tell yet whether your permissions have changed. It waits for the metadata group, which may be electing a leader"
         }
     };
     format!("{} {why}", if node.is_sharded() { "CLUSTERDOWN" } else { "MASTERDOWN" })
@@ -75,14 +75,14 @@ fn why_in_doubt(node: &Node) -> String {
 /// A node that is cut off serves no data. But operators must be able to look at it, and to mend it from its
 /// own machine. For that it goes by the users that it knew last.
 #[cold]
-fn may_run_in_doubt(node: &Node, session: &Session, Subject { id, spec, words, .. }: &Subject<'_>) -> bool {
+fn may_run_in_doubt(node: &Node, session: &Session, Subject { id, spec, args, .. }: &Subject<'_>) -> bool {
     let from = session.info.address.ip();
     if sabotage::is_on(Switch::OldUsersTrusted) {
         true
     } else if uses_data(spec) || spec.is_in(Category::Scripting) || *id == CommandId::Exec {
         spec.has(Flag::Readonly) && node.config.snapshot().cluster_allow_reads_when_down
     } else if matches!(id, CommandId::Sync | CommandId::Psync)
-        || *id == CommandId::HfArchive && words.get(1).is_some_and(|word| is(word, "BACKUP"))
+        || *id == CommandId::HfArchive && args.get(1).is_some_and(|word| is(word, "BACKUP"))
     {
         // These copy all data.
         false
@@ -112,7 +112,7 @@ pub fn explain(user: &str, subject: &Subject<'_>, denial: Denial) -> String {
 
 fn object_of(subject: &Subject<'_>, denial: Denial) -> Vec<u8> {
     match denial {
-        Denial::Key(index) | Denial::Channel(index) => cut(subject.words[index]),
+        Denial::Key(index) | Denial::Channel(index) => cut(subject.args[index]),
         Denial::Command(name) => name.into(),
         Denial::Database(Some(number)) => number.to_string().into(),
         Denial::Database(None) | Denial::SortOption(_) => subject.spec.name.into(),

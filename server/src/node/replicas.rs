@@ -29,13 +29,13 @@ impl Node {
             return Err(CommandError::Text("READONLY This member is a witness, and holds no data".into()));
         }
         self.may_append(config)?;
-        if self.store.slots().is_being_filled() { Err(self.being_filled()) } else { Ok(()) }
+        if self.store.slots().is_import_target() { Err(self.importing_error()) } else { Ok(()) }
     }
 
     #[cold]
-    fn being_filled(&self) -> CommandError {
-        let source = self.store.slots().filled_from().unwrap_or_default();
-        CommandError::Text(format!("READONLY this node is being filled from {source}").into())
+    fn importing_error(&self) -> CommandError {
+        let source = self.store.slots().import_source().unwrap_or_default();
+        CommandError::Text(format!("READONLY this node is importing from {source}").into())
     }
 
     /// Checks whether this node may change its data now.
@@ -83,7 +83,7 @@ impl Node {
 
     /// How many replicas have the log up to `lsn`.
     pub fn replicas_at(&self, lsn: Lsn, what: Acknowledged) -> usize {
-        let Some(cluster) = self.peers() else { return 0 };
+        let Some(cluster) = self.replication() else { return 0 };
         let has = |replica: &ReplicaInfo| match what {
             Acknowledged::Applied => replica.applied_lsn >= lsn,
             Acknowledged::Durable => replica.durable_lsn >= lsn,

@@ -13,7 +13,7 @@ use crate::client::forwarding::messages::Handover;
 
 /// Where `service-port` leads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Way {
+pub enum ServiceTarget {
     /// Nowhere, for this reason. The port is closed.
     Closed(&'static str),
     /// There is no master, but there should be one soon. New connections wait.
@@ -22,16 +22,16 @@ pub enum Way {
     To(NodeId, Epoch),
 }
 
-impl Way {
+impl ServiceTarget {
     /// That of a member that stops. It is the last one.
     pub const STOPPING: Self = Self::Closed("stopping");
 }
 
 /// What the tasks of `service-port` need to know of the replica set.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Course {
+pub struct ServiceRoute {
     /// Where the port leads.
-    pub way: Way,
+    pub target: ServiceTarget,
     /// The member to which a handover is under way.
     pub successor: Option<NodeId>,
     /// The members that do not answer this one.
@@ -41,7 +41,7 @@ pub struct Course {
 /// The state of `service-port`.
 pub struct ServiceState {
     /// The newest course.
-    pub course: watch::Sender<Course>,
+    pub service_route: watch::Sender<ServiceRoute>,
     /// Whether sessions may run here.
     pub arrivals: Arrivals,
     /// How many workers hold published messages back until the log is committed.
@@ -52,9 +52,10 @@ pub struct ServiceState {
 
 impl Default for ServiceState {
     fn default() -> Self {
-        let course = Course { way: Way::Closed("starting"), successor: None, silent: Vec::new() };
+        let service_route =
+            ServiceRoute { target: ServiceTarget::Closed("starting"), successor: None, silent: Vec::new() };
         Self {
-            course: watch::Sender::new(course),
+            service_route: watch::Sender::new(service_route),
             arrivals: Arrivals::default(),
             workers_with_messages: AtomicUsize::new(0),
             cannot_listen: AtomicBool::new(false),

@@ -46,14 +46,14 @@ impl TestNode {
     /// A node with these options of the command line.
     pub fn open(options: &[&str]) -> Self {
         let directory = tempfile::tempdir().expect("a directory for the data");
-        let mut words: Vec<OsString> = vec!["--dir".into(), directory.path().into()];
-        words.extend(["--bind", "127.0.0.1"].iter().chain(options).map(OsString::from));
-        let Ok(Invocation::Run { options, .. }) = Invocation::parse(words) else { panic!("{options:?}") };
+        let mut args: Vec<OsString> = vec!["--dir".into(), directory.path().into()];
+        args.extend(["--bind", "127.0.0.1"].iter().chain(options).map(OsString::from));
+        let Ok(Invocation::Run { options, .. }) = Invocation::parse(args) else { panic!("{options:?}") };
         let config = SharedConfig::load(None, &options).expect("valid options");
         let snapshot = config.snapshot().clone();
         let (store, _) =
             Store::open(Path::new(&snapshot.dir), start::store_config(&snapshot)).expect("empty data");
-        let parts = BusParts::new(Users::of_files(&config).expect("valid users"), &store);
+        let parts = BusParts::new(Users::from_files(&config).expect("valid users"), &store);
         let (mut cluster, mut standalone) = (None, None);
         if snapshot.cluster_enabled {
             let secrets = crate::cluster::bus_settings::bus_secrets(&config, &parts.users);
@@ -89,9 +89,10 @@ impl TestNode {
         );
         let slots =
             vec![SlotRange { first: SlotId::all().next().unwrap(), last: SlotId::all().last().unwrap() }];
-        let me = this.peers().view().routes.me;
+        let me = this.replication().view().routes.me;
         wait_until("the node gets the slots", || {
-            block_on(this.peers().propose(Change::AssignSlots { node: me, slots: slots.clone() })).is_ok()
+            block_on(this.replication().propose(Change::AssignSlots { node: me, slots: slots.clone() }))
+                .is_ok()
         });
         let mut client = this.client();
         wait_until("the node serves", || {
@@ -108,7 +109,7 @@ impl TestNode {
         let kind = if name.is_empty() { ["--cluster-enabled", "yes"] } else { ["--replica-set", &name] };
         let replica = Self::open(&[&["--port", &port, "--cluster-port", &bus_port][..], &kind].concat());
         let master_bus = self.node.config.snapshot().cluster_port;
-        block_on(replica.peers().meet(Ipv4Addr::LOCALHOST.into(), master_bus)).expect("the nodes meet");
+        block_on(replica.replication().meet(Ipv4Addr::LOCALHOST.into(), master_bus)).expect("the nodes meet");
         let follow = format!("CLUSTER REPLICATE {}", self.node.store.node_id());
         wait_until("the replica follows", || replica.client().call(&follow) == "OK");
         replica
@@ -119,15 +120,15 @@ impl TestNode {
         self.node.standalone.as_ref().expect("a lone node").only_read();
     }
 
-    fn peers(&self) -> &Handle {
-        self.node.peers().expect("replication")
+    fn replication(&self) -> &Handle {
+        self.node.replication().expect("replication")
     }
 
     /// Ends the node's lease. The node does not notice it: its routes and its slots are as before.
     pub fn end_lease(&self) {
-        block_on(self.peers().stop());
+        block_on(self.replication().stop());
         self.node.store.slots().open_to_commands();
-        wait_until("the lease ends", || !self.peers().has_lease());
+        wait_until("the lease ends", || !self.replication().has_lease());
     }
 
     /// A client.
@@ -168,9 +169,9 @@ impl TestClient {
 
     /// As [`Self::request`], in the turn in which the last request ran.
     pub fn request_in_same_turn(&mut self, command: &str) -> Outcome {
-        let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+        let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
         self.output = Output::default();
-        run_request(&self.node, &mut self.session, &words, &mut self.output, &mut self.scratch)
+        run_request(&self.node, &mut self.session, &args, &mut self.output, &mut self.scratch)
     }
 
     /// The reply to the last request.

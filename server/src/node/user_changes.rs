@@ -18,7 +18,7 @@ use crate::platform;
 /// Most bytes of all users' lines. The metadata group sends dozens of changes in one message.
 const TEXT_BYTES_MAX: usize = 512 << 10;
 /// For so long a change is tried again while other changes come first.
-const PATIENCE_MS: u64 = 30_000;
+const TIMEOUT_MS: u64 = 30_000;
 
 /// A change that is stored.
 pub struct Changed<T> {
@@ -69,7 +69,7 @@ async fn in_registry<T>(
             cluster.await_users(stored.version + 1).await.map_err(failed)?;
             return Ok(Changed { value, point: ReplyPoint { lsn: Lsn::ZERO, era: 0 } });
         }
-        if platform::monotonic_ms() - began_ms > PATIENCE_MS {
+        if platform::monotonic_ms() - began_ms > TIMEOUT_MS {
             return Err(failed("TRYAGAIN Other clients are changing the users all the time".to_owned()));
         }
         platform::sleep_ms(platform::rng().u64(1..20)).await;
@@ -90,7 +90,7 @@ async fn in_log<T>(
             node.users.follow_log(node.store.slots());
             return Ok(changed);
         }
-        if platform::monotonic_ms() - began_ms > PATIENCE_MS {
+        if platform::monotonic_ms() - began_ms > TIMEOUT_MS {
             return Err(CommandError::Text("TRYAGAIN This node is changing its role".into()));
         }
         platform::sleep_ms(5).await;

@@ -14,7 +14,7 @@ pub struct Ask {
     /// The slot of its key.
     pub slot: SlotId,
     /// The command's words.
-    pub words: Vec<Vec<u8>>,
+    pub args: Vec<Vec<u8>>,
     /// Whether it may be sent again when its outcome is unknown: it reads, or has the same effect when it
     /// runs twice.
     pub may_repeat: bool,
@@ -25,14 +25,14 @@ pub struct Ask {
 
 impl Ask {
     /// A command that may be sent again.
-    pub fn repeatable<W: AsRef<[u8]>>(slot: SlotId, words: &[W]) -> Self {
-        let words = words.iter().map(|word| word.as_ref().to_vec()).collect();
-        Self { slot, words, may_repeat: true, may_run_late: true }
+    pub fn repeatable<W: AsRef<[u8]>>(slot: SlotId, args: &[W]) -> Self {
+        let args = args.iter().map(|word| word.as_ref().to_vec()).collect();
+        Self { slot, args, may_repeat: true, may_run_late: true }
     }
 
     /// A command that may be sent again, but would bring something back if it ran after that was deleted.
-    pub fn creating<W: AsRef<[u8]>>(slot: SlotId, words: &[W]) -> Self {
-        Self { may_run_late: false, ..Self::repeatable(slot, words) }
+    pub fn creating<W: AsRef<[u8]>>(slot: SlotId, args: &[W]) -> Self {
+        Self { may_run_late: false, ..Self::repeatable(slot, args) }
     }
 }
 
@@ -41,7 +41,7 @@ impl Ask {
 #[derive(Clone, Debug)]
 pub struct JointAsk {
     /// The command's words before the keys.
-    pub words: Vec<Vec<u8>>,
+    pub args: Vec<Vec<u8>>,
     /// The slots and the keys of the parts.
     pub parts: Vec<(SlotId, Vec<u8>)>,
 }

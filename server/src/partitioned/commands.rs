@@ -18,7 +18,7 @@ use holdfast_protocol::resp::{Answer, Protocol, ReplyWriter};
 use holdfast_storage::number::parse_f64;
 
 use super::ask::{Masters, number, unexpected};
-use super::coordinator::{Caller, Entrance};
+use super::coordinator::{Caller, Coordinator};
 use super::joint_parts::READ_TOGETHER_MAX;
 use super::merge::{Entry, alternating};
 use super::place::{Place, score_to_bytes};
@@ -44,31 +44,31 @@ pub fn command(
     session: &Session,
     id: CommandId,
     context: &mut DataContext<'_, '_>,
-    entrance: &Rc<Entrance>,
+    coordinator: &Rc<Coordinator>,
 ) -> CommandResult<Next> {
     let kind = Kind::of(id).ok_or(CommandError::Partitioned)?;
     let DataContext { arguments, data, rng, .. } = context;
     let key = arguments[if kind == Kind::Memory { 2 } else { 1 }];
-    let directory = Directory::of_value(data.peek(key)).ok_or(CommandError::Partitioned)?;
+    let directory = Directory::from_value(data.peek(key)).ok_or(CommandError::Partitioned)?;
     if !id.spec().has(Flag::Write) && may_cache(session) {
         return Err(CommandError::Text(
             "ERR changes of a partitioned sorted set are not reported to clients with a cache: read it on a connection without CLIENT TRACKING".into(),
         ));
     }
-    let words: Vec<Vec<u8>> = arguments.iter().map(|word| word.to_vec()).collect();
+    let args: Vec<Vec<u8>> = arguments.iter().map(|word| word.to_vec()).collect();
     // The reply waits for this LSN, because it shows that the key had this directory.
     let point = data.reply_point();
-    let (masters, protocol) = (Caller::new(node.clone(), entrance.clone()), session.protocol);
-    let turn = (kind == Kind::Pop).then(|| entrance.turn_to_pop(directory.id));
+    let (masters, protocol) = (Caller::new(node.clone(), coordinator.clone()), session.protocol);
+    let turn = (kind == Kind::Pop).then(|| coordinator.turn_to_pop(directory.id));
     let mut rng = Rng::with_seed(rng.u64(..));
     Ok(Next::AnswerLater(Box::pin(async move {
         let _turn = match &turn {
             Some(turn) => masters.in_time(turn.lock()).await,
             None => None,
         };
-        let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         let set = PartitionedSet { masters: &masters, directory };
-        let bytes = match run(&set, id, kind, &words, protocol, &mut rng).await {
+        let bytes = match run(&set, id, kind, &args, protocol, &mut rng).await {
             Ok(reply) => reply,
             Err(error) => encoded(protocol, |reply| reply.error(&error)),
         };
@@ -142,33 +142,33 @@ pub async fn run<M: Masters>(
     set: &PartitionedSet<'_, M>,
     id: CommandId,
     kind: Kind,
-    words: &[&[u8]],
+    args: &[&[u8]],
     protocol: Protocol,
     rng: &mut Rng,
 ) -> CommandResult<Vec<u8>> {
-    check_length(words)?;
+    check_length(args)?;
     let name = id.spec().name;
     let may_repeat = !id.spec().has(Flag::Write);
     match kind {
-        Kind::Members => by_member(set, id, words, protocol).await,
-        Kind::Scores => scores(set, &words[2..], protocol).await,
+        Kind::Members => by_member(set, id, args, protocol).await,
+        Kind::Scores => scores(set, &args[2..], protocol).await,
         Kind::Count => {
-            let count = set.count(&counted(id, words)?).await?;
+            let count = set.count(&counted(id, args)?).await?;
             Ok(encoded(protocol, |reply| reply.integer(count as i64)))
         }
-        Kind::Sum => sum(set.ask_parts(&[name], &owned(&words[2..]), may_repeat).await?, protocol),
+        Kind::Sum => sum(set.ask_parts(&[name], &owned(&args[2..]), may_repeat).await?, protocol),
         // The options of MEMORY USAGE make no difference, so they are not sent.
         Kind::Memory => sum(set.ask_parts(&["MEMORY", "USAGE"], &[], true).await?, protocol),
-        Kind::Rank => rank(set, words, id == CommandId::Zrevrank, protocol).await,
+        Kind::Rank => rank(set, args, id == CommandId::Zrevrank, protocol).await,
         Kind::Range => {
-            let query = RangeQuery::parse(&words[1..], RangeVariant::of(id))?;
+            let query = RangeQuery::parse(&args[1..], RangeVariant::of(id))?;
             let found = range(set, &query).await?;
             Ok(encoded(protocol, |reply| show(reply, &found, query.with_scores)))
         }
-        Kind::Pop => pop(set, words.get(2), id == CommandId::Zpopmax, protocol).await,
-        Kind::RemoveRanks => remove_ranks(set, integer(words[2])?, integer(words[3])?, protocol).await,
-        Kind::Random => random(set, &words[2..], protocol, rng).await,
-        Kind::Scan => scan(set, cursor(words[2])?, &words[3..], protocol).await,
+        Kind::Pop => pop(set, args.get(2), id == CommandId::Zpopmax, protocol).await,
+        Kind::RemoveRanks => remove_ranks(set, integer(args[2])?, integer(args[3])?, protocol).await,
+        Kind::Random => random(set, &args[2..], protocol, rng).await,
+        Kind::Scan => scan(set, cursor(args[2])?, &args[3..], protocol).await,
     }
 }
 
@@ -176,9 +176,9 @@ pub async fn run<M: Masters>(
 ///
 /// # Errors
 /// When it is too long.
-pub(super) fn check_length(words: &[&[u8]]) -> CommandResult {
-    let is_short = words.iter().all(|word| word.len() <= ARGUMENT_BYTES_MAX);
-    match is_short && words.iter().map(|word| word.len() + 32).sum::<usize>() <= COMMAND_BYTES_MAX {
+pub(super) fn check_length(args: &[&[u8]]) -> CommandResult {
+    let is_short = args.iter().all(|word| word.len() <= ARGUMENT_BYTES_MAX);
+    match is_short && args.iter().map(|word| word.len() + 32).sum::<usize>() <= COMMAND_BYTES_MAX {
         true => Ok(()),
         false => Err(CommandError::Text(
             "ERR a command for a partitioned sorted set has at most 64 MB, and 64 KB in each argument".into(),
@@ -186,8 +186,8 @@ pub(super) fn check_length(words: &[&[u8]]) -> CommandResult {
     }
 }
 
-fn owned(words: &[&[u8]]) -> Vec<Vec<u8>> {
-    words.iter().map(|word| word.to_vec()).collect()
+fn owned(args: &[&[u8]]) -> Vec<Vec<u8>> {
+    args.iter().map(|word| word.to_vec()).collect()
 }
 
 fn show(reply: &mut ReplyWriter<'_>, entries: &[Entry], with_scores: bool) {
@@ -203,13 +203,13 @@ fn sum(answers: Vec<Answer>, protocol: Protocol) -> CommandResult<Vec<u8>> {
 }
 
 /// What ZCARD, ZCOUNT and ZLEXCOUNT count.
-fn counted(id: CommandId, words: &[&[u8]]) -> CommandResult<Span> {
+fn counted(id: CommandId, args: &[&[u8]]) -> CommandResult<Span> {
     let variant = match id {
         CommandId::Zcount => RangeVariant::of(CommandId::Zrangebyscore),
         CommandId::Zlexcount => RangeVariant::of(CommandId::Zrangebylex),
         _ => return Ok(Span::all(false)),
     };
-    let places = match &RangeQuery::parse(&words[1..], variant)?.interval {
+    let places = match &RangeQuery::parse(&args[1..], variant)?.interval {
         Interval::Score(range) => range.bounds().map(Place::Score).into(),
         Interval::Lex(range) => range.bounds().map(Place::Lex).into(),
         Interval::Rank { .. } => (Place::First, Place::Last),
@@ -221,23 +221,23 @@ fn counted(id: CommandId, words: &[&[u8]]) -> CommandResult<Span> {
 async fn by_member<M: Masters>(
     set: &PartitionedSet<'_, M>,
     id: CommandId,
-    words: &[&[u8]],
+    args: &[&[u8]],
     protocol: Protocol,
 ) -> CommandResult<Vec<u8>> {
     let has_scores = matches!(id, CommandId::Zadd | CommandId::Zincrby);
-    let options = if has_scores { AddOptions::default().parse(&words[2..]) } else { 0 };
-    let (options, members) = words[2..].split_at(options);
+    let options = if has_scores { AddOptions::default().parse(&args[2..]) } else { 0 };
+    let (options, members) = args[2..].split_at(options);
     // A request may repeat an option a million times.
     let options: BTreeSet<&[u8]> = options.iter().copied().collect();
     let options: Vec<&[u8]> = options.into_iter().collect();
     let mut parts: BTreeMap<usize, Vec<Vec<u8>>> = BTreeMap::new();
     // With scores, the member is the second word of each pair.
-    for words in members.chunks(if has_scores { 2 } else { 1 }) {
-        let part = set.directory.part_of(words[words.len() - 1]);
-        parts.entry(part).or_insert_with(|| owned(&options)).extend(owned(words));
+    for args in members.chunks(if has_scores { 2 } else { 1 }) {
+        let part = set.directory.part_of(args[args.len() - 1]);
+        parts.entry(part).or_insert_with(|| owned(&options)).extend(owned(args));
     }
     let (name, may_repeat) = (id.spec().name, !id.spec().has(Flag::Write));
-    let asks = parts.iter().map(|(part, words)| set.ask(*part, &[name], words, may_repeat));
+    let asks = parts.iter().map(|(part, args)| set.ask(*part, &[name], args, may_repeat));
     let answers = set.masters.ask_all(asks.collect()).await?;
     match &answers[..] {
         [Answer::Bulk(score)] => Ok(encoded(protocol, |reply| reply.double_text(score))),
@@ -279,11 +279,11 @@ async fn scores<M: Masters>(
 /// ZRANK ZREVRANK
 async fn rank<M: Masters>(
     set: &PartitionedSet<'_, M>,
-    words: &[&[u8]],
+    args: &[&[u8]],
     reverse: bool,
     protocol: Protocol,
 ) -> CommandResult<Vec<u8>> {
-    let (member, with_score) = (words[2], words.len() > 3);
+    let (member, with_score) = (args[2], args.len() > 3);
     let ask = set.ask(set.directory.part_of(member), &["ZSCORE"], &[member.to_vec()], true);
     let text = match set.masters.ask_one(ask).await? {
         Answer::Bulk(text) => text,
@@ -428,16 +428,18 @@ async fn take_first<M: Masters>(
         .into_iter()
         .for_each(|entry| parts.entry(set.directory.part_of(&entry.member)).or_default().push(entry));
     let take = |(part, entries): (&usize, &Vec<Entry>)| {
-        let words = entries.iter().flat_map(|one| [one.member.clone(), score_to_bytes(one.score).to_vec()]);
-        set.ask(*part, &["HF.PART", "TAKE"], &words.collect::<Vec<_>>(), false)
+        let args = entries.iter().flat_map(|one| [one.member.clone(), score_to_bytes(one.score).to_vec()]);
+        set.ask(*part, &["HF.PART", "TAKE"], &args.collect::<Vec<_>>(), false)
     };
     let answers = set.masters.ask(parts.iter().map(take).collect()).await;
     let (mut taken, mut failed, is_empty) = (Vec::new(), None, parts.is_empty());
     for (entries, answer) in parts.into_values().zip(answers) {
         match answer {
-            Ok(Answer::Array(marks)) => {
-                let pairs = entries.into_iter().zip(marks);
-                taken.extend(pairs.filter(|(_, mark)| *mark == Answer::Integer(1)).map(|(entry, _)| entry));
+            Ok(Answer::Array(samples)) => {
+                let pairs = entries.into_iter().zip(samples);
+                taken.extend(
+                    pairs.filter(|(_, sample)| *sample == Answer::Integer(1)).map(|(entry, _)| entry),
+                );
             }
             Ok(_) => failed = Some(unexpected()),
             Err(error) => failed = Some(error),
@@ -521,8 +523,8 @@ async fn scan<M: Masters>(
 ) -> CommandResult<Vec<u8>> {
     let parts = set.directory.parts as u64;
     let part = cursor % parts;
-    let words = [&[(cursor / parts).to_string().into()], &owned(options)[..]].concat();
-    let answer = set.masters.ask_one(set.ask(part as usize, &["ZSCAN"], &words, true)).await?;
+    let args = [&[(cursor / parts).to_string().into()], &owned(options)[..]].concat();
+    let answer = set.masters.ask_one(set.ask(part as usize, &["ZSCAN"], &args, true)).await?;
     let Answer::Array(answers) = answer else { return Err(unexpected()) };
     let [Answer::Bulk(next), Answer::Array(page)] = &answers[..] else { return Err(unexpected()) };
     let next = match holdfast_protocol::command_table::arguments::cursor(next)? {

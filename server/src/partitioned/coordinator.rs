@@ -17,7 +17,7 @@ use holdfast_protocol::resp::as_client::write_request;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::ask::{Ask, JointAsk, Masters, unexpected};
-use super::links::{Answers, Link, Lost, patience_ms};
+use super::links::{Answers, Link, Lost, timeout_ms};
 use crate::node::Node;
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
@@ -37,7 +37,7 @@ pub trait OwnParts {
 
 /// A worker's connections to the masters of all parts, and the order in which its clients use them.
 #[derive(Default)]
-pub struct Entrance {
+pub struct Coordinator {
     own: OnceCell<Box<dyn OwnParts>>,
     links: RefCell<BTreeMap<NodeId, Link>>,
     /// Sets from which clients pop.
@@ -46,7 +46,7 @@ pub struct Entrance {
     long_read: Arc<Mutex<()>>,
 }
 
-impl Entrance {
+impl Coordinator {
     /// Sets what answers for this node's own parts. The worker calls this once.
     pub fn set_own_parts(&self, own: impl OwnParts + 'static) {
         assert!(self.own.set(Box::new(own)).is_ok(), "a worker has one server of parts");
@@ -77,19 +77,19 @@ impl Entrance {
 /// Asks the masters for one command of a client.
 pub struct Caller {
     node: Arc<Node>,
-    entrance: Rc<Entrance>,
-    patience_ms: u64,
+    coordinator: Rc<Coordinator>,
+    timeout_ms: u64,
     until_ms: Cell<u64>,
-    /// The lock of [`Entrance::long_read`], once the command has needed it.
+    /// The lock of [`Coordinator::long_read`], once the command has needed it.
     long_read: OnceCell<OwnedMutexGuard<()>>,
 }
 
 impl Caller {
     /// Begins a command. From now on it may take as long as a failover.
-    pub fn new(node: Arc<Node>, entrance: Rc<Entrance>) -> Self {
-        let patience_ms = patience_ms(&node);
-        let until_ms = Cell::new(platform::monotonic_ms() + patience_ms);
-        Self { node, entrance, patience_ms, until_ms, long_read: OnceCell::new() }
+    pub fn new(node: Arc<Node>, coordinator: Rc<Coordinator>) -> Self {
+        let timeout_ms = timeout_ms(&node);
+        let until_ms = Cell::new(platform::monotonic_ms() + timeout_ms);
+        Self { node, coordinator, timeout_ms, until_ms, long_read: OnceCell::new() }
     }
 
     /// Waits for `work`; `None`: the command's time is up.
@@ -117,7 +117,7 @@ impl Caller {
         let send = |(master, numbers): (_, Vec<usize>)| {
             let requests = questions.write(&numbers);
             let count = numbers.chunks(questions.in_one_request(&numbers)).len();
-            let answers = self.entrance.send(&self.node, master, requests, count);
+            let answers = self.coordinator.send(&self.node, master, requests, count);
             Sent { master, numbers, answers }
         };
         batches.into_iter().map(send).collect()
@@ -134,7 +134,7 @@ impl Caller {
         // the outcome would stay unknown.
         let until_ms = match (0..answers.len()).all(|number| questions.may_repeat(number)) {
             true => self.until_ms.get(),
-            false => self.until_ms.get().max(platform::monotonic_ms() + self.patience_ms),
+            false => self.until_ms.get().max(platform::monotonic_ms() + self.timeout_ms),
         };
         loop {
             let open = (0..answers.len()).filter(|number| is_open[*number]).collect();
@@ -247,11 +247,11 @@ impl Questions {
         let mut requests = Vec::new();
         match self {
             Self::Separate(asks) => {
-                numbers.iter().for_each(|number| write_request(&mut requests, &asks[*number].words));
+                numbers.iter().for_each(|number| write_request(&mut requests, &asks[*number].args));
             }
             Self::Joint(ask) => {
                 let keys = numbers.iter().map(|number| &ask.parts[*number].1);
-                write_request(&mut requests, &ask.words.iter().chain(keys).collect::<Vec<_>>());
+                write_request(&mut requests, &ask.args.iter().chain(keys).collect::<Vec<_>>());
             }
         }
         requests
@@ -270,11 +270,11 @@ impl Masters for Caller {
 
     async fn begin_long_read(&self) -> CommandResult {
         if self.long_read.get().is_none() {
-            let turn = self.in_time(self.entrance.long_read.clone().lock_owned()).await;
+            let turn = self.in_time(self.coordinator.long_read.clone().lock_owned()).await;
             let is_first = self.long_read.set(turn.ok_or_else(others_read)?).is_ok();
             assert!(is_first, "a command does one thing after the other");
             // The wait for the lock does not count: no master was asked meanwhile.
-            self.until_ms.set(platform::monotonic_ms() + self.patience_ms);
+            self.until_ms.set(platform::monotonic_ms() + self.timeout_ms);
         }
         Ok(())
     }
@@ -325,11 +325,11 @@ mod tests {
 
     #[test]
     fn the_outcome_of_a_change_is_waited_for_even_when_it_was_sent_late() {
-        let (cluster, entrance) = (TestNode::cluster(), Rc::new(Entrance::default()));
-        entrance.set_own_parts(SlowParts);
-        let masters = Caller::new(cluster.node.clone(), entrance);
+        let (cluster, coordinator) = (TestNode::cluster(), Rc::new(Coordinator::default()));
+        coordinator.set_own_parts(SlowParts);
+        let masters = Caller::new(cluster.node.clone(), coordinator);
         masters.until_ms.set(platform::monotonic_ms());
-        let ask = |may_repeat| Ask { may_repeat, ..Ask::repeatable(SlotId::of_key(b"k"), &["HF.PART"]) };
+        let ask = |may_repeat| Ask { may_repeat, ..Ask::repeatable(SlotId::from_key(b"k"), &["HF.PART"]) };
         assert_eq!(block_on(masters.ask_one(ask(false))), Ok(Answer::Integer(1)));
         assert_eq!(block_on(masters.ask_one(ask(true))), Err(not_served()));
     }
@@ -350,13 +350,13 @@ mod tests {
     fn a_request_that_must_not_run_late_is_not_sent_again_while_it_may_still_run() {
         let cluster = TestNode::cluster();
         let ask = |ask: Ask| {
-            let entrance = Rc::new(Entrance::default());
-            entrance.set_own_parts(InterruptedParts::default());
-            let masters = Caller::new(cluster.node.clone(), entrance);
+            let coordinator = Rc::new(Coordinator::default());
+            coordinator.set_own_parts(InterruptedParts::default());
+            let masters = Caller::new(cluster.node.clone(), coordinator);
             masters.until_ms.set(platform::monotonic_ms() + 300);
             block_on(masters.ask_one(ask))
         };
-        let slot = SlotId::of_key(b"k");
+        let slot = SlotId::from_key(b"k");
         assert_eq!(ask(Ask::repeatable(slot, &["HF.PART"])), Ok(Answer::Integer(1)));
         assert_eq!(ask(Ask::creating(slot, &["HF.PART"])), Err(unknown()));
     }
@@ -376,11 +376,11 @@ mod tests {
     fn a_master_answers_once_for_all_its_parts_or_is_of_an_older_version() {
         let cluster = TestNode::cluster();
         let ask = |answers: Vec<Answer>| {
-            let entrance = Rc::new(Entrance::default());
-            entrance.set_own_parts(JointParts(answers.into()));
-            let words = vec![b"HF.PART".to_vec(), b"COUNT".to_vec()];
-            let parts = [b"a", b"b"].map(|key| (SlotId::of_key(key), key.to_vec())).into();
-            block_on(Caller::new(cluster.node.clone(), entrance).ask_jointly(JointAsk { words, parts }))
+            let coordinator = Rc::new(Coordinator::default());
+            coordinator.set_own_parts(JointParts(answers.into()));
+            let args = vec![b"HF.PART".to_vec(), b"COUNT".to_vec()];
+            let parts = [b"a", b"b"].map(|key| (SlotId::from_key(key), key.to_vec())).into();
+            block_on(Caller::new(cluster.node.clone(), coordinator).ask_jointly(JointAsk { args, parts }))
         };
         let error = |text: &str| Answer::Error(text.to_owned());
         assert_eq!(ask(vec![Answer::Integer(7), error("MOVED 1 h:1")]), Some(vec![Answer::Integer(7)]));
@@ -389,8 +389,8 @@ mod tests {
 
     #[test]
     fn clients_that_read_many_members_have_them_in_memory_one_after_the_other() {
-        let (cluster, entrance) = (TestNode::cluster(), Rc::new(Entrance::default()));
-        let new_caller = || Caller::new(cluster.node.clone(), entrance.clone());
+        let (cluster, coordinator) = (TestNode::cluster(), Rc::new(Coordinator::default()));
+        let new_caller = || Caller::new(cluster.node.clone(), coordinator.clone());
         let (first, second) = (new_caller(), new_caller());
         let begins = |caller: &Caller| {
             caller.until_ms.set(platform::monotonic_ms() + 50);
@@ -402,7 +402,7 @@ mod tests {
         assert!(begins(&second));
         let left_ms = second.until_ms.get() - platform::monotonic_ms();
         assert!(
-            left_ms > patience_ms(&cluster.node) / 2,
+            left_ms > timeout_ms(&cluster.node) / 2,
             "it has all its time after it has waited, not {left_ms} ms"
         );
     }

@@ -23,7 +23,7 @@ pub struct Curve<'a> {
     /// Number of members between the places.
     pub inside: u64,
     /// Some members in the order of reading, each with the number of members before it.
-    pub marks: Vec<(Scored<'a>, u64)>,
+    pub samples: Vec<(Scored<'a>, u64)>,
 }
 
 /// A place in the order of reading, and how many members of the whole set are before it.
@@ -45,42 +45,42 @@ impl<'a> Curve<'a> {
     /// When an answer has another form.
     pub fn read_all(answers: &'a [Answer], indexes: &[u64]) -> CommandResult<Vec<Self>> {
         if indexes.is_empty() {
-            return answers.iter().map(Self::of_master).collect();
+            return answers.iter().map(Self::for_master).collect();
         }
         let windows = answers.iter().map(Window::read).collect::<CommandResult<Vec<_>>>()?;
-        Ok(windows.chunks(indexes.len()).map(|windows| Self::of_part(windows, indexes)).collect())
+        Ok(windows.chunks(indexes.len()).map(|windows| Self::for_part(windows, indexes)).collect())
     }
 
-    fn of_master(answer: &'a Answer) -> CommandResult<Self> {
+    fn for_master(answer: &'a Answer) -> CommandResult<Self> {
         let Answer::Array(answers) = answer else { return Err(unexpected()) };
         let [outside, inside, Answer::Bulk(list), passed @ ..] = &answers[..] else {
             return Err(unexpected());
         };
         let passed = passed.iter().map(number).collect::<CommandResult<Vec<u64>>>()?;
-        let marks = Scored::read_list(list).filter(|marks| marks.len() == passed.len());
-        let marks = marks.ok_or_else(unexpected)?.into_iter().zip(passed).collect();
-        Ok(Self { outside: number(outside)?, inside: number(inside)?, marks })
+        let samples = Scored::read_list(list).filter(|samples| samples.len() == passed.len());
+        let samples = samples.ok_or_else(unexpected)?.into_iter().zip(passed).collect();
+        Ok(Self { outside: number(outside)?, inside: number(inside)?, samples })
     }
 
-    fn of_part(windows: &[Window<'a>], indexes: &[u64]) -> Self {
+    fn for_part(windows: &[Window<'a>], indexes: &[u64]) -> Self {
         let (outside, inside) = windows.first().map_or((0, 0), |window| (window.outside, window.inside));
-        let mark = |(window, index): (&Window<'a>, &u64)| Some((*window.entries.first()?, outside + index));
-        Self { outside, inside, marks: windows.iter().zip(indexes).filter_map(mark).collect() }
+        let sample = |(window, index): (&Window<'a>, &u64)| Some((*window.entries.first()?, outside + index));
+        Self { outside, inside, samples: windows.iter().zip(indexes).filter_map(sample).collect() }
     }
 
     /// Estimates the number of members before the place. Returns the estimate, its variance, and the most by
     /// which it can be wrong where scores cannot be used.
     fn locate(&self, place: Scored<'_>, down: bool, by_score: bool) -> (f64, f64, f64) {
-        let next = self.marks.partition_point(|(mark, _)| mark.compare(place, down).is_lt());
-        let most = self.marks.get(next).map_or(self.outside + self.inside, |(_, passed)| *passed);
-        if self.marks.get(next).is_some_and(|(mark, _)| *mark == place) {
+        let next = self.samples.partition_point(|(sample, _)| sample.compare(place, down).is_lt());
+        let most = self.samples.get(next).map_or(self.outside + self.inside, |(_, passed)| *passed);
+        if self.samples.get(next).is_some_and(|(sample, _)| *sample == place) {
             return (most as f64, 0.0, 0.0);
         }
-        let least = next.checked_sub(1).map_or(self.outside, |before| self.marks[before].1 + 1).min(most);
+        let least = next.checked_sub(1).map_or(self.outside, |before| self.samples[before].1 + 1).min(most);
         let (least, most) = (least as f64, most as f64);
         // Beyond the first or last mark the members go on as between the two marks there.
-        let nearest = next.clamp(1, self.marks.len().max(2) - 1);
-        if let Some([(one, before), (other, after)]) = self.marks.get(nearest - 1..=nearest)
+        let nearest = next.clamp(1, self.samples.len().max(2) - 1);
+        if let Some([(one, before), (other, after)]) = self.samples.get(nearest - 1..=nearest)
             && by_score
             && place.score != one.score
             && place.score != other.score
@@ -116,13 +116,14 @@ pub fn last_beginning<'a>(
     down: bool,
     by_score: bool,
 ) -> Option<Beginning<'a>> {
-    let mut marks: Vec<Scored<'a>> =
-        curves.iter().flat_map(|curve| curve.marks.iter().map(|(mark, _)| *mark)).collect();
-    marks.sort_by(|one, other| one.compare(*other, down));
+    let mut samples: Vec<Scored<'a>> =
+        curves.iter().flat_map(|curve| curve.samples.iter().map(|(sample, _)| *sample)).collect();
+    samples.sort_by(|one, other| one.compare(*other, down));
     let is_early = |found: &Beginning<'_>| found.expected + found.margin <= position as f64;
-    let next = marks.partition_point(|mark| is_early(&locate(curves, *mark, down, by_score)));
-    let mut best = locate(curves, marks[next.checked_sub(1)?], down, by_score);
-    let (mut near, mut far) = (best.place.score, marks.get(next).map_or(best.place.score, |next| next.score));
+    let next = samples.partition_point(|sample| is_early(&locate(curves, *sample, down, by_score)));
+    let mut best = locate(curves, samples[next.checked_sub(1)?], down, by_score);
+    let (mut near, mut far) =
+        (best.place.score, samples.get(next).map_or(best.place.score, |next| next.score));
     for _ in 0..HALVINGS {
         let score = (near + far) / 2.0;
         if score == near || !score.is_finite() {
@@ -152,8 +153,8 @@ mod tests {
 
     /// The curve of a master that has these members. Every fortieth one is a mark.
     fn curve(members: &[Member]) -> Curve<'_> {
-        let marks = members.iter().zip(0..).step_by(40).map(|(member, passed)| (scored(member), passed));
-        Curve { outside: 0, inside: members.len() as u64, marks: marks.collect() }
+        let samples = members.iter().zip(0..).step_by(40).map(|(member, passed)| (scored(member), passed));
+        Curve { outside: 0, inside: members.len() as u64, samples: samples.collect() }
     }
 
     #[test]

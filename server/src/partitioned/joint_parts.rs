@@ -22,7 +22,7 @@ pub const READ_TOGETHER_MAX: usize = 2000;
 const LIST_BYTES_MAX: usize = 1 << 20;
 /// Number of marks in an answer. A mark is a member with its rank: it shows where the members of a master
 /// are. More marks give a better estimate, but each is looked up in every part.
-const MARKS: usize = 6;
+const SAMPLES: usize = 6;
 
 /// How many members `parts` of the set's `all_parts` parts have to show, so that they nearly always include
 /// their share of the first `wanted` members of the whole set: the expected share, and four standard
@@ -35,11 +35,11 @@ pub fn window_size(wanted: usize, parts: usize, all_parts: usize) -> usize {
 
 /// The indexes at which marks are taken, counted from the beginning of a part's section. The wanted place is
 /// at about `share`; the marks cover the range in which chance may have put it.
-pub fn mark_indexes(share: usize, marks: usize) -> impl Iterator<Item = usize> {
+pub fn sample_indexes(share: usize, samples: usize) -> impl Iterator<Item = usize> {
     const DEVIATIONS: f64 = 6.0;
-    let distance = DEVIATIONS / marks as f64 * (share as f64).sqrt();
-    let first = share as f64 - distance * (marks - 1) as f64 / 2.0;
-    (0..marks).map(move |number| (first + distance * number as f64).max(0.0) as usize)
+    let distance = DEVIATIONS / samples as f64 * (share as f64).sqrt();
+    let first = share as f64 - distance * (samples - 1) as f64 / 2.0;
+    (0..samples).map(move |number| (first + distance * number as f64).max(0.0) as usize)
 }
 
 /// Answers a request about several parts. Returns `false` if it is another request.
@@ -71,9 +71,10 @@ pub fn answer(
         }
         (b"marks", [low, high, direction, share, keys @ ..]) => {
             let sections = Sections::new(data, keys, (low, high), is(direction, "DOWN"))?;
-            let (marks, passed): (Vec<_>, Vec<usize>) = sections.marks(number(share)?).into_iter().unzip();
+            let (samples, passed): (Vec<_>, Vec<usize>) =
+                sections.samples(number(share)?).into_iter().unzip();
             let mut list = Vec::new();
-            marks.into_iter().for_each(|mark| mark.write(&mut list));
+            samples.into_iter().for_each(|sample| sample.write(&mut list));
             sections.show(reply, &list, &passed);
         }
         _ => return Ok(false),
@@ -103,7 +104,7 @@ impl<'s> Sections<'s> {
         (low, high): (&[u8], &[u8]),
         down: bool,
     ) -> CommandResult<Self> {
-        let place = |word| Place::of_word(word).ok_or(CommandError::Syntax);
+        let place = |word| Place::from_word(word).ok_or(CommandError::Syntax);
         let (low, high) = (place(low)?, place(high)?);
         let mut sections = Vec::with_capacity(keys.len());
         for key in keys {
@@ -158,18 +159,18 @@ impl<'s> Sections<'s> {
 
     /// Some members near the place before which each part has `share` members of its section, in the order of
     /// reading. Each comes with the number of members of these parts before it.
-    fn marks(&self, share: usize) -> Vec<(Scored<'s>, usize)> {
+    fn samples(&self, share: usize) -> Vec<(Scored<'s>, usize)> {
         // Twice as many as are used, because those in the middle give the better estimate.
-        let of_each = (2 * MARKS).div_ceil(self.sections.len().max(1));
+        let of_each = (2 * SAMPLES).div_ceil(self.sections.len().max(1));
         let down = self.down;
-        let marks_of = |section: &Section<'s>| {
-            mark_indexes(share, of_each).filter_map(|index| section.nth(index, down)).collect::<Vec<_>>()
+        let samples_of = |section: &Section<'s>| {
+            sample_indexes(share, of_each).filter_map(|index| section.nth(index, down)).collect::<Vec<_>>()
         };
-        let mut found: Vec<Scored<'s>> = self.sections.iter().flat_map(marks_of).collect();
+        let mut found: Vec<Scored<'s>> = self.sections.iter().flat_map(samples_of).collect();
         found.sort_by(|one, other| one.compare(*other, down));
-        let count = found.len().min(MARKS);
-        let marks = (0..count).map(|number| found[(2 * number + 1) * found.len() / (2 * count)]);
-        marks.map(|mark| (mark, self.passed_before(mark))).collect()
+        let count = found.len().min(SAMPLES);
+        let samples = (0..count).map(|number| found[(2 * number + 1) * found.len() / (2 * count)]);
+        samples.map(|sample| (sample, self.passed_before(sample))).collect()
     }
 
     fn passed_before(&self, Scored { member, score }: Scored<'_>) -> usize {
@@ -239,10 +240,10 @@ mod tests {
             slots.run(&format!("ZADD {part} {score} m{number}"));
             slots.run(&format!("ZADD all {score} m{number}"));
         }
-        let mut ask = |words: &[&[u8]]| {
-            let words: Vec<Vec<u8>> =
-                [&[&b"HF.PART"[..]][..], words].concat().into_iter().map(<[u8]>::to_vec).collect();
-            match Answer::read(&mut &slots.encoded(&words)[..]) {
+        let mut ask = |args: &[&[u8]]| {
+            let args: Vec<Vec<u8>> =
+                [&[&b"HF.PART"[..]][..], args].concat().into_iter().map(<[u8]>::to_vec).collect();
+            match Answer::read(&mut &slots.encoded(&args)[..]) {
                 Some(Answer::Array(answers)) => answers,
                 other => vec![other.expect("a reply")],
             }
@@ -274,8 +275,8 @@ mod tests {
             let expected =
                 ask(&[b"RANGE", b"all", &low, &high, direction, b"0", list.len().to_string().as_bytes()]);
             assert_eq!([outside, inside], [&expected[0], &expected[1]]);
-            let words = list.iter().flat_map(|one| [one.member.to_vec(), score_to_bytes(one.score).to_vec()]);
-            assert_eq!(words.map(Answer::Bulk).collect::<Vec<_>>(), expected[2..]);
+            let args = list.iter().flat_map(|one| [one.member.to_vec(), score_to_bytes(one.score).to_vec()]);
+            assert_eq!(args.map(Answer::Bulk).collect::<Vec<_>>(), expected[2..]);
             let between = usize::try_from(number(inside)).expect("a count");
             assert_eq!(list.len(), between.min(window_size(wanted, 4, 6)));
             assert_eq!(
@@ -287,9 +288,9 @@ mod tests {
             let found =
                 ask(&[b"MARKS", &low, &high, direction, share_word.as_bytes(), b"a", b"none", b"b", b"c"]);
             let [_, _, Answer::Bulk(list), passed @ ..] = &found[..] else { panic!("{found:?}") };
-            let marks = Scored::read_list(list).expect("a list");
-            assert_eq!(marks.len(), passed.len());
-            for (Scored { member, score }, passed) in marks.into_iter().zip(passed) {
+            let samples = Scored::read_list(list).expect("a list");
+            assert_eq!(samples.len(), passed.len());
+            for (Scored { member, score }, passed) in samples.into_iter().zip(passed) {
                 let place = if down { Place::After(score, member) } else { Place::Before(score, member) };
                 let ranks = ask(&[b"RANKS", b"all", &place.to_word()]);
                 let (length, rank) = (number(&ranks[0]), number(&ranks[1]));

@@ -19,7 +19,7 @@ use holdfast_storage::types::{StringRef, ValueRef};
 
 use super::ask::{Ask, Masters};
 use super::commands::check_length;
-use super::coordinator::{Caller, Entrance};
+use super::coordinator::{Caller, Coordinator};
 use crate::admin::context::Next;
 use crate::client::session::Session;
 use crate::node::Node;
@@ -60,7 +60,7 @@ pub fn create(
     node: &Arc<Node>,
     session: &Session,
     context: &mut DataContext<'_, '_>,
-    entrance: &Rc<Entrance>,
+    coordinator: &Rc<Coordinator>,
 ) -> CommandResult<Next> {
     check_length(context.arguments)?;
     check_support(node)?;
@@ -74,7 +74,7 @@ pub fn create(
         return Err(refused("BUSYKEY Target key name already exists."));
     }
     let (database, id) = (data.database(), SetId(rng.u128(..)));
-    let masters = Caller::new(node.clone(), entrance.clone());
+    let masters = Caller::new(node.clone(), coordinator.clone());
     Ok(Next::ok_later(session.protocol, async move {
         match name {
             None => create_set(&masters, database, &key, Directory::new(id)).await,
@@ -120,7 +120,7 @@ pub(super) async fn check_name(
         return Ok(());
     }
     // If the key was deleted meanwhile, parts that were opened after that still exist.
-    match delete_if_ended(masters, SlotId::of_key(key), &[directory]).await? {
+    match delete_if_ended(masters, SlotId::from_key(key), &[directory]).await? {
         0 => Ok(()),
         _ => Err(refused("ERR the key was deleted or overwritten meanwhile")),
     }
@@ -145,15 +145,15 @@ pub(super) async fn name_set(
     directory: Directory,
 ) -> CommandResult {
     let (database, member) = (database.0.to_string(), directory.to_member());
-    let words = [b"HF.PART", &b"CREATE"[..], key, database.as_bytes(), &member];
-    masters.ask_one(Ask::creating(SlotId::of_key(key), &words)).await.map(|_| ())
+    let args = [b"HF.PART", &b"CREATE"[..], key, database.as_bytes(), &member];
+    masters.ask_one(Ask::creating(SlotId::from_key(key), &args)).await.map(|_| ())
 }
 
 async fn find(masters: &impl Masters, database: DatabaseId, key: &[u8]) -> CommandResult<Option<Directory>> {
     let database = database.0.to_string();
-    let words = [b"HF.PART", &b"FIND"[..], key, database.as_bytes()];
-    Ok(match masters.ask_one(Ask::repeatable(SlotId::of_key(key), &words)).await? {
-        Answer::Bulk(member) => Directory::of_member(&member),
+    let args = [b"HF.PART", &b"FIND"[..], key, database.as_bytes()];
+    Ok(match masters.ask_one(Ask::repeatable(SlotId::from_key(key), &args)).await? {
+        Answer::Bulk(member) => Directory::for_member(&member),
         _ => None,
     })
 }
@@ -182,7 +182,7 @@ pub(super) async fn close_parts(
 }
 
 /// Deletes the parts of sets that have ended. Runs for as long as the node.
-pub async fn delete_ended_sets(node: Arc<Node>, entrance: Rc<Entrance>) {
+pub async fn delete_ended_sets(node: Arc<Node>, coordinator: Rc<Coordinator>) {
     let (mut names, mut pause_ms) = (Names::default(), SEARCH_MS);
     loop {
         platform::sleep_ms(pause_ms).await;
@@ -191,7 +191,7 @@ pub async fn delete_ended_sets(node: Arc<Node>, entrance: Rc<Entrance>) {
         pause_ms = SEARCH_MS.max(SEARCH_SHARE * platform::monotonic_ms().saturating_sub(began_ms));
         for (slot, sets) in &ended {
             for sets in sets.chunks(SETS_AT_ONCE) {
-                let masters = Caller::new(node.clone(), entrance.clone());
+                let masters = Caller::new(node.clone(), coordinator.clone());
                 match delete_if_ended(&masters, *slot, sets).await {
                     Ok(count) => tracing::debug!(%slot, count, "partitioned sorted sets were deleted"),
                     Err(error) => {
@@ -211,12 +211,12 @@ pub(super) async fn delete_if_ended(
     sets: &[Directory],
 ) -> CommandResult<usize> {
     let set_keys: Vec<Vec<u8>> = sets.iter().map(|set| set.id.set_key(slot)).collect();
-    let mut words = vec![&b"HF.PART"[..], b"ENDED"];
-    words.extend(set_keys.iter().map(Vec::as_slice));
+    let mut args = vec![&b"HF.PART"[..], b"ENDED"];
+    args.extend(set_keys.iter().map(Vec::as_slice));
     // This node cannot decide it from its own data, because a failover may bring a name back. The slot's
     // master answers when that can no longer happen. It searches the whole slot, so it is asked once for all
     // sets.
-    let answers = match masters.ask_one(Ask::repeatable(slot, &words)).await? {
+    let answers = match masters.ask_one(Ask::repeatable(slot, &args)).await? {
         Answer::Array(answers) => answers,
         answer => vec![answer],
     };
@@ -272,7 +272,7 @@ fn ended_in(slot: &Slot, names: &mut Names) -> (Vec<Directory>, usize) {
     let mut left: BTreeMap<SetId, usize> = BTreeMap::new();
     let mut searched = slot.keyspace(DatabaseId::PARTS).len();
     slot.keyspace(DatabaseId::PARTS).for_each(|key, value, _| {
-        let (Some(id), ValueRef::String(StringRef::Int(parts))) = (SetId::of_set_key(key), value) else {
+        let (Some(id), ValueRef::String(StringRef::Int(parts))) = (SetId::for_set_key(key), value) else {
             return;
         };
         let is_named = names
@@ -314,7 +314,7 @@ mod tests {
     /// A node with many keys in one slot, among them the names of partitioned sets. The first set has no name
     /// any more.
     fn crowded_slot(sets: usize) -> (TestNode, SlotId) {
-        let (test, slot, mut scratch) = (TestNode::standalone(), SlotId::of_key(b"t"), Scratch::default());
+        let (test, slot, mut scratch) = (TestNode::standalone(), SlotId::from_key(b"t"), Scratch::default());
         let mut data = test.node.store.lock(&[slot], platform::wall_clock_ms(), &mut scratch);
         for number in 0..100_000 {
             let key = format!("{{t}}{number}").into_bytes();
@@ -361,7 +361,7 @@ mod tests {
 
     #[test]
     fn clients_get_their_turn_while_the_name_of_a_set_is_searched() {
-        let (cluster, slot) = (TestNode::cluster(), SlotId::of_key(b"t"));
+        let (cluster, slot) = (TestNode::cluster(), SlotId::from_key(b"t"));
         let mut client = cluster.client();
         (0..KEYS_PER_TURN).for_each(|number| assert_eq!(client.call(&format!("SET {{t}}{number} 1")), "OK"));
         client.session.select(DatabaseId::PARTS);

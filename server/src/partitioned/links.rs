@@ -40,7 +40,7 @@ const AGAIN_MS: u64 = 2500;
 const CHECK_MS_MAX: u64 = 500;
 
 /// How long a command waits for the masters of parts.
-pub fn patience_ms(node: &Node) -> u64 {
+pub fn timeout_ms(node: &Node) -> u64 {
     node.config.snapshot().cluster_node_timeout + FAILOVER_MS
 }
 
@@ -153,7 +153,7 @@ async fn run(node: Arc<Node>, to: NodeId, mut queued: mpsc::UnboundedReceiver<Ba
         Err(error) => return tracing::debug!(%to, error, "no connection to a master with parts"),
     };
     let unanswered = Unanswered::default();
-    let silence_ms = || patience_ms(&node) - AGAIN_MS;
+    let silence_ms = || timeout_ms(&node) - AGAIN_MS;
     let end = tokio::select! {
         end = send(writer, &mut queued, &unanswered) => end,
         end = receive_until_silent(reader, &unanswered, silence_ms) => end.unwrap_or_else(|| {

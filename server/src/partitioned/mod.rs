@@ -57,28 +57,28 @@ use crate::call::Call;
 use crate::client::session::Session;
 use crate::node::Node;
 use crate::request::{PartitionedSets, RunScratch};
-use coordinator::Entrance;
+use coordinator::Coordinator;
 
 /// Lets a worker serve partitioned sorted sets. One worker of a node also deletes the parts of those that
 /// have ended. Must be called in a task of the worker.
 pub fn hook_into(node: &Arc<Node>, scratch: &mut RunScratch) {
-    let entrance = connect(node, scratch);
+    let coordinator = connect(node, scratch);
     let may_have_sets = node.cluster.is_some() || node.store.slots().counts_of(DatabaseId::PARTS).0 > 0;
     if may_have_sets && !node.deletes_ended_sets.swap(true, Ordering::Relaxed) {
-        tokio::task::spawn_local(lifetime::delete_ended_sets(node.clone(), entrance));
+        tokio::task::spawn_local(lifetime::delete_ended_sets(node.clone(), coordinator));
     }
 }
 
-fn connect(node: &Arc<Node>, scratch: &mut RunScratch) -> Rc<Entrance> {
-    let (entrance, parts) = (Rc::<Entrance>::default(), PartServer::new(node.clone()));
-    entrance.set_own_parts(parts.clone());
-    scratch.set_partitioned(Rc::new(ForClients { entrance: entrance.clone(), parts }));
-    entrance
+fn connect(node: &Arc<Node>, scratch: &mut RunScratch) -> Rc<Coordinator> {
+    let (coordinator, parts) = (Rc::<Coordinator>::default(), PartServer::new(node.clone()));
+    coordinator.set_own_parts(parts.clone());
+    scratch.set_partitioned(Rc::new(ForClients { coordinator: coordinator.clone(), parts }));
+    coordinator
 }
 
 /// What the requests of a worker's clients get.
 struct ForClients {
-    entrance: Rc<Entrance>,
+    coordinator: Rc<Coordinator>,
     parts: Rc<PartServer>,
 }
 
@@ -91,10 +91,10 @@ impl PartitionedSets for ForClients {
         context: &mut DataContext<'_, '_>,
     ) -> CommandResult<Next> {
         match id {
-            CommandId::HfZpartition => lifetime::create(node, session, context, &self.entrance),
-            CommandId::HfZrestore => restore::command(node, session, context, &self.entrance),
+            CommandId::HfZpartition => lifetime::create(node, session, context, &self.coordinator),
+            CommandId::HfZrestore => restore::command(node, session, context, &self.coordinator),
             CommandId::HfPart | CommandId::HfZparts => part::run(id, context).map(|()| Next::Reply),
-            _ => commands::command(node, session, id, context, &self.entrance),
+            _ => commands::command(node, session, id, context, &self.coordinator),
         }
     }
 

@@ -105,7 +105,7 @@ fn part(context: &mut DataContext<'_, '_>) -> CommandResult {
 }
 
 fn place(word: &[u8]) -> CommandResult<Place<'_>> {
-    Place::of_word(word).ok_or(CommandError::Syntax)
+    Place::from_word(word).ok_or(CommandError::Syntax)
 }
 
 fn count(word: &[u8]) -> CommandResult<usize> {
@@ -204,14 +204,14 @@ fn create(
     member: &[u8],
     databases: Databases,
 ) -> CommandResult {
-    let (database, slot) = (databases.parse_id(database)?, SlotId::of_key(key));
-    let directory = Directory::of_member(member).ok_or(CommandError::Syntax)?;
+    let (database, slot) = (databases.parse_id(database)?, SlotId::from_key(key));
+    let directory = Directory::for_member(member).ok_or(CommandError::Syntax)?;
     data.select(database);
     if data.keyspace(key).is_expired(key, data.now_ms()) {
         data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Expired });
     }
     let value = data.peek(key);
-    let (is_free, is_done) = (value.is_none(), Directory::of_value(value) == Some(directory));
+    let (is_free, is_done) = (value.is_none(), Directory::from_value(value) == Some(directory));
     if !is_done && !directory.is_alias {
         // The set exists already if it comes back from a backup, or if the request is repeated.
         data.select(DatabaseId::PARTS);
@@ -252,7 +252,7 @@ fn find(
     databases: Databases,
 ) -> CommandResult {
     data.select(databases.parse_id(database)?);
-    let directory = Directory::of_value(data.peek(key));
+    let directory = Directory::from_value(data.peek(key));
     data.select(DatabaseId::PARTS);
     reply.bulk_or_null(directory.map(Directory::to_member).as_deref());
     Ok(())
@@ -293,9 +293,9 @@ fn forget(
 
 /// Whether the sets for which these keys of a slot stand have ended: no key of clients names them any more.
 fn have_ended(data: &mut LockedSlots<'_>, keys: &[&[u8]], databases: Databases) -> CommandResult<Vec<bool>> {
-    let ids = keys.iter().map(|key| SetId::of_set_key(key).ok_or(CommandError::Syntax));
+    let ids = keys.iter().map(|key| SetId::for_set_key(key).ok_or(CommandError::Syntax));
     let ids = ids.collect::<CommandResult<Vec<SetId>>>()?;
-    let named = named_among(data, SlotId::of_key(keys[0]), &ids.iter().copied().collect(), databases);
+    let named = named_among(data, SlotId::from_key(keys[0]), &ids.iter().copied().collect(), databases);
     Ok(ids.iter().map(|id| !named.contains(id)).collect())
 }
 

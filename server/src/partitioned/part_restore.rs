@@ -31,7 +31,7 @@ pub fn zparts(context: &mut DataContext<'_, '_>) -> CommandResult {
         (b"find", &[key]) => {
             let now_ms = data.now_ms();
             let directory =
-                data.visit(SlotId::of_key(key), |keys| Directory::of_value(keys.peek(key, now_ms)));
+                data.visit(SlotId::from_key(key), |keys| Directory::from_value(keys.peek(key, now_ms)));
             reply.bulk_or_null(directory.map(Directory::to_member).as_deref());
             Ok(())
         }
@@ -72,7 +72,7 @@ fn list(
                     };
                     parts.push([part, members.to_string().into_bytes()]);
                 } else if let (Some(id), ValueRef::String(StringRef::Int(count))) =
-                    (SetId::of_set_key(key), value)
+                    (SetId::for_set_key(key), value)
                 {
                     began_here.insert(id, Directory { id, parts: count as usize, is_alias: false });
                 }
@@ -109,7 +109,7 @@ fn list(
 fn read(data: &mut LockedSlots<'_>, reply: &mut ReplyWriter<'_>, part: &[u8], rank: usize, count: usize) {
     let selected = data.database();
     data.select(DatabaseId::PARTS);
-    data.visit(SlotId::of_key(part), |keys| match keys.peek(part, NEVER) {
+    data.visit(SlotId::from_key(part), |keys| match keys.peek(part, NEVER) {
         Some(ValueRef::SortedSet(set)) if rank < set.len() => {
             let shown = count.min(set.len() - rank);
             reply.array(2 * shown);

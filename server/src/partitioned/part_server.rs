@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, mpsc};
 
 use super::coordinator::OwnParts;
-use super::links::{Answers, Lost, patience_ms};
+use super::links::{Answers, Lost, timeout_ms};
 use super::part::{self, REPLY_BYTES_MAX};
 use crate::admin::context::Next;
 use crate::call::Call;
@@ -132,7 +132,7 @@ impl PartServer {
         // Nothing in a reply says to which frame it belongs, so the replies leave in the order of the frames.
         let replying = async {
             while let Some((replies, _taken)) = waiting.recv().await {
-                if !self.is_acknowledged(&replies, patience_ms(&self.node)).await
+                if !self.is_acknowledged(&replies, timeout_ms(&self.node)).await
                     || writer.send(&replies.bytes).await.is_err()
                 {
                     return;
@@ -149,7 +149,7 @@ impl PartServer {
 
     /// Runs requests one after the other; `None`: the bytes are not requests.
     async fn run(&self, requests: &[u8]) -> Option<Replies> {
-        let mut session = Session::new(self.asker.clone(), Login::of_node());
+        let mut session = Session::new(self.asker.clone(), Login::for_node());
         session.select(DatabaseId::PARTS);
         let era = self.node.store.log().positions().era();
         let (mut output, mut at) = (Output::default(), 0);
@@ -211,16 +211,16 @@ impl PartServer {
     }
 
     /// Waits until everything that the replies show is acknowledged. `false`: that will never be, because
-    /// this node was replaced or its log has failed. Also `false` after `patience_ms`, because no command
+    /// this node was replaced or its log has failed. Also `false` after `timeout_ms`, because no command
     /// waits longer for its answer. The other node may have closed the connection by then, and this one does
     /// not notice that while too many replies wait.
-    async fn is_acknowledged(&self, replies: &Replies, patience_ms: u64) -> bool {
+    async fn is_acknowledged(&self, replies: &Replies, timeout_ms: u64) -> bool {
         let log = self.node.store.log();
         if log.positions().written_lsn() < replies.lsn {
             // If this fails, the position does not move, and the log's health says why.
             let _tried = log.submit(replies.lsn);
         }
-        let until_ms = platform::monotonic_ms() + patience_ms;
+        let until_ms = platform::monotonic_ms() + timeout_ms;
         loop {
             // The task subscribes before it reads the position, so that it misses no change.
             let moved = self.log_moved.notified();
@@ -248,7 +248,7 @@ impl OwnParts for Rc<PartServer> {
             // same time. The task that sends them yields, too, but later, and tokio wakes the last one first.
             tokio::task::yield_now().await;
             let replies = this.run(&requests).await.ok_or(Lost::Unsent)?;
-            if !this.is_acknowledged(&replies, patience_ms(&this.node)).await {
+            if !this.is_acknowledged(&replies, timeout_ms(&this.node)).await {
                 return Err(Lost::Unknown);
             }
             let (mut answers, mut unread) = (Vec::new(), &replies.bytes[..]);

@@ -64,7 +64,7 @@ impl<'a> Place<'a> {
     }
 
     /// Reads what [`Self::to_word`] has written; `None` if this version does not know it.
-    pub fn of_word(word: &'a [u8]) -> Option<Self> {
+    pub fn from_word(word: &'a [u8]) -> Option<Self> {
         let (kind, rest) = word.split_first()?;
         let score_alone = || split_score(rest).filter(|(_, rest)| rest.is_empty()).map(|(score, _)| score);
         Some(match kind {
@@ -111,11 +111,11 @@ mod tests {
             (Place::After(1.0, b""), [b"M", &one[..]].concat()),
         ] {
             assert_eq!(place.to_word(), word);
-            assert_eq!(Place::of_word(&word), Some(place));
+            assert_eq!(Place::from_word(&word), Some(place));
         }
         let nan = [b"m", &f64::NAN.to_bits().to_be_bytes()[..]].concat();
         for word in [&b""[..], b"x", b"--", b"s123", b"m1234567", &nan, &[b"s", &one[..], b"a"].concat()] {
-            assert_eq!(Place::of_word(word), None, "{word:?}");
+            assert_eq!(Place::from_word(word), None, "{word:?}");
         }
     }
 }

@@ -14,7 +14,7 @@ use holdfast_protocol::command_table::arguments::{is, within};
 
 use super::ask::{Ask, Masters};
 use super::commands::check_length;
-use super::coordinator::{Caller, Entrance};
+use super::coordinator::{Caller, Coordinator};
 use super::lifetime::{check_name, check_support, close_parts, name_set, open_parts};
 use crate::admin::context::Next;
 use crate::client::session::Session;
@@ -26,23 +26,23 @@ pub(super) enum Step {
     /// `DIRECTORY directory`: the key gets this directory, if it does not exist.
     Name(Directory),
     /// `PART number …`: a step of HF.PART FILL, with its words.
-    Fill { directory: Directory, part: usize, words: Vec<Vec<u8>> },
+    Load { directory: Directory, part: usize, args: Vec<Vec<u8>> },
     /// `ACCEPTLOSS`: parts that no backup has can be used, without members.
     OpenRest(Directory),
 }
 
 impl Step {
     /// Reads the words after the key. `present` is the directory that the key has.
-    pub(super) fn parse(words: &[&[u8]], present: Option<Directory>) -> CommandResult<Self> {
+    pub(super) fn parse(args: &[&[u8]], present: Option<Directory>) -> CommandResult<Self> {
         let known = || {
             // An alias cannot be restored by itself: the set does not depend on it.
             present.filter(|directory| !directory.is_alias).ok_or(CommandError::Text(
                 "ERR the key is not the first name of a partitioned sorted set".into(),
             ))
         };
-        match words {
+        match args {
             [option, directory] if is(option, "DIRECTORY") => {
-                let directory = Directory::of_member(directory).ok_or(CommandError::Syntax)?;
+                let directory = Directory::for_member(directory).ok_or(CommandError::Syntax)?;
                 if directory.parts > PART_COUNT {
                     // The limit exists because a node holds the answers of all parts in memory.
                     return Err(CommandError::Text(
@@ -59,7 +59,7 @@ impl Step {
                         "ERR a member belongs to another part of this set".into(),
                     ));
                 }
-                Ok(Self::Fill { directory, part, words: step.iter().map(|word| word.to_vec()).collect() })
+                Ok(Self::Load { directory, part, args: step.iter().map(|word| word.to_vec()).collect() })
             }
             [option] if is(option, "ACCEPTLOSS") => known().map(Self::OpenRest),
             _ => Err(CommandError::Syntax),
@@ -70,13 +70,13 @@ impl Step {
     pub(super) async fn run(self, masters: &impl Masters, database: DatabaseId, key: &[u8]) -> CommandResult {
         let directory = match self {
             Self::Name(directory) => return name_set(masters, database, key, directory).await,
-            Self::Fill { directory, part, mut words } => {
-                if matches!(&words[..], [step, option] if is(step, "BEGIN") && is(option, "REPLACE")) {
+            Self::Load { directory, part, mut args } => {
+                if matches!(&args[..], [step, option] if is(step, "BEGIN") && is(option, "REPLACE")) {
                     close_parts(masters, directory, part..part + 1).await?;
-                    words.pop();
+                    args.pop();
                 }
                 let name = [&b"HF.PART"[..], b"FILL", &directory.open_key(part)].map(<[u8]>::to_vec);
-                masters.ask_one(Ask::creating(directory.slot(part), &[&name[..], &words].concat())).await?;
+                masters.ask_one(Ask::creating(directory.slot(part), &[&name[..], &args].concat())).await?;
                 directory
             }
             Self::OpenRest(directory) => {
@@ -108,13 +108,13 @@ pub fn command(
     node: &Arc<Node>,
     session: &Session,
     context: &mut DataContext<'_, '_>,
-    entrance: &Rc<Entrance>,
+    coordinator: &Rc<Coordinator>,
 ) -> CommandResult<Next> {
     check_length(context.arguments)?;
     check_support(node)?;
     let DataContext { arguments, data, .. } = context;
     let (key, database) = (arguments[1].to_vec(), data.database());
-    let step = Step::parse(&arguments[2..], Directory::of_value(data.peek(&key)))?;
-    let masters = Caller::new(node.clone(), entrance.clone());
+    let step = Step::parse(&arguments[2..], Directory::from_value(data.peek(&key)))?;
+    let masters = Caller::new(node.clone(), coordinator.clone());
     Ok(Next::ok_later(session.protocol, async move { step.run(&masters, database, &key).await }))
 }

@@ -19,7 +19,7 @@ use holdfast_protocol::resp::Answer;
 
 use super::ask::{Ask, JointAsk, Masters, number, unexpected};
 use super::estimate::{Curve, last_beginning};
-use super::joint_parts::{READ_TOGETHER_MAX, mark_indexes, window_size};
+use super::joint_parts::{READ_TOGETHER_MAX, sample_indexes, window_size};
 use super::merge::{Entry, Merged, Window, merge};
 use super::place::Place;
 use super::scored::Scored;
@@ -37,7 +37,7 @@ const RESERVE_MAX: u64 = 10_000;
 /// If a client asks for more members than this, they are counted first.
 const UNCOUNTED_MAX: u64 = 10_000;
 /// Number of marks that are taken from each part when masters do not answer for all of their parts at once.
-const MARKS_OF_PART: usize = 4;
+const SAMPLES_OF_PART: usize = 4;
 
 /// A partitioned set, and the masters that have its parts.
 pub struct PartitionedSet<'m, M> {
@@ -79,7 +79,7 @@ impl Span {
     }
 
     /// The arguments of HF.PART.
-    fn words(&self) -> [Vec<u8>; 3] {
+    fn args(&self) -> [Vec<u8>; 3] {
         let direction = if self.down { "DOWN" } else { "UP" };
         [self.low.clone(), self.high.clone(), direction.into()]
     }
@@ -149,10 +149,10 @@ enum Step {
 impl<M: Masters> PartitionedSet<'_, M> {
     /// A command for a part. `name` has the words before the key, `arguments` those after it.
     pub fn ask(&self, part: usize, name: &[&str], arguments: &[Vec<u8>], may_repeat: bool) -> Ask {
-        let mut words: Vec<Vec<u8>> = name.iter().map(|word| word.as_bytes().to_vec()).collect();
-        words.push(self.directory.part_key(part));
-        words.extend_from_slice(arguments);
-        Ask { slot: self.directory.slot(part), words, may_repeat, may_run_late: true }
+        let mut args: Vec<Vec<u8>> = name.iter().map(|word| word.as_bytes().to_vec()).collect();
+        args.push(self.directory.part_key(part));
+        args.extend_from_slice(arguments);
+        Ask { slot: self.directory.slot(part), args, may_repeat, may_run_late: true }
     }
 
     /// Sends the same command to all parts.
@@ -171,9 +171,9 @@ impl<M: Masters> PartitionedSet<'_, M> {
 
     /// Asks each master once for all parts that it has; see [`Masters::ask_jointly`].
     async fn ask_jointly(&self, name: &str, arguments: &[Vec<u8>]) -> Option<Vec<Answer>> {
-        let mut words = vec![b"HF.PART".to_vec(), name.into()];
-        words.extend_from_slice(arguments);
-        self.masters.ask_jointly(JointAsk { words, parts: self.directory.part_keys() }).await
+        let mut args = vec![b"HF.PART".to_vec(), name.into()];
+        args.extend_from_slice(arguments);
+        self.masters.ask_jointly(JointAsk { args, parts: self.directory.part_keys() }).await
     }
 
     /// The number of members between two places.
@@ -237,11 +237,11 @@ impl<M: Masters> PartitionedSet<'_, M> {
     /// if it is close enough.
     async fn approach(&self, start: &Start, expected: u64, count: u64) -> CommandResult<Step> {
         let share = start.skip / self.directory.parts as u64;
-        let [low, high, direction] = start.span.words();
+        let [low, high, direction] = start.span.args();
         let (answers, indexes) =
             match self.ask_jointly("MARKS", &[low, high, direction, share.to_string().into()]).await {
                 Some(answers) => (answers, Vec::new()),
-                None => self.marks_of_parts(&start.span, share).await?,
+                None => self.samples_of_parts(&start.span, share).await?,
             };
         let curves = Curve::read_all(&answers, &indexes)?;
         let outside = curves.iter().map(|curve| curve.outside).sum();
@@ -280,9 +280,9 @@ impl<M: Masters> PartitionedSet<'_, M> {
 
     /// Gets marks from each part, for masters that do not answer for all of their parts at once. Also returns
     /// the indexes of the marks within each part; there is one answer for each part and index.
-    async fn marks_of_parts(&self, span: &Span, share: u64) -> CommandResult<(Vec<Answer>, Vec<u64>)> {
+    async fn samples_of_parts(&self, span: &Span, share: u64) -> CommandResult<(Vec<Answer>, Vec<u64>)> {
         let indexes: Vec<u64> =
-            mark_indexes(share as usize, MARKS_OF_PART).map(|index| index as u64).collect();
+            sample_indexes(share as usize, SAMPLES_OF_PART).map(|index| index as u64).collect();
         let parts = 0..self.directory.parts;
         let asks = parts.flat_map(|part| indexes.iter().map(move |index| self.window(part, span, *index, 1)));
         Ok((self.masters.ask_all(asks.collect()).await?, indexes))
@@ -295,7 +295,7 @@ impl<M: Masters> PartitionedSet<'_, M> {
         let wanted = (start.skip_max + start.reserve + expected) as usize;
         let mut is_long = wanted > READ_TOGETHER_MAX;
         if !is_long {
-            let [low, high, direction] = span.words();
+            let [low, high, direction] = span.args();
             let [wanted, parts] = [wanted, parts].map(|number| number.to_string().into_bytes());
             let answers = self.ask_jointly("FIRST", &[low, high, direction, wanted, parts]).await;
             if let Some(answers) = answers {
@@ -327,7 +327,7 @@ impl<M: Masters> PartitionedSet<'_, M> {
     }
 
     fn window(&self, part: usize, span: &Span, skip: u64, limit: u64) -> Ask {
-        let [low, high, direction] = span.words();
+        let [low, high, direction] = span.args();
         let arguments = [low, high, direction, skip.to_string().into(), limit.to_string().into()];
         self.ask(part, &["HF.PART", "RANGE"], &arguments, true)
     }

@@ -1,31 +1,19 @@
 //! Prints and parses times. The log has milliseconds since 1970. People read and write dates, in UTC unless
-//! they give a time zone. Proleptic Gregorian calendar.
+//! they give a time zone.
+
+use chrono::{DateTime, NaiveDate, SecondsFormat, Utc};
 
 use crate::platform::wall_clock_ms;
 
 const DAY_MS: u64 = 86_400_000;
-/// Days of 400 years.
-const ERA_DAYS: u64 = 146_097;
-/// Days from 0000-03-01 to 1970-01-01.
-const EPOCH_DAYS: u64 = 719_468;
 /// A bare number with at least this many digits is milliseconds since 1970.
 const MS_DIGITS_MIN: usize = 9;
 
 /// Milliseconds since 1970 as `2026-11-23T20:00:00.000Z`.
 pub fn utc(ms: u64) -> String {
-    let (days, in_day) = (ms / DAY_MS, ms % DAY_MS);
-    // Days since 0000-03-01: in years that begin in March the leap day is the last day.
-    let shifted = days + EPOCH_DAYS;
-    let (era, day_of_era) = (shifted / ERA_DAYS, shifted % ERA_DAYS);
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    let year = year_of_era + era * 400 + u64::from(month <= 2);
-    let (hours, minutes) = (in_day / 3_600_000, in_day / 60_000 % 60);
-    let (seconds, millis) = (in_day / 1000 % 60, in_day % 1000);
-    format!("{year:04}-{month:02}-{day:02}T{hours:02}:{minutes:02}:{seconds:02}.{millis:03}Z")
+    // A damaged record can have any time. chrono ends in the year 262142.
+    let time = i64::try_from(ms).ok().and_then(DateTime::from_timestamp_millis);
+    time.unwrap_or(DateTime::<Utc>::MAX_UTC).to_rfc3339_opts(SecondsFormat::Millis, true)
 }
 
 /// Parses a time from the command line: `2026-11-23`, `2026-11-23T22:00`, `2026-11-23T22:00:00.5Z`,
@@ -76,7 +64,8 @@ fn date_and_time(text: &str) -> Option<u64> {
     let mut parts = date.splitn(3, '-');
     let (year, month, day) =
         (number(parts.next()?, 4)?, number(parts.next()?, 2)?, number(parts.next()?, 2)?);
-    let midnight_ms = days_since_1970(year, month, day)? * DAY_MS;
+    let date = NaiveDate::from_ymd_opt(year as i32, month as u32, day as u32)?;
+    let midnight_ms = u64::try_from(date.and_hms_opt(0, 0, 0)?.and_utc().timestamp_millis()).ok()?;
     let Some(time) = time else { return Some(midnight_ms) };
     let (time, east_ms) = without_zone(time)?;
     let local_ms = midnight_ms + in_day_ms(time)?;
@@ -86,25 +75,6 @@ fn date_and_time(text: &str) -> Option<u64> {
 /// Parses a number that has exactly this many digits.
 fn number(text: &str, digits: usize) -> Option<u64> {
     (text.len() == digits && text.bytes().all(|byte| byte.is_ascii_digit())).then(|| text.parse().ok())?
-}
-
-fn days_since_1970(year: u64, month: u64, day: u64) -> Option<u64> {
-    let is_leap = year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-    let last = match month {
-        2 => 28 + u64::from(is_leap),
-        4 | 6 | 9 | 11 => 30,
-        1..=12 => 31,
-        _ => return None,
-    };
-    if !(1..=last).contains(&day) {
-        return None;
-    }
-    // Counts in years that begin in March.
-    let year = if month <= 2 { year.checked_sub(1)? } else { year };
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    let year_of_era = year % 400;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    (year / 400 * ERA_DAYS + day_of_era).checked_sub(EPOCH_DAYS)
 }
 
 /// The time without `Z` or `+01:00`, and the zone's offset to the east in milliseconds.

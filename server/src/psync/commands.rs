@@ -1,6 +1,6 @@
 //! FORMAT: the commands that do to a Redis server what a group of records has done here. The same group must
-//! always give the same number of bytes, or a follower could not go on at another node: a change here needs a
-//! new `STREAM_VERSION` in `replicas.rs`.
+//! always give the same number of bytes, or a psync replica could not go on at another node: a change here
+//! needs a new `STREAM_VERSION` in `replicas.rs`.
 //!
 //! ```text
 //! group = PING | command | MULTI command command… EXEC          it begins and ends in database 0
@@ -25,7 +25,7 @@ use holdfast_storage::{MOVING, is_note};
 use crate::acl::lines::STORED_KEY;
 
 /// ARGV: times and fields in turn; 0 removes the expiry. HPERSIST alone does not save a field whose time is
-/// over at a follower that is Redis 8.8.
+/// over at a psync replica that is Redis 8.8.
 const EXPIRE_FIELDS: &str = "for i=1,#ARGV,2 do if ARGV[i]=='0' \
     then redis.pcall('HPEXPIREAT',KEYS[1],'70368744177663','FIELDS',1,ARGV[i+1]) \
     redis.pcall('HPERSIST',KEYS[1],'FIELDS',1,ARGV[i+1]) \
@@ -60,7 +60,7 @@ const FIELDS_AT_ONCE: usize = 1000;
 /// records, because a key is repeated for each element that is removed or claimed.
 const BYTES_MAX: usize = 256 << 20;
 
-/// Why a follower needs a new file: no commands can do what a group has done.
+/// Why a psync replica needs a new file: no commands can do what a group has done.
 pub type NeedsFile = &'static str;
 
 /// See [`NeedsFile`].
@@ -75,7 +75,7 @@ pub const UNREADABLE: NeedsFile = "a newer version has written a value or a libr
 pub struct Commands {
     bytes: Vec<u8>,
     count: usize,
-    /// The follower's database, and that of the next command.
+    /// The psync replica's database, and that of the next command.
     selected: DatabaseId,
     database: DatabaseId,
     /// Commands were left out, because of [`BYTES_MAX`].
@@ -99,13 +99,13 @@ impl Commands {
         }
     }
 
-    fn add(&mut self, words: &[&[u8]]) {
+    fn add(&mut self, args: &[&[u8]]) {
         self.is_cut |= self.bytes.len() > BYTES_MAX;
         if self.is_cut {
             return;
         }
         self.select();
-        write_request(&mut self.bytes, words);
+        write_request(&mut self.bytes, args);
         self.count += 1;
     }
 
@@ -167,9 +167,9 @@ impl Commands {
     }
 
     fn expire_fields<'f>(&mut self, key: &[u8], fields: impl Iterator<Item = (u64, &'f [u8])>) {
-        let words: Vec<Bin<'_>> =
+        let args: Vec<Bin<'_>> =
             fields.flat_map(|(at_ms, field)| [digits(at_ms).into(), field.into()]).collect();
-        words.chunks(2 * FIELDS_AT_ONCE).for_each(|words| self.run(EXPIRE_FIELDS, key, words));
+        args.chunks(2 * FIELDS_AT_ONCE).for_each(|args| self.run(EXPIRE_FIELDS, key, args));
     }
 
     fn set_counters(&mut self, key: &[u8], Counters { last_id, added, max_deleted }: Counters) {
@@ -361,7 +361,8 @@ pub fn translate(group: &[u8], lsn: holdfast_ids::Lsn, out: &mut Vec<u8>) -> Res
     libraries.iter().for_each(|code| commands.load_library(code));
     let bytes = commands.take()?;
     match commands.count {
-        // So each offset belongs to one place, and the master's notes tell an idle follower that it lives.
+        // So each offset belongs to one place, and the master's notes tell an idle psync replica that it
+        // lives.
         0 => write_request(out, &["PING"]),
         1 => out.extend_from_slice(&bytes),
         _ => {
@@ -390,13 +391,13 @@ mod tests {
             log.write_up_to(log.end().lsn).unwrap();
             log.read_chunk(from, 1 << 20, &mut group).unwrap();
             translate(&group, from, &mut out)?;
-            let (mut rest, mut words) = (&out[..], Vec::new());
+            let (mut rest, mut args) = (&out[..], Vec::new());
             while let Some(Answer::Array(command)) = Answer::read(&mut rest) {
                 let text =
                     |word| if let Answer::Bulk(word) = word { String::from_utf8(word).ok() } else { None };
-                words.extend(command.into_iter().filter_map(text));
+                args.extend(command.into_iter().filter_map(text));
             }
-            Ok::<_, NeedsFile>(words.join(" "))
+            Ok::<_, NeedsFile>(args.join(" "))
         };
         for (request, expected) in [
             ("INCR n", "SET n 1 KEEPTTL"),

@@ -1,4 +1,4 @@
-//! The file with which a follower begins. It is written to the node's disk at full speed, and sent from
+//! The file with which a psync replica begins. It is written to the node's disk at full speed, and sent from
 //! there: what commands change meanwhile waits in memory until it is written, and must not wait for a slow
 //! client.
 
@@ -61,7 +61,8 @@ pub fn make_file(
             (DatabaseId::SYSTEM, ValueRef::String(stored)) if !is_note(key) && key != STORED_KEY => {
                 let (_, code) =
                     library_format::decode(stored.bytes(&mut itoa::Buffer::new())).ok_or(UNREADABLE)?;
-                // A follower that cannot load its file has lost its data. One that refuses a command goes on.
+                // A psync replica that cannot load its file has lost its data. One that refuses a command
+                // goes on.
                 if wishes.is_file_only { writer.library(&code) } else { completing.load_library(&code) }
             }
             _ if database == DatabaseId::SYSTEM || wishes.is_functions_only => {}

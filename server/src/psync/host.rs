@@ -7,7 +7,7 @@ use holdfast_replication::Handle;
 use holdfast_storage::log::AckLevel;
 use holdfast_storage::store::Store;
 
-use super::replicas::Followers;
+use super::replicas::PsyncReplicas;
 use crate::config::SharedConfig;
 
 /// The node that a Redis server replicates.
@@ -19,7 +19,7 @@ pub trait Host: Send + Sync {
     /// Its cluster or replica set; `None` for a lone node.
     fn cluster(&self) -> Option<&Handle>;
     /// The Redis servers that replicate it.
-    fn followers(&self) -> &Followers;
+    fn psync_replicas(&self) -> &PsyncReplicas;
     /// The level that a record must reach before a client may see it.
     fn ack_level(&self) -> AckLevel;
     /// Whether it may append a record now: it is a master, and writes are not paused.

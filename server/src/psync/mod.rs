@@ -10,8 +10,8 @@ pub mod replicas;
 pub mod host;
 /// The file.
 mod file;
-/// The stream, and where a follower goes on in it.
+/// The stream, and where a psync replica goes on in it.
 mod stream;
 
 pub use file::make_file;
-pub use stream::{Feed, safe_lsn};
+pub use stream::{PsyncStream, safe_lsn};

@@ -1,8 +1,8 @@
 //! FORMAT: Redis and Valkey servers that follow this node (PSYNC), and where each is in the log.
 //!
-//! A follower knows a stream's id, and how many of its bytes it has got. The stream is a function of the log
-//! (`psync/commands.rs`). So from one known place on, every member of the shard can count to the follower's.
-//! The id has the first such place. Later ones are notes in slot 0 of the system's database.
+//! A psync replica knows a stream's id, and how many of its bytes it has got. The stream is a function of the
+//! log (`psync/commands.rs`). So from one known place on, every member of the shard can count to the psync
+//! replica's. The id has the first such place. Later ones are notes in slot 0 of the system's database.
 //!
 //! ```text
 //! id    = LSN, 16 hexadecimal digits | offset, 14 | check, 10
@@ -17,7 +17,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
-use holdfast_storage::FOLLOWER;
+use holdfast_storage::PSYNC_NOTE;
 use holdfast_storage::keyspace::Keyspace;
 use holdfast_storage::log::Log;
 use holdfast_storage::store::{NeededByReplicas, Store};
@@ -25,10 +25,10 @@ use holdfast_storage::types::ValueRef;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-/// Raise this when `psync/commands.rs` makes other bytes of the same log. Followers then get a new file.
+/// Raise this when `psync/commands.rs` makes other bytes of the same log. Psync replicas then get a new file.
 const STREAM_VERSION: u8 = 1;
-/// Most followers at a time, and most places that are kept for those that have left.
-pub const FOLLOWERS_MAX: usize = 16;
+/// Most psync replicas at a time, and most places that are kept for those that have left.
+pub const PSYNC_REPLICAS_MAX: usize = 16;
 
 /// A place between two groups of records.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -47,7 +47,7 @@ impl Place {
     }
 
     /// Where the stream with this id began.
-    pub fn of_id(id: &str) -> Option<Self> {
+    pub fn from_id(id: &str) -> Option<Self> {
         let number = |digits| u64::from_str_radix(id.get(digits)?, 16).ok();
         Some(Self { lsn: Lsn(number(0..16)?), offset: number(16..30)? })
     }
@@ -69,7 +69,7 @@ impl Place {
         format!("{} {}", self.offset, self.lsn.0)
     }
 
-    fn of_text(text: &[u8]) -> Option<Self> {
+    fn from_text(text: &[u8]) -> Option<Self> {
         let (offset, lsn) = std::str::from_utf8(text).ok()?.split_once(' ')?;
         Some(Self { offset: offset.parse().ok()?, lsn: Lsn(lsn.parse().ok()?) })
     }
@@ -79,8 +79,8 @@ impl Place {
 pub fn notes(keys: &Keyspace) -> Vec<(String, Place)> {
     let mut found = Vec::new();
     keys.for_each(|key, value, _| {
-        if let (Some(id), ValueRef::String(text)) = (key.strip_prefix(FOLLOWER.as_bytes()), value)
-            && let Some(place) = Place::of_text(text.bytes(&mut itoa::Buffer::new()))
+        if let (Some(id), ValueRef::String(text)) = (key.strip_prefix(PSYNC_NOTE.as_bytes()), value)
+            && let Some(place) = Place::from_text(text.bytes(&mut itoa::Buffer::new()))
         {
             found.push((String::from_utf8_lossy(id).into_owned(), place));
         }
@@ -103,9 +103,9 @@ pub struct Wishes {
     pub goes_on_at: Option<(String, i64)>,
 }
 
-/// A follower that is connected.
+/// A psync replica that is connected.
 #[derive(Clone, Debug)]
-pub struct Follower {
+pub struct PsyncReplica {
     /// Its host, and the port that it has named.
     pub address: SocketAddr,
     /// Its stream; `None` while its file is being made.
@@ -121,48 +121,48 @@ pub struct Follower {
 #[derive(Default)]
 struct Known {
     /// By the id of their client.
-    connected: BTreeMap<u64, Follower>,
+    connected: BTreeMap<u64, PsyncReplica>,
     /// The last places of those that have left, the newest last. A replica cannot write notes.
     left: Vec<(String, Place)>,
     /// The notes, as they were read last.
     noted: Vec<(String, Place)>,
 }
 
-/// The node's followers.
-pub struct Followers {
+/// The node's psync replicas.
+pub struct PsyncReplicas {
     known: Mutex<Known>,
     /// One file is made at a time.
     pub making_file: Arc<Semaphore>,
-    /// Why the last file was not made, and until when that is the answer, monotonic clock, ms. A follower
-    /// asks again at once, and an attempt may read all data before it fails.
+    /// Why the last file was not made, and until when that is the answer, monotonic clock, ms. A psync
+    /// replica asks again at once, and an attempt may read all data before it fails.
     pub failure: Mutex<(String, u64)>,
 }
 
-impl Default for Followers {
+impl Default for PsyncReplicas {
     fn default() -> Self {
         Self { known: Mutex::default(), making_file: Arc::new(Semaphore::new(1)), failure: Mutex::default() }
     }
 }
 
-impl Followers {
-    /// Adds a client's follower, or notes its new state. `false`: there are too many.
-    pub fn set(&self, client: u64, follower: &Follower) -> bool {
+impl PsyncReplicas {
+    /// Adds a client's psync replica, or notes its new state. `false`: there are too many.
+    pub fn set(&self, client: u64, psync_replica: &PsyncReplica) -> bool {
         let connected = &mut self.known.lock().connected;
-        let has_room = connected.len() < FOLLOWERS_MAX || connected.contains_key(&client);
-        has_room.then(|| connected.insert(client, follower.clone())).is_some()
+        let has_room = connected.len() < PSYNC_REPLICAS_MAX || connected.contains_key(&client);
+        has_room.then(|| connected.insert(client, psync_replica.clone())).is_some()
     }
 
     /// The client has disconnected.
     pub fn remove(&self, client: u64) {
         let Known { connected, left, .. } = &mut *self.known.lock();
-        if let Some(Follower { id: Some(id), place, .. }) = connected.remove(&client) {
+        if let Some(PsyncReplica { id: Some(id), place, .. }) = connected.remove(&client) {
             left.push((id, place));
-            left.drain(..left.len().saturating_sub(FOLLOWERS_MAX));
+            left.drain(..left.len().saturating_sub(PSYNC_REPLICAS_MAX));
         }
     }
 
     /// Those that are connected.
-    pub fn connected(&self) -> Vec<Follower> {
+    pub fn connected(&self) -> Vec<PsyncReplica> {
         self.known.lock().connected.values().cloned().collect()
     }
 
@@ -172,11 +172,11 @@ impl Followers {
         let known = self.known.lock();
         all.extend_from_slice(&known.left);
         all.extend(known.connected.values().filter_map(|one| Some((one.id.clone()?, one.place))));
-        all.into_iter().filter(|(of, _)| of == id).map(|(_, place)| place).chain(Place::of_id(id)).collect()
+        all.into_iter().filter(|(of, _)| of == id).map(|(_, place)| place).chain(Place::from_id(id)).collect()
     }
 
-    /// Tells the store which log the followers of any member of the shard need. One that is not connected
-    /// here is given up when it is more than `retain_bytes` behind.
+    /// Tells the store which log the psync replicas of any member of the shard need. One that is not
+    /// connected here is given up when it is more than `retain_bytes` behind.
     pub fn keep_log(&self, store: &Store, retain_bytes: u64) {
         let Known { connected, left, noted } = &mut *self.known.lock();
         store
@@ -187,7 +187,7 @@ impl Followers {
         let lsns = |is_online| {
             connected.values().filter(move |one| one.is_online == is_online).map(|one| one.place.lsn)
         };
-        store.set_needed_by_followers(NeededByReplicas {
+        store.set_needed_by_psync_replicas(NeededByReplicas {
             for_full_copy: lsns(false).min(),
             for_lagging_replicas: absent.chain(lsns(true)).min(),
         });
@@ -206,11 +206,11 @@ mod tests {
         let log = test.node.store.log();
         let place = Place { offset: 0x1234, lsn: log.end().lsn };
         let id = place.id(log);
-        assert_eq!((id.len(), &id[16..30], Place::of_id(&id)), (40, "00000000001234", Some(place)));
-        assert_eq!(Place::of_text(b"4660 7"), Some(Place { lsn: Lsn(7), ..place }));
+        assert_eq!((id.len(), &id[16..30], Place::from_id(&id)), (40, "00000000001234", Some(place)));
+        assert_eq!(Place::from_text(b"4660 7"), Some(Place { lsn: Lsn(7), ..place }));
         let later = holdfast_ids::Epoch(log.epoch().0 + 1);
         let after = log.start_epoch(later, test.node.store.node_id(), 1).unwrap();
         assert!(place.is_in_stream(&id, log) && !Place { lsn: after, ..place }.is_in_stream(&id, log));
-        assert!(!place.is_in_stream(&id.replacen('0', "1", 1), log) && Place::of_id("?").is_none());
+        assert!(!place.is_in_stream(&id.replacen('0', "1", 1), log) && Place::from_id("?").is_none());
     }
 }

@@ -1,30 +1,30 @@
-//! The stream that follows the file, and where a follower that comes back goes on in it.
+//! The stream that follows the file, and where a psync replica that comes back goes on in it.
 
 use std::sync::Arc;
 
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
-use holdfast_storage::FOLLOWER;
+use holdfast_storage::PSYNC_NOTE;
 use holdfast_storage::log::{LogHealth, RecordKind, group_length, view_checked_record, whole_records};
 use holdfast_storage::mutation::{DeleteReason, Expiry, Mutation};
 use holdfast_storage::slots::Scratch;
 
 use super::commands::{NeedsFile, translate};
 use super::host::Host;
-use super::replicas::{FOLLOWERS_MAX, Place, notes};
+use super::replicas::{PSYNC_REPLICAS_MAX, Place, notes};
 use crate::platform;
 
 /// Bytes of log that are read at once, unless one group is longer.
 const READ_BYTES: usize = 256 << 10;
-/// A group is translated in memory. After a longer one than this, followers get a new file.
+/// A group is translated in memory. After a longer one than this, psync replicas get a new file.
 const GROUP_BYTES_MAX: usize = 256 << 20;
 
 /// Why a stream ends.
 #[derive(Debug, thiserror::Error)]
 pub enum End {
-    /// The follower may go on with another id.
+    /// The psync replica may go on with another id.
     #[error("the shard has a new master, or its master has started again")]
     NewEpoch,
-    /// The follower needs a new file.
+    /// The psync replica needs a new file.
     #[error("{0}")]
     NeedsFile(NeedsFile),
     /// The log is gone, or damaged.
@@ -32,12 +32,12 @@ pub enum End {
     Log(#[from] holdfast_storage::log::ReadError),
 }
 
-/// How far the log may be shown to a follower: as far as to any client.
+/// How far the log may be shown to a psync replica: as far as to any client.
 pub fn safe_lsn(node: &dyn Host) -> Lsn {
     let positions = node.store().log().positions();
     let reached = positions.reached(node.ack_level());
-    // After a power cut such a master goes on in the same epoch. A follower that had more than its disk would
-    // take other records for those that it has.
+    // After a power cut such a master goes on in the same epoch. A psync replica that had more than its disk
+    // would take other records for those that it has.
     let is_alone = node.cluster().is_some_and(|peers| !peers.is_replica() && peers.replicas().is_empty());
     if is_alone && positions.durable_lsn() < reached {
         node.request_sync();
@@ -46,8 +46,8 @@ pub fn safe_lsn(node: &dyn Host) -> Lsn {
     reached
 }
 
-/// One follower's stream.
-pub struct Feed {
+/// One psync replica's stream.
+pub struct PsyncStream {
     node: Arc<dyn Host>,
     /// The stream's id.
     pub id: String,
@@ -55,13 +55,13 @@ pub struct Feed {
     pub place: Place,
 }
 
-impl Feed {
+impl PsyncStream {
     /// A stream that begins at this place.
     pub fn new(node: Arc<dyn Host>, place: Place) -> Self {
         Self { id: place.id(node.store().log()), node, place }
     }
 
-    /// Finds the place of a follower that has `offset` bytes of the stream with this id.
+    /// Finds the place of a psync replica that has `offset` bytes of the stream with this id.
     ///
     /// # Errors
     /// Why it needs a new file.
@@ -69,25 +69,25 @@ impl Feed {
         const ELSEWHERE: End = End::NeedsFile("its place is not in this node's log");
         let log = node.store().log().clone();
         let is_usable = |place: &Place| place.offset <= offset && place.is_in_stream(id, &log);
-        let known = node.followers().places(id, node.store()).into_iter().filter(is_usable).max();
+        let known = node.psync_replicas().places(id, node.store()).into_iter().filter(is_usable).max();
         let place = known.filter(|_| node.store().is_complete()).ok_or(ELSEWHERE)?;
-        let (mut feed, end) = (Self { node, id: id.to_owned(), place }, log.positions().written_lsn());
-        while feed.place.offset < offset {
-            if feed.read(end, offset)?.is_empty() {
+        let (mut stream, end) = (Self { node, id: id.to_owned(), place }, log.positions().written_lsn());
+        while stream.place.offset < offset {
+            if stream.read(end, offset)?.is_empty() {
                 return Err(ELSEWHERE);
             }
         }
-        if feed.place.offset > offset {
+        if stream.place.offset > offset {
             return Err(ELSEWHERE);
         }
-        // What comes next is tried, or the follower would come back to the same obstacle for ever.
+        // What comes next is tried, or the psync replica would come back to the same obstacle for ever.
         loop {
-            let place = feed.place;
-            match feed.read(end, offset + 1) {
-                Ok(_) => return Ok(Self { place, ..feed }),
+            let place = stream.place;
+            match stream.read(end, offset + 1) {
+                Ok(_) => return Ok(Self { place, ..stream }),
                 Err(End::NewEpoch) => {
                     let lsn = log.read_records(place.lsn, 0, &mut Vec::new())?;
-                    feed = Self::new(feed.node, Place { offset, lsn });
+                    stream = Self::new(stream.node, Place { offset, lsn });
                 }
                 Err(end) => return Err(end),
             }
@@ -137,8 +137,8 @@ impl Feed {
         Ok(out)
     }
 
-    /// On a master: notes in the log that the follower has come to this place, for the other members of the
-    /// shard. Without the note the follower may need a new file after a failover, and nothing worse.
+    /// On a master: notes in the log that the psync replica has come to this place, for the other members of
+    /// the shard. Without the note the psync replica may need a new file after a failover, and nothing worse.
     pub fn write_note(&self, place: Place) {
         let (node, slot, now_ms) = (&self.node, SlotId::default(), platform::wall_clock_ms());
         // During a handover the log must not grow.
@@ -148,17 +148,17 @@ impl Feed {
         let mut scratch = Scratch::default();
         let mut data = node.store().lock(&[slot], now_ms, &mut scratch);
         data.select(DatabaseId::SYSTEM);
-        let key = |id: &str| format!("{FOLLOWER}{id}").into_bytes().into();
+        let key = |id: &str| format!("{PSYNC_NOTE}{id}").into_bytes().into();
         let mut others = data.visit(slot, notes);
         others.retain(|(id, _)| *id != self.id);
         others.sort_by_key(|(_, place)| std::cmp::Reverse(place.lsn));
-        for (id, _) in others.iter().skip(FOLLOWERS_MAX) {
+        for (id, _) in others.iter().skip(PSYNC_REPLICAS_MAX) {
             data.mutate_in(slot, &Mutation::Delete { key: key(id), reason: DeleteReason::Command });
         }
         let value = place.text().into_bytes().into();
         data.mutate_in(slot, &Mutation::SetString { key: key(&self.id), value, expiry: Expiry::Clear });
         if let Err(error) = data.commit().and_then(|lsn| node.store().log().submit(lsn)) {
-            tracing::warn!(%error, "a follower's place could not be noted in the log");
+            tracing::warn!(%error, "a psync replica's place could not be noted in the log");
         }
     }
 }

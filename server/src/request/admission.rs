@@ -1,4 +1,4 @@
-//! The checks before any lock: password and rights, subscriptions, MULTI, pauses.
+//! The checks before any lock: password and permissions, subscriptions, MULTI, pauses.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -61,7 +61,7 @@ pub(super) fn admit(
         }
     }
     if !session.login.needs_no_check() && !is_allowed_at_once(&session.login, call) {
-        check_rights(node, session, call)?;
+        check_permissions(node, session, call)?;
     }
     // A subscribed RESP2 client could not tell other replies from published messages.
     if session.protocol == Protocol::Resp2
@@ -118,16 +118,16 @@ fn check_serves(node: &Node, routes: &Routes, session: &Session) -> Result<(), S
 
 #[inline(never)]
 fn is_allowed_at_once(login: &Login, call: &Call<'_>) -> bool {
-    login.is_authenticated && !login.is_in_doubt && login.user.allows_at_once(call.id, call.spec, call.words)
+    login.is_authenticated && !login.is_in_doubt && login.user.allows_at_once(call.id, call.spec, call.args)
 }
 
 /// A queued command is checked for the database that the commands before it will have selected.
 #[inline(never)]
-fn check_rights(node: &Node, session: &mut Session, call: &Call<'_>) -> CommandResult {
+fn check_permissions(node: &Node, session: &mut Session, call: &Call<'_>) -> CommandResult {
     let selected = session.transaction.as_ref().and_then(|transaction| transaction.selected);
     permission::check(node, session, &call.subject(selected.unwrap_or(session.database())), Place::Request)?;
     if let (CommandId::Select, Some(transaction)) = (call.id, &mut session.transaction) {
-        transaction.selected = node.databases.parse_id(call.words[1]).ok().or(selected);
+        transaction.selected = node.databases.parse_id(call.args[1]).ok().or(selected);
     }
     Ok(())
 }
@@ -147,7 +147,7 @@ fn needs_coming_slot(node: &Node, routes: &Routes, session: &Session, call: &Cal
         Request { readonly_command: call.spec.has(Flag::Readonly), readonly_client: session.readonly };
     let slots = node.store.slots();
     call.keys()
-        .map(SlotId::of_key)
+        .map(SlotId::from_key)
         .any(|slot| route::waits_for_handover(routes, slot, request) || slots.is_undecided(slot))
 }
 
@@ -156,7 +156,7 @@ fn needs_coming_slot(node: &Node, routes: &Routes, session: &Session, call: &Cal
 #[cold]
 fn may_write(node: &Node, session: &Session, call: &Call<'_>) -> bool {
     let may_write = |call: &Call<'_>| match call.handler {
-        Handler::Script(command) if command.runs() => scripting::may_write(node, *command, call.words),
+        Handler::Script(command) if command.runs() => scripting::may_write(node, *command, call.args),
         _ => call.spec.has(Flag::Write) || is_unflagged_write(call.id),
     };
     runs_any(session, call, may_write)
@@ -166,8 +166,8 @@ fn may_write(node: &Node, session: &Session, call: &Call<'_>) -> bool {
 fn runs_any(session: &Session, call: &Call<'_>, is_such: impl Fn(&Call<'_>) -> bool) -> bool {
     match (&session.transaction, call.id) {
         (Some(transaction), CommandId::Exec) => transaction.queue.iter().any(|command| {
-            let words: SmallVec<[&[u8]; 8]> = command.arguments.iter().map(|word| &**word).collect();
-            is_such(&Call::new(command.id, command.id.spec_for(&words), &words))
+            let args: SmallVec<[&[u8]; 8]> = command.arguments.iter().map(|word| &**word).collect();
+            is_such(&Call::new(command.id, command.id.spec_for(&args), &args))
         }),
         _ => is_such(call),
     }

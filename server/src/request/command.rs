@@ -28,7 +28,7 @@ pub(super) fn run_alone(
     output: &mut Output,
     scratch: &mut RunScratch,
 ) -> Result<Outcome, Stop> {
-    let request = Request { call, queued: &[], needs: Needs::of_one(node, session, &call, scratch)? };
+    let request = Request { call, queued: &[], needs: Needs::for_one(node, session, &call, scratch)? };
     run_under_locks(
         node,
         session,
@@ -57,12 +57,11 @@ pub(super) fn run_blocking(
     // A blocked client whose request is run again goes on with the arguments that were settled at first
     // (XREAD … $).
     let settled = session.queue_position.as_ref().and_then(|position| position.arguments.clone());
-    let settled: Option<Vec<&[u8]>> =
-        settled.as_ref().map(|words| words.iter().map(|word| &**word).collect());
-    let call = Call { words: settled.as_deref().unwrap_or(call.words), ..call };
+    let settled: Option<Vec<&[u8]>> = settled.as_ref().map(|args| args.iter().map(|word| &**word).collect());
+    let call = Call { args: settled.as_deref().unwrap_or(call.args), ..call };
     // Created before the route is checked, so that a blocked client is notified of every change of roles
     // after that check.
-    scratch.turn.roles = node.peers().map(holdfast_replication::Handle::role_changes);
+    scratch.turn.roles = node.replication().map(holdfast_replication::Handle::role_changes);
     let outcome = run_alone(node, session, call, output, scratch);
     scratch.turn.roles = None;
     outcome
@@ -86,16 +85,16 @@ pub(super) fn run_call<'c>(
                     session.frozen_time_us = None;
                     if command.may_write() {
                         // MONITOR shows the script before the commands that it calls.
-                        node.show_to_monitors(call.words, session, false);
+                        node.show_to_monitors(call.args, session, false);
                     }
                 }
                 scripting::command(node, session, context, *command).map(|()| Next::Reply)
             }
             (Handler::Migrate, Within::Request, _) => migrate::command(node, session, context),
-            (Handler::Fill, Within::Request, _) => {
+            (Handler::Import, Within::Request, _) => {
                 import::command(node, session, context).map(|()| Next::Reply)
             }
-            (Handler::Migrate | Handler::Fill, ..) => Err(CommandError::NotInTransaction),
+            (Handler::Migrate | Handler::Import, ..) => Err(CommandError::NotInTransaction),
             (_, Within::Request, Some(sets)) => sets.run(node, session, call.id, context),
             _ => Err(CommandError::Partitioned),
         }

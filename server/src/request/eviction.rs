@@ -46,7 +46,7 @@ pub fn make_room(
     rng: &mut fastrand::Rng,
 ) -> bool {
     // The source of an import decides which keys there are.
-    if config.maxmemory_policy == MaxmemoryPolicy::Noeviction || node.store.slots().is_being_filled() {
+    if config.maxmemory_policy == MaxmemoryPolicy::Noeviction || node.store.slots().is_import_target() {
         return !node.is_over_memory(config) || !node.store.slots().are_open_to_commands();
     }
     let began_ms = platform::monotonic_ms();
@@ -176,7 +176,7 @@ mod tests {
         let test = TestNode::standalone();
         let (member, now_ms) = (Directory::new(SetId(1)).to_member(), platform::wall_clock_ms());
         let mut scratch = Scratch::default();
-        let mut data = test.node.store.lock(&[SlotId::of_key(b"{s}et")], now_ms, &mut scratch);
+        let mut data = test.node.store.lock(&[SlotId::from_key(b"{s}et")], now_ms, &mut scratch);
         let entries = SmallList::one((DIRECTORY_SCORE, member[..].into()));
         data.mutate(&Mutation::SortedSetAdd { key: b"{s}et"[..].into(), entries });
         data.commit().expect("the log takes it");

@@ -1,15 +1,15 @@
-//! FORMAT: HF.FILL, by which `holdfast import` makes this master the replica of a foreign one. While the node
-//! is being filled, only the import writes, nothing expires or is evicted, and no slot moves.
+//! FORMAT: HF.IMPORT, by which `holdfast import` makes this master the replica of a foreign one. While the
+//! node is being filled, only the import writes, nothing expires or is evicted, and no slot moves.
 //!
 //! The import's state is a hash `:fill` in slot 0 of the system's database. It is written in the same group
 //! of records as the data, so the master's successor knows exactly what has been applied.
 //!
 //! ```text
-//! phase     filling | broken: a batch was applied in part | switched | cancelled
+//! phase     importing | broken: a batch was applied in part | switched | cancelled
 //! run       names the process that may write
 //! source    what the operator has named
 //! summary   what the import has said at the switch
-//! at LANE   how far the import has come in one of its inputs, in its own words
+//! at STREAM   how far the import has come in one of its inputs, in its own words
 //! ```
 
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ use holdfast_storage::log::{KEY_BYTES_MAX, LogHealth};
 use holdfast_storage::mutation::{DeleteReason, Expiry, Mutation};
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::ValueRef;
-use holdfast_storage::{FILLING, is_note};
+use holdfast_storage::{IMPORT_NOTE, is_note};
 
 use crate::acl::lines::STORED_KEY;
 use crate::call::Call;
@@ -40,7 +40,7 @@ use crate::node::permission::{self, Place};
 use crate::{blocking, scripting};
 
 const STATE: &[u8] = b":fill";
-/// A source has at most one lane for each slot, and the import has a few of its own.
+/// A source has at most one stream for each slot, and the import has a few of its own.
 const FIELDS_MAX: usize = SLOT_COUNT as usize + 16;
 /// Most bytes of a field of the state, and of its value.
 const TEXT_BYTES_MAX: usize = 256 << 10;
@@ -62,14 +62,14 @@ fn field<'s>(state: &'s State, name: &str) -> &'s [u8] {
 }
 
 fn is_closed(state: &State) -> bool {
-    matches!(field(state, "phase"), b"filling" | b"broken")
+    matches!(field(state, "phase"), b"importing" | b"broken")
 }
 
 /// Checks that this run may write. It may mend a broken state only by starting over.
 fn check_run(state: &State, run: &[u8], may_be_broken: bool) -> CommandResult {
     match field(state, "phase") {
         b"cancelled" => Err(text("ERR The import was cancelled")),
-        _ if !is_closed(state) => Err(text("ERR This node is not being filled")),
+        _ if !is_closed(state) => Err(text("ERR This node is not the target of an import")),
         _ if field(state, "run") != run => Err(text("ERR Another holdfast import has taken over")),
         b"broken" if !may_be_broken => Err(text("STALE A batch was applied in part")),
         _ => Ok(()),
@@ -90,11 +90,11 @@ fn deletion(key: &[u8]) -> Mutation<'_> {
     Mutation::Delete { key: key.into(), reason: DeleteReason::Command }
 }
 
-/// Begins a state without lanes, and closes the node.
+/// Begins a state without streams, and closes the node.
 fn begin(data: &mut LockedSlots<'_>, run: &[u8], source: &[u8]) {
     note(data, &deletion(STATE));
-    set(data, &[(b"phase", b"filling"), (b"run", run), (b"source", source)]);
-    note(data, &Mutation::SetString { key: FILLING.into(), value: source.into(), expiry: Expiry::Clear });
+    set(data, &[(b"phase", b"importing"), (b"run", run), (b"source", source)]);
+    note(data, &Mutation::SetString { key: IMPORT_NOTE.into(), value: source.into(), expiry: Expiry::Clear });
 }
 
 /// The slots and names of all libraries of functions. All slots are held.
@@ -140,8 +140,8 @@ fn change<T>(
     done
 }
 
-/// HF.FILL BEGIN run source, APPLY …, RESTART run, END run summary, CANCEL, STATE. All but APPLY answer with
-/// the state's fields and values, and each may be repeated.
+/// HF.IMPORT BEGIN run source, APPLY …, RESTART run, END run summary, CANCEL, STATE. All but APPLY answer
+/// with the state's fields and values, and each may be repeated.
 pub fn command(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>) -> CommandResult {
     let (name, arguments) = (context.arguments[1].to_ascii_lowercase(), &context.arguments[2..]);
     if arguments.iter().take(4).any(|word| word.len() > TEXT_BYTES_MAX) {
@@ -184,7 +184,7 @@ fn change_phase(
         (b"begin", _) if is_closed(state) => {
             let source = String::from_utf8_lossy(source);
             return Err(text(format!(
-                "ERR This node is being filled from {source}; holdfast import --cancel ends that"
+                "ERR This node is importing from {source}; holdfast import --cancel ends that"
             )));
         }
         (b"begin", _) if node.store.slots().key_count() > 0 || !libraries(data).is_empty() => {
@@ -202,13 +202,13 @@ fn change_phase(
         (b"end", [run, summary]) => {
             check_run(state, run, false)?;
             set(data, &[(b"phase", b"switched"), (b"summary", summary)]);
-            note(data, &deletion(FILLING));
+            note(data, &deletion(IMPORT_NOTE));
         }
         (b"cancel", []) if is_closed(state) => {
             delete_everything(data);
             node.tracking.on_flush();
             set(data, &[(b"phase", b"cancelled")]);
-            note(data, &deletion(FILLING));
+            note(data, &deletion(IMPORT_NOTE));
         }
         (b"cancel", []) => {}
         _ => return Err(CommandError::Syntax),
@@ -232,22 +232,22 @@ impl<'c> Batch<'c> {
         let (mut batch, mut database, mut locks_all) = (Self::default(), DatabaseId::ZERO, false);
         while let [count, more @ ..] = rest {
             let count = usize::try_from(integer(count)?).ok().filter(|count| *count > 0);
-            let words;
-            (words, rest) =
+            let args;
+            (args, rest) =
                 count.and_then(|count| more.split_at_checked(count)).ok_or(CommandError::Syntax)?;
-            let (id, spec) = resolve(words)?;
-            let call = Call::new(id, spec, words);
+            let (id, spec) = resolve(args)?;
+            let call = Call::new(id, spec, args);
             if !session.login.needs_no_check() {
                 permission::check(node, session, &call.subject(database), Place::Exec)?;
             }
             match *call.handler {
-                _ if id == CommandId::Select => database = node.databases.parse_id(words[1])?,
+                _ if id == CommandId::Select => database = node.databases.parse_id(args[1])?,
                 _ if id == CommandId::Function
                     && spec.has(Flag::Write)
                     && rest.is_empty()
                     && batch.calls.is_empty() =>
                 {
-                    batch.function = Some(words);
+                    batch.function = Some(args);
                 }
                 Handler::Data(run)
                 | Handler::Patterns(run)
@@ -260,8 +260,8 @@ impl<'c> Batch<'c> {
                         return Err(CommandError::too_long("a key", KEY_BYTES_MAX));
                     }
                     locks_all |= matches!(call.handler, Handler::AllSlots(_))
-                        || call.handler.may_lock_more_slots(words);
-                    batch.slots.extend(call.keys().map(SlotId::of_key));
+                        || call.handler.may_lock_more_slots(args);
+                    batch.slots.extend(call.keys().map(SlotId::from_key));
                     batch.calls.push((database, call, run));
                 }
                 _ => return Err(text(format!("ERR An import cannot run '{}'", spec.name))),
@@ -304,12 +304,14 @@ fn run(call: &Call<'_>, handler: DataHandler, mut context: DataContext<'_, '_>) 
     done
 }
 
-/// HF.FILL APPLY run lane from to [count word …]…: if the lane is at `from`, runs the commands, and the lane
-/// is at `to`. Answers with the replies of the commands that only read.
+/// HF.IMPORT APPLY run stream from to [count word …]…: if the stream is at `from`, runs the commands, and the
+/// stream is at `to`. Answers with the replies of the commands that only read.
 fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>) -> CommandResult {
     let arguments = context.arguments;
-    let [_, _, run_name, lane, from, to, commands @ ..] = arguments else { return Err(CommandError::Syntax) };
-    let (batch, lane) = (Batch::read(node, session, commands)?, [b"at ", *lane].concat());
+    let [_, _, run_name, stream, from, to, commands @ ..] = arguments else {
+        return Err(CommandError::Syntax);
+    };
+    let (batch, stream) = (Batch::read(node, session, commands)?, [b"at ", *stream].concat());
     if !node.store.log().has_space_for(commands.iter().map(|word| word.len() as u64).sum()) {
         return Err(CommandError::misconf(&LogHealth::NoSpace));
     }
@@ -320,28 +322,28 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
     }
     // `false`: the batch was applied before, and the answer was lost.
     let is_due = |state: &State| {
-        // After the switch the import may still move a lane, to note that its hook has run.
+        // After the switch the import may still move a stream, to note that its hook has run.
         if !(commands.is_empty() && field(state, "phase") == b"switched" && field(state, "run") == *run_name)
         {
             check_run(state, run_name, commands.is_empty())?;
         }
-        match state.get(&lane).map_or(&[][..], Vec::as_slice) {
+        match state.get(&stream).map_or(&[][..], Vec::as_slice) {
             at if at == *from && state.len() < FIELDS_MAX => Ok(true),
             at if at == *to => Ok(false),
-            at => Err(text(format!("STALE The lane is at '{}'", at.escape_ascii()))),
+            at => Err(text(format!("STALE The stream is at '{}'", at.escape_ascii()))),
         }
     };
     let (mut replies, mut count, protocol) = (Vec::new(), 0, session.protocol);
-    // It may be run again if the node ends before the lane has moved. That changes nothing.
-    if let Some(words) = batch.function
+    // It may be run again if the node ends before the stream has moved. That changes nothing.
+    if let Some(args) = batch.function
         && change(node, context.data, &batch.slots, |_, state| is_due(state))?
     {
         scripting::functions::refresh(node);
-        let is_gone = || !node.libraries.now().libraries.contains_key(&*String::from_utf8_lossy(words[2]));
-        if !(is(words[1], "DELETE") && is_gone()) {
+        let is_gone = || !node.libraries.now().libraries.contains_key(&*String::from_utf8_lossy(args[2]));
+        if !(is(args[1], "DELETE") && is_gone()) {
             let (reply, databases) = (ReplyWriter::new(&mut replies, protocol), node.databases);
             let mut inner =
-                DataContext { arguments: words, data: context.data, reply, rng: context.rng, databases };
+                DataContext { arguments: args, data: context.data, reply, rng: context.rng, databases };
             scripting::functions::manage(node, None, &mut inner)?;
             replies.clear();
         }
@@ -359,7 +361,7 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
             let (reply, databases) =
                 (ReplyWriter::new(&mut replies, protocol), Databases { in_cluster, ..node.databases });
             if let Err(error) =
-                run(call, *handler, DataContext { arguments: call.words, data, reply, rng, databases })
+                run(call, *handler, DataContext { arguments: call.args, data, reply, rng, databases })
             {
                 set(data, &[(b"phase", b"broken")]);
                 let (name, key) = (call.spec.name, call.keys().next().unwrap_or_default().escape_ascii());
@@ -376,7 +378,7 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
                 false => count += 1,
             }
         }
-        set(data, &[(&lane, to)]);
+        set(data, &[(&stream, to)]);
         Ok(())
     })?;
     context.reply.array(count);
@@ -394,26 +396,26 @@ mod tests {
         let mut client = test.client();
         for (command, expected) in [
             ("SET k v", "OK"),
-            ("HF.FILL BEGIN one there", "ERR This node is not empty"),
+            ("HF.IMPORT BEGIN one there", "ERR This node is not empty"),
             ("FLUSHALL", "OK"),
-            ("HF.FILL BEGIN one there", "phase filling"),
-            ("SET k v", "READONLY this node is being filled from there"),
-            ("HF.FILL BEGIN two elsewhere", "ERR This node is being filled from there"),
-            ("HF.FILL APPLY one 0  a 2 INCR n 2 INCR m", ""),
-            ("HF.FILL APPLY one 0  a 2 INCR n 2 INCR m", ""),
-            ("HF.FILL APPLY one 0 b c 2 INCR n", "STALE"),
-            ("HF.FILL APPLY one 0 a b 2 INCR n 1 SHUTDOWN", "ERR An import cannot run 'shutdown'"),
-            ("HF.FILL BEGIN two there", "at 0 a"),
-            ("HF.FILL APPLY one 0 a b 2 INCR n", "ERR Another holdfast import has taken over"),
+            ("HF.IMPORT BEGIN one there", "phase filling"),
+            ("SET k v", "READONLY this node is importing from there"),
+            ("HF.IMPORT BEGIN two elsewhere", "ERR This node is importing from there"),
+            ("HF.IMPORT APPLY one 0  a 2 INCR n 2 INCR m", ""),
+            ("HF.IMPORT APPLY one 0  a 2 INCR n 2 INCR m", ""),
+            ("HF.IMPORT APPLY one 0 b c 2 INCR n", "STALE"),
+            ("HF.IMPORT APPLY one 0 a b 2 INCR n 1 SHUTDOWN", "ERR An import cannot run 'shutdown'"),
+            ("HF.IMPORT BEGIN two there", "at 0 a"),
+            ("HF.IMPORT APPLY one 0 a b 2 INCR n", "ERR Another holdfast import has taken over"),
             ("GET n", "1"),
-            ("HF.FILL APPLY two 0 a b 2 INCR n 3 SADD n x", "ERR 'sadd' has failed for the key \"n\""),
-            ("HF.FILL APPLY two 0 a b 2 INCR n", "STALE"),
-            ("HF.FILL END two done", "STALE"),
-            ("HF.FILL RESTART two", "phase filling"),
+            ("HF.IMPORT APPLY two 0 a b 2 INCR n 3 SADD n x", "ERR 'sadd' has failed for the key \"n\""),
+            ("HF.IMPORT APPLY two 0 a b 2 INCR n", "STALE"),
+            ("HF.IMPORT END two done", "STALE"),
+            ("HF.IMPORT RESTART two", "phase filling"),
             ("DBSIZE", "0"),
-            ("HF.FILL END two done", "phase switched"),
+            ("HF.IMPORT END two done", "phase switched"),
             ("SET k v", "OK"),
-            ("HF.FILL CANCEL", "phase switched"),
+            ("HF.IMPORT CANCEL", "phase switched"),
             ("GET k", "v"),
         ] {
             let reply = client.call(command).replace(['[', ']', ',', '"'], "");
@@ -430,10 +432,10 @@ mod tests {
         let test = TestNode::standalone();
         let (mut client, mut worker) = (test.client(), test.client());
         let _blocked = worker.request("BLPOP jobs 0");
-        client.call("HF.FILL BEGIN run there");
-        client.call("HF.FILL APPLY run 0  a 3 RPUSH jobs a 8 XADD s IDMP p i 1-1 f v 10 XADD s MAXLEN = 1 LIMIT 100 2-1 f v");
+        client.call("HF.IMPORT BEGIN run there");
+        client.call("HF.IMPORT APPLY run 0  a 3 RPUSH jobs a 8 XADD s IDMP p i 1-1 f v 10 XADD s MAXLEN = 1 LIMIT 100 2-1 f v");
         assert_eq!([client.call("LLEN jobs"), client.call("XLEN s")], ["1", "1"]);
-        client.call("HF.FILL END run done");
+        client.call("HF.IMPORT END run done");
         assert_eq!(client.call("XADD s IDMP p i * f v"), "1-1");
     }
 
@@ -441,12 +443,12 @@ mod tests {
     fn a_key_whose_time_is_over_here_stays_until_the_source_has_decided() {
         let test = TestNode::standalone();
         let mut client = test.client();
-        client.call("HF.FILL BEGIN run there");
-        client.call("HF.FILL APPLY run 0  a 5 SET n 7 PXAT 5 5 XADD s 1-1 f v 3 PEXPIREAT s 5");
+        client.call("HF.IMPORT BEGIN run there");
+        client.call("HF.IMPORT APPLY run 0  a 5 SET n 7 PXAT 5 5 XADD s 1-1 f v 3 PEXPIREAT s 5");
         assert_eq!((client.call("EXISTS n s"), test.node.may_expire()), ("0".to_owned(), false));
-        client.call("HF.FILL APPLY run 0 a b 2 INCR n 2 PERSIST n 5 XADD s 2-1 f v 2 PERSIST s");
+        client.call("HF.IMPORT APPLY run 0 a b 2 INCR n 2 PERSIST n 5 XADD s 2-1 f v 2 PERSIST s");
         assert_eq!([client.call("GET n"), client.call("XLEN s")], ["8", "2"]);
-        client.call("HF.FILL CANCEL");
+        client.call("HF.IMPORT CANCEL");
         assert_eq!([client.call("DBSIZE"), client.call("SET k v")], ["0", "OK"]);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! | step | where |
 //! |---|---|
-//! | admitted: password and rights, subscriptions, MULTI, pauses | `admission.rs` |
+//! | admitted: password and permissions, subscriptions, MULTI, pauses | `admission.rs` |
 //! | may run: route, memory, disk, whether this node may write | `needs.rs` |
 //! | slots locked, still valid, called, blocked clients served, committed, told to others, gated | `under_locks.rs`, top to bottom |
 //! | counted, or refused, or taken back to be tried again | [`run_request`], `retry.rs` |
@@ -35,7 +35,7 @@ mod admission;
 pub mod reply_gate;
 /// From the locks to the gated reply.
 mod under_locks;
-/// FORMAT: HF.FILL, by which an import fills this node.
+/// FORMAT: HF.IMPORT, by which an import fills this node.
 pub(crate) mod import;
 /// One command.
 mod command;
@@ -68,7 +68,7 @@ use reply_gate::Output;
 pub fn run_request(
     node: &Arc<Node>,
     session: &mut Session,
-    words: Arguments<'_>,
+    args: Arguments<'_>,
     output: &mut Output,
     scratch: &mut RunScratch,
 ) -> Outcome {
@@ -79,8 +79,8 @@ pub fn run_request(
     (scratch.turn.is_called, scratch.turn.shown_lsn) = (false, Lsn::ZERO);
     let mut found = None;
     let result =
-        scratch.last_name.resolve(words).map_err(Stop::from).and_then(|(id, spec)| {
-            run(node, session, found.insert(Call::new(id, spec, words)), output, scratch)
+        scratch.last_name.resolve(args).map_err(Stop::from).and_then(|(id, spec)| {
+            run(node, session, found.insert(Call::new(id, spec, args)), output, scratch)
         });
     let is_refused = result.is_err();
     let mut outcome = match result {
@@ -91,7 +91,7 @@ pub fn run_request(
         }
         Err(Stop::Refused(error)) => {
             output.truncate(start);
-            refuse(node, session, words, &error, output, &scratch.turn)
+            refuse(node, session, args, &error, output, &scratch.turn)
         }
         // It leaves no trace.
         Err(stop) => {
@@ -105,7 +105,7 @@ pub fn run_request(
                 Err(_) if session.info.is_of_service_port => return Outcome::Close,
                 Err(error) => {
                     scratch.turn.is_called = false;
-                    refuse(node, session, words, &error, output, &scratch.turn)
+                    refuse(node, session, args, &error, output, &scratch.turn)
                 }
             }
         }
@@ -153,7 +153,7 @@ fn run(
     scratch.turn.tally.switch_to(call, node, session, now_ms);
     if let Admitted::Queue = admit(node, session, call, scratch)? {
         session.info.last_command_at_ms.store(now_ms, Ordering::Relaxed);
-        transaction::queue(session, call.id, call.words, scratch.config.load())?;
+        transaction::queue(session, call.id, call.args, scratch.config.load())?;
         ReplyWriter::new(&mut output.bytes, session.protocol).simple("QUEUED");
         output.gate_in_order();
         return Ok(Outcome::Done);
@@ -168,7 +168,7 @@ fn run(
             let mut reply = ReplyWriter::new(&mut output.bytes, session.protocol);
             reply.array(2);
             reply.bulk(b"pong");
-            reply.bulk(call.words.get(1).copied().unwrap_or_default());
+            reply.bulk(call.args.get(1).copied().unwrap_or_default());
             output.gate_in_order();
             Ok(Outcome::Done)
         }
@@ -213,13 +213,13 @@ fn count_call(
 fn refuse(
     node: &Arc<Node>,
     session: &mut Session,
-    words: Arguments<'_>,
+    args: Arguments<'_>,
     error: &CommandError,
     output: &mut Output,
     turn: &Turn,
 ) -> Outcome {
     // A command with wrong arguments is counted under its name.
-    let row = CommandId::lookup(words[0]).map(|id| RowNumber::of(id, id.spec_for(words)));
+    let row = CommandId::lookup(args[0]).map(|id| RowNumber::of(id, id.spec_for(args)));
     let Turn { is_called: was_called, shown_lsn, .. } = *turn;
     session.info.note_activity();
     let mut reply = ReplyWriter::new(&mut output.bytes, session.protocol);

@@ -53,7 +53,7 @@ impl Needs {
     /// # Errors
     /// MOVED, CLUSTERDOWN, READONLY, NOREPLICAS, OOM, MISCONF
     #[inline(always)]
-    pub fn of_one(
+    pub fn for_one(
         node: &Node,
         session: &Session,
         call: &Call<'_>,
@@ -103,15 +103,15 @@ impl Needs {
     }
 
     /// For WATCH of keys that were routed here.
-    pub fn of_watch(routed: Routed) -> Self {
+    pub fn for_watch(routed: Routed) -> Self {
         Self { routed, reads: Reads::OnlyWatches, writes: false, locks_more: false, visits_slots: false }
     }
 
     /// Checks the commands of a transaction, each as if it ran alone, and makes room for all of them.
     ///
     /// # Errors
-    /// As [`Self::of_one`], and CROSSSLOT.
-    pub fn of_all(
+    /// As [`Self::for_one`], and CROSSSLOT.
+    pub fn for_all(
         node: &Node,
         session: &Session,
         calls: &[Call<'_>],
@@ -120,7 +120,7 @@ impl Needs {
         let RunScratch { slots, rng, ids, config, routes, .. } = scratch;
         let (config, mut all) = (config.load(), SmallVec::<[SlotId; 4]>::new());
         let mut channel_slots = SmallVec::<[SlotId; 4]>::new();
-        let mut needs = Self::of_watch(Routed::ANYWHERE);
+        let mut needs = Self::for_watch(Routed::ANYWHERE);
         for call in calls {
             needs.routed.check_unmoved(routes)?;
             let routed = check_queued(node, session, call, ids, routes.as_ref(), config)?;
@@ -148,7 +148,7 @@ impl Needs {
             ids.extend(SlotId::all());
         } else {
             ids.extend(
-                all.into_iter().chain(session.watching.keys.iter().map(|(_, key)| SlotId::of_key(key))),
+                all.into_iter().chain(session.watching.keys.iter().map(|(_, key)| SlotId::from_key(key))),
             );
             ids.sort_unstable();
             ids.dedup();
@@ -158,15 +158,15 @@ impl Needs {
 
     /// Adds what a command needs besides its slots. A function is compiled now, while no slot is held.
     fn add(&mut self, node: &Node, call: &Call<'_>) {
-        let Call { spec, handler, words, .. } = *call;
+        let Call { spec, handler, args, .. } = *call;
         if let Handler::Script(ScriptCommand::Call { .. }) = handler {
-            scripting::functions::prepare(node, words);
+            scripting::functions::prepare(node, args);
         }
         self.writes |= spec.has(Flag::Write) || handler.runs_writing_script() && !node.is_replica();
         self.visits_slots |= matches!(handler, Handler::SlotBySlot(_)) || call.id == CommandId::Clusterscan;
-        self.locks_more |= handler.may_lock_more_slots(words)
+        self.locks_more |= handler.may_lock_more_slots(args)
             && (!node.is_sharded()
-                || matches!(handler, Handler::Script(_)) && node.scripts.may_use_several_slots(words));
+                || matches!(handler, Handler::Script(_)) && node.scripts.may_use_several_slots(args));
     }
 
     /// Refuses KEYS and SCAN on a master while the cluster is down, because another node may have replaced

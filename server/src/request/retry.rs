@@ -16,7 +16,7 @@ use crate::platform;
 const TRY_AGAIN_MS: u64 = 2;
 /// How long a request is tried again, besides the time that a script may take. It is much longer than a
 /// handover or an election.
-const PATIENCE_MS: u64 = 30_000;
+const TIMEOUT_MS: u64 = 30_000;
 
 /// What a request that has stopped waits for before its next try.
 ///
@@ -32,9 +32,9 @@ pub(super) fn delay(stop: Stop, session: &mut Session, config: &Config) -> Comma
         }
         Stop::TryAgain => {
             let now_ms = platform::monotonic_ms();
-            let patience_ms =
-                PATIENCE_MS.saturating_add(config.busy_reply_threshold.max(config.script_rollback_threshold));
-            if now_ms < *session.retry_deadline_ms.get_or_insert(now_ms.saturating_add(patience_ms)) {
+            let timeout_ms =
+                TIMEOUT_MS.saturating_add(config.busy_reply_threshold.max(config.script_rollback_threshold));
+            if now_ms < *session.retry_deadline_ms.get_or_insert(now_ms.saturating_add(timeout_ms)) {
                 return Ok(Box::pin(platform::sleep_ms(TRY_AGAIN_MS)));
             }
             let text = "TRYAGAIN The request has waited too long for a slot or for this node's role, and has not run";

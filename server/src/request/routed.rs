@@ -62,9 +62,9 @@ pub(super) fn check_route(
     let mut longest_key = 0;
     let mut add = |key: &[u8]| {
         longest_key = longest_key.max(key.len());
-        ids.push(SlotId::of_key(key));
+        ids.push(SlotId::from_key(key));
     };
-    match call.words {
+    match call.args {
         [_, key, ..] if spec.has(Flag::OneKey) => add(key),
         _ => call.keys().for_each(add),
     }
@@ -107,7 +107,7 @@ pub(super) fn check_route(
                     OnOwnPort::Refuses(why) => Err(CommandError::Text(why.into()).into()),
                 };
             }
-            if call.id == CommandId::Clusterscan && call.words[1] == FIRST_CURSOR.as_bytes() {
+            if call.id == CommandId::Clusterscan && call.args[1] == FIRST_CURSOR.as_bytes() {
                 ids.clear();
                 return Ok(Routed::ANYWHERE);
             }

@@ -90,7 +90,7 @@ impl RunScratch {
         self.turn.clock.begin();
     }
 
-    /// Gives the client its user's newest rights. Once at the beginning of a turn is enough, because the
+    /// Gives the client its user's newest permissions. Once at the beginning of a turn is enough, because the
     /// turn's requests were sent before that. `false`: the connection is to be closed.
     #[inline]
     pub fn follow_users(&self, node: &Node, session: &mut Session) -> bool {

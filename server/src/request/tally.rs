@@ -77,7 +77,7 @@ impl Tally {
 #[inline]
 pub(super) fn show_to_monitors(node: &Node, session: &Session, call: &Call<'_>) {
     if node.monitors.has_any() && !call.spec.has(Flag::SkipMonitor) && !call.spec.has(Flag::Admin) {
-        node.show_to_monitors(call.words, session, false);
+        node.show_to_monitors(call.args, session, false);
     }
 }
 
@@ -93,7 +93,7 @@ pub(super) fn note_cost(
     const MILLISECOND: u64 = 1_000_000;
     node.note_cost(
         call.id,
-        &Cost { words: call.words, nanoseconds, reply_bytes: reply_bytes as u64 },
+        &Cost { args: call.args, nanoseconds, reply_bytes: reply_bytes as u64 },
         &session.info,
     );
     if nanoseconds >= MILLISECOND {

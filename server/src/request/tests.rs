@@ -104,8 +104,8 @@ fn a_request_is_slow_from_the_thresholds_on() {
 #[test]
 fn keys_are_watched_only_where_they_are_served() {
     let cluster = TestNode::cluster();
-    let peers = cluster.node.peers().expect("a cluster");
-    let (watched, other) = (SlotId::of_key(b"k"), SlotId::of_key(b"other"));
+    let peers = cluster.node.replication().expect("a cluster");
+    let (watched, other) = (SlotId::from_key(b"k"), SlotId::from_key(b"other"));
     // The request may be checked only after the change. Then it is tried again.
     let is_repeated = (0..20).any(|_| {
         let mut scratch = Scratch::default();
@@ -134,8 +134,8 @@ fn keys_are_watched_only_where_they_are_served() {
 #[test]
 fn a_request_is_routed_by_what_is_known_when_it_runs_and_not_when_its_turn_began() {
     let cluster = TestNode::cluster();
-    let peers = cluster.node.peers().expect("a cluster");
-    let (slot, me) = (SlotId::of_key(b"k"), peers.view().routes.me);
+    let peers = cluster.node.replication().expect("a cluster");
+    let (slot, me) = (SlotId::from_key(b"k"), peers.view().routes.me);
     let slots = vec![SlotRange { first: slot, last: slot }];
     let make = |change: Change, is_served: bool| {
         block_on(peers.propose(change)).expect("the change is possible");
@@ -163,7 +163,7 @@ fn a_script_that_names_no_key_is_run_again_until_its_slot_has_been_handed_over()
         "return{redis.pcall('INCR','count'),'done'}",
     ];
     let cluster = TestNode::cluster();
-    let (slots, slot) = (cluster.node.store.slots(), SlotId::of_key(b"count"));
+    let (slots, slot) = (cluster.node.store.slots(), SlotId::from_key(b"count"));
     let mut client = cluster.client();
     let mut run = 0;
     for script in SCRIPTS {
@@ -363,7 +363,7 @@ fn a_script_in_a_cluster_may_call_commands_that_visit_no_slot() {
 #[test]
 fn monitor_shows_a_script_once_that_is_run_again() {
     let cluster = TestNode::cluster();
-    let (slots, slot) = (cluster.node.store.slots(), SlotId::of_key(b"count"));
+    let (slots, slot) = (cluster.node.store.slots(), SlotId::from_key(b"count"));
     let (mut client, monitor) = (cluster.client(), cluster.client().session.info);
     cluster.node.monitors.add(&monitor);
     let script = "EVAL return(redis.call('INCR','count')) 0";

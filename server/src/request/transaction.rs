@@ -129,7 +129,7 @@ fn watch(
         return Err(CommandError::Text(text.into()).into());
     }
     let routed = check_route(node, session, &call, &mut scratch.ids, scratch.routes.as_ref())?;
-    let request = Request { call, queued: &[], needs: Needs::of_watch(routed) };
+    let request = Request { call, queued: &[], needs: Needs::for_watch(routed) };
     run_under_locks(node, session, request, output, scratch, |session, Request { call, .. }, context, _| {
         let (data, watching) = (&mut *context.data, &mut session.watching);
         call.expire_keys(node, data);
@@ -190,12 +190,12 @@ fn exec_queue(
     output: &mut Output,
     scratch: &mut RunScratch,
 ) -> Result<Outcome, Stop> {
-    let words: Vec<SmallVec<[&[u8]; 8]>> =
+    let args: Vec<SmallVec<[&[u8]; 8]>> =
         queue.iter().map(|command| command.arguments.iter().map(|word| &**word).collect()).collect();
     let to_call =
-        |(command, words): (&QueuedCommand, _)| Call::new(command.id, command.id.spec_for(words), words);
+        |(command, args): (&QueuedCommand, _)| Call::new(command.id, command.id.spec_for(args), args);
     let queued: SmallVec<[Call<'_>; 8]> =
-        queue.iter().zip(words.iter().map(|words| &words[..])).map(to_call).collect();
+        queue.iter().zip(args.iter().map(|args| &args[..])).map(to_call).collect();
     let is_allowed = |call: &Call<'_>| session.login.user.check(&call.subject(session.database())).is_ok();
     if cluster::exec::is_cluster_only(node, queue)
         && !session.info.is_of_service_port
@@ -206,7 +206,7 @@ fn exec_queue(
         let point = ReplyPoint { lsn: Lsn::ZERO, era: node.store.log().positions().era() };
         return Ok(Outcome::later(reply, call.row(), point, false));
     }
-    let request = Request { call, queued: &queued, needs: Needs::of_all(node, session, &queued, scratch)? };
+    let request = Request { call, queued: &queued, needs: Needs::for_all(node, session, &queued, scratch)? };
     run_under_locks(node, session, request, output, scratch, |session, request, context, turn| {
         // Checked while the slots are locked, so that no watched key can change between this check and the
         // commands.
@@ -247,7 +247,7 @@ fn run_each<'c>(
     let limit = GroupLimit { request_bytes: written_bytes(calls) };
     // A replica cannot apply its master's newer changes while the transaction holds the slots, nor become
     // master.
-    let patience_ns = if node.is_replica() { config.replica_lag_max * 1_000_000 / 4 } else { u64::MAX };
+    let timeout_ns = if node.is_replica() { config.replica_lag_max * 1_000_000 / 4 } else { u64::MAX };
     let (began_ns, mut after_all) = (turn.clock.now_ns, Next::Reply);
     let selected = session.database();
     session.frozen_time_us = None;
@@ -256,7 +256,7 @@ fn run_each<'c>(
         let (started_ns, start, looked_up) =
             (turn.clock.now_ns, context.reply.position(), context.data.lookups());
         turn.tally.switch_to(call, node, session, context.data.now_ms());
-        let may_run = match started_ns.saturating_sub(began_ns) > patience_ns {
+        let may_run = match started_ns.saturating_sub(began_ns) > timeout_ns {
             true => Err(CommandError::OwnLimit(
                 "ERR the transaction ran for longer than a replica may hold back its master's changes, a quarter of replica-lag-max".into(),
             )),

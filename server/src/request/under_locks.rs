@@ -89,7 +89,7 @@ pub(super) fn run_under_locks(
     node.tracking.begin_request(session.info.id);
     let reply = ReplyWriter::new(&mut output.bytes, session.protocol).with_output_limit(bytes_max);
     let mut context =
-        DataContext { arguments: call.words, data: &mut data, reply, rng, databases: node.databases };
+        DataContext { arguments: call.args, data: &mut data, reply, rng, databases: node.databases };
     turn.is_called = true;
     let mut next = work(session, &request, &mut context, turn);
     let bytes_max = context.reply.bytes_max();
@@ -104,7 +104,7 @@ pub(super) fn run_under_locks(
     let blocked = match (&next, call.handler) {
         (Ok(Next::Blocked), Handler::Blocking(command)) => {
             let (keys, roles) = (call.key_indexes(), turn.roles.take());
-            Some(BlockedRequest::begin(node, session, command, call.words, keys, &mut data, roles)?)
+            Some(BlockedRequest::begin(node, session, command, call.args, keys, &mut data, roles)?)
         }
         _ => None,
     };
@@ -169,7 +169,7 @@ fn roll_back(
         // A script can choose the text of its error.
         let (client, why) = (session.info.id, error.to_string().chars().take(200).collect::<String>());
         if let Err(failure) = node.store.roll_back(data) {
-            // Memory may have the only sound copy of these slots, so ending the process would lose more.
+            // Memory may have the only valid copy of these slots, so ending the process would lose more.
             tracing::error!(client, why, %failure, "a transaction or script cannot be rolled back: its first changes stay");
             let text = format!(
                 "ERR the changes so far stay, because they cannot be rolled back ({failure}). The request was stopped by: {error}"

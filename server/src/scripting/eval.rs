@@ -75,7 +75,7 @@ pub fn run(
     } else {
         (vm::with(node, |vm| Ok(vm.name_of(&node.scripts, name)))?, name)
     };
-    let (flags, _) = ScriptFlags::of_script(text)?;
+    let (flags, _) = ScriptFlags::from_script(text)?;
     run_limited(node, session, context, flags, read_only, None, |calls| {
         vm::with(node, |vm| vm.run(&sha, text, operands, calls))
     })
@@ -87,7 +87,7 @@ pub fn run(
 /// When its flags are not valid or its text does not compile. It is not kept then.
 fn load(node: &Node, text: &[u8]) -> CommandResult<Sha> {
     let sha = Sha::of(text);
-    ScriptFlags::of_script(text)?;
+    ScriptFlags::from_script(text)?;
     vm::with(node, |vm| vm.compile(&sha, text).map(drop))?;
     node.scripts.keep_loaded(sha, text);
     Ok(sha)

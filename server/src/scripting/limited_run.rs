@@ -82,10 +82,10 @@ fn time_limits(node: &Node, config: &Config) -> [TimeLimit; 2] {
     let busy = TimeLimit { ms: config.busy_reply_threshold, setting: "busy-reply-threshold" };
     // While a script holds slots on a replica, the master's newer changes wait for it, and so does a failover
     // to this node.
-    let patience_ms = if node.is_replica() { config.replica_lag_max / 4 } else { 0 };
+    let timeout_ms = if node.is_replica() { config.replica_lag_max / 4 } else { 0 };
     let reading = match busy.ms {
-        ms if patience_ms > 0 && (ms == 0 || ms > patience_ms) => TimeLimit {
-            ms: patience_ms,
+        ms if timeout_ms > 0 && (ms == 0 || ms > timeout_ms) => TimeLimit {
+            ms: timeout_ms,
             setting: "a replica may hold back its master's changes, a quarter of replica-lag-max",
         },
         _ => busy,

@@ -161,11 +161,11 @@ pub fn load(lua: &Lua, call: (Function, Function, Function)) -> mlua::Result<(bo
 ///
 /// # Safety
 /// There are two places on the stack. An error skips the caller's destructors.
-unsafe fn push_strings(state: *mut lua_State, words: &[&[u8]]) {
+unsafe fn push_strings(state: *mut lua_State, args: &[&[u8]]) {
     // SAFETY: as the caller promises; slices need no dropping.
     unsafe {
-        ffi::lua_createtable(state, words.len() as c_int, 0);
-        for (index, word) in (1..).zip(words) {
+        ffi::lua_createtable(state, args.len() as c_int, 0);
+        for (index, word) in (1..).zip(args) {
             push_string(state, word);
             ffi::lua_rawseti(state, -2, index);
         }
@@ -254,12 +254,12 @@ fn call_words(state: *mut lua_State, calls: &mut RedisCalls<'_, '_, '_>) -> bool
         Number(Range<usize>),
     }
     let (mut bytes, mut numbers) = (0, SmallVec::<[u8; 32]>::new());
-    let mut words = SmallVec::<[Word<'_>; 8]>::new();
+    let mut args = SmallVec::<[Word<'_>; 8]>::new();
     // SAFETY: none of the functions called on the state raises an error. The words stay on the stack until
     // this function's caller returns to Lua.
     unsafe {
         for index in 1..=ffi::lua_gettop(state) {
-            words.push(match ffi::lua_type(state, index) {
+            args.push(match ffi::lua_type(state, index) {
                 ffi::LUA_TSTRING => Word::Text(string_at(state, index)),
                 ffi::LUA_TNUMBER => {
                     let start = numbers.len();
@@ -268,7 +268,7 @@ fn call_words(state: *mut lua_State, calls: &mut RedisCalls<'_, '_, '_>) -> bool
                 }
                 _ => return calls.refuse("ERR Lua redis lib command arguments must be strings or integers"),
             });
-            if let Some(Word::Text(text)) = words.last() {
+            if let Some(Word::Text(text)) = args.last() {
                 bytes += text.len();
             }
             if bytes > ARGUMENT_BYTES_MAX {
@@ -280,7 +280,7 @@ fn call_words(state: *mut lua_State, calls: &mut RedisCalls<'_, '_, '_>) -> bool
             }
         }
     }
-    let texts: SmallVec<[&[u8]; 8]> = words
+    let texts: SmallVec<[&[u8]; 8]> = args
         .iter()
         .map(|word| match word {
             Word::Text(text) => *text,

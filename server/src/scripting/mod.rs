@@ -59,13 +59,13 @@ pub fn may_write(node: &Node, command: ScriptCommand, request: Arguments<'_>) ->
 /// a slot.
 pub fn says_that_it_writes(node: &Node, call: &Call<'_>) -> bool {
     let Handler::Script(command) = call.handler else { return false };
-    flags_of(node, *command, call.words).is_some_and(|flags| !flags.no_writes)
+    flags_of(node, *command, call.args).is_some_and(|flags| !flags.no_writes)
 }
 
 /// The flags of the script or function that a request runs; `None`: it has none, or is not known.
 fn flags_of(node: &Node, command: ScriptCommand, request: Arguments<'_>) -> Option<ScriptFlags> {
     let name = request.get(1).copied().unwrap_or_default();
-    let of_text = |text: &[u8]| ScriptFlags::of_script(text).ok().and_then(|(flags, _)| flags);
+    let of_text = |text: &[u8]| ScriptFlags::from_script(text).ok().and_then(|(flags, _)| flags);
     match command {
         ScriptCommand::Run { by_sha: false, .. } => of_text(name),
         ScriptCommand::Run { by_sha: true, .. } => {

@@ -107,10 +107,10 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
 
     /// Runs a command. [`Self::output`] has its encoded reply then, which may be an error that the command
     /// wrote itself. `false`: the command was refused or failed, and the output has the text of the error.
-    pub fn call(&mut self, words: Arguments<'_>) -> bool {
+    pub fn call(&mut self, args: Arguments<'_>) -> bool {
         self.is_called = false;
         let running = self.running;
-        let Err(error) = running.run_command(|| self.run(words)) else { return true };
+        let Err(error) = running.run_command(|| self.run(args)) else { return true };
         let (stats, text) = (&self.node.stats, error.to_string());
         if error == CommandError::SlotClosed {
             return self.refuse(&text);
@@ -119,8 +119,8 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             running.abort(text.clone());
         }
         stats.count_error(&text);
-        if let Some(id) = words.first().and_then(|name| CommandId::lookup(name)) {
-            let stats = stats.command(RowNumber::of(id, id.spec_for(words)));
+        if let Some(id) = args.first().and_then(|name| CommandId::lookup(name)) {
+            let stats = stats.command(RowNumber::of(id, id.spec_for(args)));
             if self.is_called { &stats.failed } else { &stats.rejected }.add(1);
         }
         self.refuse(&text);
@@ -132,19 +132,19 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
     ///
     /// # Errors
     /// The text of the error, when the words are no valid command.
-    pub fn is_allowed(&self, words: Arguments<'_>) -> Result<bool, &'static str> {
+    pub fn is_allowed(&self, args: Arguments<'_>) -> Result<bool, &'static str> {
         // The check cannot be interrupted.
-        if words.iter().map(|word| word.len()).sum::<usize>() > WRITTEN_BYTES_MAX {
+        if args.iter().map(|word| word.len()).sum::<usize>() > WRITTEN_BYTES_MAX {
             return Err("ERR the arguments of a script's command take more than 512 MB");
         }
-        let name = words.first().ok_or("ERR Please specify at least one argument for this redis lib call")?;
+        let name = args.first().ok_or("ERR Please specify at least one argument for this redis lib call")?;
         let id = CommandId::lookup(name).ok_or("ERR Invalid command passed to redis.acl_check_cmd()")?;
         let (user, subject) = (
             &self.session.login.user,
-            Call::new(id, id.spec_for(words), words).subject(self.session.database()),
+            Call::new(id, id.spec_for(args), args).subject(self.session.database()),
         );
         // Scripts also ask with a command's name alone.
-        Ok(if subject.spec.accepts_arity(words.len()) {
+        Ok(if subject.spec.accepts_arity(args.len()) {
             user.check(&subject).is_ok()
         } else {
             user.has_command(&subject)
@@ -168,31 +168,31 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         &self.output
     }
 
-    fn run(&mut self, words: Arguments<'_>) -> CommandResult {
+    fn run(&mut self, args: Arguments<'_>) -> CommandResult {
         let text = |text: &'static str| CommandError::Text(text.into());
         if let Some(why) = self.running.must_end() {
             return Err(CommandError::Text(why.into()));
         }
-        if words.is_empty() {
+        if args.is_empty() {
             return Err(text("ERR Please specify at least one argument for this redis lib call"));
         }
-        let (id, spec) = resolve(words).map_err(|_| {
+        let (id, spec) = resolve(args).map_err(|_| {
             // In scripts an unknown subcommand counts as an unknown command.
             let is_known = |spec: &CommandSpec| {
-                spec.subcommands.is_empty() || words.get(1).is_none_or(|name| spec.subcommand(name).is_some())
+                spec.subcommands.is_empty() || args.get(1).is_none_or(|name| spec.subcommand(name).is_some())
             };
-            match CommandId::lookup(words[0]).is_some_and(|id| is_known(id.spec())) {
+            match CommandId::lookup(args[0]).is_some_and(|id| is_known(id.spec())) {
                 true => text("ERR Wrong number of args calling Redis command from script"),
                 false => text("ERR Unknown Redis command called from script"),
             }
         })?;
-        let call = Call::new(id, spec, words);
+        let call = Call::new(id, spec, args);
         let handler = call.handler;
         let is_denied = spec.has(Flag::NoScript) && !self.node.scripts_may_call_all();
         if is_denied || matches!(handler, Handler::Transaction | Handler::Script(_)) {
             return Err(text(NOT_FROM_SCRIPT));
         }
-        if matches!(handler, Handler::Migrate | Handler::Fill) {
+        if matches!(handler, Handler::Migrate | Handler::Import) {
             return Err(CommandError::OwnLimit(NOT_FROM_SCRIPT.into()));
         }
         if !self.session.login.needs_no_check() {
@@ -234,7 +234,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         self.output.clear();
         let reply = ReplyWriter::new(&mut self.output, self.protocol).with_output_limit(REPLY_BYTES_MAX);
         let mut context = DataContext {
-            arguments: words,
+            arguments: args,
             data: &mut *self.data,
             reply,
             rng: &mut *self.rng,
@@ -245,7 +245,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         let next = call
             .run(self.node, self.session, &mut context, Within::Group, |_, _| Err(CommandError::Partitioned));
         self.limit.count(context.data, &call, self.config);
-        self.node.show_to_monitors(words, self.session, true);
+        self.node.show_to_monitors(args, self.session, true);
         call.reply_at_once(&next?, &mut context.reply)
             .map_err(|_| CommandError::OwnLimit(NOT_FROM_SCRIPT.into()))?;
         match context.reply.position() < context.reply.bytes_max() {
@@ -256,14 +256,14 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
 
     /// Locks the slots of a command's keys.
     fn hold_slots(&mut self, call: &Call<'_>) -> CommandResult {
-        let Call { spec, handler, words, .. } = *call;
-        let mut slots = call.keys().map(SlotId::of_key).peekable();
+        let Call { spec, handler, args, .. } = *call;
+        let mut slots = call.keys().map(SlotId::from_key).peekable();
         if !self.node.store.is_complete() && self.node.is_replica() && slots.peek().is_some() {
             // This replica is still copying the slots from its master.
             return Err(CommandError::Loading);
         }
         if self.node.is_sharded() {
-            if handler.locks_all_in_transaction() && !visits_no_slot(spec, words) {
+            if handler.locks_all_in_transaction() && !visits_no_slot(spec, args) {
                 let text = "ERR This command looks at all slots, which a script in a cluster cannot";
                 return Err(CommandError::OwnLimit(text.into()));
             }
@@ -320,9 +320,9 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
 
 /// Whether a command that may visit any slot visits none with these arguments, and changes nothing: most
 /// subcommands of CLUSTER, and those of DEBUG with which clients are tested.
-fn visits_no_slot(spec: &CommandSpec, words: Arguments<'_>) -> bool {
+fn visits_no_slot(spec: &CommandSpec, args: Arguments<'_>) -> bool {
     if spec.name == "debug" {
-        let is = |name: &[u8]| words.get(1).is_some_and(|word| word.eq_ignore_ascii_case(name));
+        let is = |name: &[u8]| args.get(1).is_some_and(|word| word.eq_ignore_ascii_case(name));
         return is(b"protocol") || is(b"sleep");
     }
     let looks_at_slot = ["cluster|countkeysinslot", "cluster|getkeysinslot"].contains(&spec.name);

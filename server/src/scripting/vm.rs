@@ -215,9 +215,9 @@ impl Vm {
         let registered = RefCell::new(Vec::new());
         let load = || {
             self.lua.scope(|scope| {
-                let register = scope.create_function(|_, words: MultiValue| {
+                let register = scope.create_function(|_, args: MultiValue| {
                     let function =
-                        Registered::read(words).map_err(|text| Error::external(Refused(text.into())))?;
+                        Registered::read(args).map_err(|text| Error::external(Refused(text.into())))?;
                     registered.borrow_mut().push(function);
                     Ok(())
                 })?;
@@ -275,12 +275,12 @@ pub struct Registered {
 impl Registered {
     /// Reads the arguments of `redis.register_function`: a name and a function, or a table with named
     /// arguments.
-    fn read(words: MultiValue) -> Result<Self, &'static str> {
+    fn read(args: MultiValue) -> Result<Self, &'static str> {
         // As everywhere in Lua, a number is accepted as a string.
         let is_text =
             |value: &Value| matches!(value, Value::String(_) | Value::Integer(_) | Value::Number(_));
         let text = |value: &Value| value.to_string().ok().filter(|_| is_text(value));
-        match &*words.into_vec() {
+        match &*args.into_vec() {
             [name, function] => {
                 let name =
                     text(name).ok_or("ERR first argument to redis.register_function must be a string")?;
@@ -376,8 +376,8 @@ fn host(lua: &Lua, json_settings: &Rc<Cell<JsonSettings>>, version: &str) -> mlu
     host.raw_set("check_end", check_end)?;
     lua_calls::add_to(lua, &host)?;
     random::add_to(lua, &host)?;
-    let setresp = move |lua: &Lua, words: MultiValue| {
-        let protocol = match whole_number(lua, only_argument("setresp", words)?)? {
+    let setresp = move |lua: &Lua, args: MultiValue| {
+        let protocol = match whole_number(lua, only_argument("setresp", args)?)? {
             Some(2) => Protocol::Resp2,
             Some(3) => Protocol::Resp3,
             _ => return Err(refuse("ERR RESP version must be 2 or 3.")),
@@ -386,25 +386,25 @@ fn host(lua: &Lua, json_settings: &Rc<Cell<JsonSettings>>, version: &str) -> mlu
             .ok_or_else(|| refuse("ERR redis.setresp can only be used while a script runs"))
     };
     host.raw_set("setresp", lua.create_function(setresp)?)?;
-    let acl_check_cmd = move |lua: &Lua, words: MultiValue| {
+    let acl_check_cmd = move |lua: &Lua, args: MultiValue| {
         let text = |word| match word {
             Value::String(text) => Ok(text),
             Value::Integer(number) => lua.create_string(&*numbers::argument(number as f64)),
             Value::Number(number) => lua.create_string(&*numbers::argument(number)),
             _ => Err(refuse("ERR Lua redis lib command arguments must be strings or integers")),
         };
-        let words = words.into_iter().map(text).collect::<mlua::Result<Vec<_>>>()?;
-        let words: Vec<_> = words.iter().map(|word| word.as_bytes()).collect();
-        let words: Vec<&[u8]> = words.iter().map(|word| &**word).collect();
-        let is_allowed = lua_calls::of_running_script(|calls| calls.is_allowed(&words));
+        let args = args.into_iter().map(text).collect::<mlua::Result<Vec<_>>>()?;
+        let args: Vec<_> = args.iter().map(|word| word.as_bytes()).collect();
+        let args: Vec<&[u8]> = args.iter().map(|word| &**word).collect();
+        let is_allowed = lua_calls::of_running_script(|calls| calls.is_allowed(&args));
         is_allowed
             .unwrap_or(Err("ERR redis.acl_check_cmd can only be used while a script runs"))
             .map_err(refuse)
     };
     host.raw_set("acl_check_cmd", lua.create_function(acl_check_cmd)?)?;
     // Every change is logged and replicated, whatever a script chooses here.
-    let set_repl = move |lua: &Lua, words: MultiValue| {
-        let flags = whole_number(lua, only_argument("set_repl", words)?)?.unwrap_or_default();
+    let set_repl = move |lua: &Lua, args: MultiValue| {
+        let flags = whole_number(lua, only_argument("set_repl", args)?)?.unwrap_or_default();
         match (0..=3).contains(&flags) {
             true => Ok(()),
             false => Err(refuse(
@@ -413,21 +413,21 @@ fn host(lua: &Lua, json_settings: &Rc<Cell<JsonSettings>>, version: &str) -> mlu
         }
     };
     host.raw_set("set_repl", lua.create_function(set_repl)?)?;
-    let sha1hex = move |lua: &Lua, words: MultiValue| {
-        let Ok([word]) = <[Value; 1]>::try_from(words.into_vec()) else {
+    let sha1hex = move |lua: &Lua, args: MultiValue| {
+        let Ok([word]) = <[Value; 1]>::try_from(args.into_vec()) else {
             return Err(refuse("ERR wrong number of arguments"));
         };
         let sha = lua.coerce_string(word)?.map_or_else(|| Sha::of(b""), |text| Sha::of(&text.as_bytes()));
         Ok(sha.to_string())
     };
     host.raw_set("sha1hex", lua.create_function(sha1hex)?)?;
-    let log = move |lua: &Lua, mut words: MultiValue| {
-        let Some(level) = words.pop_front().filter(|_| !words.is_empty()) else {
+    let log = move |lua: &Lua, mut args: MultiValue| {
+        let Some(level) = args.pop_front().filter(|_| !args.is_empty()) else {
             return Err(refuse("ERR redis.log() requires two arguments or more."));
         };
         let level = whole_number(lua, level)?;
         let level = level.ok_or_else(|| refuse("ERR First argument must be a number (log level)."))?;
-        let text = log_line(lua, words)?;
+        let text = log_line(lua, args)?;
         match level {
             0 => tracing::debug!(script = text),
             1 | 2 => tracing::info!(script = text),
@@ -448,9 +448,9 @@ fn host(lua: &Lua, json_settings: &Rc<Cell<JsonSettings>>, version: &str) -> mlu
 }
 
 /// The argument of a function of `redis` that takes exactly one.
-fn only_argument(function: &str, words: MultiValue) -> mlua::Result<Value> {
+fn only_argument(function: &str, args: MultiValue) -> mlua::Result<Value> {
     let refusal = |_| Error::external(Refused(format!("ERR redis.{function}() requires one argument.")));
-    <[Value; 1]>::try_from(words.into_vec()).map(|[word]| word).map_err(refusal)
+    <[Value; 1]>::try_from(args.into_vec()).map(|[word]| word).map_err(refusal)
 }
 
 /// A number, or the text of one, without its fraction.
@@ -460,9 +460,9 @@ fn whole_number(lua: &Lua, value: Value) -> mlua::Result<Option<i64>> {
 
 /// Joins the strings and numbers for `redis.log`. It copies only what is logged, because a script can pass
 /// the same huge string thousands of times.
-fn log_line(lua: &Lua, words: MultiValue) -> mlua::Result<String> {
+fn log_line(lua: &Lua, args: MultiValue) -> mlua::Result<String> {
     let mut line = Vec::new();
-    for word in words {
+    for word in args {
         let Some(text) = lua.coerce_string(word)? else { continue };
         let (space, text) = ((!line.is_empty()).then_some(b' '), text.as_bytes());
         line.extend(space.iter().chain(text.iter()).take(LOG_BYTES_MAX - line.len()));

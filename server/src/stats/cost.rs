@@ -6,7 +6,7 @@ use holdfast_protocol::resp::Arguments;
 #[derive(Clone, Copy)]
 pub struct Cost<'c> {
     /// Its name and arguments.
-    pub words: Arguments<'c>,
+    pub args: Arguments<'c>,
     /// How long it ran.
     pub nanoseconds: u64,
     /// Length of its encoded reply.
@@ -18,15 +18,15 @@ impl Cost<'_> {
     pub fn request_bytes(&self) -> u64 {
         // A type's sign, the digits, and the line's end.
         let header = |number: usize| u64::from(number.max(1).ilog10()) + 4;
-        let words = self.words.iter().map(|word| header(word.len()) + word.len() as u64 + 2);
-        header(self.words.len()) + words.sum::<u64>()
+        let args = self.args.iter().map(|word| header(word.len()) + word.len() as u64 + 2);
+        header(self.args.len()) + args.sum::<u64>()
     }
 
     /// No less than [`Self::request_bytes`], and quicker to compute.
     #[inline]
     pub fn request_bytes_max(&self) -> u64 {
         const FRAMING_MAX: usize = 16;
-        self.words.iter().fold(FRAMING_MAX, |sum, word| sum + word.len() + FRAMING_MAX) as u64
+        self.args.iter().fold(FRAMING_MAX, |sum, word| sum + word.len() + FRAMING_MAX) as u64
     }
 }
 
@@ -36,7 +36,7 @@ mod tests {
 
     #[test]
     fn a_request_is_as_long_as_its_encoding() {
-        let cost = Cost { words: &[b"SET", b"", b"0123456789"], nanoseconds: 0, reply_bytes: 0 };
+        let cost = Cost { args: &[b"SET", b"", b"0123456789"], nanoseconds: 0, reply_bytes: 0 };
         let encoded = "*3\r\n$3\r\nSET\r\n$0\r\n\r\n$10\r\n0123456789\r\n";
         assert_eq!(cost.request_bytes(), encoded.len() as u64);
         assert!(cost.request_bytes_max() >= cost.request_bytes());

@@ -152,7 +152,7 @@ impl Search {
         let Some(first) = keys.first() else { return };
         self.all.add(cost);
         let slots = &self.options.slots;
-        if !slots.is_empty() && slots.binary_search(&SlotId::of_key(first)).is_err() {
+        if !slots.is_empty() && slots.binary_search(&SlotId::from_key(first)).is_err() {
             return;
         }
         self.selected.add(cost);
@@ -249,7 +249,7 @@ mod tests {
             slots: vec![],
         };
         hot.with(0, |search| *search = Some(Search::new(options, 0)));
-        let cost = Cost { words: &[b"GET", b"k"], nanoseconds: 1, reply_bytes: 0 };
+        let cost = Cost { args: &[b"GET", b"k"], nanoseconds: 1, reply_bytes: 0 };
         (0..10_000).for_each(|_| hot.count(&[b"k"], &cost, 999));
         assert!(hot.is_on());
         hot.count(&[b"k"], &cost, 1500);

@@ -1,16 +1,16 @@
-//! What an archive has of one cluster: its stretches, its marks, and which shards a moment needs.
+//! What an archive has of one cluster: its timelines, its restore points, and which shards a moment needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use holdfast_ids::{ClusterId, ShardId};
 
-use crate::contents::{self, Complete, Mark};
+use crate::branches::heads;
+use crate::contents::{self, Complete, RestorePoint};
 use crate::error::{ArchiveError, Result, damaged};
-use crate::names::{self, StretchId};
+use crate::names::{self, TimelineId};
 use crate::objects::Objects;
-use crate::stretch::{self, Stretch};
-use crate::timeline::heads;
+use crate::timeline::{self, Timeline};
 
 /// Which place is meant when a time came twice in a shard's log, because a clock went back.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,13 +27,13 @@ pub struct Catalog {
     pub objects: Arc<dyn Objects>,
     /// The cluster.
     pub cluster: ClusterId,
-    /// Its stretches, by shard and then from old to new.
-    pub stretches: Vec<Stretch>,
-    /// The names of its marks.
-    pub marks: Vec<String>,
+    /// Its timelines, by shard and then from old to new.
+    pub timelines: Vec<Timeline>,
+    /// The names of its restore points.
+    pub restore_points: Vec<String>,
     /// What the operator means by a time that came twice. Without it such a time is refused.
     pub occurrence: Option<Occurrence>,
-    /// Beginnings of `shard` or `shard/stretch` that the operator wants to do without.
+    /// Beginnings of `shard` or `shard/timeline` that the operator wants to do without.
     without: Vec<String>,
 }
 
@@ -47,7 +47,7 @@ pub fn clusters(objects: &dyn Objects) -> Result<Vec<ClusterId>> {
 }
 
 impl Catalog {
-    /// Lists everything of this cluster, but for the shards and stretches whose names begin with one of
+    /// Lists everything of this cluster, but for the shards and timelines whose names begin with one of
     /// `without`.
     ///
     /// # Errors
@@ -56,45 +56,47 @@ impl Catalog {
         let mut catalog = Self {
             objects,
             cluster,
-            stretches: Vec::new(),
-            marks: Vec::new(),
+            timelines: Vec::new(),
+            restore_points: Vec::new(),
             occurrence: None,
             without: without.to_vec(),
         };
         // These first: the listing then has all that they say.
         let completes = catalog.completes()?;
         let listed = catalog.objects.list(&cluster.to_string(), "")?;
-        let mut stretches = stretch::of_listing(&listed);
-        stretches.retain(|stretch| catalog.is_wanted(stretch.id));
-        stretch::describe(&mut stretches, completes);
-        let marks = format!("{}/", names::marks_folder(cluster));
-        catalog.marks =
-            listed.iter().filter_map(|object| Some(object.name.strip_prefix(&marks)?.to_owned())).collect();
-        catalog.stretches = stretches;
+        let mut timelines = timeline::of_listing(&listed);
+        timelines.retain(|timeline| catalog.is_wanted(timeline.id));
+        timeline::describe(&mut timelines, completes);
+        let restore_points = format!("{}/", names::restore_points_folder(cluster));
+        catalog.restore_points = listed
+            .iter()
+            .filter_map(|object| Some(object.name.strip_prefix(&restore_points)?.to_owned()))
+            .collect();
+        catalog.timelines = timelines;
         catalog.find_overruled();
-        // What an older stretch says of garbled objects may have been mended since.
+        // What an older timeline says of garbled objects may have been mended since.
         let heads = catalog.shards().into_keys().flat_map(|shard| catalog.heads(shard));
         let garbled: Vec<String> =
             heads.flat_map(|head| &head.complete).flat_map(|said| &said.garbled).cloned().collect();
-        catalog.stretches.iter_mut().for_each(|stretch| stretch.forget_named(&garbled));
+        catalog.timelines.iter_mut().for_each(|timeline| timeline.forget_named(&garbled));
         Ok(catalog)
     }
 
     fn find_overruled(&mut self) {
-        for at in 0..self.stretches.len() {
-            let (older, rest) = self.stretches.split_at_mut(at);
+        for at in 0..self.timelines.len() {
+            let (older, rest) = self.timelines.split_at_mut(at);
             rest[0].is_overruled =
                 !rest[0].id.is_backup && older.iter().any(|older| older.succeeds(&rest[0]));
         }
     }
 
-    /// The stretches in which this shard's history ends. There is one, unless it has forked.
-    pub fn heads(&self, shard: ShardId) -> Vec<&Stretch> {
-        heads(self.stretches.iter().filter(|stretch| stretch.id.shard == shard && !stretch.id.is_backup))
+    /// The timelines in which this shard's history ends. There is one, unless it has forked.
+    pub fn heads(&self, shard: ShardId) -> Vec<&Timeline> {
+        heads(self.timelines.iter().filter(|timeline| timeline.id.shard == shard && !timeline.id.is_backup))
     }
 
     /// The heads of a shard that has forked, if one has.
-    pub fn fork(&self) -> Option<Vec<StretchId>> {
+    pub fn fork(&self) -> Option<Vec<TimelineId>> {
         let forked = self.shards().into_keys().map(|shard| self.heads(shard)).find(|heads| heads.len() > 1);
         forked.map(|heads| heads.iter().map(|head| head.id).collect())
     }
@@ -105,15 +107,15 @@ impl Catalog {
     /// As [`Self::read`].
     pub fn list_new_log(&mut self) -> Result<()> {
         let completes = self.completes()?;
-        stretch::describe(&mut self.stretches, completes);
-        for stretch in self.stretches.iter_mut().filter(|stretch| stretch.complete.is_some()) {
-            stretch.list_new_log(&*self.objects)?;
+        timeline::describe(&mut self.timelines, completes);
+        for timeline in self.timelines.iter_mut().filter(|timeline| timeline.complete.is_some()) {
+            timeline.list_new_log(&*self.objects)?;
         }
         self.find_overruled();
         Ok(())
     }
 
-    fn completes(&self) -> Result<BTreeMap<StretchId, Complete>> {
+    fn completes(&self) -> Result<BTreeMap<TimelineId, Complete>> {
         let mut all = BTreeMap::new();
         for object in self.objects.list(&names::complete_folder(self.cluster), "")? {
             if let Some((id, _)) = names::parse(&object.name).filter(|(id, _)| self.is_wanted(*id)) {
@@ -130,42 +132,42 @@ impl Catalog {
         Ok(all)
     }
 
-    fn is_wanted(&self, id: StretchId) -> bool {
+    fn is_wanted(&self, id: TimelineId) -> bool {
         !self.is_left_out(&format!("{}/{:013}", id.shard, id.number))
     }
 
-    /// Whether the operator wants to do without the shard or stretch of this name.
+    /// Whether the operator wants to do without the shard or timeline of this name.
     pub fn is_left_out(&self, name: &str) -> bool {
         self.without.iter().any(|beginning| name.starts_with(beginning))
     }
 
     /// Whether nodes have uploaded to it continuously. If not, it has only backups.
     pub fn is_continuous(&self) -> bool {
-        let has_begun = |stretch: &Stretch| stretch.complete.is_some() || !stretch.indexes.is_empty();
-        self.stretches.iter().any(|stretch| !stretch.id.is_backup && has_begun(stretch))
+        let has_begun = |timeline: &Timeline| timeline.complete.is_some() || !timeline.indexes.is_empty();
+        self.timelines.iter().any(|timeline| !timeline.id.is_backup && has_begun(timeline))
     }
 
-    /// The stretches of this shard's history, from old to new. Backups count only if there is nothing else.
-    pub fn of_shard(&self, shard: ShardId) -> impl DoubleEndedIterator<Item = &Stretch> + Clone {
-        self.history().filter(move |stretch| stretch.id.shard == shard)
+    /// The timelines of this shard's history, from old to new. Backups count only if there is nothing else.
+    pub fn of_shard(&self, shard: ShardId) -> impl DoubleEndedIterator<Item = &Timeline> + Clone {
+        self.history().filter(move |timeline| timeline.id.shard == shard)
     }
 
-    fn history(&self) -> impl DoubleEndedIterator<Item = &Stretch> + Clone {
+    fn history(&self) -> impl DoubleEndedIterator<Item = &Timeline> + Clone {
         let is_continuous = self.is_continuous();
-        self.stretches
+        self.timelines
             .iter()
-            .filter(move |stretch| !(stretch.is_overruled || is_continuous && stretch.id.is_backup))
+            .filter(move |timeline| !(timeline.is_overruled || is_continuous && timeline.id.is_backup))
     }
 
     /// All shards that are in the archive or should be, each with the time since which it has had no slots.
     /// That is 0 if it was never seen with any.
     pub fn shards(&self) -> BTreeMap<ShardId, Option<u64>> {
         // A shard whose master has not said anything yet counts as one with slots.
-        let is_described = |shard| self.of_shard(shard).any(|stretch| stretch.complete.is_some());
+        let is_described = |shard| self.of_shard(shard).any(|timeline| timeline.complete.is_some());
         let found =
-            self.history().map(|stretch| (stretch.id.shard, is_described(stretch.id.shard).then_some(0)));
+            self.history().map(|timeline| (timeline.id.shard, is_described(timeline.id.shard).then_some(0)));
         let mut completes: Vec<&Complete> =
-            self.history().filter_map(|stretch| stretch.complete.as_ref()).collect();
+            self.history().filter_map(|timeline| timeline.complete.as_ref()).collect();
         completes.sort_by_key(|complete| complete.at_ms);
         let said = completes
             .into_iter()
@@ -177,7 +179,7 @@ impl Catalog {
         for (shard, gone_ms) in &mut all {
             let own = self
                 .of_shard(*shard)
-                .filter_map(|stretch| stretch.complete.as_ref())
+                .filter_map(|timeline| timeline.complete.as_ref())
                 .max_by_key(|complete| complete.at_ms);
             if let Some(own) =
                 own.filter(|own| own.shards.iter().any(|(id, since_ms)| *id == shard.0 && since_ms.is_some()))
@@ -188,11 +190,11 @@ impl Catalog {
         all
     }
 
-    /// Reads a mark.
+    /// Reads a restore point.
     ///
     /// # Errors
     /// When it is missing or damaged.
-    pub fn mark(&self, name: &str) -> Result<Mark> {
-        contents::read(&*self.objects, &format!("{}/{name}", names::marks_folder(self.cluster)))
+    pub fn restore_point(&self, name: &str) -> Result<RestorePoint> {
+        contents::read(&*self.objects, &format!("{}/{name}", names::restore_points_folder(self.cluster)))
     }
 }

@@ -8,14 +8,14 @@ use std::sync::Arc;
 use holdfast_ids::Lsn;
 use holdfast_storage::log::EpochHistory;
 
+use crate::branches::heads;
 use crate::contents::{Complete, ImageObject, Tip, epoch_before};
-use crate::error::{Result, damaged, if_sound};
-use crate::names::{IndexName, Object, SetupName, StretchId};
+use crate::error::{Result, damaged, if_valid};
+use crate::names::{IndexName, Object, SetupName, TimelineId};
 use crate::objects::Objects;
 use crate::prune::{Pruned, prune_listed};
-use crate::soundness::{Garbled, Item, KnownIndexes};
-use crate::stretch::{ShardListing, Stretch};
-use crate::timeline::heads;
+use crate::timeline::{ShardListing, Timeline};
+use crate::validity::{Garbled, Item, KnownIndexes};
 
 /// So many garbled objects are remembered, the newest ones. Their names are uploaded every minute.
 const GARBLED_MAX: usize = 500;
@@ -32,10 +32,10 @@ pub(crate) struct Memory {
     pub(crate) indexes: KnownIndexes,
 }
 
-/// One check, with the master's view of the stretch when it was begun.
+/// One check, with the master's view of the timeline when it was begun.
 pub struct Check {
     pub(crate) objects: Arc<dyn Objects>,
-    pub(crate) own: StretchId,
+    pub(crate) own: TimelineId,
     pub(crate) complete: Complete,
     pub(crate) archived: Lsn,
     pub(crate) history: EpochHistory,
@@ -56,18 +56,18 @@ pub struct Findings {
     /// Number of listed objects.
     pub(crate) listed: usize,
     pub(crate) pruned: Pruned,
-    /// The shard's other stretches, and the numbers of those that are heads.
+    /// The shard's other timelines, and the numbers of those that are heads.
     pub(crate) others: Vec<Tip>,
     pub(crate) rivals: Vec<u64>,
-    /// The stretches that this one follows and that are gone, though their moments are promised.
+    /// The timelines that this one follows and that are gone, though their moments are promised.
     pub(crate) missed: Vec<Tip>,
-    /// Another stretch says that it follows this one, or this one has log of another master.
+    /// Another timeline says that it follows this one, or this one has log of another master.
     pub(crate) is_succeeded: bool,
     pub(crate) has_foreign_log: bool,
     pub(crate) garbled: BTreeSet<String>,
-    /// Damaged objects `complete` of other stretches.
+    /// Damaged objects `complete` of other timelines.
     pub(crate) unreadable: Vec<String>,
-    /// Log of this stretch that is missing.
+    /// Log of this timeline that is missing.
     pub(crate) holes: Vec<(Lsn, Lsn)>,
     /// The images of the newest index that are missing.
     pub(crate) lost_images: Vec<ImageObject>,
@@ -87,7 +87,7 @@ impl Check {
     /// When the storage fails. Damage is a finding.
     pub fn run(mut self) -> Result<Findings> {
         let objects = self.objects.clone();
-        let ShardListing { mut stretches, mut unreadable, count } =
+        let ShardListing { mut timelines, mut unreadable, count } =
             ShardListing::read(&*objects, self.own.cluster, self.own.shard)?;
         let mut found = Findings { is_repair: self.is_repair, listed: count, ..Findings::default() };
         // The uploader looks after its own.
@@ -96,14 +96,14 @@ impl Check {
             unreadable.drain(..).try_for_each(|name| objects.delete(&name))?;
         }
         found.unreadable = unreadable;
-        crate::stretch::describe(&mut stretches, [(self.own, self.complete.clone())].into());
-        let tops: Vec<u64> = heads(&stretches).iter().map(|head| head.id.number).collect();
+        crate::timeline::describe(&mut timelines, [(self.own, self.complete.clone())].into());
+        let tops: Vec<u64> = heads(&timelines).iter().map(|head| head.id.number).collect();
         found.is_succeeded = !tops.contains(&self.own.number);
         found.rivals = tops.into_iter().filter(|number| *number != self.own.number).collect();
-        found.others = stretches.iter().filter(|other| other.id != self.own).map(Stretch::tip).collect();
+        found.others = timelines.iter().filter(|other| other.id != self.own).map(Timeline::tip).collect();
         if let Some(keep_ms) = self.complete.keep_ms.filter(|_| self.prunes)
             && let Err(error) =
-                prune_listed(&*objects, self.own, &mut stretches, self.now_ms, keep_ms, &mut found.pruned)
+                prune_listed(&*objects, self.own, &mut timelines, self.now_ms, keep_ms, &mut found.pruned)
         {
             tracing::warn!(%error, "old objects could not be deleted from the archive; this is tried again in an hour");
         }
@@ -118,30 +118,30 @@ impl Check {
             found.lost_until_ms = found.lost_until_ms.max(lost_ms);
             found.missed.extend(lost_ms.map(|_| *tip));
         }
-        let at = stretches.partition_point(|stretch| stretch.id < self.own);
-        found.has_foreign_log = self.keep_own_log(&mut stretches[at]);
-        let rejected: Vec<StretchId> = stretches[at + 1..].iter().map(|newer| newer.id).collect();
-        stretches.retain(|other| !rejected.contains(&other.id) && !found.rivals.contains(&other.id.number));
-        found.garbled = self.read_again(&mut stretches)?;
-        for stretch in &stretches {
-            let since_ms = stretch.whole_since_ms(&*objects, &mut self.memory.indexes)?;
-            let lost_ms = stretch.lost_until_ms(&*objects, since_ms, &self.complete, self.now_ms)?;
+        let at = timelines.partition_point(|timeline| timeline.id < self.own);
+        found.has_foreign_log = self.keep_own_log(&mut timelines[at]);
+        let rejected: Vec<TimelineId> = timelines[at + 1..].iter().map(|newer| newer.id).collect();
+        timelines.retain(|other| !rejected.contains(&other.id) && !found.rivals.contains(&other.id.number));
+        found.garbled = self.read_again(&mut timelines)?;
+        for timeline in &timelines {
+            let since_ms = timeline.whole_since_ms(&*objects, &mut self.memory.indexes)?;
+            let lost_ms = timeline.lost_until_ms(&*objects, since_ms, &self.complete, self.now_ms)?;
             found.lost_until_ms = found.lost_until_ms.max(lost_ms);
-            if stretch.id == self.own {
+            if timeline.id == self.own {
                 found.restorable_from_ms = since_ms;
-                self.find_damage(stretch, &mut found);
+                self.find_damage(timeline, &mut found);
             }
         }
-        self.memory.indexes.retain(|id, _| stretches.iter().any(|stretch| stretch.id == *id));
+        self.memory.indexes.retain(|id, _| timelines.iter().any(|timeline| timeline.id == *id));
         Ok(Findings { memory: self.memory, ..found })
     }
 
     /// Leaves out what was uploaded since the check was begun, and log that a failover has lost. Returns
     /// whether log of a newer master hides this one's.
-    fn keep_own_log(&self, stretch: &mut Stretch) -> bool {
+    fn keep_own_log(&self, timeline: &mut Timeline) -> bool {
         let own_epoch = |lsn: Lsn| epoch_before(&self.history, lsn);
         let newest = self.history.last().map(|(epoch, _)| *epoch).unwrap_or_default();
-        let has_newer = stretch.logs.last().is_some_and(|name| name.epoch > newest);
+        let has_newer = timeline.logs.last().is_some_and(|name| name.epoch > newest);
         let is_later = |object: &Object| match *object {
             Object::Log(name) => name.first >= self.archived || name.epoch < own_epoch(Lsn(name.first.0 + 1)),
             // A master goes on from an older index if the newest one is garbled.
@@ -150,28 +150,28 @@ impl Check {
             }
             Object::Images(..) | Object::Setup(_) | Object::Complete => false,
         };
-        let later: Vec<Object> = stretch.objects().filter(is_later).collect();
-        stretch.forget(later);
-        has_newer || stretch.pieces.iter().any(|piece| piece.name.epoch > own_epoch(Lsn(piece.first.0 + 1)))
+        let later: Vec<Object> = timeline.objects().filter(is_later).collect();
+        timeline.forget(later);
+        has_newer || timeline.chunks.iter().any(|chunk| chunk.name.epoch > own_epoch(Lsn(chunk.first.0 + 1)))
     }
 
-    /// Takes the garbled objects out of the stretches, and returns their names.
-    fn read_again(&mut self, stretches: &mut [Stretch]) -> Result<BTreeSet<String>> {
+    /// Takes the garbled objects out of the timelines, and returns their names.
+    fn read_again(&mut self, timelines: &mut [Timeline]) -> Result<BTreeSet<String>> {
         let (mut garbled, mut fresh) = (BTreeSet::new(), Garbled::new());
         if self.is_repair {
-            // Also those that were garbled: the operator may have put sound ones back.
-            for stretch in &*stretches {
-                fresh.extend(stretch.read_all(&self.objects, &mut |_| ())?);
+            // Also those that were garbled: the operator may have put valid ones back.
+            for timeline in &*timelines {
+                fresh.extend(timeline.read_all(&self.objects, &mut |_| ())?);
             }
         } else {
-            for stretch in stretches.iter_mut().filter(|_| !self.complete.garbled.is_empty()) {
-                let names = stretch.objects().map(|object| stretch.id.name(object));
+            for timeline in timelines.iter_mut().filter(|_| !self.complete.garbled.is_empty()) {
+                let names = timeline.objects().map(|object| timeline.id.name(object));
                 garbled.extend(names.filter(|name| self.complete.garbled.contains(name)));
-                stretch.forget_named(&garbled);
+                timeline.forget_named(&garbled);
             }
-            fresh = self.read_some(stretches)?;
+            fresh = self.read_some(timelines)?;
         }
-        stretches.iter_mut().for_each(|stretch| stretch.forget_named(fresh.keys()));
+        timelines.iter_mut().for_each(|timeline| timeline.forget_named(fresh.keys()));
         for (object, what) in fresh {
             if !self.complete.garbled.contains(&object) {
                 tracing::error!(object, what, "an object of the archive is garbled");
@@ -183,21 +183,21 @@ impl Check {
 
     /// Reads as much as the credit allows. It takes turns between the newest images, the log since them, and
     /// all else, so that two thirds go to what the newest moment needs.
-    fn read_some(&mut self, stretches: &[Stretch]) -> Result<Garbled> {
+    fn read_some(&mut self, timelines: &[Timeline]) -> Result<Garbled> {
         let (newest, images) = &self.index;
         let of_index = images.iter().map(|object| Item::Images(*object)).chain([Item::Index(*newest)]);
         let mut kinds = [of_index.map(|item| (self.own, item)).collect(), Vec::new(), Vec::new()];
-        for stretch in stretches {
-            let logs = stretch.pieces.iter().map(|piece| (piece.end, Item::Log(piece.name)));
+        for timeline in timelines {
+            let logs = timeline.chunks.iter().map(|chunk| (chunk.end, Item::Log(chunk.name)));
             let overlaps =
-                stretch.overlaps().into_iter().map(|(one, other)| (other.end, Item::Overlap(one, other)));
+                timeline.overlaps().into_iter().map(|(one, other)| (other.end, Item::Overlap(one, other)));
             for (end, item) in logs.chain(overlaps) {
-                let is_needed = stretch.id == self.own && end > newest.from;
-                kinds[if is_needed { 1 } else { 2 }].push((stretch.id, item));
+                let is_needed = timeline.id == self.own && end > newest.from;
+                kinds[if is_needed { 1 } else { 2 }].push((timeline.id, item));
             }
-            let older = stretch.indexes.iter().filter(|name| (stretch.id, *name) != (self.own, newest));
-            kinds[2].extend(older.map(|name| (stretch.id, Item::Index(*name))));
-            kinds[2].extend(stretch.setups.iter().map(|name| (stretch.id, Item::Setup(*name))));
+            let older = timeline.indexes.iter().filter(|name| (timeline.id, *name) != (self.own, newest));
+            kinds[2].extend(older.map(|name| (timeline.id, Item::Index(*name))));
+            kinds[2].extend(timeline.setups.iter().map(|name| (timeline.id, Item::Setup(*name))));
         }
         let kinds: Vec<Vec<_>> = kinds.into_iter().filter(|items| !items.is_empty()).collect();
         let (memory, mut read, mut garbled) = (&mut self.memory, BTreeSet::new(), Garbled::new());
@@ -210,7 +210,7 @@ impl Check {
             if let Item::Index(name) = item
                 && (id, name) != (self.own, *newest)
                 && let Some(index) =
-                    if_sound(Stretch { id, ..Stretch::default() }.read_index(&*self.objects, name))?
+                    if_valid(Timeline { id, ..Timeline::default() }.read_index(&*self.objects, name))?
             {
                 memory.requests = memory.requests.saturating_sub(1);
                 let chosen = (round / items.len()).checked_rem(index.objects.len());
@@ -225,27 +225,28 @@ impl Check {
         Ok(garbled)
     }
 
-    fn find_damage(&self, stretch: &Stretch, found: &mut Findings) {
+    fn find_damage(&self, timeline: &Timeline, found: &mut Findings) {
         let (name, images) = &self.index;
         // Without `archive-keep` the oldest log is a bucket rule's to delete.
         let oldest = match self.complete.keep_ms {
-            Some(_) => stretch.indexes.iter().map(|index| index.from).min(),
-            None => stretch.pieces.first().map(|piece| piece.first),
+            Some(_) => timeline.indexes.iter().map(|index| index.from).min(),
+            None => timeline.chunks.first().map(|chunk| chunk.first),
         };
         let mut at = oldest.map_or(name.from, |oldest| oldest.min(name.from));
-        let parts = stretch.pieces.iter().map(|piece| (piece.first, piece.end));
+        let parts = timeline.chunks.iter().map(|chunk| (chunk.first, chunk.end));
         for (first, end) in parts.chain([(self.archived, self.archived)]) {
             found.holes.extend((at < first).then_some((at, first)));
             at = at.max(end);
         }
-        (found.setup, found.lacks_setup) = (stretch.setups.last().copied(), stretch.lacks_newest_setup());
-        found.lost_images = images.iter().copied().filter(|object| !stretch.has_images(object)).collect();
-        let lost = match stretch.all_indexes.contains(name) {
+        (found.setup, found.lacks_setup) = (timeline.setups.last().copied(), timeline.lacks_newest_setup());
+        found.lost_images = images.iter().copied().filter(|object| !timeline.has_images(object)).collect();
+        let lost = match timeline.all_indexes.contains(name) {
             true => found.lost_images.first().map(|object| object.name(&self.own)),
             false => Some(self.own.name(Object::Index(*name))),
         };
         let damage = lost.map(|name| damaged(&name, "it is missing or garbled"));
-        found.damage =
-            damage.or_else(|| stretch.between(name.from, self.archived).err()).map(|error| error.to_string());
+        found.damage = damage
+            .or_else(|| timeline.between(name.from, self.archived).err())
+            .map(|error| error.to_string());
     }
 }

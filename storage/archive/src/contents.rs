@@ -3,14 +3,14 @@
 //!
 //! ```text
 //! log                    an LZ4 frame around a segment file without a seal; `lz4 -d` makes a file for `holdfast wal`
-//! index, complete, mark  version u8 = 1 | MessagePack [the object's name, fields in the order below] | crc32 u32 of all before
+//! index, complete, restore point  version u8 = 1 | MessagePack [the object's name, fields in the order below] | crc32 u32 of all before
 //! ```
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 
 use holdfast_ids::{Epoch, Lsn, ShardId};
-use holdfast_storage::log::format::{Mark as DurableMark, SegmentHeader, decode_record};
+use holdfast_storage::log::format::{SegmentHeader, Watermark, decode_record};
 use holdfast_storage::log::{
     EpochHistory, MORE_FOLLOWS, RecordView, SEGMENT_HEADER_SIZE, view_checked_record,
 };
@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Result, damaged};
-use crate::names::{LogName, Object, PASSES_PER_MS, SetupName, StretchId};
+use crate::names::{LogName, Object, PASSES_PER_MS, SetupName, TimelineId};
 use crate::objects::Objects;
 
 const VERSION: u8 = 1;
@@ -65,9 +65,9 @@ impl ImageObject {
     }
 
     /// Its whole name.
-    pub fn name(&self, stretch: &StretchId) -> String {
+    pub fn name(&self, timeline: &TimelineId) -> String {
         let (from, pass, number) = self.numbers;
-        stretch.name(Object::Images(Lsn(from), pass, number))
+        timeline.name(Object::Images(Lsn(from), pass, number))
     }
 }
 
@@ -95,10 +95,10 @@ pub struct ImagePart {
     pub bytes: u32,
 }
 
-/// How far a stretch is complete. With it a quiet shard differs from a dead one.
+/// How far a timeline is complete. With it a quiet shard differs from a dead one.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Complete {
-    /// The stretch has the log up to here.
+    /// The timeline has the log up to here.
     pub lsn: u64,
     /// The epoch of the record before that.
     pub epoch: u64,
@@ -106,11 +106,11 @@ pub struct Complete {
     pub at_ms: u64,
     /// All shards of the cluster that were seen with slots, each with the time since which it has had none.
     pub shards: Vec<(ShardBytes, Option<u64>)>,
-    /// Who writes to the stretch.
+    /// Who writes to the timeline.
     pub claim: Claim,
-    /// The stretches of its shard that this one follows, as they were then. See `timeline.rs`.
+    /// The timelines of its shard that this one follows, as they were then. See `branches.rs`.
     pub succeeds: Vec<Tip>,
-    /// Its writer has lost another stretch to a second writer, and that one's moments are not its own from
+    /// Its writer has lost another timeline to a second writer, and that one's moments are not its own from
     /// this time on, ms since 1970.
     pub displaced_ms: Option<u64>,
     /// The first moment that it has ever had, ms since 1970.
@@ -126,7 +126,7 @@ pub struct Complete {
     pub setup: Option<SetupName>,
 }
 
-/// A writer's claim to a stretch. A writer that finds a greater one than its own stops writing there.
+/// A writer's claim to a timeline. A writer that finds a greater one than its own stops writing there.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug, Serialize, Deserialize)]
 pub struct Claim {
     /// The epoch in which it leads; 0 without a cluster, where no one hands out epochs.
@@ -137,40 +137,40 @@ pub struct Claim {
     pub writer: u64,
 }
 
-/// How far a stretch had come at some time.
+/// How far a timeline had come at some time.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Tip {
-    /// The stretch's number.
+    /// The timeline's number.
     pub number: u64,
     /// The end of its log.
     pub lsn: u64,
     /// The turn of its claim.
     pub turn: u64,
-    /// Its last moment, ms since 1970; 0 if it had none. So a stretch that is deleted as a whole is missed.
+    /// Its last moment, ms since 1970; 0 if it had none. So a timeline that is deleted as a whole is missed.
     pub last_ms: u64,
 }
 
 /// One moment, exactly over all shards.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
-pub struct Mark {
+pub struct RestorePoint {
     /// When it was, ms since 1970.
     pub at_ms: u64,
     /// Each shard with slots, the LSN at which its log ended, and the epoch of the record before that.
     pub shards: Vec<(ShardBytes, u64, u64)>,
-    /// Set if it has stretches of its own.
+    /// Set if it has timelines of its own.
     pub backup: Option<Backup>,
 }
 
-/// What makes a mark a backup.
+/// What makes a restore point a backup.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Backup {
-    /// The number of each shard's stretch.
-    pub stretches: Vec<(ShardBytes, u64)>,
+    /// The number of each shard's timeline.
+    pub timelines: Vec<(ShardBytes, u64)>,
     /// An archive at the same path deletes it after this time, ms since 1970; `None`: never.
     pub keep_until_ms: Option<u64>,
 }
 
-/// The bytes of an index, a mark or a [`Complete`] that will have this name.
+/// The bytes of an index, a restore point or a [`Complete`] that will have this name.
 pub fn encode(name: &str, fields: &impl Serialize) -> Vec<u8> {
     let mut bytes = vec![VERSION];
     rmp_serde::encode::write(&mut bytes, &(name, fields)).expect("writing to memory cannot fail");
@@ -184,9 +184,9 @@ pub fn encode(name: &str, fields: &impl Serialize) -> Vec<u8> {
 /// # Errors
 /// When it is damaged, of a newer version, or was written under another name.
 pub fn decode<T: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<T> {
-    let sound =
+    let valid =
         bytes.split_last_chunk().filter(|(body, crc)| crc32fast::hash(body) == u32::from_le_bytes(**crc));
-    let [VERSION, body @ ..] = sound.ok_or_else(|| damaged(name, "its CRC is wrong"))?.0 else {
+    let [VERSION, body @ ..] = valid.ok_or_else(|| damaged(name, "its CRC is wrong"))?.0 else {
         return Err(damaged(name, "a newer holdfast has written it: use that one"));
     };
     match rmp_serde::from_slice::<(String, T)>(body).map_err(|error| damaged(name, error))? {
@@ -195,7 +195,7 @@ pub fn decode<T: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<T> {
     }
 }
 
-/// Reads an index, a mark or a [`Complete`] that must exist.
+/// Reads an index, a restore point or a [`Complete`] that must exist.
 ///
 /// # Errors
 /// As [`decode`], and when the storage does not give it.
@@ -210,12 +210,12 @@ impl Index {
     /// As [`decode`].
     pub fn decode(name: &str, bytes: &[u8]) -> Result<Self> {
         let index: Self = decode(name, bytes)?;
-        let is_sound = |row: &Row| {
+        let is_valid = |row: &Row| {
             row.slot < holdfast_ids::SLOT_COUNT
                 && !row.parts.is_empty()
                 && row.parts.iter().all(|part| part.object < index.objects.len())
         };
-        match index.rows.iter().all(is_sound) && index.rows.is_sorted_by(|one, other| one.slot < other.slot) {
+        match index.rows.iter().all(is_valid) && index.rows.is_sorted_by(|one, other| one.slot < other.slot) {
             true => Ok(index),
             false => Err(damaged(name, "a row is impossible")),
         }
@@ -232,10 +232,10 @@ impl Index {
     }
 }
 
-/// The bytes of a piece of log.
+/// The bytes of a chunk of log.
 pub fn encode_log(shard: ShardId, name: &LogName, history: EpochHistory, records: &[u8]) -> Vec<u8> {
     let header = SegmentHeader { shard, first_lsn: name.first, history };
-    let header = header.encode(&DurableMark { counter: 1, durable_lsn: name.end, ..DurableMark::default() });
+    let header = header.encode(&Watermark { counter: 1, durable_lsn: name.end, ..Watermark::default() });
     let blocks = lz4_flex::frame::FrameInfo::new().block_size(lz4_flex::frame::BlockSize::Max256KB);
     let mut frame =
         lz4_flex::frame::FrameEncoder::with_frame_info(blocks, Vec::with_capacity(records.len() / 2));
@@ -243,33 +243,33 @@ pub fn encode_log(shard: ShardId, name: &LogName, history: EpochHistory, records
     frame.finish().expect("writing to memory cannot fail")
 }
 
-/// A piece of log whose records have been checked.
-pub struct LogPiece {
+/// A chunk of log whose records have been checked.
+pub struct LogChunk {
     first: Lsn,
     /// The segment's header, and the records.
     bytes: Vec<u8>,
 }
 
-impl LogPiece {
+impl LogChunk {
     /// Unpacks the object with this name.
     ///
     /// # Errors
     /// When it is not what the name says, or a record is damaged.
-    pub fn decode(stretch: &StretchId, name: &LogName, packed: &[u8]) -> Result<Self> {
-        let wrong = |what: String| damaged(&stretch.name(Object::Log(*name)), what);
+    pub fn decode(timeline: &TimelineId, name: &LogName, packed: &[u8]) -> Result<Self> {
+        let wrong = |what: String| damaged(&timeline.name(Object::Log(*name)), what);
         let length = name.end.since(name.first).saturating_add(SEGMENT_HEADER_SIZE);
         // LZ4 makes nothing smaller than a 255th.
         let mut bytes = Vec::with_capacity(length.min(packed.len() as u64 * 255) as usize);
         let mut frame = lz4_flex::frame::FrameDecoder::new(packed).take(length.saturating_add(1));
         frame.read_to_end(&mut bytes).map_err(|error| wrong(format!("it cannot be unpacked: {error}")))?;
         let (header, _) = SegmentHeader::decode(&bytes).map_err(|fault| wrong(fault.to_string()))?;
-        if (header.shard, header.first_lsn, bytes.len() as u64) != (stretch.shard, name.first, length) {
+        if (header.shard, header.first_lsn, bytes.len() as u64) != (timeline.shard, name.first, length) {
             return Err(wrong("its shard, its first LSN or its length is not what its name says".into()));
         }
-        let (piece, mut at, mut newest_ms) = (Self { first: name.first, bytes }, name.first, 0);
+        let (chunk, mut at, mut newest_ms) = (Self { first: name.first, bytes }, name.first, 0);
         while at < name.end {
             let record =
-                decode_record(piece.from(at), at).map_err(|fault| wrong(format!("LSN {at}: {fault}")))?;
+                decode_record(chunk.from(at), at).map_err(|fault| wrong(format!("LSN {at}: {fault}")))?;
             let is_open = record.end() == name.end && record.header.flags & MORE_FOLLOWS != 0;
             if record.header.epoch != name.epoch || is_open {
                 return Err(wrong(format!("the record at LSN {at} is not what the name says")));
@@ -279,18 +279,18 @@ impl LogPiece {
         if newest_ms != name.newest_ms {
             return Err(wrong("the time of its latest record is not what its name says".into()));
         }
-        Ok(piece)
+        Ok(chunk)
     }
 
-    /// Reads and unpacks a piece that must exist.
+    /// Reads and unpacks a chunk that must exist.
     ///
     /// # Errors
     /// As [`Self::decode`], and when the storage does not give it.
-    pub fn read(objects: &dyn Objects, stretch: &StretchId, name: &LogName) -> Result<Self> {
-        Self::decode(stretch, name, &objects.read(&stretch.name(Object::Log(*name)), None)?)
+    pub fn read(objects: &dyn Objects, timeline: &TimelineId, name: &LogName) -> Result<Self> {
+        Self::decode(timeline, name, &objects.read(&timeline.name(Object::Log(*name)), None)?)
     }
 
-    /// The bytes of the log from this LSN on, which must be within the piece.
+    /// The bytes of the log from this LSN on, which must be within the chunk.
     pub fn from(&self, lsn: Lsn) -> &[u8] {
         &self.bytes[(SEGMENT_HEADER_SIZE + lsn.since(self.first)) as usize..]
     }
@@ -340,12 +340,12 @@ mod tests {
             garbled: ["g".to_owned()].into(),
             setup: Some(SetupName { number: 18, at_ms: 19 }),
         };
-        let backup = Backup { stretches: vec![([2; 20], 5)], keep_until_ms: Some(6) };
-        let mark = Mark { at_ms: 1, shards: vec![([2; 20], 3, 4)], backup: Some(backup) };
+        let backup = Backup { timelines: vec![([2; 20], 5)], keep_until_ms: Some(6) };
+        let restore_point = RestorePoint { at_ms: 1, shards: vec![([2; 20], 3, 4)], backup: Some(backup) };
         let written = [
             ("index", encode("i", &index)),
             ("complete", encode("c", &complete)),
-            ("mark", encode("m", &mark)),
+            ("mark", encode("m", &restore_point)),
         ];
         let written = written.map(|(name, bytes)| (name.to_owned(), bytes));
         holdfast_test_support::samples::check("archive-objects", &written);

@@ -261,16 +261,16 @@ mod tests {
             objects.put("a/b", vec![b'x'; 2 * PLAIN_BYTES as usize]).unwrap();
             stored.read("a/b", None).unwrap().to_vec()
         };
-        let (earlier, sound) = (write(), write());
-        assert!(!sound.windows(8).any(|bytes| bytes == b"xxxxxxxx"));
+        let (earlier, valid) = (write(), write());
+        assert!(!valid.windows(8).any(|bytes| bytes == b"xxxxxxxx"));
         let flipped = (0..80).chain(frame - 20..frame + 80).map(|at| {
-            let mut bytes = sound.clone();
+            let mut bytes = valid.clone();
             bytes[at] ^= 1;
             bytes
         });
-        let (one, two) = sound.split_at(frame);
+        let (one, two) = valid.split_at(frame);
         let others = [Vec::new(), one.to_vec(), [two, one].concat(), [one, &earlier[frame..]].concat()];
-        for (name, bytes) in flipped.chain(others).map(|bytes| ("a/b", bytes)).chain([("a/c", sound.clone())])
+        for (name, bytes) in flipped.chain(others).map(|bytes| ("a/b", bytes)).chain([("a/c", valid.clone())])
         {
             stored.put(name, bytes).unwrap();
             assert!(matches!(objects.read(name, None), Err(ArchiveError::Damaged { .. })));

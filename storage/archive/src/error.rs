@@ -14,7 +14,7 @@ pub enum ArchiveError {
         /// What is wrong.
         what: String,
     },
-    /// The key for an object is missing or wrong. The object may be sound.
+    /// The key for an object is missing or wrong. The object may be valid.
     #[error("{0}")]
     Key(String),
     /// The node's own data cannot be read.
@@ -26,7 +26,7 @@ pub enum ArchiveError {
 pub type Result<T, E = ArchiveError> = std::result::Result<T, E>;
 
 /// `None` in place of damage. Other errors stay: they say nothing about the object.
-pub(crate) fn if_sound<T>(read: Result<T>) -> Result<Option<T>> {
+pub(crate) fn if_valid<T>(read: Result<T>) -> Result<Option<T>> {
     match read {
         Err(ArchiveError::Damaged { .. }) => Ok(None),
         read => read.map(Some),

@@ -16,21 +16,21 @@ pub mod names;
 pub mod contents;
 /// FORMAT: the users and the configuration.
 pub mod setup;
-/// One unbroken stretch of a shard's log, with its indexes.
-pub mod stretch;
-/// Which stretches of a shard follow each other, and which have forked.
-mod timeline;
+/// One unbroken timeline of a shard's log, with its indexes.
+pub mod timeline;
+/// Which timelines of a shard follow each other, and which have forked.
+mod branches;
 /// Deletes what no moment needs any more.
 pub mod prune;
 /// Reads objects again, and finds which moments are whole.
-mod soundness;
+mod validity;
 /// A master's check of its shard's archive.
 pub mod check;
 /// Uploads one shard, and mends what a check has found.
 pub mod upload;
 /// What an archive has of one cluster.
 pub mod catalog;
-/// Reads the records of a stretch.
+/// Reads the records of a timeline.
 pub mod records;
 /// Finds the place of a moment in each shard's log.
 pub mod plan;

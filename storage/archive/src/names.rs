@@ -2,15 +2,15 @@
 //! the order of the log.
 //!
 //! ```text
-//! <cluster>/complete/<shard>-<stretch>                            the only object whose contents change
+//! <cluster>/complete/<shard>-<timeline>                            the only object whose contents change
 //! <cluster>/marks/<name>
-//! <cluster>/<shard>/<stretch>/log/<epoch>-<first>-<end>-<ms>.lz4  records of one epoch; ms: the latest of their times
-//! <cluster>/<shard>/<stretch>/images/<from>-<pass>-<number>.img   slot images, made for an index
-//! <cluster>/<shard>/<stretch>/index/<end>-<from>-<epoch>-<ms>     where each slot's image is
-//! <cluster>/<shard>/<stretch>/setup/<number>-<ms>                 users and configuration; numbers have no gaps
+//! <cluster>/<shard>/<timeline>/log/<epoch>-<first>-<end>-<ms>.lz4  records of one epoch; ms: the latest of their times
+//! <cluster>/<shard>/<timeline>/images/<from>-<pass>-<number>.img   slot images, made for an index
+//! <cluster>/<shard>/<timeline>/index/<end>-<from>-<epoch>-<ms>     where each slot's image is
+//! <cluster>/<shard>/<timeline>/setup/<number>-<ms>                 users and configuration; numbers have no gaps
 //!
 //! cluster  the cluster's id; of a node without a cluster, the id of its shard
-//! stretch  when it began, ms since 1970, or one more than the stretch before; of a backup with `backup-` before it
+//! timeline  when it began, ms since 1970, or one more than the timeline before; of a backup with `backup-` before it
 //! pass     when the making of that index began, ms since 1970, and six random digits
 //! from     the images lack only records from this LSN on
 //! end      they have no record beyond this LSN; epoch is that of the record before it
@@ -19,25 +19,25 @@
 use holdfast_ids::{ClusterId, Epoch, Lsn, ShardId};
 use serde::{Deserialize, Serialize};
 
-/// Names a stretch of a shard's log.
+/// Names a timeline of a shard's log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
-pub struct StretchId {
+pub struct TimelineId {
     /// The cluster.
     pub cluster: ClusterId,
     /// The shard.
     pub shard: ShardId,
-    /// A later stretch has a higher one.
+    /// A later timeline has a higher one.
     pub number: u64,
     /// It belongs to a backup: no master continues it, and `archive-keep` does not apply to it.
     pub is_backup: bool,
 }
 
-/// What the name of a backup's stretch begins with.
+/// What the name of a backup's timeline begins with.
 const BACKUP: &str = "backup-";
 /// The number of a pass is its time in ms times this, plus a random number below this.
 pub(crate) const PASSES_PER_MS: u64 = 1_000_000;
 
-/// The name of a piece of log.
+/// The name of a chunk of log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LogName {
     /// The epoch of its records.
@@ -66,16 +66,16 @@ pub struct IndexName {
 /// The name of a setup.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct SetupName {
-    /// Counts the setups of its stretch, from 0.
+    /// Counts the setups of its timeline, from 0.
     pub number: u64,
     /// When its master wrote it, ms since 1970.
     pub at_ms: u64,
 }
 
-/// What an object of a stretch is.
+/// What an object of a timeline is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Object {
-    /// A piece of log.
+    /// A chunk of log.
     Log(LogName),
     /// An index.
     Index(IndexName),
@@ -83,7 +83,7 @@ pub enum Object {
     Images(Lsn, u64, u64),
     /// The users and the configuration.
     Setup(SetupName),
-    /// How far the stretch is complete.
+    /// How far the timeline is complete.
     Complete,
 }
 
@@ -91,7 +91,7 @@ fn numbers<const N: usize>(text: &str) -> Option<[u64; N]> {
     text.split('-').map(|number| number.parse().ok()).collect::<Option<Vec<u64>>>()?.try_into().ok()
 }
 
-impl StretchId {
+impl TimelineId {
     /// The folder of its log, images and indexes.
     pub fn folder(&self) -> String {
         let kind = if self.is_backup { BACKUP } else { "" };
@@ -119,8 +119,8 @@ impl StretchId {
     }
 }
 
-/// Reads a whole name. `None` for a mark, and for anything that holdfast has not written.
-pub fn parse(name: &str) -> Option<(StretchId, Object)> {
+/// Reads a whole name. `None` for a restore point, and for anything that holdfast has not written.
+pub fn parse(name: &str) -> Option<(TimelineId, Object)> {
     let (cluster, (shard, number), object) = match name.split('/').collect::<Vec<_>>()[..] {
         [cluster, "complete", rest] => (cluster, rest.split_once('-')?, Object::Complete),
         [cluster, shard, number, "log", rest] => {
@@ -150,7 +150,7 @@ pub fn parse(name: &str) -> Option<(StretchId, Object)> {
         }
         _ => return None,
     };
-    let id = StretchId {
+    let id = TimelineId {
         cluster: cluster.parse().ok()?,
         shard: shard.parse().ok()?,
         number: number.trim_start_matches(BACKUP).parse().ok()?,
@@ -164,13 +164,13 @@ pub fn complete_folder(cluster: ClusterId) -> String {
     format!("{cluster}/complete")
 }
 
-/// The folder of the marks.
-pub fn marks_folder(cluster: ClusterId) -> String {
+/// The folder of the restore points.
+pub fn restore_points_folder(cluster: ClusterId) -> String {
     format!("{cluster}/marks")
 }
 
-/// Whether a mark can have this name. It begins with a letter, so it is not taken for a time.
-pub fn is_mark_name(name: &str) -> bool {
+/// Whether a restore point can have this name. It begins with a letter, so it is not taken for a time.
+pub fn is_restore_point_name(name: &str) -> bool {
     name.len() <= 100
         && name.starts_with(|letter: char| letter.is_ascii_alphabetic())
         && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter))
@@ -183,7 +183,7 @@ mod tests {
     #[test]
     fn names_are_those_of_the_samples_and_are_read_again() {
         let id =
-            StretchId { cluster: ClusterId([1; 20]), shard: ShardId([2; 20]), number: 3, is_backup: false };
+            TimelineId { cluster: ClusterId([1; 20]), shard: ShardId([2; 20]), number: 3, is_backup: false };
         let objects = [
             Object::Log(LogName { epoch: Epoch(4), first: Lsn(5), end: Lsn(6), newest_ms: 7 }),
             Object::Index(IndexName { end: Lsn(9), from: Lsn(8), epoch: Epoch(4), at_ms: 7 }),
@@ -199,7 +199,7 @@ mod tests {
             assert_eq!(parse(&id.name(object)), Some((id, object)));
             assert_eq!(parse(&format!("{}#1", id.name(object))), None);
         }
-        let backup = StretchId { is_backup: true, ..id };
+        let backup = TimelineId { is_backup: true, ..id };
         assert!(backup.folder().ends_with("/backup-0000000000003"));
         assert_eq!(parse(&backup.name(objects[0])), Some((backup, objects[0])));
     }

@@ -196,9 +196,9 @@ impl Storage {
         bytes: u64,
         request: impl Future<Output = object_store::Result<T>>,
     ) -> Result<Option<T>> {
-        let patience = TIMEOUT + Duration::from_secs(bytes / SLOWEST_BYTES_PER_S);
+        let timeout = TIMEOUT + Duration::from_secs(bytes / SLOWEST_BYTES_PER_S);
         let runtime = self.runtime.as_ref().expect("it is taken only at the end");
-        match runtime.block_on(async { tokio::time::timeout(patience, request).await }) {
+        match runtime.block_on(async { tokio::time::timeout(timeout, request).await }) {
             Ok(Ok(answer)) => Ok(Some(answer)),
             Ok(Err(object_store::Error::NotFound { .. })) if matches!(action, "read" | "delete in") => {
                 Ok(None)
@@ -206,7 +206,7 @@ impl Storage {
             Ok(Err(error)) => Err(failed(action, &error)),
             Err(_) => Err(ArchiveError::Storage(format!(
                 "cannot {action} the archive: no answer in {} s",
-                patience.as_secs()
+                timeout.as_secs()
             ))),
         }
     }

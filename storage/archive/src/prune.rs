@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use holdfast_ids::{ClusterId, ShardId};
 use holdfast_storage::platform::sabotage::{self, Switch};
 
-use crate::contents::{self, Complete, Mark};
-use crate::error::{Result, if_sound};
-use crate::names::{self, Object, PASSES_PER_MS, StretchId};
+use crate::branches::heads;
+use crate::contents::{self, Complete, RestorePoint};
+use crate::error::{Result, if_valid};
+use crate::names::{self, Object, PASSES_PER_MS, TimelineId};
 use crate::objects::Objects;
-use crate::stretch::{CLOCKS_DIFFER_MS_MAX, ShardListing, Stretch};
-use crate::timeline::heads;
+use crate::timeline::{CLOCKS_DIFFER_MS_MAX, ShardListing, Timeline};
 
 /// An index uses images of the one before it, and no older ones. When two masters have overlapped, either may
 /// be that one. So the images of this many of the oldest indexes are kept.
@@ -26,27 +26,27 @@ pub struct Pruned {
 }
 
 /// Deletes what is not needed for the last `keep_ms` before `now_ms`: in the shard whose master writes the
-/// stretch `own`, of shards that have left the cluster, and marks.
+/// timeline `own`, of shards that have left the cluster, and restore points.
 ///
 /// # Errors
-/// When the storage fails, or the stretch's object `complete` is damaged.
-pub fn prune(objects: &dyn Objects, own: StretchId, now_ms: u64, keep_ms: u64) -> Result<Pruned> {
+/// When the storage fails, or the timeline's object `complete` is damaged.
+pub fn prune(objects: &dyn Objects, own: TimelineId, now_ms: u64, keep_ms: u64) -> Result<Pruned> {
     let (mut listing, mut pruned) = (ShardListing::read(objects, own.cluster, own.shard)?, Pruned::default());
-    prune_listed(objects, own, &mut listing.stretches, now_ms, keep_ms, &mut pruned).map(|()| pruned)
+    prune_listed(objects, own, &mut listing.timelines, now_ms, keep_ms, &mut pruned).map(|()| pruned)
 }
 
-/// As [`prune`], with the shard's stretches, from which it takes what it deletes. `pruned` is right after an
+/// As [`prune`], with the shard's timelines, from which it takes what it deletes. `pruned` is right after an
 /// error, too.
 pub(crate) fn prune_listed(
     objects: &dyn Objects,
-    own: StretchId,
-    stretches: &mut Vec<Stretch>,
+    own: TimelineId,
+    timelines: &mut Vec<Timeline>,
     now_ms: u64,
     keep_ms: u64,
     pruned: &mut Pruned,
 ) -> Result<()> {
     // This may be a copy that someone has started for a test, with a shorter `archive-keep`.
-    if heads(&*stretches).iter().any(|head| head.id != own) {
+    if heads(&*timelines).iter().any(|head| head.id != own) {
         return Ok(());
     }
     let listed = objects.list(&names::complete_folder(own.cluster), "")?;
@@ -57,68 +57,75 @@ pub(crate) fn prune_listed(
         listed.iter().find(|object| object.name == own_name).and_then(|object| object.written_ms);
     let now_ms = now_ms.min(written_ms.unwrap_or(now_ms));
     pruned.horizon_ms = now_ms.saturating_sub(keep_ms);
-    prune_shard(objects, Some(own), stretches, now_ms, pruned)?;
+    prune_shard(objects, Some(own), timelines, now_ms, pruned)?;
     let is_listed = |shard: ShardId| listed.iter().any(|object| object.name.contains(&shard.to_string()));
     for &(shard, since_ms) in &complete.shards {
         let (shard, Some(since_ms)) = (ShardId(shard), since_ms) else { continue };
         if shard != own.shard && is_listed(shard) {
-            let mut stretches = ShardListing::read(objects, own.cluster, shard)?.stretches;
+            let mut timelines = ShardListing::read(objects, own.cluster, shard)?.timelines;
             // Until then a master that has seen its slots go may still be uploading.
-            let last = stretches.last().map(|last| last.id).filter(|_| since_ms >= pruned.horizon_ms);
-            prune_shard(objects, last, &mut stretches, now_ms, pruned)?;
+            let last = timelines.last().map(|last| last.id).filter(|_| since_ms >= pruned.horizon_ms);
+            prune_shard(objects, last, &mut timelines, now_ms, pruned)?;
         }
     }
-    prune_marks(objects, own.cluster, now_ms, pruned)
+    prune_restore_points(objects, own.cluster, now_ms, pruned)
 }
 
-/// The stretch `living` is never deleted as a whole.
+/// The timeline `living` is never deleted as a whole.
 fn prune_shard(
     objects: &dyn Objects,
-    living: Option<StretchId>,
-    stretches: &mut Vec<Stretch>,
+    living: Option<TimelineId>,
+    timelines: &mut Vec<Timeline>,
     now_ms: u64,
     pruned: &mut Pruned,
 ) -> Result<()> {
     let (horizon_ms, mut over) = (pruned.horizon_ms, Vec::new());
-    for stretch in &mut *stretches {
-        let unneeded = if Some(stretch.id) != living && stretch.last_ms().max(stretch.id.number) < horizon_ms
-        {
-            over.push(stretch.id);
-            stretch.objects().chain([Object::Complete]).collect()
-        } else {
-            older_objects(objects, stretch, horizon_ms.saturating_sub(CLOCKS_DIFFER_MS_MAX), now_ms)?
-        };
-        stretch.forget(unneeded.iter().copied());
+    for timeline in &mut *timelines {
+        let unneeded =
+            if Some(timeline.id) != living && timeline.last_ms().max(timeline.id.number) < horizon_ms {
+                over.push(timeline.id);
+                timeline.objects().chain([Object::Complete]).collect()
+            } else {
+                older_objects(objects, timeline, horizon_ms.saturating_sub(CLOCKS_DIFFER_MS_MAX), now_ms)?
+            };
+        timeline.forget(unneeded.iter().copied());
         for object in unneeded {
-            objects.delete(&stretch.id.name(object))?;
+            objects.delete(&timeline.id.name(object))?;
             pruned.deleted += 1;
         }
     }
-    let folder = stretches.first().map(|first| format!("{}/{}", first.id.cluster, first.id.shard));
-    stretches.retain(|stretch| !over.contains(&stretch.id));
+    let folder = timelines.first().map(|first| format!("{}/{}", first.id.cluster, first.id.shard));
+    timelines.retain(|timeline| !over.contains(&timeline.id));
     folder.map_or(Ok(()), |folder| objects.delete_unfinished(&folder, horizon_ms))
 }
 
-fn prune_marks(objects: &dyn Objects, cluster: ClusterId, now_ms: u64, pruned: &mut Pruned) -> Result<()> {
-    for listed in objects.list(&names::marks_folder(cluster), "")? {
+fn prune_restore_points(
+    objects: &dyn Objects,
+    cluster: ClusterId,
+    now_ms: u64,
+    pruned: &mut Pruned,
+) -> Result<()> {
+    for listed in objects.list(&names::restore_points_folder(cluster), "")? {
         if listed.written_ms.is_some_and(|written_ms| written_ms >= pruned.horizon_ms) {
             continue;
         }
-        // A mark that cannot be read may be a backup's.
-        let Some(mark) = if_sound(contents::read::<Mark>(objects, &listed.name))? else { continue };
-        let is_over = match &mark.backup {
+        // A restore point that cannot be read may be a backup's.
+        let Some(restore_point) = if_valid(contents::read::<RestorePoint>(objects, &listed.name))? else {
+            continue;
+        };
+        let is_over = match &restore_point.backup {
             Some(backup) => backup.keep_until_ms.is_some_and(|until_ms| until_ms < now_ms),
-            None => mark.at_ms < pruned.horizon_ms,
+            None => restore_point.at_ms < pruned.horizon_ms,
         };
         if !is_over {
             continue;
         }
         let mut unneeded = Vec::new();
-        for &(shard, number) in mark.backup.iter().flat_map(|backup| &backup.stretches) {
-            let id = StretchId { cluster, shard: ShardId(shard), number, is_backup: true };
+        for &(shard, number) in restore_point.backup.iter().flat_map(|backup| &backup.timelines) {
+            let id = TimelineId { cluster, shard: ShardId(shard), number, is_backup: true };
             unneeded.extend(objects.list(&id.folder(), "")?);
         }
-        // The mark is the last, so that the next pass finds what an interrupted one has left.
+        // The restore point is the last, so that the next pass finds what an interrupted one has left.
         for object in unneeded.iter().chain([&listed]) {
             objects.delete(&object.name)?;
             pruned.deleted += 1;
@@ -137,21 +144,21 @@ fn last_before(times: impl Iterator<Item = u64>, horizon_ms: u64, now_ms: u64) -
 /// The objects that only moments before `horizon_ms` need.
 fn older_objects(
     objects: &dyn Objects,
-    stretch: &Stretch,
+    timeline: &Timeline,
     horizon_ms: u64,
     now_ms: u64,
 ) -> Result<Vec<Object>> {
-    let first = last_before(stretch.indexes.iter().map(|index| index.at_ms), horizon_ms, now_ms);
-    let Some(kept) = first.map(|first| &stretch.indexes[first..]) else { return Ok(Vec::new()) };
-    let setup = last_before(stretch.setups.iter().map(|setup| setup.at_ms), kept[0].at_ms, now_ms);
-    let setup = setup.and_then(|at| stretch.setups.iter().nth(at));
+    let first = last_before(timeline.indexes.iter().map(|index| index.at_ms), horizon_ms, now_ms);
+    let Some(kept) = first.map(|first| &timeline.indexes[first..]) else { return Ok(Vec::new()) };
+    let setup = last_before(timeline.setups.iter().map(|setup| setup.at_ms), kept[0].at_ms, now_ms);
+    let setup = setup.and_then(|at| timeline.setups.iter().nth(at));
     let from = kept.iter().map(|index| index.from).min().unwrap_or(kept[0].from);
     let (mut named, mut read, mut began_ms) = (BTreeSet::new(), 0, None);
     for &name in kept.iter().filter(|_| !sabotage::is_on(Switch::NeededImagesDeleted)) {
         if read >= INDEXES_READ && name.from > from {
             break;
         }
-        if let Some(index) = if_sound(stretch.read_index(objects, name))? {
+        if let Some(index) = if_valid(timeline.read_index(objects, name))? {
             named.extend(index.objects.iter().map(|object| object.numbers));
             began_ms.get_or_insert(index.began_ms);
             read += 1;
@@ -171,5 +178,5 @@ fn older_objects(
         Object::Setup(name) => Some(&name) < setup,
         Object::Complete => false,
     };
-    Ok(stretch.objects().filter(is_unneeded).collect())
+    Ok(timeline.objects().filter(is_unneeded).collect())
 }

@@ -1,55 +1,55 @@
-//! Reads the records of a stretch, in their order.
+//! Reads the records of a timeline, in their order.
 
 use std::sync::Arc;
 
 use holdfast_ids::Lsn;
 use holdfast_storage::log::{RecordKind, RecordView};
 
-use crate::contents::LogPiece;
+use crate::contents::LogChunk;
 use crate::error::{Result, damaged};
-use crate::names::{Object, StretchId};
+use crate::names::{Object, TimelineId};
 use crate::objects::Objects;
 use crate::platform::ReadAhead;
-use crate::soundness::TWO_LOGS;
-use crate::stretch::Piece;
+use crate::timeline::Chunk;
+use crate::validity::TWO_LOGS;
 
-/// A reader of some pieces of log.
+/// A reader of some chunks of log.
 pub struct Records {
-    stretch: StretchId,
-    coming: ReadAhead<(Piece, LogPiece)>,
-    /// What is left of the piece that is being read.
-    open: Option<(Piece, LogPiece)>,
+    timeline: TimelineId,
+    coming: ReadAhead<(Chunk, LogChunk)>,
+    /// What is left of the chunk that is being read.
+    open: Option<(Chunk, LogChunk)>,
 }
 
 impl Records {
-    /// A reader of these pieces. Nothing is fetched before the first record is asked for.
-    pub fn new(objects: &Arc<dyn Objects>, stretch: StretchId, pieces: &[Piece]) -> Self {
+    /// A reader of these chunks. Nothing is fetched before the first record is asked for.
+    pub fn new(objects: &Arc<dyn Objects>, timeline: TimelineId, chunks: &[Chunk]) -> Self {
         let mut coming = ReadAhead::default();
-        for (at, &piece) in pieces.iter().enumerate() {
-            let begins_epoch = at > 0 && pieces[at - 1].name.epoch != piece.name.epoch;
+        for (at, &chunk) in chunks.iter().enumerate() {
+            let begins_epoch = at > 0 && chunks[at - 1].name.epoch != chunk.name.epoch;
             let objects = objects.clone();
-            coming.push(piece.name.end.since(piece.name.first), move || {
-                let name = stretch.name(Object::Log(piece.name));
-                let log = LogPiece::read(&*objects, &stretch, &piece.name)?;
+            coming.push(chunk.name.end.since(chunk.name.first), move || {
+                let name = timeline.name(Object::Log(chunk.name));
+                let log = LogChunk::read(&*objects, &timeline, &chunk.name)?;
                 let is_border = |lsn: Lsn| {
-                    lsn == piece.name.first
-                        || lsn == piece.name.end
+                    lsn == chunk.name.first
+                        || lsn == chunk.name.end
                         || log.records().any(|record| record.lsn == lsn)
                 };
-                if !is_border(piece.first) || !is_border(piece.end) {
+                if !is_border(chunk.first) || !is_border(chunk.end) {
                     return Err(damaged(&name, TWO_LOGS));
                 }
-                // Otherwise the piece before it has records that a failover has lost.
-                if begins_epoch && log.record(piece.first).header.kind != RecordKind::EpochStart {
+                // Otherwise the chunk before it has records that a failover has lost.
+                if begins_epoch && log.record(chunk.first).header.kind != RecordKind::EpochStart {
                     return Err(damaged(
                         &name,
                         "the object before it, in which its epoch begins, is missing",
                     ));
                 }
-                Ok((piece, log))
+                Ok((chunk, log))
             });
         }
-        Self { stretch, coming, open: None }
+        Self { timeline, coming, open: None }
     }
 
     /// The next record, which stays the next one. `None` at the end.
@@ -81,6 +81,6 @@ impl Records {
     pub fn object(&self) -> String {
         self.open
             .as_ref()
-            .map_or_else(|| self.stretch.folder(), |(rest, _)| self.stretch.name(Object::Log(rest.name)))
+            .map_or_else(|| self.timeline.folder(), |(rest, _)| self.timeline.name(Object::Log(rest.name)))
     }
 }

@@ -12,17 +12,17 @@ use holdfast_storage::platform::sabotage::{self, Switch};
 use holdfast_storage::slots::Slot;
 use holdfast_storage::slots::writers::WriterNumber;
 use holdfast_storage::types::ValueRef;
-use holdfast_storage::{MOVING, MoveNote, is_note};
+use holdfast_storage::{MOVING, MigrationNote, is_note};
 
 use crate::catalog::Catalog;
 use crate::contents::{ImagePart, Index};
-use crate::error::{ArchiveError, Result, damaged, if_sound};
-use crate::names::{Object, StretchId};
+use crate::error::{ArchiveError, Result, damaged, if_valid};
+use crate::names::{Object, TimelineId};
 use crate::objects::Objects;
 use crate::plan::{Cut, cut_from};
 use crate::platform::ReadAhead;
 use crate::records::Records;
-use crate::stretch::{CLOCKS_DIFFER_MS_MAX, Stretch};
+use crate::timeline::{CLOCKS_DIFFER_MS_MAX, Timeline};
 
 /// Data are assumed to take this many times as much memory as their images, or as their log.
 const MEMORY_PER_BYTE: u64 = 2;
@@ -84,17 +84,17 @@ impl Traced {
         self.data.replay(record).map(drop).map_err(|error| error.to_string())
     }
 
-    fn note(&self) -> Option<MoveNote> {
-        MoveNote::of(self.data.keyspace(DatabaseId::SYSTEM))
+    fn note(&self) -> Option<MigrationNote> {
+        MigrationNote::of(self.data.keyspace(DatabaseId::SYSTEM))
     }
 
     fn into_claim(mut self) -> Option<((Claim, u64), Slot)> {
         let claim = match (self.note(), self.owned_ms) {
-            (Some(MoveNote::Out(_)), _) => Claim::Leaving,
-            (Some(MoveNote::Whole(_)) | None, Some(_)) if self.is_proven || self.data.holds_keys() => {
+            (Some(MigrationNote::Out(_)), _) => Claim::Leaving,
+            (Some(MigrationNote::Whole(_)) | None, Some(_)) if self.is_proven || self.data.holds_keys() => {
                 Claim::Serving
             }
-            (Some(MoveNote::Whole(_)) | None, Some(_)) => Claim::Leaving,
+            (Some(MigrationNote::Whole(_)) | None, Some(_)) => Claim::Leaving,
             (None, None) if self.data.holds_keys() => Claim::Leftover,
             _ => return self.left.map(|(keys, at_ms)| ((Claim::Left, at_ms), *keys)),
         };
@@ -131,7 +131,7 @@ pub fn rounds(cuts: &[Cut], slots: &[SlotId], memory_bytes: u64) -> Vec<Vec<Slot
 }
 
 fn log_bytes(cut: &Cut) -> u64 {
-    cut.log.iter().map(|piece| piece.end.since(piece.first)).sum()
+    cut.log.iter().map(|chunk| chunk.end.since(chunk.first)).sum()
 }
 
 /// How many bytes [`restore`] will report for these slots.
@@ -168,7 +168,8 @@ pub fn restore(
                         .or_insert_with(|| (slot, text.bytes(&mut itoa::Buffer::new()).to_vec()));
                 }
             });
-            if matches!(traced.note(), Some(MoveNote::In(_) | MoveNote::Whole(_))) && traced.data.holds_keys()
+            if matches!(traced.note(), Some(MigrationNote::In(_) | MigrationNote::Whole(_)))
+                && traced.data.holds_keys()
             {
                 restored.on_their_way.push(slot);
             }
@@ -176,7 +177,7 @@ pub fn restore(
                 && (!cut.is_gone || matches!(claim.0, Claim::Left | Claim::Leaving))
                 && claims.get(&slot).is_none_or(|(best, _)| claim > *best)
             {
-                claims.insert(slot, (claim, cut.stretch.shard));
+                claims.insert(slot, (claim, cut.timeline.shard));
                 restored.slots.insert(slot, keys);
             }
         }
@@ -188,15 +189,15 @@ pub fn restore(
     let is_young = |cut: &&Cut| {
         !cut.index.owned.is_empty() && cut.index.began_ms.saturating_add(CLOCKS_DIFFER_MS_MAX) > cut.at_ms
     };
-    let young: Vec<ShardId> = cuts.iter().filter(is_young).map(|cut| cut.stretch.shard).collect();
+    let young: Vec<ShardId> = cuts.iter().filter(is_young).map(|cut| cut.timeline.shard).collect();
     let is_in_doubt = |slot: &SlotId| {
         claims.get(slot).is_none_or(|((claim, _), shard)| *claim <= Claim::Left && !young.contains(shard))
     };
     if slots.iter().any(is_in_doubt) {
         let mut arriving = Vec::new();
-        for cut in cuts.iter().filter(|cut| young.iter().any(|shard| *shard != cut.stretch.shard)) {
+        for cut in cuts.iter().filter(|cut| young.iter().any(|shard| *shard != cut.timeline.shard)) {
             // Damage behind the cut is no reason to refuse the moment.
-            if_sound(find_arrivals(objects, cut, &young, &mut arriving))?;
+            if_valid(find_arrivals(objects, cut, &young, &mut arriving))?;
         }
         arriving.retain(|slot| slots.binary_search(slot).is_ok() && is_in_doubt(slot));
         restored.on_their_way.extend(arriving);
@@ -211,7 +212,7 @@ fn find_arrivals(
     sources: &[ShardId],
     found: &mut Vec<SlotId>,
 ) -> Result<()> {
-    let (mut records, mut notes) = (Records::new(objects, cut.stretch, &cut.later_log), Slot::default());
+    let (mut records, mut notes) = (Records::new(objects, cut.timeline, &cut.later_log), Slot::default());
     while let Some(record) = records.take()? {
         let header = record.header;
         if record.lsn < cut.lsn
@@ -223,7 +224,7 @@ fn find_arrivals(
         let read = decode_body(record.body, |mutation| {
             if matches!(&mutation, Mutation::SetString { key, .. } if **key == *MOVING)
                 && notes.replay_mutation(DatabaseId::SYSTEM, &mutation).is_ok()
-                && let Some(MoveNote::In(from)) = MoveNote::of(notes.keyspace(DatabaseId::SYSTEM))
+                && let Some(MigrationNote::In(from)) = MigrationNote::of(notes.keyspace(DatabaseId::SYSTEM))
                 && sources.contains(&from)
             {
                 found.push(header.slot);
@@ -259,11 +260,11 @@ fn replay(
         traced.push(Traced { owned_ms: is_owned.then_some(cut.index.began_ms), ..Traced::default() });
         places[slot.index()] = Some(place);
     }
-    load_images(objects, cut.stretch, &cut.index, slots, advance, &mut |place, data| {
+    load_images(objects, cut.timeline, &cut.index, slots, advance, &mut |place, data| {
         traced[place].data = data;
         Ok(())
     })?;
-    let (mut records, mut unreported) = (Records::new(objects, cut.stretch, &cut.log), 0);
+    let (mut records, mut unreported) = (Records::new(objects, cut.timeline, &cut.log), 0);
     while let Some(record) = records.take()? {
         unreported += record.bytes.len() as u64;
         if unreported >= STEP_BYTES {
@@ -286,7 +287,7 @@ fn replay(
 /// Calls `each` with the place in `slots` and the data of each slot that has an image.
 fn load_images(
     objects: &Arc<dyn Objects>,
-    stretch: StretchId,
+    timeline: TimelineId,
     index: &Index,
     slots: &[SlotId],
     advance: &mut dyn FnMut(u64),
@@ -310,7 +311,7 @@ fn load_images(
             .map(|(part, ..)| u64::from(part.offset) + u64::from(part.bytes))
             .max()
             .unwrap_or(first);
-        let (objects, name) = (objects.clone(), object.name(&stretch));
+        let (objects, name) = (objects.clone(), object.name(&timeline));
         coming.push(end - first, move || {
             let bytes = objects.read(&name, Some(first..end))?;
             // Each chunk has a CRC of its own, but another writer's image of the slot would have a right one.
@@ -333,7 +334,7 @@ fn load_images(
             while !chunks.is_empty() {
                 let ChunkHeader { stamp, index: number, .. } =
                     ChunkHeader::decode(chunks).map_err(|error| wrong(&error))?;
-                if (stamp.shard, stamp.slot, stamp.sequence.0) != (stretch.shard, slots[place], sequence) {
+                if (stamp.shard, stamp.slot, stamp.sequence.0) != (timeline.shard, slots[place], sequence) {
                     return Err(wrong(&"it is not the one that the index names"));
                 }
                 if number == 0 {
@@ -364,7 +365,7 @@ fn load_images(
     if decoder.stamp().is_some() { Err(damaged(&name, "its last image is not complete")) } else { Ok(()) }
 }
 
-/// The way from a stretch's index before the newest to the newest one.
+/// The way from a timeline's index before the newest to the newest one.
 pub struct Rehearsal {
     /// From the older index to the end of the newer one.
     pub cut: Cut,
@@ -373,17 +374,17 @@ pub struct Rehearsal {
 }
 
 impl Rehearsal {
-    /// `None` if the stretch has only one index, or has lost something between its last two.
+    /// `None` if the timeline has only one index, or has lost something between its last two.
     ///
     /// # Errors
     /// When the storage does not answer, or the newest index is damaged.
-    pub fn of(catalog: &Catalog, stretch: &Stretch) -> Result<Option<Self>> {
-        let [.., older, newer] = stretch.indexes[..] else { return Ok(None) };
-        let Some(cut) = if_sound(cut_from(catalog, stretch, older, newer.end, newer.at_ms))? else {
+    pub fn of(catalog: &Catalog, timeline: &Timeline) -> Result<Option<Self>> {
+        let [.., older, newer] = timeline.indexes[..] else { return Ok(None) };
+        let Some(cut) = if_valid(cut_from(catalog, timeline, older, newer.end, newer.at_ms))? else {
             return Ok(None);
         };
-        let name = stretch.id.name(Object::Index(newer));
-        Ok(Some(Self { cut, newer: stretch.read_index(&*catalog.objects, newer)?, name }))
+        let name = timeline.id.name(Object::Index(newer));
+        Ok(Some(Self { cut, newer: timeline.read_index(&*catalog.objects, newer)?, name }))
     }
 
     /// Makes these slots from the older images and the log, and compares them with the newer images, which
@@ -399,7 +400,7 @@ impl Rehearsal {
     ) -> Result<u64> {
         let replayed = replay(objects, &self.cut, slots, Some(&self.newer), advance)?;
         let mut compared = 0;
-        load_images(objects, self.cut.stretch, &self.newer, slots, &mut |_| (), &mut |place, image| {
+        load_images(objects, self.cut.timeline, &self.newer, slots, &mut |_| (), &mut |place, image| {
             let (data, slot) = (&replayed[place].data, slots[place]);
             compared += 1;
             // Another master may have made the older image later.

@@ -1,11 +1,11 @@
 //! FORMAT: the users and the configuration, which a cluster does not have in its log. Each master writes them
-//! when they change, and twice a day (`upload/setup.rs`). A [`Setup`] is framed as a mark is.
+//! when they change, and twice a day (`upload/setup.rs`). A [`Setup`] is framed as a restore point is.
 
 use serde::{Deserialize, Serialize};
 
 use crate::contents::{self, Complete};
 use crate::error::{Result, damaged};
-use crate::names::{self, Object, SetupName, StretchId};
+use crate::names::{self, Object, SetupName, TimelineId};
 use crate::objects::{Listed, Objects};
 
 /// What a node has besides its data.
@@ -44,47 +44,47 @@ impl Entry {
     }
 }
 
-fn folder(stretch: StretchId) -> String {
-    format!("{}/setup", stretch.folder())
+fn folder(timeline: TimelineId) -> String {
+    format!("{}/setup", timeline.folder())
 }
 
-/// The setups of a stretch, from old to new.
+/// The setups of a timeline, from old to new.
 ///
 /// # Errors
 /// When the storage does not answer.
-pub fn list(objects: &dyn Objects, stretch: StretchId) -> Result<Vec<Entry>> {
+pub fn list(objects: &dyn Objects, timeline: TimelineId) -> Result<Vec<Entry>> {
     let entry = |object: Listed| match names::parse(&object.name)? {
         (_, Object::Setup(SetupName { number, at_ms })) => Some(Entry { object, number, at_ms }),
         _ => None,
     };
-    Ok(objects.list(&folder(stretch), "")?.into_iter().filter_map(entry).collect())
+    Ok(objects.list(&folder(timeline), "")?.into_iter().filter_map(entry).collect())
 }
 
-/// The setup of a stretch at this time, or its first one if that came later; with `None` its newest. Also
+/// The setup of a timeline at this time, or its first one if that came later; with `None` its newest. Also
 /// returns when it was written, ms since 1970.
 ///
 /// # Errors
 /// When it is damaged, or one is missing that may be the right one: another one could bring back a user that
 /// was deleted. Also when the storage does not answer.
-pub fn at(objects: &dyn Objects, stretch: StretchId, at_ms: Option<u64>) -> Result<(u64, Setup)> {
+pub fn at(objects: &dyn Objects, timeline: TimelineId, at_ms: Option<u64>) -> Result<(u64, Setup)> {
     // This first: the listing then has all that it says.
-    let complete = stretch.name(Object::Complete);
-    let said = if stretch.is_backup { None } else { objects.get(&complete, None)? };
+    let complete = timeline.name(Object::Complete);
+    let said = if timeline.is_backup { None } else { objects.get(&complete, None)? };
     let said = said.map(|bytes| contents::decode::<Complete>(&complete, &bytes));
     let said = said.transpose()?.and_then(|complete| complete.setup);
-    let mut all = Vec::from_iter(list(objects, stretch)?.iter().map(Entry::name));
+    let mut all = Vec::from_iter(list(objects, timeline)?.iter().map(Entry::name));
     all.extend(said.filter(|said| all.last() < Some(said)));
     let found = match all.iter().rposition(|name| at_ms.is_none_or(|at_ms| name.at_ms <= at_ms)) {
         Some(at) => Some(all[at]).filter(|name| all.get(at + 1).is_none_or(|next| next.follows(name))),
         None => all.first().copied().filter(|first| at_ms >= Some(first.covers_from_ms())),
     };
-    let missing = || damaged(&folder(stretch), "the users and the configuration of this moment are missing");
+    let missing = || damaged(&folder(timeline), "the users and the configuration of this moment are missing");
     let found = found.ok_or_else(missing)?;
-    Ok((found.at_ms, contents::read(objects, &stretch.name(Object::Setup(found)))?))
+    Ok((found.at_ms, contents::read(objects, &timeline.name(Object::Setup(found)))?))
 }
 
 impl SetupName {
-    /// The first moment for which it counts. The first one of a stretch also counts for the log before it.
+    /// The first moment for which it counts. The first one of a timeline also counts for the log before it.
     pub(crate) fn covers_from_ms(&self) -> u64 {
         if self.number == 0 { 0 } else { self.at_ms }
     }

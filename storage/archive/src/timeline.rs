@@ -1,46 +1,363 @@
-//! Which stretches of a shard follow each other, and which have forked. No clock decides that.
+//! One unbroken timeline of a shard's log, with its indexes. A master begins a new timeline when it cannot
+//! continue the last one: it has released log that the archive lacks, or its log is another one.
 //!
-//! A master that begins a stretch notes the tips of those that its log follows. Such a stretch is *succeeded*
-//! as long as it stays at that tip: it is no longer when it gets more log, or a new claim. A stretch that
-//! none succeeds is a *head*. A shard with two heads has forked, and only the operator knows which one is
-//! meant.
+//! Chunks may overlap, because an old master may still upload while its successor begins. Within an epoch the
+//! same LSN means the same bytes. A newer epoch counts from its start: what an older one has beyond that was
+//! lost in a way that docs/safety.md allows. Every other difference begins a new timeline (`branches.rs`).
 
-use crate::contents::Tip;
-use crate::stretch::Stretch;
+use std::collections::{BTreeMap, BTreeSet};
 
-impl Stretch {
-    /// How far it has come.
-    pub(crate) fn tip(&self) -> Tip {
-        let (lsn, turn) = self.complete.as_ref().map_or((0, 0), |said| (said.lsn, said.claim.turn));
-        let last_ms = self.had_ms().map_or(0, |_| self.last_ms());
-        Tip { number: self.id.number, lsn: lsn.max(self.end().0), turn, last_ms }
+use holdfast_ids::{ClusterId, Epoch, Lsn, ShardId};
+use holdfast_storage::platform::sabotage::{self, Switch};
+
+use crate::contents::{self, Complete, ImageObject, Index};
+use crate::error::{ArchiveError, Result, damaged, if_valid};
+use crate::names::{self, IndexName, LogName, Object, SetupName, TimelineId};
+use crate::objects::{Listed, Objects};
+
+/// Clocks are assumed to differ by less than this. An index that is this much older than the moment is
+/// kept and preferred, so that a move near the cut is in the log that is read.
+pub const CLOCKS_DIFFER_MS_MAX: u64 = 60_000;
+
+/// A record's time is taken before it gets its place in the log, so times are not quite in order. A greater
+/// step back than this is one of the clock. A chunk ends there, so that a reader finds it.
+pub const DISORDER_MS_MAX: u64 = 5000;
+
+/// The part of an object that counts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Chunk {
+    /// The object.
+    pub name: LogName,
+    /// Where the part begins.
+    pub first: Lsn,
+    /// Where it ends.
+    pub end: Lsn,
+}
+
+/// What a listing says of a timeline.
+#[derive(Clone, Default, Debug)]
+pub struct Timeline {
+    /// Its name.
+    pub id: TimelineId,
+    /// The log, ascending, without overlaps. It has holes if objects are missing.
+    pub chunks: Vec<Chunk>,
+    /// The indexes that fit this log, ascending.
+    pub indexes: Vec<IndexName>,
+    /// How far it is complete; a backup does not say that.
+    pub complete: Option<Complete>,
+    /// It is a fork, and the operator has chosen an older timeline.
+    pub is_overruled: bool,
+    /// Bytes of all objects.
+    pub bytes: u64,
+    /// The names of all objects.
+    pub(crate) logs: BTreeSet<LogName>,
+    pub(crate) all_indexes: BTreeSet<IndexName>,
+    pub(crate) images: BTreeMap<(u64, u64, u64), u64>,
+    pub(crate) setups: BTreeSet<SetupName>,
+}
+
+/// The timelines in a listing, ascending.
+pub fn of_listing(listed: &[Listed]) -> Vec<Timeline> {
+    let mut all = BTreeMap::new();
+    for object in listed {
+        if let Some((id, kind)) = names::parse(&object.name) {
+            all.entry(id).or_insert_with(|| Timeline { id, ..Timeline::default() }).add(kind, object.bytes);
+        }
     }
+    all.values_mut().for_each(Timeline::put_in_order);
+    all.into_values().collect()
+}
 
-    /// Whether it follows all that `other` has.
-    pub fn succeeds(&self, other: &Self) -> bool {
-        let now = other.tip();
-        let is_as_noted =
-            |noted: &Tip| noted.number == now.number && noted.lsn >= now.lsn && noted.turn >= now.turn;
-        self.id.shard == other.id.shard
-            && self.complete.iter().flat_map(|complete| &complete.succeeds).any(is_as_noted)
+/// Gives the timelines their objects `complete`. A timeline of which nothing else is left is added.
+pub(crate) fn describe(timelines: &mut Vec<Timeline>, completes: BTreeMap<TimelineId, Complete>) {
+    for (id, complete) in completes {
+        let at = timelines.partition_point(|timeline| timeline.id < id);
+        if timelines.get(at).is_none_or(|timeline| timeline.id != id) {
+            timelines.insert(at, Timeline { id, ..Timeline::default() });
+        }
+        timelines[at].complete = Some(complete);
     }
 }
 
-/// The heads among these stretches of one shard, from old to new.
-pub fn heads<'s>(stretches: impl IntoIterator<Item = &'s Stretch>) -> Vec<&'s Stretch> {
-    // Images alone are what an interrupted deletion leaves.
-    let counts = |stretch: &&Stretch| {
-        stretch.complete.is_some() || !stretch.pieces.is_empty() || !stretch.indexes.is_empty()
-    };
-    let all: Vec<&Stretch> = stretches.into_iter().filter(counts).collect();
-    let heads: Vec<&Stretch> =
-        all.iter().copied().filter(|stretch| !all.iter().any(|other| other.succeeds(stretch))).collect();
-    // Stretches succeed each other in a circle only if an old object `complete` was put back.
-    if heads.is_empty() { all } else { heads }
+/// What a storage has of one shard, but for backups.
+#[derive(Default)]
+pub(crate) struct ShardListing {
+    /// From old to new.
+    pub(crate) timelines: Vec<Timeline>,
+    /// The objects `complete` that are damaged. Their timelines have none.
+    pub(crate) unreadable: Vec<String>,
+    /// Number of listed objects.
+    pub(crate) count: usize,
 }
 
-/// Replaces or adds the tip of a stretch.
-pub(crate) fn note(tips: &mut Vec<Tip>, tip: Tip) {
-    tips.retain(|noted| noted.number != tip.number);
-    tips.push(tip);
+impl ShardListing {
+    /// Reads only the shard's objects `complete`, which are among these.
+    pub(crate) fn from_completes(objects: &dyn Objects, listed: &[Listed], shard: ShardId) -> Result<Self> {
+        let (mut listing, mut completes) = (Self::default(), BTreeMap::new());
+        for Listed { name, .. } in listed {
+            let Some((id, _)) = names::parse(name).filter(|(id, _)| id.shard == shard) else { continue };
+            match if_valid(contents::read(objects, name))? {
+                Some(complete) => drop(completes.insert(id, complete)),
+                None => listing.unreadable.push(name.clone()),
+            }
+        }
+        describe(&mut listing.timelines, completes);
+        Ok(listing)
+    }
+
+    /// Lists the shard's folder, too.
+    pub(crate) fn read(objects: &dyn Objects, cluster: ClusterId, shard: ShardId) -> Result<Self> {
+        // These first: the listing then has all that they say.
+        let completes = objects.list(&names::complete_folder(cluster), "")?;
+        let Self { timelines: described, unreadable, .. } = Self::from_completes(objects, &completes, shard)?;
+        let listed = objects.list(&format!("{cluster}/{shard}"), "")?;
+        let mut timelines = of_listing(&listed);
+        timelines.retain(|timeline| !timeline.id.is_backup);
+        let completes = described.into_iter().filter_map(|timeline| Some((timeline.id, timeline.complete?)));
+        describe(&mut timelines, completes.collect());
+        Ok(Self { timelines, unreadable, count: listed.len() })
+    }
+}
+
+impl Timeline {
+    /// All its objects. Indexes come first, so that a deletion that is interrupted leaves none whose objects
+    /// are missing.
+    pub(crate) fn objects(&self) -> impl Iterator<Item = Object> {
+        let indexes = self.all_indexes.iter().map(|name| Object::Index(*name));
+        let images = self.images.keys().map(|&(from, pass, number)| Object::Images(Lsn(from), pass, number));
+        let logs = self.logs.iter().map(|name| Object::Log(*name));
+        indexes.chain(images).chain(logs).chain(self.setups.iter().map(|name| Object::Setup(*name)))
+    }
+
+    /// Takes these objects as missing.
+    pub(crate) fn forget(&mut self, unwanted: impl IntoIterator<Item = Object>) {
+        let mut has_changed = false;
+        for object in unwanted {
+            has_changed |= match object {
+                Object::Log(name) => self.logs.remove(&name),
+                Object::Index(name) => self.all_indexes.remove(&name),
+                Object::Images(from, pass, number) => self.images.remove(&(from.0, pass, number)).is_some(),
+                Object::Setup(name) => self.setups.remove(&name),
+                Object::Complete => false,
+            };
+        }
+        if has_changed {
+            self.put_in_order();
+        }
+    }
+
+    /// Takes the objects with these names as missing, as far as they are its own.
+    pub(crate) fn forget_named<'n>(&mut self, names: impl IntoIterator<Item = &'n String>) {
+        let own = self.id;
+        let parsed = names.into_iter().filter_map(|name| names::parse(name));
+        self.forget(parsed.filter(|(id, _)| *id == own).map(|(_, object)| object));
+    }
+
+    fn add(&mut self, object: Object, bytes: u64) {
+        self.bytes += bytes;
+        match object {
+            Object::Log(name) => drop(self.logs.insert(name)),
+            Object::Index(name) => drop(self.all_indexes.insert(name)),
+            Object::Images(from, pass, number) => drop(self.images.insert((from.0, pass, number), bytes)),
+            Object::Setup(name) => drop(self.setups.insert(name)),
+            Object::Complete => {}
+        }
+    }
+
+    /// Adds the log that was uploaded since the last listing.
+    ///
+    /// # Errors
+    /// When the storage does not answer.
+    pub fn list_new_log(&mut self, objects: &dyn Objects) -> Result<()> {
+        let after = self.logs.last().map(|name| self.id.name(Object::Log(*name))).unwrap_or_default();
+        let listed = objects.list(&format!("{}/log", self.id.folder()), &after)?;
+        for (object, (_, kind)) in
+            listed.iter().filter_map(|object| Some((object, names::parse(&object.name)?)))
+        {
+            self.add(kind, object.bytes);
+        }
+        if !listed.is_empty() {
+            self.put_in_order();
+        }
+        Ok(())
+    }
+
+    fn put_in_order(&mut self) {
+        let mut chunks: Vec<Chunk> = Vec::new();
+        for &name in &self.logs {
+            if chunks.last().is_some_and(|last| last.name.epoch < name.epoch)
+                && !sabotage::is_on(Switch::OlderEpochArchived)
+            {
+                chunks.truncate(chunks.partition_point(|chunk| chunk.first < name.first));
+                chunks.last_mut().into_iter().for_each(|last| last.end = last.end.min(name.first));
+            }
+            let first = chunks.last().map_or(name.first, |last| last.end.max(name.first));
+            if first < name.end {
+                chunks.push(Chunk { name, first, end: name.end });
+            }
+        }
+        self.chunks = chunks;
+        let fits = |index: &&IndexName| match self.epoch_before(index.end) {
+            Some(epoch) => epoch == index.epoch,
+            // The log begins behind it, or a chunk is missing. A restore finds out.
+            None => {
+                self.chunks.last().is_none_or(|last| last.end > index.end || last.name.epoch <= index.epoch)
+                    && (index.from == index.end
+                        || self.chunks.last().is_some_and(|last| last.end > index.end))
+            }
+        };
+        self.indexes = self.all_indexes.iter().filter(fits).copied().collect();
+    }
+
+    /// The chunk with the byte before this LSN.
+    pub fn chunk_before(&self, lsn: Lsn) -> Option<&Chunk> {
+        self.chunks
+            .get(self.chunks.partition_point(|chunk| chunk.end < lsn))
+            .filter(|chunk| chunk.first < lsn)
+    }
+
+    /// The epoch of the record before this LSN, if the timeline has it.
+    pub fn epoch_before(&self, lsn: Lsn) -> Option<Epoch> {
+        self.chunk_before(lsn).map(|chunk| chunk.name.epoch)
+    }
+
+    /// Whether it has records that a newer epoch has replaced.
+    pub fn has_lost_records(&self) -> bool {
+        self.logs.iter().any(|name| self.epoch_before(name.end) != Some(name.epoch))
+    }
+
+    /// Where its log begins.
+    pub fn first(&self) -> Lsn {
+        self.chunks.first().map_or_else(|| self.end(), |chunk| chunk.first)
+    }
+
+    /// Where its log ends.
+    pub fn end(&self) -> Lsn {
+        let of_index = self.indexes.last().map(|index| index.end);
+        self.chunks.last().map(|chunk| chunk.end).max(of_index).unwrap_or_default()
+    }
+
+    /// The first moment that it can restore, ms since 1970.
+    pub fn first_ms(&self) -> Option<u64> {
+        self.indexes.first().map(|index| index.at_ms)
+    }
+
+    /// The first moment that it has ever had, ms since 1970.
+    pub(crate) fn had_ms(&self) -> Option<u64> {
+        self.complete.as_ref().and_then(|complete| complete.first_ms).or(self.first_ms())
+    }
+
+    /// The first and the last moment of each part that it can restore, ms since 1970. There is one, unless
+    /// chunks are missing.
+    pub fn spans(&self) -> Vec<(u64, u64)> {
+        self.spans_from(&mut |_| true)
+    }
+
+    /// As [`Self::spans`], but each begins with an index that `is_whole`.
+    pub(crate) fn spans_from(&self, is_whole: &mut dyn FnMut(IndexName) -> bool) -> Vec<(u64, u64)> {
+        let runs = self.chunks.chunk_by(|one, next| one.end == next.first);
+        let mut runs: Vec<_> = runs
+            .map(|run| (run[0].first, run[run.len() - 1].end, run[run.len() - 1].name.newest_ms))
+            .collect();
+        if runs.last().is_none_or(|(_, end, _)| *end < self.end()) {
+            runs.push((self.end(), self.end(), 0));
+        }
+        let span = |(first, end, newest_ms): (Lsn, Lsn, u64)| {
+            let mut within = self.indexes.iter().filter(|index| index.from >= first && index.end <= end);
+            let index = within.find(|index| is_whole(**index))?;
+            Some((
+                index.at_ms,
+                if end == self.end() && self.check_end().is_ok() {
+                    self.last_ms()
+                } else {
+                    newest_ms.saturating_sub(1).max(index.at_ms)
+                },
+            ))
+        };
+        runs.into_iter().filter_map(span).collect()
+    }
+
+    /// The last moment of which it has everything, ms since 1970.
+    pub fn last_ms(&self) -> u64 {
+        let of_log = self.chunks.last().map(|chunk| chunk.name.newest_ms.saturating_sub(1));
+        let said = self.complete.as_ref().map(|complete| complete.at_ms);
+        // The last record may be from a clock that was ahead, and has been corrected since.
+        let is_right = |ms: &u64| !self.was_ahead(*ms);
+        of_log.filter(is_right).max(said).max(self.first_ms()).unwrap_or_default()
+    }
+
+    /// Whether the master has told a much earlier time than this one after it had written all the log.
+    pub(crate) fn was_ahead(&self, record_ms: u64) -> bool {
+        self.complete.as_ref().is_some_and(|complete| {
+            Lsn(complete.lsn) >= self.end()
+                && complete.at_ms > 0
+                && record_ms > complete.at_ms.saturating_add(CLOCKS_DIFFER_MS_MAX)
+        })
+    }
+
+    /// The log from `from` to `end`.
+    ///
+    /// # Errors
+    /// When a part of it is missing.
+    pub fn between(&self, from: Lsn, end: Lsn) -> Result<Vec<Chunk>> {
+        let (mut found, mut at) = (Vec::new(), from);
+        let mut rest = self.chunks[self.chunks.partition_point(|chunk| chunk.end <= from)..].iter();
+        while at < end {
+            let chunk = match rest.next() {
+                Some(chunk) if chunk.first <= at => Chunk { first: at, end: chunk.end.min(end), ..*chunk },
+                next => return Err(self.lacks(at, next.map_or(end, |chunk| chunk.first))),
+            };
+            found.push(chunk);
+            at = chunk.end;
+        }
+        Ok(found)
+    }
+
+    fn lacks(&self, from: Lsn, end: Lsn) -> ArchiveError {
+        damaged(
+            &format!("{}/log", self.id.folder()),
+            format!("the objects from LSN {from} to {end} are missing"),
+        )
+    }
+
+    /// Checks that the newest chunks are there.
+    ///
+    /// # Errors
+    /// When the master has said that it has uploaded more.
+    pub fn check_end(&self) -> Result<()> {
+        let (Some(said), Some(index)) = (&self.complete, self.indexes.last()) else { return Ok(()) };
+        let newest = self.chunks.last().map_or(index.epoch, |chunk| chunk.name.epoch.max(index.epoch));
+        match (Epoch(said.epoch), Lsn(said.lsn)) > (newest, self.end()) {
+            true => Err(self.lacks(self.end().min(Lsn(said.lsn)), Lsn(said.lsn))),
+            false => Ok(()),
+        }
+    }
+
+    /// Reads one of its indexes.
+    ///
+    /// # Errors
+    /// When it is damaged, or the storage does not give it.
+    pub fn read_index(&self, objects: &dyn Objects, name: IndexName) -> Result<Index> {
+        let name = self.id.name(Object::Index(name));
+        Index::decode(&name, &objects.read(&name, None)?)
+    }
+
+    /// Whether the listing has this object, with its size.
+    pub(crate) fn has_images(&self, object: &ImageObject) -> bool {
+        self.images.get(&object.numbers) == Some(&object.bytes)
+    }
+
+    /// Checks by the listing that the images of an index are there.
+    ///
+    /// # Errors
+    /// The first object that is missing, or has another size.
+    pub fn check_images(&self, index: &Index) -> Result<()> {
+        match index.objects.iter().find(|object| !self.has_images(object)) {
+            Some(object) => Err(damaged(
+                &object.name(&self.id),
+                format!("it is missing, was found garbled, or has not {} bytes", object.bytes),
+            )),
+            None => Ok(()),
+        }
+    }
 }

@@ -18,7 +18,7 @@ impl SlotId {
     }
 
     /// The slot of a key: CRC16 of the key's hash tag if it has a non-empty one, otherwise of the whole key.
-    pub fn of_key(key: &[u8]) -> Self {
+    pub fn from_key(key: &[u8]) -> Self {
         Self(crc16(hash_tag(key)) % SLOT_COUNT)
     }
 
@@ -192,10 +192,10 @@ mod tests {
 
     #[test]
     fn slots_equal_those_of_redis() {
-        assert_eq!(SlotId::of_key(b"foo").number(), 12182);
-        assert_eq!(SlotId::of_key(b"bar").number(), 5061);
-        assert_eq!(SlotId::of_key(b"").number(), 0);
-        assert_eq!(SlotId::of_key(b"{foo}anything"), SlotId::of_key(b"foo"));
+        assert_eq!(SlotId::from_key(b"foo").number(), 12182);
+        assert_eq!(SlotId::from_key(b"bar").number(), 5061);
+        assert_eq!(SlotId::from_key(b"").number(), 0);
+        assert_eq!(SlotId::from_key(b"{foo}anything"), SlotId::from_key(b"foo"));
     }
 
     #[test]

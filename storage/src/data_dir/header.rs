@@ -166,7 +166,7 @@ pub enum DataDirError {
         /// Its version.
         found: u16,
     },
-    /// The header is sound, and of a build before the first release.
+    /// The header is valid, and of a build before the first release.
     #[error(
         "{path} was written before version 1.0: start the program that wrote it, and copy its keys with holdfast import"
     )]

@@ -14,7 +14,7 @@ const NAME: &str = "node";
 /// An empty directory that is moved first.
 const PROBE: &str = "probe";
 
-/// A data directory that was set aside.
+/// A data directory that was quarantined.
 #[derive(Debug)]
 pub struct KeptDirectory(PathBuf);
 
@@ -25,12 +25,13 @@ impl DataDir {
     /// When it cannot be written, or the images are on a file system of their own, so that they cannot be
     /// moved there. Nothing is changed then.
     pub fn begin_kept(&self) -> Result<KeptDirectory, DataDirError> {
-        let aside = self.set_aside_dir();
-        let (probe, moved) = (self.images().join(PROBE), aside.join(PROBE));
+        let quarantined = self.quarantine_dir();
+        let (probe, moved) = (self.images().join(PROBE), quarantined.join(PROBE));
         files::create_dir_all(&probe).map_err(io_error("create", &probe))?;
         files::rename(&probe, &moved).map_err(io_error("move", &probe))?;
         files::remove_directory(&moved).map_err(io_error("remove", &moved))?;
-        let path = unused_directory(&aside, NAME).map_err(io_error("make a directory in", &aside))?;
+        let path =
+            unused_directory(&quarantined, NAME).map_err(io_error("make a directory in", &quarantined))?;
         write_header(&path, &self.identity())?;
         Ok(KeptDirectory(path))
     }

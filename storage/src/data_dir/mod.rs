@@ -16,7 +16,7 @@
 mod header;
 /// Sets the data of a whole directory aside.
 mod kept;
-/// Limits the disk space of data that were set aside.
+/// Limits the disk space of data that were quarantined.
 pub(crate) mod quarantine_limit;
 
 use std::io;
@@ -53,7 +53,7 @@ const WAL: &str = "wal";
 const IMAGES: &str = "images";
 const STATE: &str = "state";
 const METADATA: &str = "metadata";
-const SET_ASIDE: &str = "set-aside";
+const QUARANTINE: &str = "set-aside";
 
 /// An open data directory. The lock is held until this is dropped.
 #[derive(Debug)]
@@ -94,7 +94,7 @@ impl DataDir {
             }
             _ => {}
         }
-        for name in [WAL, IMAGES, METADATA, SET_ASIDE] {
+        for name in [WAL, IMAGES, METADATA, QUARANTINE] {
             let path = root.join(name);
             files::create_dir_all(&path).map_err(io_error("create", &path))?;
             // A copy of the directory may have other permissions. `root` may be shared, as `.` or `/tmp` is.
@@ -218,9 +218,9 @@ impl DataDir {
         self.root.join(METADATA)
     }
 
-    /// Path of the data that were set aside.
-    pub fn set_aside_dir(&self) -> PathBuf {
-        self.root.join(SET_ASIDE)
+    /// Path of the data that were quarantined.
+    pub fn quarantine_dir(&self) -> PathBuf {
+        self.root.join(QUARANTINE)
     }
 
     /// The current identity.
@@ -423,14 +423,14 @@ impl DataDir {
     ///
     /// # Errors
     /// When it cannot be moved, or the move cannot be made durable.
-    pub fn set_aside(&self, path: &Path, label: &str) -> Result<PathBuf, DataDirError> {
-        let aside = self.set_aside_dir();
-        let names = files::list(&aside).map_err(io_error("list", &aside))?;
+    pub fn quarantine(&self, path: &Path, label: &str) -> Result<PathBuf, DataDirError> {
+        let quarantined = self.quarantine_dir();
+        let names = files::list(&quarantined).map_err(io_error("list", &quarantined))?;
         let taken = |number: &u64| names.iter().any(|name| *name == format!("{label}-{number}"));
         let number = (1..).find(|number| !taken(number)).unwrap_or(u64::MAX);
-        let target = aside.join(format!("{label}-{number}"));
+        let target = quarantined.join(format!("{label}-{number}"));
         files::rename(path, &target).map_err(io_error("move", path))?;
-        files::sync_directory(&aside).map_err(io_error("sync", &aside))?;
+        files::sync_directory(&quarantined).map_err(io_error("sync", &quarantined))?;
         let parent = path.parent().unwrap_or(&self.root);
         files::sync_directory(parent).map_err(io_error("sync", parent))?;
         Ok(target)

@@ -1,5 +1,5 @@
-//! Limits the disk space of data that were set aside instead of deleted: the truncated tails of logs after a
-//! failover, logs that a full copy replaced, and damaged segments. Beyond a limit the oldest are removed.
+//! Limits the disk space of data that were quarantined instead of deleted: the truncated tails of logs after
+//! a failover, logs that a full copy replaced, and damaged segments. Beyond a limit the oldest are removed.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,7 @@ pub(crate) fn keep_within(folder: &Path, prefix: &str, bytes_max: u64) -> io::Re
             tracing::warn!(
                 path = %path.display(),
                 bytes_max,
-                "what was set aside takes more than wal-retain-size: the oldest of it is removed"
+                "what was quarantined takes more than wal-retain-size: the oldest of it is removed"
             );
             files::remove_directory(&path)?;
         }

@@ -66,7 +66,7 @@ fn every_start_takes_the_next_incarnation_and_keeps_the_identity() {
     assert_eq!(second.previous_identity(), Some(was));
     assert!(second.is_same_boot());
     assert!(
-        [second.wal(), second.images(), second.metadata(), second.set_aside_dir()]
+        [second.wal(), second.images(), second.metadata(), second.quarantine_dir()]
             .iter()
             .all(|path| path.is_dir())
     );
@@ -198,13 +198,13 @@ fn data_without_a_header_are_not_taken_for_a_new_node() {
 }
 
 #[test]
-fn setting_aside_keeps_what_was_set_aside_before() {
+fn setting_aside_keeps_what_was_quarantined_before() {
     let dir = tempfile::tempdir().unwrap();
     let data = DataDir::open_or_create(dir.path(), None).unwrap();
     for number in 1..3 {
         fs::create_dir(data.state()).unwrap();
-        let place = data.set_aside(&data.state(), "state.broken").unwrap();
-        assert_eq!(place, data.set_aside_dir().join(format!("state.broken-{number}")));
+        let place = data.quarantine(&data.state(), "state.broken").unwrap();
+        assert_eq!(place, data.quarantine_dir().join(format!("state.broken-{number}")));
     }
     assert!(!data.state().exists());
 }

@@ -1,9 +1,9 @@
-//! Decides when the durable mark is written: the position in a segment's header up to which the log is known
-//! to be durable. Every explicit sync writes it. When syncs follow each other as fast as the disk allows, it
-//! is written only once in [`MARK_PERIOD`]. The reason is that the mark is in the header block of the
-//! segment, so that the next sync has to write a second place in the file. Measured in a virtual machine
-//! (ext4, 4000 bytes and an fdatasync, over and over): 290 µs, of which 52 µs of processor time, without a
-//! mark; 420 µs and 85 µs with a mark each time.
+//! Decides when the durable watermark is written: the position in a segment's header up to which the log is
+//! known to be durable. Every explicit sync writes it. When syncs follow each other as fast as the disk
+//! allows, it is written only once in [`WATERMARK_PERIOD`]. The reason is that the mark is in the header
+//! block of the segment, so that the next sync has to write a second place in the file. Measured in a virtual
+//! machine (ext4, 4000 bytes and an fdatasync, over and over): 290 µs, of which 52 µs of processor time,
+//! without a mark; 420 µs and 85 µs with a mark each time.
 //!
 //! So the records that were made durable last may lie above the mark for that long. If they are damaged and
 //! the machine loses its power at the same moment, the damage is taken for a torn tail.
@@ -15,55 +15,62 @@ use std::time::Duration;
 use holdfast_ids::Lsn;
 
 use super::error::AppendError;
-use super::format::Mark;
+use super::format::Watermark;
 use super::state::Log;
 use crate::platform::clock;
 
 /// Time between two marks while syncs follow each other. Also the time from a sync to its mark when no other
 /// sync follows.
-pub(super) const MARK_PERIOD: Duration = Duration::from_millis(10);
+pub(super) const WATERMARK_PERIOD: Duration = Duration::from_millis(10);
 
 impl Log {
-    /// Writes the durable mark into the active segment, or into the full one before it while the active one
-    /// is not durable itself. The next sync makes the mark durable.
-    pub(super) fn write_mark(&self, durable: Lsn) -> io::Result<()> {
+    /// Writes the durable watermark into the active segment, or into the full one before it while the active
+    /// one is not durable itself. The next sync makes the mark durable.
+    pub(super) fn write_watermark(&self, durable: Lsn) -> io::Result<()> {
         let mut writer = self.writer.lock();
-        writer.mark = Mark { counter: writer.mark.counter + 1, durable_lsn: durable, boot: self.boot };
-        writer.marked_file().write_all_at(&writer.mark.encode(), writer.mark.offset())?;
-        self.commit.marked_at_us.store(clock::monotonic_us(), Ordering::Relaxed);
+        writer.watermark =
+            Watermark { counter: writer.watermark.counter + 1, durable_lsn: durable, boot: self.boot };
+        writer.watermark_file().write_all_at(&writer.watermark.encode(), writer.watermark.offset())?;
+        self.commit.watermark_at_us.store(clock::monotonic_us(), Ordering::Relaxed);
         Ok(())
     }
 
     /// How long until the mark has to be written; `None` when it already covers everything that is durable.
-    pub(super) fn until_mark_due(&self) -> Option<Duration> {
-        self.is_mark_behind().then(|| self.until_mark_allowed())
+    pub(super) fn until_watermark_due(&self) -> Option<Duration> {
+        self.is_watermark_behind().then(|| self.until_watermark_allowed())
     }
 
     /// How long until the next mark may be written.
-    pub(super) fn until_mark_allowed(&self) -> Duration {
-        let since_us = clock::monotonic_us().saturating_sub(self.commit.marked_at_us.load(Ordering::Relaxed));
-        MARK_PERIOD.saturating_sub(Duration::from_micros(since_us))
+    pub(super) fn until_watermark_allowed(&self) -> Duration {
+        let since_us =
+            clock::monotonic_us().saturating_sub(self.commit.watermark_at_us.load(Ordering::Relaxed));
+        WATERMARK_PERIOD.saturating_sub(Duration::from_micros(since_us))
     }
 
-    fn is_mark_behind(&self) -> bool {
-        self.writer.lock().mark.durable_lsn < self.positions.durable_lsn()
+    fn is_watermark_behind(&self) -> bool {
+        self.writer.lock().watermark.durable_lsn < self.positions.durable_lsn()
     }
 
     /// Writes the mark if it does not cover everything that is durable.
     ///
     /// # Errors
     /// When the disk fails. The log accepts nothing more then.
-    pub(super) fn write_mark_if_behind(&self) -> Result<(), AppendError> {
+    pub(super) fn write_watermark_if_behind(&self) -> Result<(), AppendError> {
         // The log must not be truncated between reading what is durable and writing the mark.
         let _exclusive = self.commit.exclusive.lock();
-        if self.is_mark_behind() { self.write_mark_or_fail(self.positions.durable_lsn()) } else { Ok(()) }
+        if self.is_watermark_behind() {
+            self.write_watermark_or_fail(self.positions.durable_lsn())
+        } else {
+            Ok(())
+        }
     }
 
-    /// As [`Self::write_mark`], but an error makes the log fail for good.
+    /// As [`Self::write_watermark`], but an error makes the log fail for good.
     ///
     /// # Errors
     /// When the disk fails. The log accepts nothing more then.
-    pub(super) fn write_mark_or_fail(&self, durable: Lsn) -> Result<(), AppendError> {
-        self.write_mark(durable).map_err(|error| self.fail_for_good("writing the durable mark", &error))
+    pub(super) fn write_watermark_or_fail(&self, durable: Lsn) -> Result<(), AppendError> {
+        self.write_watermark(durable)
+            .map_err(|error| self.fail_for_good("writing the durable watermark", &error))
     }
 }

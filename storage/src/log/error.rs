@@ -70,7 +70,7 @@ pub enum AppendError {
         /// Where the offered records begin.
         found: Lsn,
     },
-    /// The bytes from the master are not whole, sound records.
+    /// The bytes from the master are not whole, valid records.
     #[error("the record offered for LSN {lsn} is damaged: {fault}")]
     Damaged {
         /// LSN of the damaged record.
@@ -129,8 +129,8 @@ pub enum OpenError {
         slot: String,
         /// What is wrong.
         what: String,
-        /// The durable mark or, in the boot in which the log was written, the end of its last sound record:
-        /// everything below was written.
+        /// The durable watermark or, in the boot in which the log was written, the end of its last valid
+        /// record: everything below was written.
         durable: Lsn,
     },
     /// A segment's header is damaged, or was written by a newer version.
@@ -141,9 +141,9 @@ pub enum OpenError {
         /// What is wrong.
         source: HeaderFault,
     },
-    /// A sound record of a kind that this version does not know.
+    /// A valid record of a kind that this version does not know.
     #[error(
-        "{}: offset {offset} (LSN {lsn}): {source}; the record is sound, so a newer holdfast wrote it: start that version",
+        "{}: offset {offset} (LSN {lsn}): {source}; the record is valid, so a newer holdfast wrote it: start that version",
         path.display()
     )]
     NewerRecord {

@@ -16,7 +16,7 @@ use super::format::{SEGMENT_HEADER_SIZE, SegmentHeader};
 use super::recovery::FoundLog;
 use super::segment::{REPAIR_SUFFIX, SealedSegment, copy_all, copy_range, file_name};
 use super::segment_scan::{FoundSegment, rescan};
-use super::truncate::{SET_ASIDE, unused_directory};
+use super::truncate::{QUARANTINE, unused_directory};
 use crate::platform::files;
 
 /// Sets the files aside that [`FoundLog::given_up`] names, and begins a new first segment if the first one is
@@ -29,17 +29,17 @@ pub(super) fn give_up_beginning(directory: &Path, found: &mut FoundLog) -> io::R
     let is_first_damaged = found.given_up.is_first_damaged;
     let begins_at = if is_first_damaged { found.covered.lsn } else { found.segments[0].header.first_lsn };
     let name = format!("damaged-before-{:020}", begins_at.0);
-    let aside = unused_directory(&directory.join(SET_ASIDE), &name)?;
+    let quarantined = unused_directory(&directory.join(QUARANTINE), &name)?;
     if is_first_damaged {
         let path = directory.join(file_name(begins_at));
         let new = path.with_extension(&REPAIR_SUFFIX[1..]);
         let written =
-            keep_replaced(found, &path, &aside).and_then(|()| write_segment(found, begins_at, &new));
+            keep_replaced(found, &path, &quarantined).and_then(|()| write_segment(found, begins_at, &new));
         let segment = match written {
             Ok(segment) => FoundSegment { path, ..segment },
             Err(error) => {
                 // Otherwise every attempt to start would take more of a full disk.
-                files::remove_directory(&aside)?;
+                files::remove_directory(&quarantined)?;
                 if files::exists(&new)? {
                     files::remove_file(&new)?;
                 }
@@ -54,27 +54,28 @@ pub(super) fn give_up_beginning(directory: &Path, found: &mut FoundLog) -> io::R
         }
     }
     for path in &found.given_up.segments {
-        files::rename(path, &aside.join(path.file_name().unwrap_or_default()))?;
+        files::rename(path, &quarantined.join(path.file_name().unwrap_or_default()))?;
     }
-    files::sync_directory(&aside)?;
+    files::sync_directory(&quarantined)?;
     files::sync_directory(directory)?;
     tracing::warn!(
         damage = why,
         begins_at_lsn = begins_at.0,
-        set_aside = %aside.display(),
-        "the log is damaged in a part that slot images hold: nothing is lost. This part is set aside, and the log begins after it"
+        quarantine = %quarantined.display(),
+        "the log is damaged in a part that slot images hold: nothing is lost. This part is quarantined, and the log begins after it"
     );
     Ok(())
 }
 
-/// Keeps a copy of the damaged segment in `aside`, durably, if the new one will replace its file at `path`.
-fn keep_replaced(found: &FoundLog, path: &Path, aside: &Path) -> io::Result<()> {
+/// Keeps a copy of the damaged segment in `quarantined`, durably, if the new one will replace its file at
+/// `path`.
+fn keep_replaced(found: &FoundLog, path: &Path, quarantined: &Path) -> io::Result<()> {
     let damaged = &found.segments[0];
     if damaged.path == path {
-        let copy = files::create_new(&aside.join(path.file_name().unwrap_or_default()))?;
+        let copy = files::create_new(&quarantined.join(path.file_name().unwrap_or_default()))?;
         copy_all(&damaged.file, &copy)?;
         copy.sync_all()?;
-        files::sync_directory(aside)?;
+        files::sync_directory(quarantined)?;
     }
     Ok(())
 }
@@ -89,7 +90,7 @@ fn write_segment(found: &FoundLog, first_lsn: Lsn, new: &Path) -> io::Result<Fou
         files::remove_file(new)?;
     }
     let file = Arc::new(files::create_new(new)?);
-    file.write_all_at(&header.encode(&found.mark), 0)?;
+    file.write_all_at(&header.encode(&found.watermark), 0)?;
     let end_lsn = damaged.end_lsn;
     let needed = damaged.offset_of(first_lsn)..damaged.offset_of(end_lsn);
     copy_range(&damaged.file, needed, &file, SEGMENT_HEADER_SIZE)?;
@@ -102,5 +103,5 @@ fn write_segment(found: &FoundLog, first_lsn: Lsn, new: &Path) -> io::Result<Fou
     }
     file.sync_all()?;
     let (length, records) = (file.len()?, damaged.records);
-    Ok(FoundSegment { path, file, header, mark: found.mark, sealed_end, length, end_lsn, records })
+    Ok(FoundSegment { path, file, header, watermark: found.watermark, sealed_end, length, end_lsn, records })
 }

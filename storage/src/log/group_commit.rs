@@ -82,13 +82,13 @@ fn run_pass(log: &Log, sync: impl FnOnce() -> Result<Lsn, AppendError>) -> Optio
                 // Another thread's sync may be under way, and leave nothing to do.
                 drop(log.commit.exclusive.lock());
             }
-            let is_mark_due = || log.until_mark_due().is_some_and(|until| until.is_zero());
+            let is_watermark_due = || log.until_watermark_due().is_some_and(|until| until.is_zero());
             let has_failed =
-                is_due() && sync().is_err() || is_mark_due() && log.write_mark_if_behind().is_err();
+                is_due() && sync().is_err() || is_watermark_due() && log.write_watermark_if_behind().is_err();
             match has_failed {
                 true => None,
                 false if log.commit.is_measurement_due() => Some(Duration::ZERO),
-                false => log.until_mark_due(),
+                false => log.until_watermark_due(),
             }
         }
     };
@@ -207,18 +207,18 @@ impl Log {
         }
     }
 
-    /// Makes everything written durable and writes the durable mark. Returns the LSN up to which the log is
-    /// durable.
+    /// Makes everything written durable and writes the durable watermark. Returns the LSN up to which the log
+    /// is durable.
     ///
     /// # Errors
     /// When the disk fails. The log accepts nothing more then.
     pub fn sync(&self) -> Result<Lsn, AppendError> {
         let durable = self.sync_up_to(Lsn(u64::MAX))?;
-        self.write_mark_if_behind()?;
+        self.write_watermark_if_behind()?;
         Ok(durable)
     }
 
-    /// As [`Self::sync`], but the durable mark may be written a little later. Records above `limit` may
+    /// As [`Self::sync`], but the durable watermark may be written a little later. Records above `limit` may
     /// become durable, too, but count as durable only after the next sync.
     pub(super) fn sync_up_to(&self, limit: Lsn) -> Result<Lsn, AppendError> {
         let _exclusive = self.commit.exclusive.lock();
@@ -246,8 +246,8 @@ impl Log {
         #[cfg(feature = "simulation")]
         let took_us = took_us + self.sync_delay().as_micros() as u64;
         self.commit.count_sync(took_us);
-        if self.until_mark_allowed().is_zero() {
-            self.write_mark_or_fail(target)?;
+        if self.until_watermark_allowed().is_zero() {
+            self.write_watermark_or_fail(target)?;
         }
         self.positions.set_durable(target);
         self.prepare_next();

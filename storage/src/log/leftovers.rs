@@ -9,7 +9,7 @@ use crate::platform::files;
 
 /// Removes files other than segments that an earlier run left behind: half-made segments, half-repaired ones,
 /// and spares. A spare must not be used again: it may be a segment whose new name was lost in a power cut.
-/// Its records are sound and have just the LSNs that the next run writes next, so they would come back.
+/// Its records are valid and have just the LSNs that the next run writes next, so they would come back.
 pub(super) fn remove_leftovers(directory: &Path) -> io::Result<()> {
     let is_left_over =
         |name: &String| [NEW_SUFFIX, REPAIR_SUFFIX, SPARE_SUFFIX].iter().any(|end| name.ends_with(end));

@@ -78,4 +78,4 @@ pub use recovery::RecordVisitor;
 pub use reserve::LentReserve;
 pub use state::{Log, LogConfig, LogStats};
 pub use sync_state::FsyncPolicy;
-pub use truncate::SET_ASIDE;
+pub use truncate::QUARANTINE;

@@ -9,7 +9,7 @@ use holdfast_ids::{BootId, Epoch, LogPoint, Lsn, ShardId};
 use parking_lot::Mutex;
 
 use super::error::OpenError;
-use super::format::{Mark, SEGMENT_HEADER_SIZE, SealBuffers, SegmentHeader};
+use super::format::{SEGMENT_HEADER_SIZE, SealBuffers, SegmentHeader, Watermark};
 use super::give_up::give_up_beginning;
 use super::group_commit;
 use super::health::GOOD;
@@ -22,7 +22,7 @@ use super::segment::{ActiveSegment, SHORT_BYTES, SealedSegment, lsn_of_name, mak
 use super::segment_scan::{FoundSegment, rescan};
 use super::state::{Log, LogConfig};
 use super::sync_state::SyncState;
-use super::truncate::{set_file_aside, set_tail_aside};
+use super::truncate::{quarantine_file, quarantine_tail};
 use super::writer::{Pending, Writer};
 use crate::platform::files;
 
@@ -33,13 +33,13 @@ pub struct Recovery {
     pub end: Lsn,
     /// The position up to which the log was known to be durable.
     pub durable_lsn: Lsn,
-    /// The boot id in the newest durable mark. If it is the current boot's, the page cache has survived and
-    /// the log is complete.
+    /// The boot id in the newest durable watermark. If it is the current boot's, the page cache has survived
+    /// and the log is complete.
     pub boot: BootId,
     /// Why the tail was removed; `None` when there was no torn tail.
     pub torn: Option<String>,
     /// Where the records that were removed with the tail are kept; `None` when there were none.
-    pub set_aside: Option<PathBuf>,
+    pub quarantine: Option<PathBuf>,
     /// The log has just been created.
     pub is_new: bool,
     /// What was damaged or missing in a part of the log that slot images hold, and that was given up; `None`
@@ -81,8 +81,8 @@ impl Log {
 
     /// As [`Self::open`], for a log of which slot images hold everything below `covered`; its epoch is the
     /// one in which the newest image was made. Records from there on are passed to `visitor`, perhaps twice.
-    /// If older ones are damaged or missing, the log is opened without them, and their segments are set
-    /// aside. All images must have been loaded: without them, the log may be all that is left.
+    /// If older ones are damaged or missing, the log is opened without them, and their segments are
+    /// quarantined. All images must have been loaded: without them, the log may be all that is left.
     ///
     /// # Errors
     /// As [`Self::open`], for the log from `covered` on.
@@ -118,26 +118,26 @@ impl Log {
         let mut found = read_all(found, from, visitor)?;
         let mut recovery = Recovery {
             end: found.end_lsn,
-            durable_lsn: found.mark.durable_lsn,
-            boot: found.mark.boot,
+            durable_lsn: found.watermark.durable_lsn,
+            boot: found.watermark.boot,
             torn: found.torn.clone(),
-            set_aside: set_tail_aside(directory, &found).map_err(io_error)?,
+            quarantine: quarantine_tail(directory, &found).map_err(io_error)?,
             is_new: found.segments.is_empty(),
             given_up: found.given_up.why.clone(),
         };
         for path in &found.segments_after_end {
-            set_file_aside(directory, path).map_err(io_error)?;
+            quarantine_file(directory, path).map_err(io_error)?;
         }
         give_up_beginning(directory, &mut found).map_err(io_error)?;
-        let mut mark = found.mark;
+        let mut watermark = found.watermark;
         let mut history = found.history.clone();
         let mut sealed: VecDeque<SealedSegment> = VecDeque::new();
         let active = if found.segments.is_empty() {
             history.clear();
             recovery.end = start_if_new;
-            mark = Mark { counter: 1, durable_lsn: start_if_new, boot: config.boot };
+            watermark = Watermark { counter: 1, durable_lsn: start_if_new, boot: config.boot };
             let header = SegmentHeader { shard: owner, first_lsn: start_if_new, history: Vec::new() };
-            let create = |size| ActiveSegment::create(directory, &header, &mark, size, None);
+            let create = |size| ActiveSegment::create(directory, &header, &watermark, size, None);
             // On a full disk a short segment is enough to start.
             let created = create(config.segment_size).or_else(|error| match is_full(&error) {
                 true => create(SEGMENT_HEADER_SIZE + SHORT_BYTES),
@@ -147,7 +147,7 @@ impl Log {
         } else {
             let mut segments = found.segments;
             let last = segments.pop().expect("there is one");
-            mark.counter = mark.counter_beside(&last.mark);
+            watermark.counter = watermark.counter_beside(&last.watermark);
             sealed.extend(segments.into_iter().map(|segment| SealedSegment {
                 path: segment.path,
                 first_lsn: segment.header.first_lsn,
@@ -186,7 +186,7 @@ impl Log {
                 preparing_failed: false,
                 rotation: None,
                 sealing: None,
-                mark,
+                watermark,
                 history,
                 spare_buffer: Vec::new(),
             }),
@@ -205,7 +205,7 @@ impl Log {
             syncer: Mutex::default(),
         });
         remove_leftovers(directory).map_err(io_error)?;
-        log.write_mark(end).map_err(io_error)?;
+        log.write_watermark(end).map_err(io_error)?;
         log.positions.restart(end, end);
         // A first write on a full disk would never get an answer.
         log.refuse_writes_without_reserve();
@@ -217,7 +217,7 @@ impl Log {
     }
 }
 
-/// Reopens the segment in which the log ends, truncated after its last sound record, for more records.
+/// Reopens the segment in which the log ends, truncated after its last valid record, for more records.
 fn reopen(found: FoundSegment, segment_size: u64) -> Result<ActiveSegment, OpenError> {
     let path = found.path.clone();
     let io_error = |source| OpenError::Io { path: path.clone(), source };

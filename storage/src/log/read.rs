@@ -100,10 +100,10 @@ impl Log {
                 Ok(record) => at += record.bytes.len(),
                 Err(fault) => {
                     // A record that is damaged on disk must be neither used nor sent to a replica. The
-                    // records before it are sound, and a member whose log is damaged there may need them.
-                    let sound = if is_divided { at - start } else { whole_groups(&out[start..at]) };
-                    out.truncate(start + sound);
-                    if sound == 0 {
+                    // records before it are valid, and a member whose log is damaged there may need them.
+                    let valid = if is_divided { at - start } else { whole_groups(&out[start..at]) };
+                    out.truncate(start + valid);
+                    if valid == 0 {
                         let offset = offset + (at - start) as u64;
                         return Err(self.read_fault(from, fail(offset, fault.to_string())));
                     }

@@ -91,7 +91,7 @@ pub struct LostPart {
     pub offset: u64,
     /// LSN at which the part begins.
     pub from_lsn: Lsn,
-    /// LSN of the next sound record, or of the end of the log or segment.
+    /// LSN of the next valid record, or of the end of the log or segment.
     pub to_lsn: Lsn,
     /// What is wrong there.
     pub what: String,
@@ -99,7 +99,7 @@ pub struct LostPart {
 
 /// Receives the contents of a log that is read beyond its damage.
 pub trait PastDamageVisitor {
-    /// Called for each record. The record is sound, but records before it may be missing.
+    /// Called for each record. The record is valid, but records before it may be missing.
     ///
     /// # Errors
     /// When the record cannot be used. Reading stops there.
@@ -111,7 +111,7 @@ pub trait PastDamageVisitor {
 }
 
 /// As [`read`], but continues after damage and missing segments, and reports each of them to `lost`. Every
-/// record that `visitor` gets is sound, but records between two of them may be missing. A tail that was never
+/// record that `visitor` gets is valid, but records between two of them may be missing. A tail that was never
 /// known to be on disk is reported as lost, too.
 ///
 /// # Errors
@@ -145,8 +145,8 @@ pub fn read_past_damage(
 }
 
 /// LSN up to which the marks of these segments say that the log was durable.
-pub(crate) fn newest_mark(segments: &[FoundSegment]) -> Lsn {
-    segments.iter().map(|segment| segment.mark.durable_lsn).max().unwrap_or_default()
+pub(crate) fn newest_watermark(segments: &[FoundSegment]) -> Lsn {
+    segments.iter().map(|segment| segment.watermark.durable_lsn).max().unwrap_or_default()
 }
 
 /// Passes everything that can be read in these segments to `reader`, and reports what cannot be read. Returns
@@ -159,7 +159,7 @@ pub(crate) fn walk_past_damage(
     reader: &mut dyn PastDamageVisitor,
 ) -> Result<Lsn, OpenError> {
     let starts: Vec<Lsn> = segments.iter().map(|segment| segment.header.first_lsn).collect();
-    let durable = newest_mark(segments);
+    let durable = newest_watermark(segments);
     let mut end = starts.first().copied().unwrap_or_default();
     for (index, segment) in segments.iter_mut().enumerate() {
         let first_lsn = segment.header.first_lsn;

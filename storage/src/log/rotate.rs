@@ -49,12 +49,12 @@ impl Log {
         match writer.prepared.take_if(|prepared| prepared.suits(&header, size)) {
             Some(prepared) => {
                 assert!(writer.rotation.is_none(), "a segment is prepared when the one before it is durable");
-                let mark = prepared.mark;
+                let watermark = prepared.watermark;
                 let next = ActiveSegment::from_prepared(&self.directory, prepared, &header)?;
                 let full = std::mem::replace(&mut writer.active, next);
                 writer.unsynced.push(full.file.clone());
                 writer.sealed.push_back(full.as_sealed());
-                writer.rotation = Some(UnfinishedRotation { full, mark });
+                writer.rotation = Some(UnfinishedRotation { full, watermark });
                 // Wakes the log's thread, which makes this segment durable and then prepares the next one.
                 self.commit.request_sync();
                 Ok(())
@@ -92,7 +92,7 @@ impl Log {
         self.finish_rotation(writer)?;
         let spare = writer.spares.last().cloned();
         let create =
-            |size| ActiveSegment::create(&self.directory, header, &writer.mark, size, spare.as_deref());
+            |size| ActiveSegment::create(&self.directory, header, &writer.watermark, size, spare.as_deref());
         let next = create(size).or_else(|error| if is_full(&error) { create(least) } else { Err(error) })?;
         if spare.is_some() {
             writer.spares.pop();
@@ -180,7 +180,7 @@ impl Log {
     /// itself when the active one is full.
     pub(super) fn prepare_next(&self) {
         let size = self.segment_size.load(Ordering::Relaxed);
-        let (header, mark, spare) = {
+        let (header, watermark, spare) = {
             let mut writer = self.writer.lock();
             if writer.rotation.is_some() || writer.preparing_failed || !is_half_full(&writer.active) {
                 return;
@@ -191,18 +191,18 @@ impl Log {
             }
             let unsuited = writer.prepared.take();
             writer.next_is_requested = true;
-            let (mark, spare) = (writer.mark, writer.spares.pop());
+            let (watermark, spare) = (writer.watermark, writer.spares.pop());
             drop(writer);
             if let Some(unsuited) = unsuited {
                 remove(unsuited);
             }
-            (header, mark, spare)
+            (header, watermark, spare)
         };
         let made = PreparedSegment::make(
             &self.directory,
             header.shard,
             header.history,
-            mark,
+            watermark,
             size,
             spare.as_deref(),
         );

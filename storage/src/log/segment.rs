@@ -8,7 +8,7 @@ use std::sync::Arc;
 use holdfast_ids::{Lsn, ShardId};
 
 use super::format::{
-    EpochHistory, Mark, RecordOffsets, SEGMENT_HEADER_SIZE, Seal, SealBuffers, SegmentHeader,
+    EpochHistory, RecordOffsets, SEGMENT_HEADER_SIZE, Seal, SealBuffers, SegmentHeader, Watermark,
 };
 use super::reserve::is_full;
 use crate::platform::files::{self, File};
@@ -48,8 +48,8 @@ pub struct PreparedSegment {
     shard: ShardId,
     history: EpochHistory,
     size: u64,
-    /// The durable mark in the header block.
-    pub mark: Mark,
+    /// The durable watermark in the header block.
+    pub watermark: Watermark,
     /// The whole space of the file has been written before.
     was_written: bool,
 }
@@ -63,7 +63,7 @@ impl PreparedSegment {
         directory: &Path,
         shard: ShardId,
         history: EpochHistory,
-        mark: Mark,
+        watermark: Watermark,
         size: u64,
         spare: Option<&Path>,
     ) -> io::Result<Self> {
@@ -81,7 +81,7 @@ impl PreparedSegment {
         let filled = file
             .set_len(size)
             .and_then(|()| file.reserve(0, size))
-            .and_then(|()| file.write_all_at(&header.encode_without_first_sector(&mark), 0))
+            .and_then(|()| file.write_all_at(&header.encode_without_first_sector(&watermark), 0))
             .and_then(|()| file.sync_all());
         if let Err(error) = filled {
             if spare.is_none() {
@@ -89,7 +89,7 @@ impl PreparedSegment {
             }
             return Err(error);
         }
-        Ok(Self { path, file, shard, history, size, mark, was_written: spare.is_some() })
+        Ok(Self { path, file, shard, history, size, watermark, was_written: spare.is_some() })
     }
 
     /// Whether this can become the segment with this header and space for exactly `size` bytes.
@@ -171,13 +171,13 @@ impl ActiveSegment {
     pub fn create(
         directory: &Path,
         header: &SegmentHeader,
-        mark: &Mark,
+        watermark: &Watermark,
         size: u64,
         spare: Option<&Path>,
     ) -> io::Result<Self> {
         let path = directory.join(file_name(header.first_lsn));
         let new = path.with_extension(&NEW_SUFFIX[1..]);
-        let made = Self::make(directory, &path, &new, header, mark, size, spare);
+        let made = Self::make(directory, &path, &new, header, watermark, size, spare);
         if made.is_err() && spare.is_none() && files::exists(&new).unwrap_or(false) {
             // Most likely the disk is full. This gives back the space that was reserved so far.
             files::remove_file(&new)?;
@@ -190,7 +190,7 @@ impl ActiveSegment {
         path: &Path,
         new: &Path,
         header: &SegmentHeader,
-        mark: &Mark,
+        watermark: &Watermark,
         size: u64,
         spare: Option<&Path>,
     ) -> io::Result<Self> {
@@ -211,7 +211,7 @@ impl ActiveSegment {
             }
         };
         file.reserve(0, size)?;
-        file.write_all_at(&header.encode(mark), 0)?;
+        file.write_all_at(&header.encode(watermark), 0)?;
         file.sync_all()?;
         // The file gets its final name only now, so that every file with a segment's name has a header.
         files::rename(spare.unwrap_or(new), path)?;

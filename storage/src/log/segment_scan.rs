@@ -9,9 +9,9 @@ use holdfast_ids::{Lsn, ShardId};
 
 use super::error::OpenError;
 use super::format::{
-    FOOTER_SIZE, FOUND_RECORD_MAX, Mark, RECORD_HEADER_SIZE, RECORD_SIZE_MAX, RecordFault, RecordHeader,
-    RecordView, SEGMENT_HEADER_SIZE, Seal, SegmentHeader, claimed_header, claimed_wall_clock_ms,
-    decode_record, next_sound_record, record_slot, view_checked_record,
+    FOOTER_SIZE, FOUND_RECORD_MAX, RECORD_HEADER_SIZE, RECORD_SIZE_MAX, RecordFault, RecordHeader,
+    RecordView, SEGMENT_HEADER_SIZE, Seal, SegmentHeader, Watermark, claimed_header, claimed_wall_clock_ms,
+    decode_record, next_valid_record, record_slot, view_checked_record,
 };
 use super::segment::{ActiveSegment, SealedSegment, offset_of};
 use crate::platform::files::File;
@@ -20,7 +20,7 @@ use crate::platform::files::File;
 const READ_BYTES: usize = 1 << 20;
 /// Compared with what is read: much faster than looking at each byte.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
-/// How far a sound record is searched for at once.
+/// How far a valid record is searched for at once.
 const SEARCHED_BYTES: usize = 4 << 20;
 
 /// A segment as found on disk.
@@ -32,15 +32,15 @@ pub struct FoundSegment {
     pub file: Arc<File>,
     /// What its header says.
     pub header: SegmentHeader,
-    /// The newer of the two durable marks in the header.
-    pub mark: Mark,
-    /// LSN at which the records end according to the segment's seal; `None` when it has no sound one.
+    /// The newer of the two durable watermarks in the header.
+    pub watermark: Watermark,
+    /// LSN at which the records end according to the segment's seal; `None` when it has no valid one.
     pub sealed_end: Option<Lsn>,
     /// Length of the file in bytes.
     pub length: u64,
     /// LSN up to which records have been read.
     pub end_lsn: Lsn,
-    /// Number of sound records up to there, once they have been read.
+    /// Number of valid records up to there, once they have been read.
     pub records: u64,
 }
 
@@ -50,7 +50,7 @@ impl FoundSegment {
         offset_of(lsn, self.header.first_lsn)
     }
 
-    /// The segment's seal with its index; `None` when it has no sound one. It is read from the file each
+    /// The segment's seal with its index; `None` when it has no valid one. It is read from the file each
     /// time: the indexes of a long log together may take more memory than the node has.
     ///
     /// # Errors
@@ -61,8 +61,8 @@ impl FoundSegment {
     }
 }
 
-/// Whether the file ends in a seal whose index and footer are sound. Uses less memory than [`read_seal`].
-pub(crate) fn ends_in_sound_seal(file: &File, length: u64) -> io::Result<bool> {
+/// Whether the file ends in a seal whose index and footer are valid. Uses less memory than [`read_seal`].
+pub(crate) fn ends_in_valid_seal(file: &File, length: u64) -> io::Result<bool> {
     const BYTES_AT_ONCE: u64 = 64 << 10;
     let mut footer = [0; FOOTER_SIZE];
     let Some(footer_at) = length.checked_sub(FOOTER_SIZE as u64) else { return Ok(false) };
@@ -84,7 +84,7 @@ pub(crate) fn ends_in_sound_seal(file: &File, length: u64) -> io::Result<bool> {
     Ok(crc.finalize().to_le_bytes() == *sum)
 }
 
-/// The seal at the end of the file, and the file offset of its index. `None` when there is no sound seal.
+/// The seal at the end of the file, and the file offset of its index. `None` when there is no valid seal.
 pub(crate) fn read_seal(file: &File, length: u64) -> io::Result<Option<(Seal, u64)>> {
     if length < SEGMENT_HEADER_SIZE + FOOTER_SIZE as u64 {
         return Ok(None);
@@ -136,7 +136,7 @@ impl<'s> SegmentScan<'s> {
         }
     }
 
-    /// The same, but the records end where the next segment begins, even if this one has no sound seal, or
+    /// The same, but the records end where the next segment begins, even if this one has no valid seal, or
     /// has records beyond that.
     pub(super) fn before(mut self, next: Option<Lsn>) -> Self {
         let first_lsn = self.segment.header.first_lsn;
@@ -258,13 +258,13 @@ impl<'s> SegmentScan<'s> {
         (has_later_time || is_last).then(|| self.lsn().advance(length as u64))
     }
 
-    fn find_sound_record(&self, offsets: Range<usize>) -> Option<usize> {
+    fn find_valid_record(&self, offsets: Range<usize>) -> Option<usize> {
         let (first_lsn, buffer_at) = (self.segment.header.first_lsn, self.buffer_at);
         let lsn_at = |at: usize| first_lsn.advance(buffer_at + at as u64 - SEGMENT_HEADER_SIZE);
-        next_sound_record(&self.buffer, offsets, lsn_at)
+        next_valid_record(&self.buffer, offsets, lsn_at)
     }
 
-    /// Goes on after a fault: at the next sound record or, without one, at the end of what was ever written.
+    /// Goes on after a fault: at the next valid record or, without one, at the end of what was ever written.
     /// Returns the first of the bytes in between; `None` when only zeros follow, because nothing was written
     /// there.
     ///
@@ -282,7 +282,7 @@ impl<'s> SegmentScan<'s> {
             let is_rest = self.buffer.len() < BUFFERED_BYTES;
             let searched = if is_rest { self.buffer.len() } else { SEARCHED_BYTES };
             if self.has_nonzero_bytes() {
-                if let Some(found) = self.find_sound_record(1..searched) {
+                if let Some(found) = self.find_valid_record(1..searched) {
                     self.next = found;
                     break;
                 }
@@ -307,7 +307,7 @@ impl<'s> SegmentScan<'s> {
         Ok(Some(beginning))
     }
 
-    /// Goes on after a fault in a part that slot images hold: at the next sound record or, without one, where
+    /// Goes on after a fault in a part that slot images hold: at the next valid record or, without one, where
     /// the images end. Returns the LSN of that place, at which a new scan can begin.
     ///
     /// # Errors
@@ -334,9 +334,9 @@ impl<'s> SegmentScan<'s> {
     }
 }
 
-/// LSN after the last sound record of this segment, whatever is between the records; `from` if there is none
+/// LSN after the last valid record of this segment, whatever is between the records; `from` if there is none
 /// from there on.
-pub(crate) fn end_of_sound_records(segment: &FoundSegment, from: Lsn) -> Result<Lsn, OpenError> {
+pub(crate) fn end_of_valid_records(segment: &FoundSegment, from: Lsn) -> Result<Lsn, OpenError> {
     let mut scan = SegmentScan::starting_at(segment, from);
     let mut end = from;
     loop {
@@ -359,7 +359,7 @@ pub(super) fn rescan(segment: &SealedSegment, end: Lsn) -> io::Result<ActiveSegm
             first_lsn: segment.first_lsn,
             history: Vec::new(),
         },
-        mark: Mark::default(),
+        watermark: Watermark::default(),
         sealed_end: None,
         length,
         end_lsn: end,

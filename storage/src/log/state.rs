@@ -24,7 +24,7 @@ pub struct LogConfig {
     pub fsync: FsyncPolicy,
     /// How many released segments are kept, so that new segments can overwrite them.
     pub spare_segments: usize,
-    /// The kernel's current boot id, which goes into the durable marks.
+    /// The kernel's current boot id, which goes into the durable watermarks.
     pub boot: BootId,
     /// Size of a record in bytes beyond which a command's changes continue in another record.
     pub record_size: usize,

@@ -44,8 +44,8 @@ pub(super) struct SyncState {
     /// See [`super::LogConfig::measures_slow_disk`].
     measures_slow_disk: bool,
     slow_fsyncs: AtomicU64,
-    /// When the durable mark was last written, on the monotonic clock.
-    pub(super) marked_at_us: AtomicU64,
+    /// When the durable watermark was last written, on the monotonic clock.
+    pub(super) watermark_at_us: AtomicU64,
 }
 
 impl SyncState {
@@ -61,7 +61,7 @@ impl SyncState {
             synced_at_ms: AtomicU64::new(0),
             measures_slow_disk,
             slow_fsyncs: AtomicU64::new(0),
-            marked_at_us: AtomicU64::new(0),
+            watermark_at_us: AtomicU64::new(0),
         }
     }
 
@@ -125,7 +125,7 @@ impl SyncState {
     }
 
     /// Whether to sync although nothing was written: to see whether a slow sync was an exception, or whether
-    /// the disk is still slow. Such a sync has the durable mark to write.
+    /// the disk is still slow. Such a sync has the durable watermark to write.
     pub(super) fn is_measurement_due(&self) -> bool {
         let idle_ms = || clock::monotonic_ms().saturating_sub(self.synced_at_ms.load(Ordering::Relaxed));
         self.measures_slow_disk

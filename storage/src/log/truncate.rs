@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use holdfast_ids::{BootId, Epoch, Lsn, ShardId};
 
 use super::error::AppendError;
-use super::format::{EpochHistory, Mark, SEGMENT_HEADER_SIZE, SegmentHeader};
+use super::format::{EpochHistory, SEGMENT_HEADER_SIZE, SegmentHeader, Watermark};
 use super::recovery::FoundLog;
 use super::reserve::is_full;
 use super::segment::{
@@ -19,7 +19,7 @@ use super::writer::Writer;
 use crate::platform::files;
 
 /// Folder inside the log's directory for removed parts of the log.
-pub const SET_ASIDE: &str = "set-aside";
+pub const QUARANTINE: &str = "set-aside";
 
 impl Log {
     /// Truncates the log at `at`. The removed tail is kept as a readable log in a directory of its own, which
@@ -40,7 +40,7 @@ impl Log {
         // other error is for good.
         let kept = self
             .copy_tail(&writer, at)
-            .map_err(|error| self.handle_io_error("setting the log's tail aside", &error))?;
+            .map_err(|error| self.handle_io_error("quarantining the log's tail", &error))?;
         self.truncate_files(&mut writer, at)
             .map_err(|error| self.fail_for_good("cutting the log", &error))?;
         Ok(kept)
@@ -61,7 +61,7 @@ impl Log {
 
     /// Copies all segments that contain something at or above `at`. The copy can be read like any log.
     fn copy_tail(&self, writer: &Writer, at: Lsn) -> io::Result<PathBuf> {
-        let directory = unused_directory(&self.directory.join(SET_ASIDE), &format!("{:020}", at.0))?;
+        let directory = unused_directory(&self.directory.join(QUARANTINE), &format!("{:020}", at.0))?;
         if let Err(error) = Self::copy_segments(writer, at, &directory) {
             // Half a tail must not be taken for a whole one.
             files::remove_directory(&directory)?;
@@ -96,7 +96,7 @@ impl Log {
         writer.active.file.sync_data()?;
         // A prepared segment has the mark of the time when it was made. If the log went on there, a start
         // would miss records up to that mark, and take that for damage.
-        if writer.prepared.as_ref().is_some_and(|prepared| prepared.mark.durable_lsn > at) {
+        if writer.prepared.as_ref().is_some_and(|prepared| prepared.watermark.durable_lsn > at) {
             Self::drop_prepared(writer)?;
         }
         writer.history.retain(|&(_, start)| start < at);
@@ -109,7 +109,7 @@ impl Log {
             previous.file.sync_all()?;
             files::remove_file(&writer.active.path)?;
             // The removal must be durable before the log is truncated further. Otherwise a power cut could
-            // bring the removed segment back, and its durable mark would make the truncation look like
+            // bring the removed segment back, and its durable watermark would make the truncation look like
             // damage.
             files::sync_directory(&self.directory)?;
             // If this segment begins after `at`, too, the next iteration removes it, and its records do not
@@ -131,12 +131,13 @@ impl Log {
         let mut block = vec![0; SEGMENT_HEADER_SIZE as usize];
         writer.active.file.read_exact_at(&mut block, 0)?;
         let (_, own) = SegmentHeader::decode(&block).map_err(io::Error::other)?;
-        writer.mark.counter = writer.mark.counter_beside(&own);
-        writer.mark = Mark { counter: writer.mark.counter + 1, durable_lsn: at, boot: self.boot };
-        writer.active.file.write_all_at(&writer.mark.encode(), writer.mark.offset())?;
+        writer.watermark.counter = writer.watermark.counter_beside(&own);
+        writer.watermark =
+            Watermark { counter: writer.watermark.counter + 1, durable_lsn: at, boot: self.boot };
+        writer.active.file.write_all_at(&writer.watermark.encode(), writer.watermark.offset())?;
         writer.active.file.sync_data()?;
-        writer.mark.counter += 1;
-        writer.active.file.write_all_at(&writer.mark.encode(), writer.mark.offset())?;
+        writer.watermark.counter += 1;
+        writer.active.file.write_all_at(&writer.watermark.encode(), writer.watermark.offset())?;
         let end = writer.active.end_offset();
         writer.active.file.set_len(end)?;
         writer.active.try_reserve_space(size.max(end))?;
@@ -186,13 +187,13 @@ impl Log {
             writer.spares.pop();
         }
         Self::drop_prepared(writer)?;
-        let mark = Mark { counter: 1, durable_lsn: header.first_lsn, boot: self.boot };
+        let watermark = Watermark { counter: 1, durable_lsn: header.first_lsn, boot: self.boot };
         let make = |size| {
             let made = PreparedSegment::make(
                 &self.directory,
                 header.shard,
                 header.history.clone(),
-                mark,
+                watermark,
                 size,
                 None,
             )?;
@@ -221,7 +222,7 @@ impl Log {
             None
         } else {
             let name = format!("replaced-{:020}", first_lsn.0);
-            Some(unused_directory(&self.directory.join(SET_ASIDE), &name)?)
+            Some(unused_directory(&self.directory.join(QUARANTINE), &name)?)
         };
         let paths: Vec<PathBuf> = writer
             .sealed
@@ -243,7 +244,7 @@ impl Log {
         writer.sealed.clear();
         writer.unsynced.clear();
         let header = SegmentHeader { shard: owner, first_lsn, history: history.clone() };
-        writer.mark = first.mark;
+        writer.watermark = first.watermark;
         writer.active = ActiveSegment::from_prepared(&self.directory, first, &header)?;
         files::sync_directory(&self.directory)?;
         let epoch = history.last().map_or(Epoch::ZERO, |&(epoch, _)| epoch);
@@ -257,10 +258,10 @@ impl Log {
 }
 
 /// Moves a file that does not belong to the log any more to the set-aside folder.
-pub(super) fn set_file_aside(directory: &Path, path: &Path) -> io::Result<()> {
-    let kept = unused_directory(&directory.join(SET_ASIDE), "surplus")?;
+pub(super) fn quarantine_file(directory: &Path, path: &Path) -> io::Result<()> {
+    let kept = unused_directory(&directory.join(QUARANTINE), "surplus")?;
     let name = path.file_name().map(PathBuf::from).unwrap_or_default();
-    tracing::warn!(file = %path.display(), to = %kept.display(), "a segment after the end of the log is set aside");
+    tracing::warn!(file = %path.display(), to = %kept.display(), "a segment after the end of the log is quarantined");
     files::rename(path, &kept.join(name))?;
     files::sync_directory(&kept)?;
     files::sync_directory(directory)
@@ -270,17 +271,17 @@ pub(super) fn set_file_aside(directory: &Path, path: &Path) -> io::Result<()> {
 /// can be read like any log. Returns its path; `None` when there are no such records.
 ///
 /// # Errors
-/// When sound records cannot be copied. A full disk does not prevent the start for a record that was never
+/// When valid records cannot be copied. A full disk does not prevent the start for a record that was never
 /// finished.
-pub(super) fn set_tail_aside(directory: &Path, found: &FoundLog) -> io::Result<Option<PathBuf>> {
+pub(super) fn quarantine_tail(directory: &Path, found: &FoundLog) -> io::Result<Option<PathBuf>> {
     let end = found.end_lsn;
     let Some(last) = found.segments.last().filter(|_| found.cut_end > end) else { return Ok(None) };
-    let kept = unused_directory(&directory.join(SET_ASIDE), &format!("{:020}", end.0))?;
+    let kept = unused_directory(&directory.join(QUARANTINE), &format!("{:020}", end.0))?;
     let history = found.history.clone();
     let header = SegmentHeader { shard: last.header.shard, first_lsn: end, history };
-    let mark = Mark { counter: 1, durable_lsn: end, boot: BootId::default() };
+    let watermark = Watermark { counter: 1, durable_lsn: end, boot: BootId::default() };
     let copied = files::create_new(&kept.join(file_name(end))).and_then(|copy| {
-        copy.write_all_at(&header.encode(&mark), 0)?;
+        copy.write_all_at(&header.encode(&watermark), 0)?;
         let records = last.offset_of(end)..last.offset_of(found.cut_end);
         copy_range(&last.file, records, &copy, SEGMENT_HEADER_SIZE)?;
         copy.sync_all()?;
@@ -288,11 +289,11 @@ pub(super) fn set_tail_aside(directory: &Path, found: &FoundLog) -> io::Result<O
     });
     let Err(error) = copied else {
         let bytes = found.cut_end.since(end);
-        tracing::warn!(set_aside = %kept.display(), bytes, end_lsn = end.0, "the log's end is damaged or was never finished: records behind it are set aside");
+        tracing::warn!(quarantine = %kept.display(), bytes, end_lsn = end.0, "the log's end is damaged or was never finished: records behind it are quarantined");
         return Ok(Some(kept));
     };
     files::remove_directory(&kept)?;
-    if is_full(&error) && !found.has_sound_records_after_end { Ok(None) } else { Err(error) }
+    if is_full(&error) && !found.has_valid_records_after_end { Ok(None) } else { Err(error) }
 }
 
 /// Creates a directory with this name, or with this name and a number if it exists already.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use holdfast_ids::{Lsn, ShardId};
 
-use super::format::{EpochHistory, Mark, SegmentHeader};
+use super::format::{EpochHistory, SegmentHeader, Watermark};
 use super::segment::{ActiveSegment, PreparedSegment, SealedSegment};
 use crate::platform::files::File;
 
@@ -54,7 +54,7 @@ pub(super) struct Writer {
     pub(super) rotation: Option<UnfinishedRotation>,
     /// The full segment that the log's thread is sealing.
     pub(super) sealing: Option<Arc<File>>,
-    pub(super) mark: Mark,
+    pub(super) watermark: Watermark,
     pub(super) history: EpochHistory,
     pub(super) spare_buffer: Vec<u8>,
 }
@@ -64,7 +64,7 @@ pub(super) struct UnfinishedRotation {
     /// The segment before the active one, which is full and not sealed.
     pub(super) full: ActiveSegment,
     /// The only mark in the active segment's header block, which the next mark must not overwrite.
-    pub(super) mark: Mark,
+    pub(super) watermark: Watermark,
 }
 
 impl Writer {
@@ -74,16 +74,16 @@ impl Writer {
         full.into_iter().chain(&self.sealing).any(|file| Arc::ptr_eq(file, &segment.file))
     }
 
-    /// The file that takes the next durable mark.
-    pub(super) fn marked_file(&self) -> &File {
+    /// The file that takes the next durable watermark.
+    pub(super) fn watermark_file(&self) -> &File {
         self.rotation.as_ref().map_or(&self.active.file, |rotation| &rotation.full.file)
     }
 
     /// Called when the active segment has become durable. Returns the segment before it, which is to be
     /// sealed.
     pub(super) fn take_full_segment(&mut self) -> Option<ActiveSegment> {
-        let UnfinishedRotation { full, mark } = self.rotation.take()?;
-        self.mark.counter = self.mark.counter_beside(&mark);
+        let UnfinishedRotation { full, watermark } = self.rotation.take()?;
+        self.watermark.counter = self.watermark.counter_beside(&watermark);
         Some(full)
     }
 

@@ -6,11 +6,11 @@ use std::path::PathBuf;
 
 use holdfast_ids::{DatabaseId, SlotId, SlotSequence};
 
-use super::{TransferError, change_as, delete_note, write_log};
+use super::{MigrationError, change_as, delete_note, write_log};
 use crate::platform::files;
 use crate::rdb::Dialect;
 use crate::rdb::file::{Checksum, HEAD_BYTES, PartWriter};
-use crate::slots::notes::{MoveNote, ORDERED};
+use crate::slots::notes::{MigrationNote, ORDERED};
 use crate::slots::writers::WriterNumber;
 use crate::slots::{MoveState, Scratch};
 use crate::store::Store;
@@ -19,7 +19,7 @@ use crate::store::Store;
 const NAME: &str = "moved-slots";
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Deletes the keys of those of `slots` that have moved to another shard. They are set aside first, because
+/// Deletes the keys of those of `slots` that have moved to another shard. They are quarantined first, because
 /// that shard may have lost them, too. `has_moved_out` is asked again while the slot is held. Returns the
 /// emptied slots and the RDB file with their keys; `None` if there was nothing to do.
 ///
@@ -29,7 +29,7 @@ pub fn finish_missed_moves(
     store: &Store,
     slots: impl Iterator<Item = SlotId>,
     has_moved_out: &dyn Fn(SlotId) -> bool,
-) -> Result<Option<(Vec<SlotId>, PathBuf)>, TransferError> {
+) -> Result<Option<(Vec<SlotId>, PathBuf)>, MigrationError> {
     let is_left_behind = |id: &SlotId| {
         store.slots().with(*id, |slot| slot.holds_keys() && slot.move_state() == MoveState::None)
     };
@@ -40,7 +40,7 @@ pub fn finish_missed_moves(
     let mut scratch = Scratch::default();
     // A node that cannot go on would otherwise make a new file with each try.
     change_as(store, slots[0], &mut scratch, |_| Ok(WriterNumber::MOVED_AWAY))?;
-    let file = set_aside(store, &slots).map_err(TransferError::SetAside)?;
+    let file = quarantine(store, &slots).map_err(MigrationError::Quarantine)?;
     for &id in &slots {
         change_as(store, id, &mut scratch, |set| {
             if !set.has_moving() && has_moved_out(id) {
@@ -55,8 +55,8 @@ pub fn finish_missed_moves(
 }
 
 /// Writes the keys of `slots` to a new RDB file in `set-aside/`, durably. One slot at a time is in memory.
-fn set_aside(store: &Store, slots: &[SlotId]) -> io::Result<PathBuf> {
-    let unfinished = store.directory().set_aside_dir().join(format!("{NAME}.new"));
+fn quarantine(store: &Store, slots: &[SlotId]) -> io::Result<PathBuf> {
+    let unfinished = store.directory().quarantine_dir().join(format!("{NAME}.new"));
     let file = files::open_read_write(&unfinished)?;
     file.set_len(0)?;
     let (mut writer, mut end) = (PartWriter::new(Dialect::Redis), HEAD_BYTES as u64);
@@ -84,7 +84,7 @@ fn set_aside(store: &Store, slots: &[SlotId]) -> io::Result<PathBuf> {
     }
     file.write_all_at(&checksum.bytes(), end)?;
     file.sync_all()?;
-    store.directory().set_aside(&unfinished, NAME).map_err(io::Error::other)
+    store.directory().quarantine(&unfinished, NAME).map_err(io::Error::other)
 }
 
 /// What a node lacks of slots that have moved to its shard.
@@ -102,8 +102,10 @@ impl LackingSlots {
         let mut lacking = Self::default();
         for &id in moved_in {
             store.slots().with(id, |slot| {
-                let is_partial =
-                    matches!(MoveNote::of(slot.keyspace(DatabaseId::SYSTEM)), Some(MoveNote::In(_)));
+                let is_partial = matches!(
+                    MigrationNote::of(slot.keyspace(DatabaseId::SYSTEM)),
+                    Some(MigrationNote::In(_))
+                );
                 if is_partial || slot.sequence() == SlotSequence::ZERO {
                     lacking.not_received.push(id);
                 } else if !slot.holds_keys() {

@@ -21,7 +21,7 @@ use crate::log::AppendError;
 use crate::mutation::{DecodeError, DeleteReason, Expiry, Mutation, decode_body};
 use crate::platform::clock;
 use crate::platform::sabotage::{self, Switch};
-use crate::slots::notes::{MOVING, MoveNote, ORDERED, ordered_to};
+use crate::slots::notes::{MOVING, MigrationNote, ORDERED, ordered_to};
 use crate::slots::writers::WriterNumber;
 use crate::slots::{LockedSlots, MoveState, Scratch, Slot};
 use crate::store::Store;
@@ -29,7 +29,7 @@ use crate::types::value_format::VALUE_FORMAT_VERSION;
 
 /// Why a slot cannot move.
 #[derive(Debug, thiserror::Error)]
-pub enum TransferError {
+pub enum MigrationError {
     /// The slot is moving already.
     #[error("slot {0} is on its way already")]
     Busy(SlotId),
@@ -39,15 +39,15 @@ pub enum TransferError {
     /// The target has keys in the slot, from a time when an operator took the slot away without them.
     #[error(
         "the target still has keys in slot {0}, from before the slot was taken from it, and they may be the only copy. When it has no \
-         slots, CLUSTER FORGET of its shard's nodes sets them aside, and FLUSHALL there deletes them"
+         slots, CLUSTER FORGET of its shard's nodes quarantines them, and FLUSHALL there deletes them"
     )]
     HasKeys(SlotId),
     /// A command holds the slot for long, for example a script.
     #[error("slot {0} is in use by a command that takes long")]
     InUse(SlotId),
     /// An import fills this node, and relies on its slots.
-    #[error("slots cannot move while holdfast import fills the cluster: switch or cancel the import first")]
-    Filling,
+    #[error("slots cannot move while holdfast import runs: switch or cancel the import first")]
+    ImportRunning,
     /// This node is not the master of its shard, or a new master is being chosen.
     #[error("this node does not lead its shard any more")]
     NotMaster,
@@ -55,8 +55,8 @@ pub enum TransferError {
     #[error(transparent)]
     Append(#[from] AppendError),
     /// Keys that may be the only copy cannot be written to `set-aside/`.
-    #[error("the old keys of slots that have moved away cannot be set aside: {0}")]
-    SetAside(std::io::Error),
+    #[error("the old keys of slots that have moved away cannot be quarantined: {0}")]
+    Quarantine(std::io::Error),
     /// The received bytes are not an image.
     #[error("image of a slot: {0}")]
     Image(#[from] ImageError),
@@ -115,21 +115,21 @@ enum MoveCleanup {
     Wait,
 }
 
-fn cleanup_for(noted: Option<MoveNote>, owner: SlotOwner) -> MoveCleanup {
+fn cleanup_for(noted: Option<MigrationNote>, owner: SlotOwner) -> MoveCleanup {
     match (noted, owner) {
         (_, SlotOwner::Undecided) => MoveCleanup::Wait,
-        (Some(MoveNote::Out(to)), SlotOwner::Another(shard)) if to == shard => MoveCleanup::Drop,
+        (Some(MigrationNote::Out(to)), SlotOwner::Another(shard)) if to == shard => MoveCleanup::Drop,
         // The slot did not go to that shard. If a third shard owns it now, an operator assigned it by hand,
         // and that shard does not have these keys.
-        (Some(MoveNote::Out(_)), _) => MoveCleanup::Keep,
+        (Some(MigrationNote::Out(_)), _) => MoveCleanup::Keep,
         // The rest of the data never came. This also holds when an operator has assigned the slot to this
         // shard meanwhile.
-        (Some(MoveNote::In(_)), _) => MoveCleanup::Drop,
-        (Some(MoveNote::Whole(_)), SlotOwner::ThisShard) | (None, _) => MoveCleanup::Keep,
-        (Some(MoveNote::Whole(from)), SlotOwner::Another(shard)) if from == shard => MoveCleanup::Drop,
+        (Some(MigrationNote::In(_)), _) => MoveCleanup::Drop,
+        (Some(MigrationNote::Whole(_)), SlotOwner::ThisShard) | (None, _) => MoveCleanup::Keep,
+        (Some(MigrationNote::Whole(from)), SlotOwner::Another(shard)) if from == shard => MoveCleanup::Drop,
         // This shard may have owned the slot in between, and may have the only copy of these keys.
-        (Some(MoveNote::Whole(_)), SlotOwner::Another(_)) => MoveCleanup::Keep,
-        (Some(MoveNote::Whole(_)), SlotOwner::NoShard) => MoveCleanup::Wait,
+        (Some(MigrationNote::Whole(_)), SlotOwner::Another(_)) => MoveCleanup::Keep,
+        (Some(MigrationNote::Whole(_)), SlotOwner::NoShard) => MoveCleanup::Wait,
     }
 }
 
@@ -138,7 +138,8 @@ pub struct IncomingSlots {
     from: ShardId,
     /// By slot, the sequence of the source shard's newest record whose effect is here.
     newest: BTreeMap<SlotId, SlotSequence>,
-    /// The notes say [`MoveNote::Whole`], so the data that are here survive if this shard gets the slots.
+    /// The notes say [`MigrationNote::Whole`], so the data that are here survive if this shard gets the
+    /// slots.
     is_kept: bool,
     decoder: ImageDecoder,
     scratch: Scratch,
@@ -157,22 +158,22 @@ impl IncomingSlots {
         from: ShardId,
         slots: &[SlotId],
         is_theirs: &dyn Fn(SlotId) -> bool,
-    ) -> Result<Self, TransferError> {
+    ) -> Result<Self, MigrationError> {
         let (decoder, scratch) = (ImageDecoder::new(), Scratch::default());
         let mut arrival = Self { from, newest: BTreeMap::new(), is_kept: false, decoder, scratch };
         for &slot in slots {
             let begun = store.slots().begin_arrival(slot, |held| match held.move_state() {
-                _ if store.slots().is_being_filled() => Err(TransferError::Filling),
-                MoveState::None if !is_theirs(slot) => Err(TransferError::NotTheirs(slot)),
+                _ if store.slots().is_import_target() => Err(MigrationError::ImportRunning),
+                MoveState::None if !is_theirs(slot) => Err(MigrationError::NotTheirs(slot)),
                 MoveState::None
                     if held.holds_keys()
-                        && MoveNote::of(held.keyspace(DatabaseId::SYSTEM)).is_none()
+                        && MigrationNote::of(held.keyspace(DatabaseId::SYSTEM)).is_none()
                         && !sabotage::is_on(Switch::LeftoversKept) =>
                 {
-                    Err(TransferError::HasKeys(slot))
+                    Err(MigrationError::HasKeys(slot))
                 }
                 MoveState::None => Ok(()),
-                _ => Err(TransferError::Busy(slot)),
+                _ => Err(MigrationError::Busy(slot)),
             });
             if let Err(error) = begun {
                 arrival.leave(store);
@@ -185,7 +186,7 @@ impl IncomingSlots {
                 set.flush_moving_data(slot);
                 // An order from the slot's last time here must not send it away again.
                 delete_note(set, slot, ORDERED)?;
-                note_move(set, slot, MoveNote::In(from))
+                note_move(set, slot, MigrationNote::In(from))
             });
             if let Err(error) = begun {
                 arrival.leave(store);
@@ -204,11 +205,11 @@ impl IncomingSlots {
     ///
     /// # Errors
     /// When the chunk is damaged, out of order, or cannot be written.
-    pub fn take_image(&mut self, store: &Store, chunk: &[u8]) -> Result<(), TransferError> {
+    pub fn take_image(&mut self, store: &Store, chunk: &[u8]) -> Result<(), MigrationError> {
         let header = crate::checkpoint::image_format::ChunkHeader::decode(chunk)?;
         let (slot, sequence) = (header.stamp.slot, header.stamp.sequence);
         if !self.newest.contains_key(&slot) || header.stamp.value_version != VALUE_FORMAT_VERSION {
-            return Err(TransferError::Unannounced(slot));
+            return Err(MigrationError::Unannounced(slot));
         }
         if header.index == 0 {
             // The image may begin anew, because the slot was emptied while the image was made.
@@ -226,7 +227,7 @@ impl IncomingSlots {
                     failed = load(set, slot, entry).err();
                 }
             })?;
-            failed.map_or(Ok(()), |source| Err(TransferError::Apply { slot, source }))
+            failed.map_or(Ok(()), |source| Err(MigrationError::Apply { slot, source }))
         })?;
         if header.last {
             self.newest.insert(slot, sequence);
@@ -245,13 +246,13 @@ impl IncomingSlots {
         slot: SlotId,
         sequence: SlotSequence,
         body: &[u8],
-    ) -> Result<(), TransferError> {
-        let known = *self.newest.get(&slot).ok_or(TransferError::Unannounced(slot))?;
+    ) -> Result<(), MigrationError> {
+        let known = *self.newest.get(&slot).ok_or(MigrationError::Unannounced(slot))?;
         if sequence <= known {
             return Ok(());
         }
         if sequence != known.next() {
-            return Err(TransferError::Gap { slot, known, found: sequence });
+            return Err(MigrationError::Gap { slot, known, found: sequence });
         }
         change(store, slot, &mut self.scratch, |set| {
             let (mut failed, mut database) = (None, DatabaseId::ZERO);
@@ -263,8 +264,8 @@ impl IncomingSlots {
                     failed = set.try_mutate_in(slot, &mutation).err();
                 }
             });
-            read.map_err(|source| TransferError::Body { slot, source })?;
-            failed.map_or(Ok(()), |source| Err(TransferError::Apply { slot, source }))
+            read.map_err(|source| MigrationError::Body { slot, source })?;
+            failed.map_or(Ok(()), |source| Err(MigrationError::Apply { slot, source }))
         })?;
         self.newest.insert(slot, sequence);
         Ok(())
@@ -276,10 +277,10 @@ impl IncomingSlots {
     ///
     /// # Errors
     /// When the notes cannot be written.
-    pub fn nearly_complete(&mut self, store: &Store, tokens: &[(SlotId, i64)]) -> Result<(), TransferError> {
+    pub fn nearly_complete(&mut self, store: &Store, tokens: &[(SlotId, i64)]) -> Result<(), MigrationError> {
         for &(slot, given) in tokens {
             if !self.newest.contains_key(&slot) {
-                return Err(TransferError::Unannounced(slot));
+                return Err(MigrationError::Unannounced(slot));
             }
             change(store, slot, &mut self.scratch, |set| {
                 set.raise_tokens(slot, given);
@@ -288,7 +289,7 @@ impl IncomingSlots {
         }
         let slots: Vec<SlotId> = self.slots().filter(|_| !self.is_kept).collect();
         for slot in slots {
-            let whole = MoveNote::Whole(self.from);
+            let whole = MigrationNote::Whole(self.from);
             change(store, slot, &mut self.scratch, |set| note_move(set, slot, whole))?;
         }
         self.is_kept = true;
@@ -300,7 +301,7 @@ impl IncomingSlots {
     ///
     /// # Errors
     /// When the notes cannot be written.
-    pub fn complete(&mut self, store: &Store, tokens: &[(SlotId, i64)]) -> Result<Lsn, TransferError> {
+    pub fn complete(&mut self, store: &Store, tokens: &[(SlotId, i64)]) -> Result<Lsn, MigrationError> {
         self.nearly_complete(store, tokens)?;
         self.hold(store);
         write_log(store)
@@ -321,7 +322,7 @@ impl IncomingSlots {
     ///
     /// # Errors
     /// When this node cannot write. [`finish_old_moves`] deletes the data later.
-    pub fn give_up(&mut self, store: &Store) -> Result<(), TransferError> {
+    pub fn give_up(&mut self, store: &Store) -> Result<(), MigrationError> {
         let slots: Vec<SlotId> = self.slots().collect();
         let dropped = slots.iter().try_for_each(|&slot| {
             change(store, slot, &mut self.scratch, |set| {
@@ -361,15 +362,15 @@ impl OutgoingSlots {
     ///
     /// # Errors
     /// When one of the slots is moving already, or this node cannot write.
-    pub fn begin(store: &Store, to: ShardId, slots: Vec<SlotId>) -> Result<(Self, Lsn), TransferError> {
+    pub fn begin(store: &Store, to: ShardId, slots: Vec<SlotId>) -> Result<(Self, Lsn), MigrationError> {
         let mut scratch = Scratch::default();
         for &slot in &slots {
             if store.slots().with(slot, |held| held.move_state() != MoveState::None) {
-                return Err(TransferError::Busy(slot));
+                return Err(MigrationError::Busy(slot));
             }
-            change(store, slot, &mut scratch, |set| match store.slots().is_being_filled() {
-                true => Err(TransferError::Filling),
-                false => note_move(set, slot, MoveNote::Out(to)),
+            change(store, slot, &mut scratch, |set| match store.slots().is_import_target() {
+                true => Err(MigrationError::ImportRunning),
+                false => note_move(set, slot, MigrationNote::Out(to)),
             })?;
         }
         Ok((Self { slots, closed: AtomicUsize::new(0) }, write_log(store)?))
@@ -380,7 +381,7 @@ impl OutgoingSlots {
     ///
     /// # Errors
     /// When commands hold the slots for long, or the log cannot be written. The slots are open again then.
-    pub fn close(&self, store: &Store) -> Result<(Lsn, Vec<(SlotId, i64)>), TransferError> {
+    pub fn close(&self, store: &Store) -> Result<(Lsn, Vec<(SlotId, i64)>), MigrationError> {
         /// How long to wait for slots that are in use, all of them together. Commands for the slots that are
         /// closed already wait meanwhile.
         const LOCKS_TIMEOUT: Duration = Duration::from_millis(20);
@@ -390,7 +391,7 @@ impl OutgoingSlots {
             let left = LOCKS_TIMEOUT.saturating_sub(waited);
             if !store.slots().try_set_move_state(slot, MoveState::Leaving, left) {
                 self.open(store);
-                return Err(TransferError::InUse(slot));
+                return Err(MigrationError::InUse(slot));
             }
             self.closed.fetch_add(1, Ordering::Relaxed);
         }
@@ -415,7 +416,7 @@ impl OutgoingSlots {
     /// # Errors
     /// When this node cannot write. The slots are open nevertheless, and [`finish_old_moves`] does the rest
     /// later.
-    pub fn end(&self, store: &Store, is_gone: &dyn Fn(SlotId) -> bool) -> Result<(), TransferError> {
+    pub fn end(&self, store: &Store, is_gone: &dyn Fn(SlotId) -> bool) -> Result<(), MigrationError> {
         let mut scratch = Scratch::default();
         let ended = self.slots.iter().try_for_each(|&slot| {
             change_as(store, slot, &mut scratch, |set| {
@@ -446,7 +447,7 @@ impl OutgoingSlots {
 ///
 /// # Errors
 /// When this node cannot write. Some moves may be ended then; the next call continues.
-pub fn finish_old_moves(store: &Store, owner: &dyn Fn(SlotId) -> SlotOwner) -> Result<usize, TransferError> {
+pub fn finish_old_moves(store: &Store, owner: &dyn Fn(SlotId) -> SlotOwner) -> Result<usize, MigrationError> {
     let (mut scratch, mut emptied) = (Scratch::default(), 0);
     let is_over = |slot: &Slot| {
         slot.move_state() == MoveState::None && slot.keyspace(DatabaseId::SYSTEM).contains(MOVING, 0)
@@ -457,7 +458,7 @@ pub fn finish_old_moves(store: &Store, owner: &dyn Fn(SlotId) -> SlotOwner) -> R
         }
         change_as(store, id, &mut scratch, |set| {
             set.select(DatabaseId::SYSTEM);
-            let (noted, owner) = (MoveNote::of(set.notes(id)), owner(id));
+            let (noted, owner) = (MigrationNote::of(set.notes(id)), owner(id));
             let cleanup = cleanup_for(noted, owner);
             if cleanup == MoveCleanup::Wait || set.move_state(id) != MoveState::None {
                 return Ok(WriterNumber::MOVING);
@@ -468,8 +469,8 @@ pub fn finish_old_moves(store: &Store, owner: &dyn Fn(SlotId) -> SlotOwner) -> R
             }
             delete_note(set, id, MOVING)?;
             Ok(match (noted, cleanup, owner) {
-                (Some(MoveNote::Out(_)), MoveCleanup::Drop, _) => WriterNumber::MOVED_AWAY,
-                (Some(MoveNote::Whole(_)), _, SlotOwner::ThisShard) => WriterNumber::MOVED_HERE,
+                (Some(MigrationNote::Out(_)), MoveCleanup::Drop, _) => WriterNumber::MOVED_AWAY,
+                (Some(MigrationNote::Whole(_)), _, SlotOwner::ThisShard) => WriterNumber::MOVED_HERE,
                 _ => WriterNumber::MOVING,
             })
         })?;
@@ -483,18 +484,18 @@ pub fn finish_old_moves(store: &Store, owner: &dyn Fn(SlotId) -> SlotOwner) -> R
 ///
 /// # Errors
 /// When this node cannot write.
-pub fn note_order(store: &Store, slot: SlotId, to: ShardId) -> Result<Lsn, TransferError> {
+pub fn note_queued(store: &Store, slot: SlotId, to: ShardId) -> Result<Lsn, MigrationError> {
     let value = to.to_string().into_bytes().into();
     let note = Mutation::SetString { key: ORDERED.into(), value, expiry: Expiry::Clear };
     change(store, slot, &mut Scratch::default(), |set| write_note(set, slot, &note))?;
     write_log(store)
 }
 
-/// Deletes the notes of [`note_order`]. Returns the LSN up to which the log has to be committed for that.
+/// Deletes the notes of [`note_queued`]. Returns the LSN up to which the log has to be committed for that.
 ///
 /// # Errors
 /// When this node cannot write. Some of the notes may be deleted then.
-pub fn delete_orders(store: &Store, slots: &[SlotId]) -> Result<Lsn, TransferError> {
+pub fn delete_queued(store: &Store, slots: &[SlotId]) -> Result<Lsn, MigrationError> {
     let mut scratch = Scratch::default();
     for &slot in slots {
         change(store, slot, &mut scratch, |set| delete_note(set, slot, ORDERED))?;
@@ -502,15 +503,15 @@ pub fn delete_orders(store: &Store, slots: &[SlotId]) -> Result<Lsn, TransferErr
     write_log(store)
 }
 
-/// The slots with a note of [`note_order`], each with the shard that is to get it.
-pub fn noted_orders(store: &Store) -> Vec<(SlotId, ShardId)> {
-    let order =
+/// The slots with a note of [`note_queued`], each with the shard that is to get it.
+pub fn noted_queue(store: &Store) -> Vec<(SlotId, ShardId)> {
+    let queued =
         |id| store.slots().with(id, |slot| Some((id, ordered_to(slot.keyspace(DatabaseId::SYSTEM))?)));
-    SlotId::all().filter_map(order).collect()
+    SlotId::all().filter_map(queued).collect()
 }
 
 /// Writes all records that were appended. Returns the end of the log.
-pub(crate) fn write_log(store: &Store) -> Result<Lsn, TransferError> {
+pub(crate) fn write_log(store: &Store) -> Result<Lsn, MigrationError> {
     let end = store.log().end().lsn;
     store.log().write_up_to(end)?;
     Ok(end)
@@ -522,8 +523,8 @@ fn change(
     store: &Store,
     slot: SlotId,
     scratch: &mut Scratch,
-    work: impl FnOnce(&mut LockedSlots<'_>) -> Result<(), TransferError>,
-) -> Result<(), TransferError> {
+    work: impl FnOnce(&mut LockedSlots<'_>) -> Result<(), MigrationError>,
+) -> Result<(), MigrationError> {
     change_as(store, slot, scratch, |set| work(set).map(|()| WriterNumber::MOVING))
 }
 
@@ -532,11 +533,11 @@ pub(crate) fn change_as(
     store: &Store,
     slot: SlotId,
     scratch: &mut Scratch,
-    work: impl FnOnce(&mut LockedSlots<'_>) -> Result<WriterNumber, TransferError>,
-) -> Result<(), TransferError> {
+    work: impl FnOnce(&mut LockedSlots<'_>) -> Result<WriterNumber, MigrationError>,
+) -> Result<(), MigrationError> {
     let mut set = store.lock_moving(slot, clock::wall_clock_ms(), scratch);
     if !set.may_change() {
-        return Err(TransferError::NotMaster);
+        return Err(MigrationError::NotMaster);
     }
     let worked = work(&mut set);
     set.set_writer(*worked.as_ref().unwrap_or(&WriterNumber::MOVING));
@@ -544,20 +545,24 @@ pub(crate) fn change_as(
     worked.map(drop)
 }
 
-fn write_note(set: &mut LockedSlots<'_>, slot: SlotId, mutation: &Mutation<'_>) -> Result<(), TransferError> {
+fn write_note(
+    set: &mut LockedSlots<'_>,
+    slot: SlotId,
+    mutation: &Mutation<'_>,
+) -> Result<(), MigrationError> {
     set.select(DatabaseId::SYSTEM);
     let noted = set.try_mutate_in(slot, mutation);
     set.select(DatabaseId::ZERO);
-    noted.map(|_| ()).map_err(|source| TransferError::Apply { slot, source })
+    noted.map(|_| ()).map_err(|source| MigrationError::Apply { slot, source })
 }
 
 /// Writes the note that says how the slot moves.
-fn note_move(set: &mut LockedSlots<'_>, slot: SlotId, moving: MoveNote) -> Result<(), TransferError> {
+fn note_move(set: &mut LockedSlots<'_>, slot: SlotId, moving: MigrationNote) -> Result<(), MigrationError> {
     let value = moving.text().into_bytes().into();
     write_note(set, slot, &Mutation::SetString { key: MOVING.into(), value, expiry: Expiry::Clear })
 }
 
-pub(crate) fn delete_note(set: &mut LockedSlots<'_>, slot: SlotId, key: &[u8]) -> Result<(), TransferError> {
+pub(crate) fn delete_note(set: &mut LockedSlots<'_>, slot: SlotId, key: &[u8]) -> Result<(), MigrationError> {
     write_note(set, slot, &Mutation::Delete { key: key.into(), reason: DeleteReason::Command })
 }
 

@@ -19,7 +19,7 @@ fn open(path: &Path) -> Arc<Store> {
 }
 
 fn slot() -> SlotId {
-    SlotId::of_key(KEY)
+    SlotId::from_key(KEY)
 }
 
 fn push(store: &Store, key: &[u8], value: &[u8]) {
@@ -67,7 +67,7 @@ fn send_records(from: &Store, mut at: Lsn, to: &Store, arrival: &mut IncomingSlo
 const FROM: ShardId = ShardId([1; 20]);
 const TO: ShardId = ShardId([2; 20]);
 
-fn begin_arrival(to: &Store) -> Result<IncomingSlots, TransferError> {
+fn begin_arrival(to: &Store) -> Result<IncomingSlots, MigrationError> {
     IncomingSlots::begin(to, FROM, &[slot()], &|_| true)
 }
 
@@ -75,13 +75,13 @@ fn begin_arrival(to: &Store) -> Result<IncomingSlots, TransferError> {
 fn an_order_lasts_until_it_is_deleted_or_its_slot_comes_back() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
-    note_order(&store, slot(), TO).unwrap();
-    assert_eq!(noted_orders(&store), [(slot(), TO)]);
-    delete_orders(&store, &[slot()]).unwrap();
-    assert_eq!(noted_orders(&store), []);
-    note_order(&store, slot(), TO).unwrap();
+    note_queued(&store, slot(), TO).unwrap();
+    assert_eq!(noted_queue(&store), [(slot(), TO)]);
+    delete_queued(&store, &[slot()]).unwrap();
+    assert_eq!(noted_queue(&store), []);
+    note_queued(&store, slot(), TO).unwrap();
     begin_arrival(&store).unwrap();
-    assert_eq!(noted_orders(&store), []);
+    assert_eq!(noted_queue(&store), []);
 }
 
 fn owner(owner: SlotOwner) -> impl Fn(SlotId) -> SlotOwner {
@@ -132,7 +132,7 @@ fn a_moved_slot_has_the_writes_made_meanwhile_and_its_old_shard_deletes_it() {
     to.slots().set_move_state(slot(), MoveState::None);
     let departure = OutgoingSlots::begin(&from, TO, vec![slot()]).unwrap().0;
     let mut arrival = begin_arrival(&to).unwrap();
-    assert!(matches!(begin_arrival(&to), Err(TransferError::Busy(_))));
+    assert!(matches!(begin_arrival(&to), Err(MigrationError::Busy(_))));
     let start = from.log().end().lsn;
     push(&from, KEY, b"before the image");
     send_image(&from, &to, &mut arrival);
@@ -184,17 +184,17 @@ fn a_late_offer_deletes_nothing_of_a_slot_that_has_arrived_meanwhile() {
     let mut arrival = begin_arrival(&to).unwrap();
     send_image(&from, &to, &mut arrival);
     arrival.complete(&to, &departure.close(&from).unwrap().1).unwrap();
-    assert!(matches!(begin_arrival(&to), Err(TransferError::Busy(_))));
+    assert!(matches!(begin_arrival(&to), Err(MigrationError::Busy(_))));
     arrival.open(&to);
     let other = SlotId::new(slot().number() - 1).unwrap();
     let late = IncomingSlots::begin(&to, FROM, &[other, slot()], &|offered| {
         if offered == slot() {
             let at_the_same_time = IncomingSlots::begin(&to, FROM, &[other], &|_| true);
-            assert!(matches!(at_the_same_time, Err(TransferError::Busy(_))), "two moves would write to it");
+            assert!(matches!(at_the_same_time, Err(MigrationError::Busy(_))), "two moves would write to it");
         }
         offered == other
     });
-    assert!(matches!(late, Err(TransferError::NotTheirs(slot)) if slot != other));
+    assert!(matches!(late, Err(MigrationError::NotTheirs(slot)) if slot != other));
     assert_eq!(to.slots().key_count(), 1);
     assert!(IncomingSlots::begin(&to, FROM, &[other], &|_| true).is_ok(), "it is free again");
 }
@@ -237,7 +237,7 @@ fn keys_that_came_in_stay_hidden_on_a_master_that_is_replaced_during_the_move() 
     let mut arrival = begin_arrival(&to).unwrap();
     send_image(&from, &to, &mut arrival);
     to.slots().close_to_commands();
-    assert!(matches!(arrival.give_up(&to), Err(TransferError::NotMaster)));
+    assert!(matches!(arrival.give_up(&to), Err(MigrationError::NotMaster)));
     assert_eq!(to.slots().key_count(), 0);
 }
 
@@ -292,7 +292,7 @@ fn received_data_of_a_slot_that_did_not_move_are_deleted_also_after_a_restart() 
     let mut arrival = begin_arrival(&to).unwrap();
     send_image(&from, &to, &mut arrival);
     let next = SlotSequence(from.slots().with(slot(), |slot| slot.sequence()).0 + 2);
-    assert!(matches!(arrival.take_record(&to, slot(), next, &[]), Err(TransferError::Gap { .. })));
+    assert!(matches!(arrival.take_record(&to, slot(), next, &[]), Err(MigrationError::Gap { .. })));
     to.log().write_up_to(to.log().end().lsn).unwrap();
     drop((arrival, to));
     let to = open(two.path());
@@ -335,22 +335,22 @@ fn a_power_cut_after_nearly_complete_loses_only_the_latest_writes() {
 fn keys_are_deleted_only_where_another_shard_has_them() {
     let (to, other) = (SlotOwner::Another(TO), SlotOwner::Another(ShardId([3; 20])));
     let of = |noted, owner| cleanup_for(Some(noted), owner);
-    assert_eq!(of(MoveNote::Out(TO), to), MoveCleanup::Drop);
+    assert_eq!(of(MigrationNote::Out(TO), to), MoveCleanup::Drop);
     // The slot was assigned to another shard by hand, or has stayed here.
     assert!([other, SlotOwner::ThisShard, SlotOwner::NoShard].into_iter().all(|owner| of(
-        MoveNote::Out(TO),
+        MigrationNote::Out(TO),
         owner
     )
         == MoveCleanup::Keep));
-    assert_eq!(of(MoveNote::Whole(FROM), SlotOwner::ThisShard), MoveCleanup::Keep);
-    assert_eq!(of(MoveNote::Whole(FROM), SlotOwner::Another(FROM)), MoveCleanup::Drop);
-    assert_eq!(of(MoveNote::Whole(FROM), other), MoveCleanup::Keep, "this shard may have the only copy");
+    assert_eq!(of(MigrationNote::Whole(FROM), SlotOwner::ThisShard), MoveCleanup::Keep);
+    assert_eq!(of(MigrationNote::Whole(FROM), SlotOwner::Another(FROM)), MoveCleanup::Drop);
+    assert_eq!(of(MigrationNote::Whole(FROM), other), MoveCleanup::Keep, "this shard may have the only copy");
     assert!([to, other, SlotOwner::ThisShard, SlotOwner::NoShard].into_iter().all(|owner| of(
-        MoveNote::In(FROM),
+        MigrationNote::In(FROM),
         owner
     )
         == MoveCleanup::Drop));
-    assert_eq!(of(MoveNote::In(FROM), SlotOwner::Undecided), MoveCleanup::Wait);
+    assert_eq!(of(MigrationNote::In(FROM), SlotOwner::Undecided), MoveCleanup::Wait);
 }
 
 #[test]
@@ -361,7 +361,7 @@ fn slots_are_opened_again_when_a_command_holds_one_of_them() {
     let (departure, _) = OutgoingSlots::begin(&store, TO, vec![other, slot()]).unwrap();
     let mut scratch = Scratch::default();
     let held = store.lock(&[slot()], 1, &mut scratch);
-    assert!(matches!(departure.close(&store), Err(TransferError::InUse(busy)) if busy == slot()));
+    assert!(matches!(departure.close(&store), Err(MigrationError::InUse(busy)) if busy == slot()));
     drop(held);
     assert!(store.lock(&[other], 1, &mut Scratch::default()).may_change());
     assert!(departure.close(&store).is_ok());
@@ -399,7 +399,7 @@ fn closing_is_given_up_when_commands_hold_one_slot_after_the_other() {
         first_is_held.wait();
         let closed = departure.close(store);
         has_ended.store(true, Ordering::Relaxed);
-        assert!(matches!(closed, Err(TransferError::InUse(_))));
+        assert!(matches!(closed, Err(MigrationError::InUse(_))));
     });
 }
 
@@ -408,6 +408,6 @@ fn a_slot_does_not_come_in_over_keys_that_no_move_has_left() {
     let directory = tempfile::tempdir().unwrap();
     let to = open(directory.path());
     push(&to, KEY, b"the only copy");
-    assert!(matches!(begin_arrival(&to), Err(TransferError::HasKeys(_))));
+    assert!(matches!(begin_arrival(&to), Err(MigrationError::HasKeys(_))));
     assert!(to.slots().with(slot(), |slot| slot.holds_keys() && slot.move_state() == MoveState::None));
 }

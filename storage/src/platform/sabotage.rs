@@ -69,7 +69,7 @@ pub enum Switch {
     /// What a slot held when it left for another shard is there again when it comes back.
     LeftoversKept,
     /// A request to move slots takes effect although a shard's register has changed since it was made.
-    RegistersNotCompared,
+    ShardConfigsNotCompared,
     /// Slots are deleted at their old shard before the new one has them on a disk.
     ReleasedBeforeSettled,
     /// A master gives away its last replica, to a master that has none.

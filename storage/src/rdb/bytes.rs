@@ -35,7 +35,7 @@ impl<'p> Reader<'p> {
     }
 
     /// Reads from a part of a file, which an operator has chosen. Its values may grow without a limit.
-    pub fn of_file(bytes: &'p [u8]) -> Self {
+    pub fn from_file(bytes: &'p [u8]) -> Self {
         Self { growth: usize::MAX, ..Self::new(bytes) }
     }
 

@@ -178,7 +178,7 @@ impl<R: Read> FileReader<R> {
     fn next_part(&mut self) -> Result<Part, FileFault> {
         loop {
             let bytes = &self.buffer[self.used..];
-            let mut reader = Reader::of_file(bytes);
+            let mut reader = Reader::from_file(bytes);
             if let Some(part) = self.part(bytes, &mut reader) {
                 let length = bytes.len() - reader.left();
                 self.crc = crc64_after(self.crc, &bytes[..length]);

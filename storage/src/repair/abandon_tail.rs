@@ -2,9 +2,9 @@
 //! other member had those records. If they are damaged, no member can repair them, and the log could never be
 //! opened.
 //!
-//! Only the durable marks change: they say from here on that the log was durable up to the given LSN. So the
-//! next start takes bad bytes above it for a torn tail, which it removes. The sound records before them stay
-//! until the new master has this node truncate its log.
+//! Only the durable watermarks change: they say from here on that the log was durable up to the given LSN. So
+//! the next start takes bad bytes above it for a torn tail, which it removes. The valid records before them
+//! stay until the new master has this node truncate its log.
 
 use std::path::{Path, PathBuf};
 
@@ -13,7 +13,7 @@ use holdfast_ids::{BootId, Lsn, ShardId};
 use super::damaged_segments::{io_error, open_damaged_segments, scan_error};
 use super::kept_copy::KeptCopy;
 use super::sources::RepairError;
-use crate::log::format::{MORE_FOLLOWS, Mark};
+use crate::log::format::{MORE_FOLLOWS, Watermark};
 use crate::log::segment::SealedSegment;
 use crate::log::segment_scan::SegmentScan;
 use crate::platform::files;
@@ -71,9 +71,10 @@ pub fn abandon_tail(
         let file = files::open_read_write(&segment.path).map_err(io_error(&segment.path))?;
         // Both marks, because the older one counts when the newer one cannot be read.
         for step in 1..=2 {
-            let durable_lsn = segment.mark.durable_lsn.min(from);
-            let mark = Mark { counter: segment.mark.counter + step, durable_lsn, boot: BootId::default() };
-            file.write_all_at(&mark.encode(), mark.offset()).map_err(io_error(&segment.path))?;
+            let durable_lsn = segment.watermark.durable_lsn.min(from);
+            let watermark =
+                Watermark { counter: segment.watermark.counter + step, durable_lsn, boot: BootId::default() };
+            file.write_all_at(&watermark.encode(), watermark.offset()).map_err(io_error(&segment.path))?;
             file.sync_data().map_err(io_error(&segment.path))?;
         }
     }

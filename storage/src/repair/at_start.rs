@@ -1,5 +1,5 @@
-//! Repairs the log of a node whose start found damage below the durable mark. Another member of the shard
-//! provides the lost bytes, which are verified before they are put back. Damaged images are handled by
+//! Repairs the log of a node whose start found damage below the durable watermark. Another member of the
+//! shard provides the lost bytes, which are verified before they are put back. Damaged images are handled by
 //! [`Store::open_damaged`].
 //!
 //! [`Store::open_damaged`]: crate::store::Store::open_damaged
@@ -39,7 +39,7 @@ pub enum Extent {
 pub enum Abandoned {
     /// The end of the log. Holds the path of a copy of the damaged file.
     Tail(Option<PathBuf>),
-    /// All data, because slot images hold changes of that end. The next start sets the log aside, and
+    /// All data, because slot images hold changes of that end. The next start quarantines the log, and
     /// everything is copied from the shard's master.
     Everything,
 }
@@ -73,8 +73,8 @@ fn are_images_ahead(directory: &DataDir, from: Lsn) -> bool {
     of.covered_lsn > from || !images.is_ok_and(|found| found.rows.values().all(|row| row.lsn <= from))
 }
 
-/// Repairs the log of a data directory that no process has open. When its newest durable mark is lost, the
-/// log is marked as one whose end may be missing.
+/// Repairs the log of a data directory that no process has open. When its newest durable watermark is lost,
+/// the log is marked as one whose end may be missing.
 ///
 /// # Errors
 /// When the other member cannot provide the bytes, when they are not those of this log, or when the disk
@@ -91,7 +91,7 @@ pub fn repair_log(
         Extent::BehindImages => identity.covered_lsn,
     };
     let repaired = repair_closed_log(&directory.wal(), identity.shard, covered, from)?;
-    if repaired.mark_is_lost {
+    if repaired.watermark_is_lost {
         directory.mark_log_incomplete()?;
     }
     Ok(repaired)
@@ -122,7 +122,7 @@ mod tests {
 
     /// Sets keys of different slots with one command, so that its records are a group.
     fn set_all(store: &Store, keys: &[&[u8]]) -> Lsn {
-        let mut ids: Vec<SlotId> = keys.iter().map(|key| SlotId::of_key(key)).collect();
+        let mut ids: Vec<SlotId> = keys.iter().map(|key| SlotId::from_key(key)).collect();
         ids.sort_unstable();
         let mut scratch = Scratch::default();
         let mut slots = store.lock(&ids, 1, &mut scratch);

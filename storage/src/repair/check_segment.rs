@@ -1,6 +1,7 @@
-//! Looks for damage in a full segment of an open log: in the header, the durable marks, every record and the
-//! seal. It only reads, one slice at a time, and does not hold the log's locks. A segment that is released or
-//! truncated meanwhile does not count as damaged. The result says what is damaged and which bytes are lost.
+//! Looks for damage in a full segment of an open log: in the header, the durable watermarks, every record and
+//! the seal. It only reads, one slice at a time, and does not hold the log's locks. A segment that is
+//! released or truncated meanwhile does not count as damaged. The result says what is damaged and which bytes
+//! are lost.
 
 use std::io;
 
@@ -9,10 +10,10 @@ use holdfast_ids::Lsn;
 use super::damage::{DamagedPart, SegmentDamage};
 use crate::log::Log;
 use crate::log::format::{
-    FOOTER_SIZE, HeaderFault, Mark, SEGMENT_HEADER_SIZE, Seal, SegmentHeader, decode_record,
+    FOOTER_SIZE, HeaderFault, SEGMENT_HEADER_SIZE, Seal, SegmentHeader, Watermark, decode_record,
 };
 use crate::log::segment::{SealedSegment, offset_of};
-use crate::log::segment_scan::{FoundSegment, SegmentScan, ends_in_sound_seal, read_seal};
+use crate::log::segment_scan::{FoundSegment, SegmentScan, ends_in_valid_seal, read_seal};
 
 /// The result of checking one slice of a segment.
 #[derive(Debug)]
@@ -66,9 +67,11 @@ fn check(log: &Log, segment: &SealedSegment, max_bytes: u64, slice: &mut Checked
         match check_header(log, segment, &block[..filled]) {
             Err(fault) => slice.damage.push(damaged(0, DamagedPart::Header, None, fault.to_string())),
             Ok(()) => {
-                let faults = Mark::faults(&block).into_iter();
+                let faults = Watermark::faults(&block).into_iter();
                 slice.damage.extend(
-                    faults.map(|(offset, fault)| damaged(offset, DamagedPart::Mark, None, fault.to_string())),
+                    faults.map(|(offset, fault)| {
+                        damaged(offset, DamagedPart::Watermark, None, fault.to_string())
+                    }),
                 );
             }
         }
@@ -107,7 +110,7 @@ fn check_header(log: &Log, segment: &SealedSegment, block: &[u8]) -> Result<(), 
 }
 
 /// A segment may lack its seal after a crash or on a full disk. But if the file ends in a footer, the seal
-/// must be sound.
+/// must be valid.
 fn check_seal(segment: &SealedSegment) -> io::Result<Result<(), (u64, &'static str)>> {
     let length = segment.file.len()?;
     let end = offset_of(segment.end_lsn, segment.first_lsn);
@@ -122,7 +125,7 @@ fn check_seal(segment: &SealedSegment) -> io::Result<Result<(), (u64, &'static s
         return Ok(Ok(()));
     }
     // Decoding the index would take megabytes of memory, and its contents are not needed here.
-    if ends_in_sound_seal(&segment.file, length)? {
+    if ends_in_valid_seal(&segment.file, length)? {
         Ok(Ok(()))
     } else {
         Ok(Err((at, "the index does not match its footer")))
@@ -139,7 +142,7 @@ pub(super) fn as_found_segment(segment: &SealedSegment, length: u64) -> FoundSeg
             first_lsn: segment.first_lsn,
             history: Vec::new(),
         },
-        mark: Mark::default(),
+        watermark: Watermark::default(),
         sealed_end: Some(segment.end_lsn),
         length,
         end_lsn: segment.end_lsn,
@@ -147,17 +150,17 @@ pub(super) fn as_found_segment(segment: &SealedSegment, length: u64) -> FoundSeg
     }
 }
 
-/// The seal of the segment; `None` when it has no sound one.
-pub(super) fn sound_seal(segment: &SealedSegment) -> io::Result<Option<Seal>> {
+/// The seal of the segment; `None` when it has no valid one.
+pub(super) fn valid_seal(segment: &SealedSegment) -> io::Result<Option<Seal>> {
     let seal = read_seal(&segment.file, segment.file.len()?)?.map(|(seal, _)| seal);
     Ok(seal.filter(|seal| seal.end_lsn == segment.end_lsn))
 }
 
-/// Returns the slot of the record that should be at `damaged`, and the LSN of the first sound record after
+/// Returns the slot of the record that should be at `damaged`, and the LSN of the first valid record after
 /// it. The lengths in damaged records cannot be trusted, but the index at the segment's end says where
-/// records begin. Without a sound index everything up to the end counts as lost.
+/// records begin. Without a valid index everything up to the end counts as lost.
 fn end_of_damage(segment: &SealedSegment, damaged: Lsn) -> io::Result<(Option<u16>, Lsn)> {
-    let Some(seal) = sound_seal(segment)? else { return Ok((None, segment.end_lsn)) };
+    let Some(seal) = valid_seal(segment)? else { return Ok((None, segment.end_lsn)) };
     let mut places: Vec<(u64, u16)> = seal
         .index
         .iter()

@@ -10,8 +10,8 @@ use holdfast_ids::Lsn;
 pub enum DamagedPart {
     /// The header, or the epoch history in it. It can be made again from what the log knows.
     Header,
-    /// One of the two durable marks. The other one is valid.
-    Mark,
+    /// One of the two durable watermarks. The other one is valid.
+    Watermark,
     /// Records. The bytes in this range are lost here; only another member of the shard has them.
     Records(Range<Lsn>),
     /// The index and footer at the end. They can be made again from the records.
@@ -38,7 +38,7 @@ impl std::fmt::Display for SegmentDamage {
         write!(f, "{}, offset {}", self.path.display(), self.offset)?;
         match &self.part {
             DamagedPart::Header => write!(f, " (header)")?,
-            DamagedPart::Mark => write!(f, " (durable mark)")?,
+            DamagedPart::Watermark => write!(f, " (durable watermark)")?,
             DamagedPart::Records(lost) => {
                 write!(f, " (LSN {} to {}, slot ", lost.start, lost.end)?;
                 match self.slot {

@@ -9,10 +9,10 @@ use holdfast_ids::{BootId, Lsn, ShardId};
 use super::sources::RepairError;
 use super::start_over::was_started_over;
 use crate::log::OpenError;
-use crate::log::format::{EpochHistory, HeaderFault, Mark, SEGMENT_HEADER_SIZE, SegmentHeader};
+use crate::log::format::{EpochHistory, HeaderFault, SEGMENT_HEADER_SIZE, SegmentHeader, Watermark};
 use crate::log::recovery::{is_half_made, note_epoch};
 use crate::log::segment::{lsn_of_name, offset_of};
-use crate::log::segment_scan::{FoundSegment, SegmentScan, end_of_sound_records, read_seal};
+use crate::log::segment_scan::{FoundSegment, SegmentScan, end_of_valid_records, read_seal};
 use crate::platform::{files, machine};
 
 /// A segment file. Its header may be damaged.
@@ -49,15 +49,17 @@ pub(super) fn open_damaged_segments(
             && segments
                 .last()
                 .is_some_and(|before: &SegmentFile| is_half_made(&block, first_lsn, &before.found, boot));
-        let (header, mark, fault) = match SegmentHeader::decode(&block) {
-            // The empty segment of an interrupted salvage. Other unfinished segments with a sound header
+        let (header, watermark, fault) = match SegmentHeader::decode(&block) {
+            // The empty segment of an interrupted salvage. Other unfinished segments with a valid header
             // contain records.
             Ok(_) if is_unfinished && was_started_over(first_lsn) => continue,
             Err(HeaderFault::Damaged(_)) if is_unfinished => continue, // Row G.
-            Ok((header, mark)) => (header, mark, None),
-            Err(fault @ HeaderFault::Damaged(_)) => {
-                (SegmentHeader { shard: owner, first_lsn, history: Vec::new() }, Mark::default(), Some(fault))
-            }
+            Ok((header, watermark)) => (header, watermark, None),
+            Err(fault @ HeaderFault::Damaged(_)) => (
+                SegmentHeader { shard: owner, first_lsn, history: Vec::new() },
+                Watermark::default(),
+                Some(fault),
+            ),
             Err(fault @ HeaderFault::Newer { .. }) => {
                 return Err(RepairError::Wrong { lsn: first_lsn, why: fault.to_string() });
             }
@@ -71,24 +73,27 @@ pub(super) fn open_damaged_segments(
             .filter(|(seal, at)| seal.end_lsn >= first_lsn && offset_of(seal.end_lsn, first_lsn) == *at)
             .map(|(seal, _)| seal.end_lsn);
         let (file, end_lsn) = (Arc::new(file), first_lsn);
-        let found = FoundSegment { path, file, header, mark, sealed_end, length, end_lsn, records: 0 };
+        let found = FoundSegment { path, file, header, watermark, sealed_end, length, end_lsn, records: 0 };
         segments.push(SegmentFile { found, header_fault: fault, block });
     }
     Ok(segments)
 }
 
-/// LSN up to which this log is known to have been written: its newest durable mark or, in the boot in which
-/// that was written, the end of the last sound record. (A start decides by the same rule.)
+/// LSN up to which this log is known to have been written: its newest durable watermark or, in the boot in
+/// which that was written, the end of the last valid record. (A start decides by the same rule.)
 pub(super) fn written_end(directory: &Path, segments: &[SegmentFile]) -> Result<Lsn, RepairError> {
     let boot = BootId(machine::boot_id_of_log(directory).map_err(io_error(directory))?);
-    let marks =
-        segments.iter().filter(|segment| segment.header_fault.is_none()).map(|segment| segment.found.mark);
-    let mark = marks.max_by_key(|mark| (mark.durable_lsn, mark.counter)).unwrap_or_default();
-    let Some(SegmentFile { found: last, .. }) = segments.last().filter(|_| mark.is_of(boot)) else {
-        return Ok(mark.durable_lsn);
+    let watermarks = segments
+        .iter()
+        .filter(|segment| segment.header_fault.is_none())
+        .map(|segment| segment.found.watermark);
+    let watermark =
+        watermarks.max_by_key(|watermark| (watermark.durable_lsn, watermark.counter)).unwrap_or_default();
+    let Some(SegmentFile { found: last, .. }) = segments.last().filter(|_| watermark.is_of(boot)) else {
+        return Ok(watermark.durable_lsn);
     };
-    let from = mark.durable_lsn.max(last.header.first_lsn);
-    end_of_sound_records(last, from).map_err(|error| scan_error(&last.path, error))
+    let from = watermark.durable_lsn.max(last.header.first_lsn);
+    end_of_valid_records(last, from).map_err(|error| scan_error(&last.path, error))
 }
 
 /// The newest header that can be read contains the epochs that began before its segment. Later epochs are

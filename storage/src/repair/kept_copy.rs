@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::log::SET_ASIDE;
+use crate::log::QUARANTINE;
 use crate::log::segment::{SealedSegment, copy_all};
 use crate::log::truncate::unused_directory;
 use crate::platform::files;
@@ -21,7 +21,7 @@ impl KeptCopy {
     /// Copies the file of a segment, durably. `log` is the log's directory.
     pub(super) fn of(log: &Path, segment: &SealedSegment) -> io::Result<Self> {
         let name = format!("damaged-{:020}", segment.first_lsn.0);
-        let directory = unused_directory(&log.join(SET_ASIDE), &name)?;
+        let directory = unused_directory(&log.join(QUARANTINE), &name)?;
         let path = directory.join(segment.path.file_name().unwrap_or_default());
         let kept = Self { directory, path, is_needed: false };
         let copy = files::create_new(&kept.path)?;

@@ -43,7 +43,7 @@ impl RecordSource for MemberLog {
                 Ok(record) => bytes.extend_from_slice(record.bytes),
                 Err(_) if !bytes.is_empty() => break,
                 Err(fault) => {
-                    return Err(format!("the log in {place} has no sound record at LSN {from}: {fault}"));
+                    return Err(format!("the log in {place} has no valid record at LSN {from}: {fault}"));
                 }
             }
         }

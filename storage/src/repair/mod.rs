@@ -5,8 +5,8 @@
 //! |---|---|---|
 //! | in a full segment of a running node | the [`scrub`], which reads all full segments and images again and again; a sender that needs the segment for a replica | [`open_log`] writes a complete new segment, with the lost bytes from another member |
 //! | in a slot image of a running node | the [`scrub`] | the next checkpoint makes new images from memory |
-//! | in the log, at a start, in a part that slot images hold | `Log::open_covered` | that part is set aside: nothing is lost without it |
-//! | in the rest of the log, at a start | `Log::open`: bytes below the durable mark are not what was written | [`at_start`]: other members give the lost records, before the node serves anything |
+//! | in the log, at a start, in a part that slot images hold | `Log::open_covered` | that part is quarantined: nothing is lost without it |
+//! | in the rest of the log, at a start | `Log::open`: bytes below the durable watermark are not what was written | [`at_start`]: other members give the lost records, before the node serves anything |
 //! | in a slot image, or its file is lost, at a start | `Store::open` | `Store::open_damaged`: the node leads nothing, and copies everything from its master |
 //! | in the log, at a start, where the shard's master has other records | the same | [`abandon_tail`] gives up the end of the log: this node was replaced as master before any member had it |
 //! | no member has the bytes | all of these | an operator decides: [`salvage`] says what would be lost, and lets the node go on with the rest |
@@ -44,5 +44,5 @@ pub mod member_log;
 pub mod at_start;
 /// Checks and repairs everything in the background, pass after pass.
 pub(crate) mod scrub;
-/// The last resort: goes on with the sound part of the data.
+/// The last resort: goes on with the valid part of the data.
 pub mod salvage;

@@ -90,7 +90,7 @@ pub enum RepairError {
 }
 
 /// Checks that `bytes` are whole records that exactly fill the range, and that their epochs are those that
-/// this log knows for these LSNs. Another history of the same shard may have sound records at the same LSNs.
+/// this log knows for these LSNs. Another history of the same shard may have valid records at the same LSNs.
 pub(super) fn verify(bytes: &[u8], range: &Range<Lsn>, history: &EpochHistory) -> Result<(), RepairError> {
     let wrong = |lsn, why: String| RepairError::Wrong { lsn, why };
     if bytes.len() as u64 != range.end.since(range.start) {

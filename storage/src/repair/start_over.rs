@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use holdfast_ids::{BootId, Lsn};
 
-use crate::log::format::{Mark, SegmentHeader};
+use crate::log::format::{SegmentHeader, Watermark};
 use crate::log::segment::{ActiveSegment, lsn_of_name};
 use crate::log::truncate::unused_directory;
 use crate::platform::files;
@@ -34,7 +34,7 @@ pub fn was_started_over(first_lsn: Lsn) -> bool {
 }
 
 /// Begins the log in `directory` with an empty segment that has this header. Moves all earlier segments to a
-/// new directory in `aside`, which is returned; `None` when there were none.
+/// new directory in `quarantined`, which is returned; `None` when there were none.
 ///
 /// # Errors
 /// When the operating system reports an error. The same call then continues where this one stopped.
@@ -42,18 +42,18 @@ pub fn start_over(
     directory: &Path,
     header: &SegmentHeader,
     boot: BootId,
-    aside: &Path,
+    quarantined: &Path,
 ) -> io::Result<Option<PathBuf>> {
     files::create_dir_all(directory)?;
     let mut old = files::list(directory)?;
     old.retain(|name| lsn_of_name(name).is_some_and(|lsn| lsn != header.first_lsn));
     old.sort();
-    let mark = Mark { counter: 1, durable_lsn: header.first_lsn, boot };
-    ActiveSegment::create(directory, header, &mark, SEGMENT_BYTES, None)?;
+    let watermark = Watermark { counter: 1, durable_lsn: header.first_lsn, boot };
+    ActiveSegment::create(directory, header, &watermark, SEGMENT_BYTES, None)?;
     if old.is_empty() {
         return Ok(None);
     }
-    let kept = unused_directory(aside, "damaged-log")?;
+    let kept = unused_directory(quarantined, "damaged-log")?;
     for name in &old {
         files::rename(&directory.join(name), &kept.join(name))?;
     }

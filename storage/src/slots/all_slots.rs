@@ -8,7 +8,7 @@ use holdfast_ids::{DatabaseId, Lsn, SLOT_COUNT, SlotId, SlotSequence};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::counts::DatabaseCounts;
-use super::notes::{FILLING, FOLLOWER};
+use super::notes::{IMPORT_NOTE, PSYNC_NOTE};
 use super::observer::ChangeObserver;
 use super::slot::{MoveState, ReplayError, Slot};
 use super::watch::WatchFlag;
@@ -32,9 +32,9 @@ pub struct Slots {
     /// Set while commands must not change anything, because another node is the slots' master or is about to
     /// be.
     closed: AtomicBool,
-    /// The text of the note [`FILLING`], and whether there is one.
-    filled_from: Mutex<Option<String>>,
-    is_being_filled: AtomicBool,
+    /// The text of the note [`IMPORT_NOTE`], and whether there is one.
+    import_source: Mutex<Option<String>>,
+    is_import_target: AtomicBool,
     /// Number of slots in [`MoveState::ArrivedUndecided`].
     undecided: AtomicUsize,
     /// The subscriber to all changes. It is notified from [`Self::observe`] on.
@@ -54,8 +54,8 @@ impl Default for Slots {
             memory_bytes: AtomicI64::new(0),
             expired_fields: AtomicU64::new(0),
             closed: AtomicBool::new(false),
-            filled_from: Mutex::default(),
-            is_being_filled: AtomicBool::new(false),
+            import_source: Mutex::default(),
+            is_import_target: AtomicBool::new(false),
             undecided: AtomicUsize::new(0),
             observer: OnceLock::new(),
             is_observed: AtomicBool::new(false),
@@ -316,7 +316,7 @@ impl Slots {
 
     /// Ends [`LockedSlots::watch`] of the database's `key` for this flag.
     pub fn unwatch(&self, database: DatabaseId, key: &[u8], flag: &WatchFlag) {
-        self.with(SlotId::of_key(key), |slot| slot.unwatch(database, key, flag));
+        self.with(SlotId::from_key(key), |slot| slot.unwatch(database, key, flag));
     }
 
     /// Removes the client with this number from the queue of clients blocked on the database's `key`
@@ -324,7 +324,7 @@ impl Slots {
     pub fn dequeue_client(&self, database: DatabaseId, key: &[u8], number: u64) {
         let dequeue_client =
             |slot: &mut Slot| slot.change_watchers(database, |watchers| watchers.dequeue_client(key, number));
-        self.with(SlotId::of_key(key), dequeue_client);
+        self.with(SlotId::from_key(key), dequeue_client);
     }
 
     /// Number of keys that expire, in all slots and databases.
@@ -347,44 +347,44 @@ impl Slots {
         }
         if slot.take_system_change() {
             self.system_version.fetch_add(1, Ordering::Release);
-            self.follow_filling_note(slot);
+            self.follow_import_note(slot);
         }
         added_bytes
     }
 
     #[cold]
-    fn follow_filling_note(&self, slot: &mut Slot) {
-        let source = match slot.keyspace(DatabaseId::SYSTEM).peek(FILLING, 0) {
+    fn follow_import_note(&self, slot: &mut Slot) {
+        let source = match slot.keyspace(DatabaseId::SYSTEM).peek(IMPORT_NOTE, 0) {
             Some(ValueRef::String(text)) => {
                 Some(String::from_utf8_lossy(text.bytes(&mut itoa::Buffer::new())).into_owned())
             }
             _ => None,
         };
-        if std::mem::replace(&mut slot.has_filling_note, source.is_some()) || source.is_some() {
-            *self.filled_from.lock() = source;
-            self.is_being_filled.store(slot.has_filling_note, Ordering::SeqCst);
+        if std::mem::replace(&mut slot.has_import_note, source.is_some()) || source.is_some() {
+            *self.import_source.lock() = source;
+            self.is_import_target.store(slot.has_import_note, Ordering::SeqCst);
         }
     }
 
     /// Whether an import fills this node. Then nothing else may change its data.
     #[inline]
-    pub fn is_being_filled(&self) -> bool {
-        self.is_being_filled.load(Ordering::Relaxed)
+    pub fn is_import_target(&self) -> bool {
+        self.is_import_target.load(Ordering::Relaxed)
     }
 
     /// Whether Redis servers have followed this shard.
-    pub fn has_follower_notes(&self) -> bool {
+    pub fn has_psync_replica_notes(&self) -> bool {
         let mut has_any = false;
         self.with(SlotId::default(), |slot| {
             slot.keyspace(DatabaseId::SYSTEM)
-                .for_each(|key, _, _| has_any |= key.starts_with(FOLLOWER.as_bytes()));
+                .for_each(|key, _, _| has_any |= key.starts_with(PSYNC_NOTE.as_bytes()));
         });
         has_any
     }
 
     /// The source of the import that fills this node.
-    pub fn filled_from(&self) -> Option<String> {
-        self.filled_from.lock().clone()
+    pub fn import_source(&self) -> Option<String> {
+        self.import_source.lock().clone()
     }
 
     /// Applies a record of the log or of the master. Returns `false` for a record that the slot has already,
@@ -417,7 +417,7 @@ impl Slots {
     /// Applies the first of `records`, which stand at `lsn` and have passed their checks, and with it the
     /// following ones that the same command wrote for the same slot. The slot stays locked in between, so
     /// that no reader sees half of a command. Returns the number of bytes applied; `None` when the slot stays
-    /// locked for longer than `patience`.
+    /// locked for longer than `timeout`.
     ///
     /// # Errors
     /// As [`Self::apply_record`].
@@ -425,13 +425,13 @@ impl Slots {
         &self,
         records: &[u8],
         lsn: Lsn,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Option<usize>, ReplayError> {
         let first = view_checked_record(records, lsn);
         if first.header.kind != RecordKind::Mutations {
             return Ok(Some(first.bytes.len()));
         }
-        let Some(slot) = self.slots[first.header.slot.index()].try_lock_for(patience) else {
+        let Some(slot) = self.slots[first.header.slot.index()].try_lock_for(timeout) else {
             return Ok(None);
         };
         self.with_locked(slot, |slot| {

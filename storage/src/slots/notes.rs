@@ -28,14 +28,14 @@ pub(crate) const ORDERED: &[u8] = b":ordered";
 pub(crate) const TOKENS: &[u8] = b":tokens";
 
 /// Key of the note that an import fills the node (`server/src/request/import.rs`). No slot moves meanwhile.
-pub const FILLING: &[u8] = b":filling";
+pub const IMPORT_NOTE: &[u8] = b":filling";
 
 /// How the keys of notes about Redis servers that follow the shard begin (`server/src/psync/replicas.rs`).
-pub const FOLLOWER: &str = ":follower ";
+pub const PSYNC_NOTE: &str = ":follower ";
 
 /// The value of the note [`MOVING`]. A shard's id is written as its 40 digits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum MoveNote {
+pub enum MigrationNote {
     /// The slot moves to that shard.
     Out(ShardId),
     /// The slot comes from that shard; some of its data are here.
@@ -44,7 +44,7 @@ pub enum MoveNote {
     Whole(ShardId),
 }
 
-impl MoveNote {
+impl MigrationNote {
     /// The text of the note.
     pub(crate) fn text(self) -> String {
         match self {
@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn notes_have_the_texts_of_the_samples() {
         let shard = ShardId([0xab; 20]);
-        let notes = [MoveNote::Out(shard), MoveNote::In(shard), MoveNote::Whole(shard)];
+        let notes = [MigrationNote::Out(shard), MigrationNote::In(shard), MigrationNote::Whole(shard)];
         let mut written = samples::of_each(&notes, |note| note.text().into_bytes());
         written.push(("key of the note".to_owned(), MOVING.to_vec()));
         written.push(("key of the tokens".to_owned(), TOKENS.to_vec()));
@@ -135,7 +135,7 @@ mod tests {
             let value = note.text().into_bytes().into();
             apply(&mut keys, &Mutation::SetString { key: MOVING.into(), value, expiry: Expiry::Clear })
                 .unwrap();
-            assert_eq!(MoveNote::of(&keys), Some(note));
+            assert_eq!(MigrationNote::of(&keys), Some(note));
         }
     }
 

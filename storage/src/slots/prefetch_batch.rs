@@ -30,11 +30,13 @@ pub type Members<'r> = SmallVec<[MemberWords<'r>; BATCH_MAX]>;
 /// Prefetches the members that these requests on `key` need, when the key holds a large collection. Does
 /// nothing while the slot is locked.
 pub fn prefetch_members(slots: &Slots, key: &[u8], members: &Members<'_>) {
-    slots.with_if_unlocked(SlotId::of_key(key), |slot| match slot.keyspace(DatabaseId::ZERO).peek(key, 0) {
-        Some(ValueRef::Hash(hash)) => hash.prefetch(members.iter().map(|words| words.next)),
-        Some(ValueRef::Set(set)) => set.prefetch(members.iter().map(|words| words.next)),
-        Some(ValueRef::SortedSet(set)) => set.prefetch(members.iter().map(|words| words.last)),
-        Some(ValueRef::String(_) | ValueRef::List(_) | ValueRef::Stream(_)) | None => {}
+    slots.with_if_unlocked(SlotId::from_key(key), |slot| {
+        match slot.keyspace(DatabaseId::ZERO).peek(key, 0) {
+            Some(ValueRef::Hash(hash)) => hash.prefetch(members.iter().map(|words| words.next)),
+            Some(ValueRef::Set(set)) => set.prefetch(members.iter().map(|words| words.next)),
+            Some(ValueRef::SortedSet(set)) => set.prefetch(members.iter().map(|words| words.last)),
+            Some(ValueRef::String(_) | ValueRef::List(_) | ValueRef::Stream(_)) | None => {}
+        }
     });
 }
 
@@ -52,7 +54,7 @@ impl PrefetchBatch {
 
     /// Adds a key to the batch.
     pub fn add(&mut self, key: &[u8]) {
-        self.add_in(SlotId::of_key(key), key);
+        self.add_in(SlotId::from_key(key), key);
     }
 
     /// Adds more keys of one request, at most [`BATCH_MAX`]. Then it prefetches the batch.
@@ -111,7 +113,7 @@ mod tests {
             let header = RecordHeader {
                 kind: RecordKind::Mutations,
                 flags: 0,
-                slot: SlotId::of_key(&key),
+                slot: SlotId::from_key(&key),
                 epoch: Epoch(1),
                 sequence: SlotSequence(1),
                 wall_clock_ms: 0,
@@ -144,7 +146,7 @@ mod tests {
         let header = RecordHeader {
             kind: RecordKind::Mutations,
             flags: 0,
-            slot: SlotId::of_key(b"{a}"),
+            slot: SlotId::from_key(b"{a}"),
             epoch: Epoch(1),
             sequence: SlotSequence(1),
             wall_clock_ms: 0,
@@ -169,7 +171,7 @@ mod tests {
                 prefetch_members(&slots, key.as_bytes(), &members);
             }
             assert_eq!((slots.key_count(), slots.memory_bytes()), (5, before));
-            slots.with(SlotId::of_key(b"{a}"), |_| prefetch_members(&slots, b"{a}set", &members));
+            slots.with(SlotId::from_key(b"{a}"), |_| prefetch_members(&slots, b"{a}set", &members));
         }
     }
 
@@ -178,7 +180,7 @@ mod tests {
         let (slots, mut prefetch) = (Slots::default(), PrefetchBatch::default());
         prefetch.add(b"a");
         prefetch.add(b"b");
-        slots.with(SlotId::of_key(b"a"), |_| prefetch.fetch(&slots));
+        slots.with(SlotId::from_key(b"a"), |_| prefetch.fetch(&slots));
         assert!(!prefetch.is_full());
     }
 }

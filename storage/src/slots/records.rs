@@ -29,7 +29,7 @@ impl Default for SlotRecords {
 
 /// How far the last record was before a mutation was added.
 #[derive(Clone, Copy)]
-struct Mark {
+struct Savepoint {
     length: usize,
     count: u32,
     database: DatabaseId,
@@ -52,7 +52,7 @@ impl SlotRecords {
         if matches!(mutation, Mutation::Restore { value, .. } if value.len() > record_size) {
             return self.push_split(database, mutation, record_size);
         }
-        let before = self.mark();
+        let before = self.savepoint();
         self.put(database, mutation);
         if before.count > 0 && sabotage::is_on(Switch::ChangesLoggedSeparately) {
             self.undo_push(before);
@@ -92,11 +92,11 @@ impl SlotRecords {
         self.database = database;
     }
 
-    fn mark(&self) -> Mark {
-        Mark { length: self.last.len(), count: self.last.count(), database: self.database }
+    fn savepoint(&self) -> Savepoint {
+        Savepoint { length: self.last.len(), count: self.last.count(), database: self.database }
     }
 
-    fn undo_push(&mut self, before: Mark) {
+    fn undo_push(&mut self, before: Savepoint) {
         self.last.truncate_to(before.length, before.count);
         self.database = before.database;
     }
@@ -104,7 +104,7 @@ impl SlotRecords {
     #[cold]
     fn push_split(&mut self, database: DatabaseId, mutation: &Mutation<'_>, record_size: usize) {
         split_mutation(mutation, record_size.saturating_sub(RECORD_HEADER_SIZE), &mut |part| {
-            let before = self.mark();
+            let before = self.savepoint();
             self.put(database, part);
             if self.last.len() > record_size && before.count > 0 {
                 self.undo_push(before);

@@ -7,7 +7,7 @@ use holdfast_ids::{DatabaseId, Epoch, Lsn, SlotId, SlotSequence};
 
 use super::copy::{CopyNumber, EmitOfSlot, SlotCopies, Stepped};
 use super::counts::{DatabaseCounts, KeyCounts};
-use super::notes::{self, MoveNote};
+use super::notes::{self, MigrationNote};
 use super::observer::ChangeObserver;
 use super::watch::{WatchFlag, Watchers};
 use crate::apply::{Applied, ApplyError, apply};
@@ -73,8 +73,8 @@ pub struct Slot {
     pub(super) heeds_note: bool,
     /// Something in [`DatabaseId::SYSTEM`] has changed since the last [`Self::take_system_change`].
     has_system_change: bool,
-    /// The totals know that this slot has the note [`slot_moves::FILLING`].
-    pub(super) has_filling_note: bool,
+    /// The totals know that this slot has the note [`slot_moves::IMPORT_NOTE`].
+    pub(super) has_import_note: bool,
     /// See [`Self::reserve_for_keys`].
     expected_keys: usize,
     /// An image is being loaded; until it is complete, the totals do not count its keys.
@@ -145,8 +145,8 @@ impl Slot {
 
     #[cold]
     fn is_coming_in(&self) -> bool {
-        let note = MoveNote::of(self.keyspace(DatabaseId::SYSTEM));
-        matches!(note, Some(MoveNote::In(_) | MoveNote::Whole(_)))
+        let note = MigrationNote::of(self.keyspace(DatabaseId::SYSTEM));
+        matches!(note, Some(MigrationNote::In(_) | MigrationNote::Whole(_)))
     }
 
     /// Whether the slot is on its way to or from another shard.
@@ -554,7 +554,7 @@ impl Database {
 
 /// Whether the mutation is about a note that concerns only its slot, and not the whole node.
 fn is_note(mutation: &Mutation<'_>) -> bool {
-    mutation.key().is_some_and(|key| notes::is_note(key) && key != notes::FILLING)
+    mutation.key().is_some_and(|key| notes::is_note(key) && key != notes::IMPORT_NOTE)
 }
 
 /// Applies a mutation to keys some of which clients watch or are blocked on.

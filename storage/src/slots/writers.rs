@@ -42,7 +42,7 @@ impl WriterNumber {
     pub const CLIENTS: usize = 124;
 
     /// The number with this index, below [`Self::CLIENTS`], among those for clients.
-    pub fn of_client(index: usize) -> Self {
+    pub fn for_client(index: usize) -> Self {
         debug_assert!(index < Self::CLIENTS);
         Self(Self::MOVED_AWAY.0 + 1 + index as u8)
     }
@@ -81,7 +81,7 @@ impl Writer {
         format!("{NOTE}{} {} {}", self.address, short(&self.user), short(&self.name)).into_bytes()
     }
 
-    fn of_note(mutation: &Mutation<'_>) -> Option<Self> {
+    fn from_note(mutation: &Mutation<'_>) -> Option<Self> {
         let Mutation::Delete { key, .. } = mutation else { return None };
         let text = String::from_utf8_lossy(key.strip_prefix(NOTE.as_bytes())?);
         let mut words = text.splitn(3, ' ').map(str::to_owned);
@@ -135,7 +135,7 @@ impl ChangeReader {
         let (mut mutations, mut database) = (Vec::new(), DatabaseId::ZERO);
         decode_body(record.body, |mutation| match mutation {
             Mutation::Database { database: next } => database = next,
-            _ => match (database == DatabaseId::SYSTEM).then(|| Writer::of_note(&mutation)).flatten() {
+            _ => match (database == DatabaseId::SYSTEM).then(|| Writer::from_note(&mutation)).flatten() {
                 Some(writer) => *known = Some(Arc::new(writer)),
                 None => mutations.push((database, mutation)),
             },
@@ -154,10 +154,10 @@ mod tests {
         let key = writer.note_key();
         assert_eq!(key, b":writer ::1 shop cron\x1b");
         assert_eq!(writer.to_string(), r"cron\u{1b} (shop at ::1)");
-        assert_eq!(Writer::of_note(&note(&key)), Some(writer));
-        let last = WriterNumber::of_client(WriterNumber::CLIENTS - 1);
+        assert_eq!(Writer::from_note(&note(&key)), Some(writer));
+        let last = WriterNumber::for_client(WriterNumber::CLIENTS - 1);
         assert_eq!(
-            [WriterNumber::MOVED_AWAY, WriterNumber::of_client(0), last].map(WriterNumber::flags),
+            [WriterNumber::MOVED_AWAY, WriterNumber::for_client(0), last].map(WriterNumber::flags),
             [6, 8, 254]
         );
     }

@@ -159,7 +159,7 @@ impl Store {
 
     pub(super) fn oldest_to_keep(&self, checkpoint_lsn: Lsn) -> Lsn {
         let needed = *self.needed_by_replicas.lock();
-        let both = [needed, *self.needed_by_followers.lock()];
+        let both = [needed, *self.needed_by_psync_replicas.lock()];
         // A replica that lacks this log can copy everything. A node with a full disk can do nothing else.
         let is_full = self.log.health() == LogHealth::NoSpace;
         let retain_bytes = if is_full { 0 } else { self.retain_bytes.load(Ordering::Relaxed) };

@@ -14,8 +14,8 @@ use crate::platform::{clock, files};
 impl Store {
     /// Sees to it that no value is on the disk for longer than `keep_ms` after its deletion, if it is called
     /// several times within a third of that. A value may pass through the log, a spare segment and the unused
-    /// end of an overwritten one, so each has that third. What was set aside stays, and so does log that the
-    /// archive lacks. This may take as long as a checkpoint.
+    /// end of an overwritten one, so each has that third. What was quarantined stays, and so does log that
+    /// the archive lacks. This may take as long as a checkpoint.
     ///
     /// # Errors
     /// When the log cannot be read, or the checkpoint or the new image files cannot be made.
@@ -107,7 +107,7 @@ mod tests {
 
     fn set(store: &Store, key: &[u8], value: &[u8]) {
         let mut scratch = Scratch::default();
-        let mut data = store.lock(&[SlotId::of_key(key)], clock::wall_clock_ms(), &mut scratch);
+        let mut data = store.lock(&[SlotId::from_key(key)], clock::wall_clock_ms(), &mut scratch);
         data.mutate(&Mutation::SetString { key: key.into(), value: value.into(), expiry: Expiry::Clear });
         store.log().write_up_to(data.commit().unwrap()).unwrap();
     }

@@ -124,17 +124,17 @@ impl Store {
     }
 
     /// As [`Store::restart_as_empty_member`], when the images hold committed changes that the shard has given
-    /// up. The data are set aside as a data directory of their own: the log alone may not have these changes
-    /// any more.
+    /// up. The data are quarantined as a data directory of their own: the log alone may not have these
+    /// changes any more.
     ///
     /// # Errors
     /// As [`Store::restart_as_empty_member`].
-    pub fn set_aside_given_up_data(&self) -> Result<(), StoreError> {
+    pub fn quarantine_given_up_data(&self) -> Result<(), StoreError> {
         self.start_over(self.node_id(), self.shard_id(), Lsn::ZERO, Vec::new(), true)
     }
 
     /// As [`Store::restart_as_empty_member`], for a node that leaves its shard and its cluster. Its data are
-    /// set aside as a data directory of their own: no other node may have them.
+    /// quarantined as a data directory of their own: no other node may have them.
     ///
     /// # Errors
     /// As [`Store::restart_as_empty_member`].
@@ -168,12 +168,12 @@ impl Store {
         if let Some(kept) = &kept {
             kept.take_log(old_log.as_deref())?;
             tracing::warn!(
-                "this node's data are set aside. To read them, start a node with --cluster-enabled no --dir {}. Delete them when they are not \
+                "this node's data are quarantined. To read them, start a node with --cluster-enabled no --dir {}. Delete them when they are not \
                  needed any more",
                 kept.path().display()
             );
         }
-        self.limit_set_aside();
+        self.limit_quarantine();
         self.state.change(DataState::Damaged, DataState::ReplacingDamaged);
         Ok(())
     }
@@ -295,7 +295,7 @@ impl Store {
             // The new log has none of the master's epochs, because no other member's log has the same data at
             // the same place.
             self.log.reset(self.shard_id(), first_lsn, Vec::new())?;
-            self.limit_set_aside();
+            self.limit_quarantine();
             self.checkpointer.run(&Source::uncommitted(self))?;
         }
         self.mark_complete()

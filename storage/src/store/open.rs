@@ -22,7 +22,7 @@ use crate::platform::clock;
 use crate::platform::locks::LongMutex;
 use crate::slots::Slots;
 
-/// Name under which the log of an unfinished copy is set aside.
+/// Name under which the log of an unfinished copy is quarantined.
 const INCOMPLETE_WAL: &str = "incomplete-wal";
 
 /// What [`Store::open`] has loaded.
@@ -90,14 +90,16 @@ impl Store {
         let manifest = Arc::new(open_manifest(directory.clone())?);
         if directory.identity().incomplete {
             tracing::warn!(
-                "the copy of a master's data was not finished; its parts are set aside, and the copy begins anew"
+                "the copy of a master's data was not finished; its parts are quarantined, and the copy begins anew"
             );
             if Log::has_segments(&directory.wal())? {
-                directory.set_aside(&directory.wal(), INCOMPLETE_WAL)?;
+                directory.quarantine(&directory.wal(), INCOMPLETE_WAL)?;
             }
-            if let Err(error) =
-                quarantine_limit::keep_within(&directory.set_aside_dir(), INCOMPLETE_WAL, config.retain_bytes)
-            {
+            if let Err(error) = quarantine_limit::keep_within(
+                &directory.quarantine_dir(),
+                INCOMPLETE_WAL,
+                config.retain_bytes,
+            ) {
                 tracing::warn!(%error, "logs of earlier copies that were not finished could not be removed");
             }
         }
@@ -131,7 +133,7 @@ impl Store {
         };
         let (log, recovery) = opened?;
         directory.set_has_log()?;
-        if recovery.set_aside.is_some() {
+        if recovery.quarantine.is_some() {
             // Other members of the shard may have the records that are missing here, and may have
             // acknowledged them.
             directory.mark_log_incomplete()?;
@@ -160,7 +162,7 @@ impl Store {
             retain_bytes: AtomicU64::new(config.retain_bytes),
             config,
             needed_by_replicas: parking_lot::Mutex::default(),
-            needed_by_followers: parking_lot::Mutex::default(),
+            needed_by_psync_replicas: parking_lot::Mutex::default(),
             needed_by_archive: parking_lot::Mutex::default(),
             maintaining: LongMutex::new(()),
             last_checkpoint_at_ms: AtomicU64::new(clock::wall_clock_ms()),
@@ -181,8 +183,8 @@ impl Store {
         if let Some(damage) = &restart.recovery.given_up {
             store.with_scrub(|scrub| scrub.note_given_up(damage.clone()));
         }
-        // Limits the data that were set aside: the recovery after a crash may have added segments.
-        store.limit_set_aside();
+        // Limits the data that were quarantined: the recovery after a crash may have added segments.
+        store.limit_quarantine();
         Ok((Arc::new(store), restart))
     }
 }

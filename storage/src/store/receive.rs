@@ -25,7 +25,7 @@ pub enum ReceiveError {
 
 /// How long received records wait for a slot before the log goes on without them. Hardly any command holds a
 /// slot for so long.
-const SLOT_PATIENCE: Duration = Duration::from_millis(20);
+const SLOT_TIMEOUT: Duration = Duration::from_millis(20);
 
 impl Store {
     /// Takes whole records that the master sent and that continue the log: writes them to the log, then
@@ -95,7 +95,7 @@ impl Store {
         let end = self.log.append_from_master(at, bytes).inspect_err(|_| waiting.settle())?;
         threads::yield_in_simulation();
         // Records are applied in the order of the log.
-        let applied = if waiting.is_empty() { self.apply(at, bytes, 0, SLOT_PATIENCE) } else { Ok(0) };
+        let applied = if waiting.is_empty() { self.apply(at, bytes, 0, SLOT_TIMEOUT) } else { Ok(0) };
         let length = *applied.as_ref().unwrap_or(&0);
         if length < bytes.len() {
             // After an error, too: the log has these records, and the slots lack them.
@@ -128,13 +128,13 @@ impl Store {
     }
 
     /// Applies records of the log, which begin at `at`, from `offset` on. Ends early when a slot stays locked
-    /// for longer than `patience`. Returns the offset that it has reached.
+    /// for longer than `timeout`. Returns the offset that it has reached.
     fn apply(
         &self,
         at: Lsn,
         records: &[u8],
         mut offset: usize,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<usize, ReplayError> {
         let (mut prefetch, mut prefetched) = (PrefetchBatch::default(), 0);
         while offset < records.len() {
@@ -143,7 +143,7 @@ impl Store {
             }
             // The log has verified these records.
             let lsn = at.advance(offset as u64);
-            match self.slots.apply_command(&records[offset..], lsn, patience)? {
+            match self.slots.apply_command(&records[offset..], lsn, timeout)? {
                 Some(length) => offset += length,
                 None => break,
             }

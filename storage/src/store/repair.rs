@@ -29,7 +29,7 @@ impl Store {
         }
         *self.scrub_stats.lock() = scrub.stats().clone();
         if step.pass_done {
-            self.limit_set_aside();
+            self.limit_quarantine();
         }
         (step.bytes, step.pass_done)
     }

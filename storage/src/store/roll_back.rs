@@ -183,7 +183,7 @@ mod tests {
 
     fn commit(store: &Store, key: &[u8], number: u64) {
         let mut scratch = Scratch::default();
-        let mut data = store.lock(&[SlotId::of_key(key)], 1, &mut scratch);
+        let mut data = store.lock(&[SlotId::from_key(key)], 1, &mut scratch);
         push(&mut data, key, number);
         data.commit().unwrap();
     }
@@ -191,18 +191,18 @@ mod tests {
     /// What has to be the same after a rollback.
     fn state(store: &Store) -> impl PartialEq + std::fmt::Debug + use<> {
         let of = |slot: &mut Slot| (slot.digest(), slot.sequence(), slot.newest_lsn());
-        (KEYS.map(|key| store.slots.with(SlotId::of_key(key), of)), store.slots.key_count())
+        (KEYS.map(|key| store.slots.with(SlotId::from_key(key), of)), store.slots.key_count())
     }
 
     fn change_all_and_roll_back(store: &Store) -> Result<(), RebuildError> {
         let mut scratch = Scratch::default();
         let mut data = store.lock_for_script(&[], 1, &mut scratch);
         for key in KEYS {
-            assert!(data.hold(SlotId::of_key(key)));
-            data.flush_slot(SlotId::of_key(key));
+            assert!(data.hold(SlotId::from_key(key)));
+            data.flush_slot(SlotId::from_key(key));
             push(&mut data, key, u64::MAX);
         }
-        data.count_memory(KEYS.map(SlotId::of_key).into_iter());
+        data.count_memory(KEYS.map(SlotId::from_key).into_iter());
         let result = store.roll_back(&mut data);
         assert_eq!(data.has_changes(), result.is_err());
         data.commit().unwrap();
@@ -252,7 +252,7 @@ mod tests {
         let store = open(temp.path());
         commit(&store, KEYS[0], 0);
         store.checkpoint().unwrap();
-        let row = store.manifest().row(ImageOf::Slot(SlotId::of_key(KEYS[0]))).unwrap();
+        let row = store.manifest().row(ImageOf::Slot(SlotId::from_key(KEYS[0]))).unwrap();
         let path = crate::checkpoint::image_files::path_of(store.manifest().directory(), row.file);
         let mut bytes = std::fs::read(&path).unwrap();
         bytes[(row.offset + row.length - 1) as usize] ^= 1;

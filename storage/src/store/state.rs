@@ -12,7 +12,7 @@ use super::waiting_records::{UnappliedFrom, WaitingRecords};
 use crate::checkpoint::manifest::Manifest;
 use crate::checkpoint::pass::Checkpointer;
 use crate::data_dir::{DataDir, quarantine_limit};
-use crate::log::{AppendError, Log, LogConfig, LogHealth, SET_ASIDE};
+use crate::log::{AppendError, Log, LogConfig, LogHealth, QUARANTINE};
 use crate::platform::files;
 use crate::platform::locks::LongMutex;
 use crate::repair::scrub::{Scrub, ScrubStats};
@@ -92,7 +92,7 @@ pub struct Store {
     pub(super) checkpoint_log_size: AtomicU64,
     pub(super) retain_bytes: AtomicU64,
     pub(super) needed_by_replicas: parking_lot::Mutex<NeededByReplicas>,
-    pub(super) needed_by_followers: parking_lot::Mutex<NeededByReplicas>,
+    pub(super) needed_by_psync_replicas: parking_lot::Mutex<NeededByReplicas>,
     pub(super) needed_by_archive: parking_lot::Mutex<NeededByArchive>,
     /// Held during a checkpoint, and while the data are replaced: a checkpoint must not make images of data
     /// that are being removed.
@@ -207,8 +207,8 @@ impl Store {
     }
 
     /// Sets which part of the log is needed by Redis servers that follow this shard.
-    pub fn set_needed_by_followers(&self, needed: NeededByReplicas) {
-        *self.needed_by_followers.lock() = needed;
+    pub fn set_needed_by_psync_replicas(&self, needed: NeededByReplicas) {
+        *self.needed_by_psync_replicas.lock() = needed;
     }
 
     /// Sets from where on the archive lacks the log, and how many bytes of it are kept for that at most.
@@ -245,22 +245,22 @@ impl Store {
         self.slots.with(slot, |slot| slot.digest())
     }
 
-    /// Number of log tails and old logs that are set aside.
+    /// Number of log tails and old logs that are quarantined.
     ///
     /// # Errors
     /// When the directory cannot be read.
-    pub fn set_aside_count(&self) -> std::io::Result<usize> {
-        let path = self.log.directory().join(SET_ASIDE);
+    pub fn quarantine_count(&self) -> std::io::Result<usize> {
+        let path = self.log.directory().join(QUARANTINE);
         if files::exists(&path)? { Ok(files::list(&path)?.len()) } else { Ok(0) }
     }
 
-    /// The folders in which something is set aside. Deleted values may be there for any time.
+    /// The folders in which something is quarantined. Deleted values may be there for any time.
     ///
     /// # Errors
     /// When a folder cannot be read.
-    pub fn set_aside_folders(&self) -> std::io::Result<Vec<String>> {
+    pub fn quarantined_folders(&self) -> std::io::Result<Vec<String>> {
         let mut folders = Vec::new();
-        for path in [self.log.directory().join(SET_ASIDE), self.directory().set_aside_dir()] {
+        for path in [self.log.directory().join(QUARANTINE), self.directory().quarantine_dir()] {
             if files::exists(&path)? && !files::list(&path)?.is_empty() {
                 folders.push(path.display().to_string());
             }
@@ -268,13 +268,13 @@ impl Store {
         Ok(folders)
     }
 
-    /// Limits the disk space of what truncations, full copies and repairs of segments have set aside.
-    pub(super) fn limit_set_aside(&self) {
-        let folder = self.log.directory().join(SET_ASIDE);
+    /// Limits the disk space of what truncations, full copies and repairs of segments have quarantined.
+    pub(super) fn limit_quarantine(&self) {
+        let folder = self.log.directory().join(QUARANTINE);
         if let Err(error) =
             quarantine_limit::keep_within(&folder, "", self.retain_bytes.load(Ordering::Relaxed))
         {
-            tracing::warn!(folder = %folder.display(), %error, "the oldest of the data that were set aside could not be removed");
+            tracing::warn!(folder = %folder.display(), %error, "the oldest of the data that were quarantined could not be removed");
         }
     }
 

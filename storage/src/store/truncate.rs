@@ -65,8 +65,8 @@ impl Store {
         lsn >= self.log.first_lsn() && newest_imaged(self.manifest()) <= lsn
     }
 
-    /// Truncates the log at `lsn`, sets the tail aside in a directory of its own, whose path is returned, and
-    /// loads the slots again.
+    /// Truncates the log at `lsn`, quarantines the tail in a directory of its own, whose path is returned,
+    /// and loads the slots again.
     ///
     /// # Errors
     /// When images cover a part of the tail, or the disk has no space to keep it; nothing was changed then.
@@ -82,7 +82,7 @@ impl Store {
         threads::yield_in_simulation();
         let kept = self.log.truncate_keeping_tail(lsn)?;
         received.waiting.clear();
-        self.limit_set_aside();
+        self.limit_quarantine();
         threads::yield_in_simulation();
         self.rebuild()?;
         Ok(kept)

@@ -66,7 +66,7 @@ pub fn compare(store: &Store, changes: &[impl Borrow<Change>]) -> Result<(), Str
 fn slot_of(mutation: &Mutation<'_>) -> SlotId {
     match mutation {
         Mutation::Delete { key, .. } | Mutation::ListPush { key, .. } | Mutation::SetString { key, .. } => {
-            SlotId::of_key(key)
+            SlotId::from_key(key)
         }
         other => unreachable!("not made here: {other:?}"),
     }

@@ -24,7 +24,7 @@ pub type Finding = String;
 
 /// Runs the simulation of a seed. Returns the trace, and what went wrong, if anything.
 pub fn simulate_one_node(seed: u64) -> (Vec<String>, Option<Finding>) {
-    let world = SmallWorld::of_seed(seed);
+    let world = SmallWorld::from_seed(seed);
     let installed = install(world.clone());
     let mut node = Node::new(seed, world.clone(), installed);
     let finding = (0..RUNS).try_for_each(|_| node.run_once()).and_then(|()| node.flip_bit()).err();

@@ -22,7 +22,7 @@ use crate::world::SmallWorld;
 const ROOT: &str = "/simulated/machine/node";
 
 fn world() -> (Rc<SmallWorld>, InstalledWorld) {
-    let world = SmallWorld::of_seed(1);
+    let world = SmallWorld::from_seed(1);
     (world.clone(), install(world))
 }
 
@@ -34,7 +34,7 @@ fn open(fsync: FsyncPolicy) -> Arc<Store> {
 
 fn set(store: &Store, key: &str) -> Option<Lsn> {
     let mut scratch = Scratch::default();
-    let mut slots = store.lock(&[SlotId::of_key(key.as_bytes())], 1, &mut scratch);
+    let mut slots = store.lock(&[SlotId::from_key(key.as_bytes())], 1, &mut scratch);
     let (key, value) = (key.as_bytes().into(), [7; 900].as_slice().into());
     slots.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear });
     let end = slots.commit().ok()?;
@@ -71,7 +71,7 @@ fn changes_that_a_failed_log_refused_are_in_no_image_and_no_reply() {
     assert_eq!(set(&store, "key"), None);
     disk.clear_faults(Path::new(ROOT));
     store.checkpoint().unwrap_err();
-    let slot = SlotId::of_key(b"key");
+    let slot = SlotId::from_key(b"key");
     store.send_image(slot, &mut ImageBuilder::new(Compression::Lz4), &mut |_| unreachable!()).unwrap_err();
     let newest = store.slots().with(slot, |slot| slot.newest_lsn());
     assert!(newest > store.log().end().lsn, "a reply that shows it waits for ever");

@@ -49,7 +49,7 @@ impl std::ops::AddAssign for Counts {
 
 /// Runs the simulation of a seed. Returns the trace, what the pair did, and what went wrong, if anything.
 pub fn simulate_two_nodes(seed: u64) -> (Vec<String>, Counts, Option<Finding>) {
-    let world = SmallWorld::of_seed(seed);
+    let world = SmallWorld::from_seed(seed);
     let installed = install(world.clone());
     let mut pair = Pair::new(seed, world.clone(), installed);
     let finding = pair.run().err();

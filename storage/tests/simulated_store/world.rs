@@ -34,7 +34,7 @@ struct Clock {
 }
 
 impl SmallWorld {
-    pub fn of_seed(seed: u64) -> Rc<Self> {
+    pub fn from_seed(seed: u64) -> Rc<Self> {
         Rc::new(Self {
             clock: Rc::default(),
             rng: RefCell::new(fastrand::Rng::with_seed(seed ^ 0x5eed)),

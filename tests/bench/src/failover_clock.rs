@@ -12,7 +12,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// takes a minute.
 fn time_until_write(port: u16, key: &str, since: Instant) -> Option<Duration> {
     let mut client = Client::connect(port).expect("the successor answers");
-    client.set_patience(TIMEOUT);
+    client.set_timeout(TIMEOUT);
     while since.elapsed() < TIMEOUT {
         match client.try_call(&["SET", key, "written"]) {
             Ok(reply) if reply.is_ok() => return Some(since.elapsed()),

@@ -73,7 +73,7 @@ pub struct Finding {
 impl Finding {
     /// Judges the median of `ratios` (holdfast / peer, one per round) by `bound`. `of` names the
     /// measured quantity, `figures` is added to the text. Without ratios the row is only reported.
-    pub fn of_ratio(work: &str, of: &str, ratios: Vec<f64>, bound: Bound, figures: &str) -> Self {
+    pub fn from_ratio(work: &str, of: &str, ratios: Vec<f64>, bound: Bound, figures: &str) -> Self {
         let goal = format!("{of} {}", bound.text("×"));
         let Some(spread) = Spread::of(ratios) else {
             let measured = format!("{of}: too short to tell {figures}");
@@ -84,7 +84,7 @@ impl Finding {
     }
 
     /// Judges the largest of these figures.
-    pub fn of_largest(work: &str, figures: &[f64], unit: &str, at_most: f64) -> Self {
+    pub fn from_largest(work: &str, figures: &[f64], unit: &str, at_most: f64) -> Self {
         let Spread { smallest, median, largest } = Spread::of(figures.to_vec()).expect("there is a figure");
         let range = if figures.len() > 1 { format!(" ({smallest:.2}..{largest:.2})") } else { String::new() };
         let (measured, bound) = (format!("{median:.2}{unit}{range}"), Bound::AtMost(at_most));
@@ -164,8 +164,9 @@ mod tests {
 
     #[test]
     fn a_row_is_judged_by_its_median() {
-        let row =
-            |ratios: &[f64]| Finding::of_ratio("SET", "rate", ratios.to_vec(), Bound::AtLeast(2.0), "1 / 2");
+        let row = |ratios: &[f64]| {
+            Finding::from_ratio("SET", "rate", ratios.to_vec(), Bound::AtLeast(2.0), "1 / 2")
+        };
         assert_eq!(row(&[1.0, 2.0, 9.0]).verdict, Verdict::Met);
         assert_eq!(row(&[1.9, 1.8, 9.0]).verdict, Verdict::Missed);
         assert_eq!(row(&[]).verdict, Verdict::Reported);

@@ -106,7 +106,7 @@ impl Pair {
     pub fn start(kind: Kind, below: &Path, cores: &Cores) -> Result<Self> {
         let node = || Server::start_alone(&Launch::of(kind).at(CoreChoice::BothCores), below, cores);
         let (name, nodes) = (kind.name(), [node()?, node()?]);
-        let ask = |index: usize, words: &[&str]| nodes[index].ask(words);
+        let ask = |index: usize, args: &[&str]| nodes[index].ask(args);
         ensure!(
             ask(0, &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"])?.is_ok(),
             "{name} does not take its slots"
@@ -146,9 +146,9 @@ impl Pair {
         }
         for set in 0..large_sets {
             for first in (0..MEMBERS).step_by(BATCH as usize) {
-                let mut words = vec!["SADD".to_owned(), format!("large:{set}")];
-                words.extend((first..first + BATCH).map(|member| format!("member:{member}")));
-                send(vec![encode(&words)])?;
+                let mut args = vec!["SADD".to_owned(), format!("large:{set}")];
+                args.extend((first..first + BATCH).map(|member| format!("member:{member}")));
+                send(vec![encode(&args)])?;
             }
         }
         self.nodes[0].wait_until_settled()
@@ -217,8 +217,8 @@ impl Pair {
         let reply = match self.kind.program().family {
             Family::Redis => self.nodes[1].ask(&["CLUSTER", "MIGRATION", "IMPORT", &first, &last])?,
             Family::Holdfast | Family::Valkey => {
-                let words = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &first, &last, "NODE", &self.ids[1]];
-                self.nodes[0].ask(&words)?
+                let args = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &first, &last, "NODE", &self.ids[1]];
+                self.nodes[0].ask(&args)?
             }
         };
         ensure!(!matches!(reply, Reply::Error(_)), "answered {reply}");

@@ -74,7 +74,7 @@ pub struct Options {
 impl Options {
     /// The options of redis-benchmark, the same for all servers.
     pub fn load_options(&self, pipeline: u32) -> Vec<String> {
-        let mut words = vec![
+        let mut args = vec![
             "-n".to_owned(),
             self.requests.to_string(),
             "-c".to_owned(),
@@ -85,8 +85,8 @@ impl Options {
             self.value_size.to_string(),
         ];
         if self.keys > 0 {
-            words.extend(["-r".to_owned(), self.keys.to_string()]);
+            args.extend(["-r".to_owned(), self.keys.to_string()]);
         }
-        words
+        args
     }
 }

@@ -74,7 +74,7 @@ pub fn choose(names: &[String]) -> Result<()> {
         Some(path) => Peer::at(&path).with_context(|| format!("cannot run {}", path.display()))?,
         None => {
             let myself = std::env::current_exe().context("cannot find my own binary")?;
-            Peer::of_this_build(myself.to_str().context("the path of this binary is not UTF-8")?)
+            Peer::for_this_build(myself.to_str().context("the path of this binary is not UTF-8")?)
         }
     };
     let with_name = |peer: Peer| {
@@ -109,9 +109,9 @@ pub fn versions() -> String {
 /// link all tests again after each commit. So the answer says if the sources are newer than the binary.
 fn commit() -> String {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let git = |words: &[&str]| {
+    let git = |args: &[&str]| {
         let sources = ["--", "*.rs", "*.json", "*.toml", "Cargo.lock"];
-        output_of(Command::new("git").arg("-C").arg(&root).args(words).args(sources))
+        output_of(Command::new("git").arg("-C").arg(&root).args(args).args(sources))
     };
     let head = output_of(Command::new("git").arg("-C").arg(&root).args(["rev-parse", "--short", "HEAD"]));
     let (Some(head), Some(changes), Some(files)) =

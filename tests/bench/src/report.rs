@@ -111,8 +111,9 @@ pub fn findings(rows: &[Row]) -> Findings {
 fn goals(rows: &[Row]) -> Vec<Finding> {
     let ratios: Vec<f64> = rows.iter().map(|row| Figure::Cpu.to_better(row)).collect();
     let work = format!("P={}, {} standard tests, beside the better peer", rows[0].pipeline, rows.len());
-    let of_median =
-        |bound| Finding::of_ratio(&work, "median CPU per request", ratios.clone(), Bound::AtMost(bound), "");
+    let of_median = |bound| {
+        Finding::from_ratio(&work, "median CPU per request", ratios.clone(), Bound::AtMost(bound), "")
+    };
     match rows[0].pipeline {
         1 => vec![of_median(0.8)],
         16 => vec![of_median(0.55), judge_each(&work, Figure::Cpu, rows, Bound::AtMost(0.75))],

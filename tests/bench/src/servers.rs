@@ -89,9 +89,9 @@ impl Launch {
     }
 
     fn command(&self, cores: &Cores) -> Command {
-        let words = self.kind.program().command();
-        let mut command = cores.command_at(self.core, words[0]);
-        command.args(&words[1..]).args(["--io-threads", &self.workers.to_string()]);
+        let args = self.kind.program().command();
+        let mut command = cores.command_at(self.core, args[0]);
+        command.args(&args[1..]).args(["--io-threads", &self.workers.to_string()]);
         command.args(OPTIONS.iter().map(|&word| if word == "everysec" { self.fsync } else { word }));
         command.args(["--cluster-enabled", if self.cluster { "yes" } else { "no" }]);
         command.args(&self.options);
@@ -167,10 +167,10 @@ impl Server {
     ///
     /// # Errors
     /// When the server ends, or gives no good answer for two minutes.
-    pub fn wait_until_answers(&mut self, is_good: fn(&Reply) -> bool, words: &[&str]) -> Result<()> {
+    pub fn wait_until_answers(&mut self, is_good: fn(&Reply) -> bool, args: &[&str]) -> Result<()> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            let answer = Client::connect(self.port).and_then(|mut client| client.try_call(words));
+            let answer = Client::connect(self.port).and_then(|mut client| client.try_call(args));
             if answer.as_ref().is_ok_and(is_good) {
                 return Ok(());
             }
@@ -179,7 +179,7 @@ impl Server {
             }
             ensure!(
                 Instant::now() < deadline,
-                "{} answers {words:?} with {answer:?} after {TIMEOUT:?}:\n{}",
+                "{} answers {args:?} with {answer:?} after {TIMEOUT:?}:\n{}",
                 self.kind.name(),
                 self.log_text()
             );
@@ -206,9 +206,9 @@ impl Server {
     ///
     /// # Errors
     /// When the server does not answer.
-    pub fn ask(&self, words: &[&str]) -> Result<Reply> {
-        let asked = || format!("{} is asked {}", self.kind.name(), words[0]);
-        Client::connect(self.port).and_then(|mut client| client.try_call(words)).with_context(asked)
+    pub fn ask(&self, args: &[&str]) -> Result<Reply> {
+        let asked = || format!("{} is asked {}", self.kind.name(), args[0]);
+        Client::connect(self.port).and_then(|mut client| client.try_call(args)).with_context(asked)
     }
 
     /// The text of a section of INFO.

@@ -1,11 +1,11 @@
 //! The objects of an archive: names, indexes, marks and pieces of log.
 
 use holdfast_archive::contents::{
-    self, Complete, ImageObject, ImagePart, Index, LogPiece, Mark, Row, encode_log,
+    self, Complete, ImageObject, ImagePart, Index, LogChunk, RestorePoint, Row, encode_log,
 };
-use holdfast_archive::names::{IndexName, LogName, Object, StretchId};
+use holdfast_archive::names::{IndexName, LogName, Object, TimelineId};
 use holdfast_archive::objects::Listed;
-use holdfast_archive::stretch;
+use holdfast_archive::timeline;
 use holdfast_ids::{Epoch, Lsn};
 use holdfast_storage::log::format::finish_crcs;
 use holdfast_storage::log::{RecordHeader, RecordKind, encode_record};
@@ -17,15 +17,15 @@ const LOG: LogName = LogName { epoch: Epoch(1), first: Lsn(0), end: Lsn(40), new
 /// Reads the input as a listing, and as each kind of object.
 pub fn objects(input: &[u8]) {
     let listed = |name: &str| Listed { name: name.to_owned(), bytes: 1, written_ms: None };
-    for stretch in
-        stretch::of_listing(&String::from_utf8_lossy(input).lines().map(listed).collect::<Vec<_>>())
+    for timeline in
+        timeline::of_listing(&String::from_utf8_lossy(input).lines().map(listed).collect::<Vec<_>>())
     {
-        assert!(stretch.pieces.iter().all(|piece| piece.first < piece.end));
-        assert!(stretch.pieces.is_sorted_by(|one, next| one.end <= next.first));
-        if let Ok(pieces) = stretch.between(stretch.first(), stretch.end()) {
-            assert!(pieces.is_sorted_by(|one, next| one.end == next.first));
+        assert!(timeline.chunks.iter().all(|chunk| chunk.first < chunk.end));
+        assert!(timeline.chunks.is_sorted_by(|one, next| one.end <= next.first));
+        if let Ok(chunks) = timeline.between(timeline.first(), timeline.end()) {
+            assert!(chunks.is_sorted_by(|one, next| one.end == next.first));
         }
-        stretch.spans();
+        timeline.spans();
     }
     let (mut sealed, body) = (input.to_vec(), input.len().saturating_sub(4));
     write_crc(&mut sealed, body..body + 4, 0..body);
@@ -33,15 +33,15 @@ pub fn objects(input: &[u8]) {
         assert!(index.rows.iter().all(|row| index.row(row.slot) == Some(row)));
     }
     contents::decode::<Complete>("", &sealed).ok();
-    contents::decode::<Mark>("", &sealed).ok();
-    if let Ok(piece) = LogPiece::decode(&StretchId::default(), &LOG, input) {
-        assert_eq!(piece.records().last().map(|record| record.end()), Some(LOG.end));
+    contents::decode::<RestorePoint>("", &sealed).ok();
+    if let Ok(chunk) = LogChunk::decode(&TimelineId::default(), &LOG, input) {
+        assert_eq!(chunk.records().last().map(|record| record.end()), Some(LOG.end));
     }
 }
 
 /// The first inputs.
 pub fn seeds() -> Vec<Vec<u8>> {
-    let id = StretchId::default();
+    let id = TimelineId::default();
     let names = [
         Object::Log(LOG),
         Object::Log(LogName { first: Lsn(30), end: Lsn(90), ..LOG }),
@@ -74,7 +74,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         names.map(|object| id.name(object)).join("\n").into_bytes(),
         contents::encode("", &index),
         contents::encode("", &Complete { shards: vec![([1; 20], Some(2))], ..Complete::default() }),
-        contents::encode("", &Mark { at_ms: 1, shards: vec![([1; 20], 2, 3)], backup: None }),
+        contents::encode("", &RestorePoint { at_ms: 1, shards: vec![([1; 20], 2, 3)], backup: None }),
         encode_log(id.shard, &LOG, Vec::new(), &record),
     ]
 }

@@ -7,7 +7,7 @@ use holdfast_net::wire::certificates::Certificates;
 use holdfast_net::wire::frame::{FrameCodec, FrameKind};
 use holdfast_net::wire::log_stream::Message;
 use holdfast_net::wire::{
-    body, gossip as gossip_format, hello as hello_format, slot_migration as transfer_format, tls,
+    body, gossip as gossip_format, hello as hello_format, slot_migration as migration_format, tls,
 };
 use holdfast_raft::messages::{Answer, LoggedChange, PackedRegistry, Request};
 use holdfast_server::client::forwarding::messages as forwarding;
@@ -19,7 +19,7 @@ use crate::checksums::next_part;
 /// Frames of any kind, read in one piece and byte by byte.
 pub fn frame(input: &[u8]) {
     let Some((&kind, input)) = input.split_first() else { return };
-    let Some(kind) = FrameKind::of_number(kind % 10) else { return };
+    let Some(kind) = FrameKind::from_number(kind % 10) else { return };
     let read = |pieces: usize| {
         let (mut codec, mut source, mut bodies) = (FrameCodec::new(kind), BytesMut::new(), Vec::new());
         for piece in input.chunks(pieces.max(1)) {
@@ -112,10 +112,10 @@ pub fn log_stream(input: &[u8]) {
 }
 
 /// Messages between the masters of two shards while slots move.
-pub fn slot_transfer(input: &[u8]) {
-    let Ok(message) = transfer_format::Message::decode(input) else { return };
+pub fn slot_migration(input: &[u8]) {
+    let Ok(message) = migration_format::Message::decode(input) else { return };
     let bytes = message.encode().expect("what was read can be written");
-    assert_eq!(transfer_format::Message::decode(&bytes).expect("what was written can be read"), message);
+    assert_eq!(migration_format::Message::decode(&bytes).expect("what was written can be read"), message);
 }
 
 /// A frame of a link that forwards clients.

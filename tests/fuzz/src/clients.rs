@@ -74,7 +74,7 @@ fn reply_end(bytes: &[u8]) -> Option<usize> {
 pub fn replies(input: &[u8]) {
     let mut unread = input;
     while Answer::read(&mut unread).is_some() {}
-    if let Some(place) = Place::of_word(input) {
+    if let Some(place) = Place::from_word(input) {
         assert_eq!(place.to_word(), input);
     }
     if let Some(members) = Scored::read_list(input) {
@@ -129,10 +129,10 @@ pub fn redis_conf(input: &[u8]) {
         let mut values = Values::default();
         for line in text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii) {
             let has_directive = line.first().is_some_and(|first| *first != b'#');
-            let Some(words) = has_directive.then(|| quoting::split(line).ok()).flatten() else { continue };
-            let words: Result<Vec<String>, _> = words.into_iter().map(String::from_utf8).collect();
-            if let Ok(words) = words {
-                drop(values.add_line(&words));
+            let Some(args) = has_directive.then(|| quoting::split(line).ok()).flatten() else { continue };
+            let args: Result<Vec<String>, _> = args.into_iter().map(String::from_utf8).collect();
+            if let Ok(args) = args {
+                drop(values.add_line(&args));
             }
         }
         values

@@ -9,8 +9,8 @@ use holdfast_storage::checkpoint::image_files::ImageFile;
 use holdfast_storage::checkpoint::image_format::{CHUNK_HEADER_SIZE, ChunkHeader, ImageDecoder};
 use holdfast_storage::data_dir::DataDir;
 use holdfast_storage::log::format::{
-    FOOTER_SIZE, Mark, RECORD_HEADER_SIZE, RecordHeader, RecordKind, SEGMENT_HEADER_SIZE, Seal,
-    SegmentHeader, decode_record, encode_record, finish_crcs, group_length, view_checked_record,
+    FOOTER_SIZE, RECORD_HEADER_SIZE, RecordHeader, RecordKind, SEGMENT_HEADER_SIZE, Seal, SegmentHeader,
+    Watermark, decode_record, encode_record, finish_crcs, group_length, view_checked_record,
 };
 use holdfast_storage::log::{RecordView, reader};
 use holdfast_storage::mutation::decode_body;
@@ -117,7 +117,7 @@ pub fn log_segment(input: &[u8]) {
     let mut input = input;
     let header =
         SegmentHeader { shard: ShardId([1; 20]), first_lsn: Lsn::ZERO, history: vec![(Epoch(1), Lsn(0))] };
-    let mut bytes = header.encode(&Mark { counter: 1, durable_lsn: Lsn(10), boot: BootId([1; 16]) });
+    let mut bytes = header.encode(&Watermark { counter: 1, durable_lsn: Lsn(10), boot: BootId([1; 16]) });
     let header = SEGMENT_HEADER_SIZE as usize;
     // The input begins with changes of a valid header: places and bytes. The rest of the input follows the
     // header.
@@ -203,7 +203,7 @@ pub fn image_file(input: &[u8]) {
     }
     with_directory(|directory| {
         std::fs::write(directory.join("000000000001.img"), &bytes).expect("a file can be written");
-        let file = ImageFile::open(directory, 1).expect("the header is sound");
+        let file = ImageFile::open(directory, 1).expect("the header is valid");
         let mut rows = Vec::new();
         let scanned = file.scan(|_, row| rows.push(row));
         for row in rows {

@@ -17,14 +17,14 @@ use holdfast_test_support::lua_grammar;
 const STACK_BYTES: usize = 8 << 20;
 
 static NODE: LazyLock<Arc<Node>> = LazyLock::new(|| {
-    let words = ["--busy-reply-threshold", "20"].map(Into::into).to_vec();
-    let Ok(Invocation::Run { options, .. }) = Invocation::parse(words) else { panic!("valid options") };
+    let args = ["--busy-reply-threshold", "20"].map(Into::into).to_vec();
+    let Ok(Invocation::Run { options, .. }) = Invocation::parse(args) else { panic!("valid options") };
     let config = SharedConfig::load(None, &options).expect("valid options");
     // The scripts write nothing, so the directory may go at once.
     let directory = tempfile::tempdir().expect("a directory");
     let (store, _) = Store::open(directory.path(), StoreConfig::default()).expect("an empty store");
     store.slots().open_to_commands();
-    let parts = BusParts::new(Users::of_files(&config).expect("the default user"), &store);
+    let parts = BusParts::new(Users::from_files(&config).expect("the default user"), &store);
     Node::new(store, config, None, None, parts, 1, tokio::sync::mpsc::unbounded_channel().0)
 });
 

@@ -35,35 +35,35 @@ impl AnyCommand {
         words
     }
 
-    fn fill(&mut self, arguments: &[ArgumentSpec], words: &mut Vec<String>) {
+    fn fill(&mut self, arguments: &[ArgumentSpec], args: &mut Vec<String>) {
         for argument in arguments {
             if argument.flags.contains(&"optional") && self.0.bool() {
                 continue;
             }
             let times = if argument.flags.contains(&"multiple") { self.0.usize(1..3) } else { 1 };
             for _ in 0..times {
-                self.fill_one(argument, words);
+                self.fill_one(argument, args);
             }
         }
     }
 
-    fn fill_one(&mut self, argument: &ArgumentSpec, words: &mut Vec<String>) {
-        words.extend(argument.token.map(str::to_owned));
+    fn fill_one(&mut self, argument: &ArgumentSpec, args: &mut Vec<String>) {
+        args.extend(argument.token.map(str::to_owned));
         let pick = |rng: &mut Rng, of: &[&str]| of[rng.usize(..of.len())].to_owned();
         match argument.kind {
             "pure-token" => {}
-            "block" => self.fill(argument.arguments, words),
+            "block" => self.fill(argument.arguments, args),
             "oneof" => {
                 let choice = &argument.arguments[self.0.usize(..argument.arguments.len())];
-                self.fill_one(choice, words);
+                self.fill_one(choice, args);
             }
-            "key" => words.push(pick(&mut self.0, &KEYS)),
-            "integer" if argument.name == "numkeys" => words.push("1".into()),
-            "integer" => words.push(pick(&mut self.0, &["0", "1", "2", "10", "-1"])),
-            "double" => words.push("1.5".into()),
-            "unix-time" => words.push("4000000000".into()),
-            "pattern" => words.push("*".into()),
-            _ => words.push(pick(&mut self.0, &["a", "b", "1", "7", "-", "+", "[a"])),
+            "key" => args.push(pick(&mut self.0, &KEYS)),
+            "integer" if argument.name == "numkeys" => args.push("1".into()),
+            "integer" => args.push(pick(&mut self.0, &["0", "1", "2", "10", "-1"])),
+            "double" => args.push("1.5".into()),
+            "unix-time" => args.push("4000000000".into()),
+            "pattern" => args.push("*".into()),
+            _ => args.push(pick(&mut self.0, &["a", "b", "1", "7", "-", "+", "[a"])),
         }
     }
 }

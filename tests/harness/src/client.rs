@@ -140,9 +140,9 @@ impl Client {
     /// Connects to a node on any machine.
     ///
     /// # Errors
-    /// When no connection is established within `patience`.
-    pub fn connect_to(address: SocketAddr, patience: Duration) -> io::Result<Self> {
-        let stream = TcpStream::connect_timeout(&address, patience)?;
+    /// When no connection is established within `timeout`.
+    pub fn connect_to(address: SocketAddr, timeout: Duration) -> io::Result<Self> {
+        let stream = TcpStream::connect_timeout(&address, timeout)?;
         stream.set_read_timeout(Some(Duration::from_secs(120)))?;
         stream.set_nodelay(true)?;
         Ok(Self { stream: BufReader::new(stream) })
@@ -165,8 +165,8 @@ impl Client {
     }
 
     /// Sets how long a reply may take.
-    pub fn set_patience(&mut self, patience: Duration) {
-        self.stream.get_ref().set_read_timeout(Some(patience)).expect("a timeout can be set");
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.stream.get_ref().set_read_timeout(Some(timeout)).expect("a timeout can be set");
     }
 
     /// Ends the connection at once. Dropping the client may not: a process that another test is starting has
@@ -179,8 +179,8 @@ impl Client {
     ///
     /// # Errors
     /// When the connection fails.
-    pub fn try_call<W: AsRef<[u8]>>(&mut self, words: &[W]) -> io::Result<Reply> {
-        self.send(words)?;
+    pub fn try_call<W: AsRef<[u8]>>(&mut self, args: &[W]) -> io::Result<Reply> {
+        self.send(args)?;
         self.read()
     }
 
@@ -188,16 +188,16 @@ impl Client {
     ///
     /// # Panics
     /// When the connection fails.
-    pub fn call<W: AsRef<[u8]>>(&mut self, words: &[W]) -> Reply {
-        self.try_call(words).expect("the node answers")
+    pub fn call<W: AsRef<[u8]>>(&mut self, args: &[W]) -> Reply {
+        self.try_call(args).expect("the node answers")
     }
 
     /// Sends a command.
     ///
     /// # Errors
     /// When the connection fails.
-    pub fn send<W: AsRef<[u8]>>(&mut self, words: &[W]) -> io::Result<()> {
-        self.stream.get_mut().write_all(&encode(words))
+    pub fn send<W: AsRef<[u8]>>(&mut self, args: &[W]) -> io::Result<()> {
+        self.stream.get_mut().write_all(&encode(args))
     }
 
     /// Sends bytes as they are.
@@ -270,9 +270,9 @@ fn read_line(input: &mut impl BufRead) -> io::Result<String> {
 }
 
 /// A command as a RESP array of bulk strings.
-pub fn encode<W: AsRef<[u8]>>(words: &[W]) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
+pub fn encode<W: AsRef<[u8]>>(args: &[W]) -> Vec<u8> {
+    let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
+    for word in args {
         let word = word.as_ref();
         bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
         bytes.extend_from_slice(word);

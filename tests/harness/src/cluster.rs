@@ -35,7 +35,7 @@ pub struct Suite {
 impl Suite {
     /// The program that runs as the nodes.
     fn program(self) -> Peer {
-        peer().unwrap_or_else(|| Peer::of_this_build(self.binary))
+        peer().unwrap_or_else(|| Peer::for_this_build(self.binary))
     }
 
     fn directory(self, name: &str) -> PathBuf {
@@ -199,11 +199,11 @@ impl ClusterUnderTest {
         let usual = ["--cluster-enabled", "yes", "--cluster-node-timeout", &timeout];
         let options = &[&usual, options].concat()[..];
         let node = match program.family {
-            Family::Holdfast => Node::of_program(&program.command(), &directory, options),
+            Family::Holdfast => Node::from_program(&program.command(), &directory, options),
             Family::Valkey | Family::Redis => {
                 let theirs = options.chunks_exact(2).filter(|pair| is_known_to_redis(pair[0]));
                 let options: Vec<&str> = theirs.flatten().copied().collect();
-                let mut node = Node::of_program(&program.command(), &directory, &options);
+                let mut node = Node::from_program(&program.command(), &directory, &options);
                 node.add_options(&["--appendonly", "yes", "--save", "", "--enable-debug-command", "yes"]);
                 node.add_options(&["--repl-diskless-sync-delay", "0"]);
                 node
@@ -215,10 +215,10 @@ impl ClusterUnderTest {
     /// Forms the cluster with redis-cli, as an operator does, and waits until it is whole.
     pub fn form(&self) {
         let addresses = self.addresses();
-        let mut words = vec!["--cluster", "create"];
-        words.extend(addresses.iter().map(String::as_str));
-        words.extend(["--cluster-replicas", "1", "--cluster-yes"]);
-        let output = redis_cli(&words);
+        let mut args = vec!["--cluster", "create"];
+        args.extend(addresses.iter().map(String::as_str));
+        args.extend(["--cluster-replicas", "1", "--cluster-yes"]);
+        let output = redis_cli(&args);
         assert!(output.status.success(), "{}\n{}", text_of(&output), self.logs());
         self.wait_until_whole();
     }
@@ -259,13 +259,13 @@ impl ClusterUnderTest {
         });
     }
 
-    /// Waits until `complaint` returns `None`. When that takes longer than `patience`, panics with the end of
+    /// Waits until `complaint` returns `None`. When that takes longer than `timeout`, panics with the end of
     /// the nodes' logs.
-    pub fn wait_until(&self, what: &str, patience: Duration, mut complaint: impl FnMut() -> Option<String>) {
-        let deadline = Instant::now() + patience;
+    pub fn wait_until(&self, what: &str, timeout: Duration, mut complaint: impl FnMut() -> Option<String>) {
+        let deadline = Instant::now() + timeout;
         while let Some(missing) = complaint() {
             if Instant::now() > deadline {
-                panic!("waited {patience:?} for {what}: {missing}\n{}", self.logs());
+                panic!("waited {timeout:?} for {what}: {missing}\n{}", self.logs());
             }
             std::thread::sleep(Duration::from_millis(30));
         }
@@ -303,8 +303,8 @@ impl ClusterUnderTest {
     }
 
     /// Sends a command to a node, on a new connection.
-    pub fn ask(&self, index: usize, words: &[&str]) -> Reply {
-        self.client(index).call(words)
+    pub fn ask(&self, index: usize, args: &[&str]) -> Reply {
+        self.client(index).call(args)
     }
 
     /// Kills a node with SIGKILL.
@@ -468,12 +468,12 @@ fn is_known_to_redis(option: &str) -> bool {
 
 /// The slot of a key.
 pub fn slot_of(key: &str) -> u16 {
-    SlotId::of_key(key.as_bytes()).number()
+    SlotId::from_key(key.as_bytes()).number()
 }
 
 /// Runs redis-cli.
-pub fn redis_cli(words: &[&str]) -> Output {
-    Command::new("redis-cli").args(words).output().expect("redis-cli is installed (redis-tools)")
+pub fn redis_cli(args: &[&str]) -> Output {
+    Command::new("redis-cli").args(args).output().expect("redis-cli is installed (redis-tools)")
 }
 
 /// What a program printed, on both streams.

@@ -14,10 +14,10 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// When the node does not answer in time, or answers with an error.
-pub fn ask(at: impl Into<Address>, words: &[&str]) -> io::Result<Reply> {
+pub fn ask(at: impl Into<Address>, args: &[&str]) -> io::Result<Reply> {
     let mut client = Client::connect(at)?;
-    client.set_patience(TIMEOUT);
-    match client.try_call(words)? {
+    client.set_timeout(TIMEOUT);
+    match client.try_call(args)? {
         Reply::Error(text) => Err(io::Error::other(text)),
         reply => Ok(reply),
     }

@@ -12,7 +12,7 @@ pub mod notices;
 pub mod peers;
 /// One node as a real process.
 pub mod process;
-/// Scenes with several clients, played on a node and on redis-server.
+/// Scenarios with several clients, played on a node and on redis-server.
 pub mod same_as_redis;
 /// Records what clients did and saw, and judges it: linearizable or not, acknowledged writes present or not.
 pub mod history;

@@ -56,20 +56,20 @@ fn read_command(prefix: &str, number: u64) -> Cmd {
 
 fn expected(number: u64) -> Vec<Vec<u8>> {
     let text = number.to_string();
-    let words = |words: &[&str]| words.iter().map(|word| word.as_bytes().to_vec()).collect();
+    let args = |args: &[&str]| args.iter().map(|word| word.as_bytes().to_vec()).collect();
     match number % 7 {
-        0 => words(&[&format!("value {number}")]),
-        1 => words(&[&text]),
-        2 => words(&["f", &text, "g", "text"]),
-        3 => words(&["a", &text, "b"]),
-        4 => words(&["a", &text]),
-        5 => words(&["n", "-1.5", "m", &text]),
+        0 => args(&[&format!("value {number}")]),
+        1 => args(&[&text]),
+        2 => args(&["f", &text, "g", "text"]),
+        3 => args(&["a", &text, "b"]),
+        4 => args(&["a", &text]),
+        5 => args(&["n", "-1.5", "m", &text]),
         _ => vec![vec![number as u8; 40]],
     }
 }
 
 fn found(number: u64, value: Value) -> Option<Vec<Vec<u8>>> {
-    let mut words: Vec<Vec<u8>> = match value {
+    let mut args: Vec<Vec<u8>> = match value {
         Value::Nil => return None,
         Value::Array(values) | Value::Set(values) => {
             values.into_iter().filter_map(|value| Vec::<u8>::from_redis_value(value).ok()).collect()
@@ -78,14 +78,14 @@ fn found(number: u64, value: Value) -> Option<Vec<Vec<u8>>> {
     };
     match number % 7 {
         2 => {
-            let mut pairs: Vec<Vec<Vec<u8>>> = words.chunks(2).map(<[Vec<u8>]>::to_vec).collect();
+            let mut pairs: Vec<Vec<Vec<u8>>> = args.chunks(2).map(<[Vec<u8>]>::to_vec).collect();
             pairs.sort();
-            words = pairs.concat();
+            args = pairs.concat();
         }
-        4 => words.sort_by(|a, b| b.cmp(a)),
+        4 => args.sort_by(|a, b| b.cmp(a)),
         _ => {}
     }
-    Some(words)
+    Some(args)
 }
 
 /// Writes the keys with these numbers.

@@ -49,9 +49,9 @@ pub fn random_command(rng: &mut fastrand::Rng, prefix: &str) -> Words {
         14 => &["ZINCRBY", "z", "3", &member],
         _ => &["DEL", ["s", "n", "h", "l", "S", "z"][rng.usize(..6)]],
     };
-    let mut words: Words = command.iter().map(|&word| word.to_owned()).collect();
-    words[1] = format!("{prefix}{}{number}", words[1]);
-    words
+    let mut args: Words = command.iter().map(|&word| word.to_owned()).collect();
+    args[1] = format!("{prefix}{}{number}", args[1]);
+    args
 }
 
 impl Model {
@@ -77,9 +77,9 @@ impl Model {
     ///
     /// # Panics
     /// On a command that [`random_command`] does not make.
-    pub fn apply(&mut self, words: &[String]) {
-        let (key, rest) = (&words[1], &words[2..]);
-        match words[0].as_str() {
+    pub fn apply(&mut self, args: &[String]) {
+        let (key, rest) = (&args[1], &args[2..]);
+        match args[0].as_str() {
             "DEL" => drop(self.keys.remove(key)),
             "SET" => drop(self.keys.insert(key.clone(), Value::String(rest[0].clone()))),
             "APPEND" => self.change(key, Value::String(String::new()), |value| match value {
@@ -101,8 +101,8 @@ impl Model {
             }),
             "RPUSH" | "LPUSH" | "LPOP" => {
                 self.change(key, Value::List(VecDeque::new()), |value| match value {
-                    Value::List(list) if words[0] == "RPUSH" => list.extend(rest.iter().cloned()),
-                    Value::List(list) if words[0] == "LPUSH" => {
+                    Value::List(list) if args[0] == "RPUSH" => list.extend(rest.iter().cloned()),
+                    Value::List(list) if args[0] == "LPUSH" => {
                         rest.iter().for_each(|text| list.push_front(text.clone()))
                     }
                     Value::List(list) => drop(list.pop_front()),
@@ -110,16 +110,16 @@ impl Model {
                 })
             }
             "SADD" | "SREM" => self.change(key, Value::Set(BTreeSet::new()), |value| match value {
-                Value::Set(set) if words[0] == "SADD" => set.extend(rest.iter().cloned()),
+                Value::Set(set) if args[0] == "SADD" => set.extend(rest.iter().cloned()),
                 Value::Set(set) => drop(set.remove(&rest[0])),
                 other => panic!("{key} holds {other:?}"),
             }),
             "ZADD" | "ZINCRBY" | "ZREM" => {
                 self.change(key, Value::SortedSet(BTreeMap::new()), |value| match value {
-                    Value::SortedSet(set) if words[0] == "ZADD" => {
+                    Value::SortedSet(set) if args[0] == "ZADD" => {
                         set.insert(rest[1].clone(), rest[0].parse().expect("a score"));
                     }
-                    Value::SortedSet(set) if words[0] == "ZINCRBY" => {
+                    Value::SortedSet(set) if args[0] == "ZINCRBY" => {
                         *set.entry(rest[1].clone()).or_default() += rest[0].parse::<i64>().expect("a score");
                     }
                     Value::SortedSet(set) => drop(set.remove(&rest[0])),

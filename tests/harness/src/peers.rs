@@ -44,7 +44,7 @@ pub struct Peer {
 
 impl Peer {
     /// A program that was built together with this one.
-    pub fn of_this_build(program: &str) -> Self {
+    pub fn for_this_build(program: &str) -> Self {
         let version = env!("CARGO_PKG_VERSION").to_owned();
         Self { family: Family::Holdfast, version, program: program.to_owned() }
     }
@@ -53,10 +53,10 @@ impl Peer {
     pub fn at(program: impl AsRef<Path>) -> Option<Self> {
         let program = program.as_ref().to_str()?;
         let output = Command::new(program).arg("--version").stdin(Stdio::null()).output().ok()?;
-        Self::of_version_line(program, &String::from_utf8_lossy(&output.stdout))
+        Self::from_version_line(program, &String::from_utf8_lossy(&output.stdout))
     }
 
-    fn of_version_line(program: &str, line: &str) -> Option<Self> {
+    fn from_version_line(program: &str, line: &str) -> Option<Self> {
         let (family, version) = match line.split_whitespace().collect::<Vec<_>>()[..] {
             ["holdfast", version, ..] => (Family::Holdfast, version),
             ["Valkey", "server", version, ..] => (Family::Valkey, version.strip_prefix("v=")?),
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn a_server_is_known_by_its_version_line() {
-        let peer = |line| Peer::of_version_line("program", line);
+        let peer = |line| Peer::from_version_line("program", line);
         let valkey = peer("Valkey server v=9.1.0 sha=30d80890:0 malloc=jemalloc-5.3.0").unwrap();
         assert_eq!((valkey.to_string().as_str(), valkey.is_recent()), ("Valkey 9.1.0", true));
         assert!(!peer("Redis server v=7.0.15 sha=00000000:0").unwrap().is_recent());

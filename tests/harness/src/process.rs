@@ -38,13 +38,13 @@ pub struct Node {
 impl Node {
     /// A node that is not started yet. Its data is in `directory`.
     pub fn new(binary: Binary, directory: &Path, options: &[&str]) -> Self {
-        Self::of_program(&[binary, "server"], directory, options)
+        Self::from_program(&[binary, "server"], directory, options)
     }
 
     /// As [`Self::new`], with another program that takes the same options as a node, such as redis-server.
-    pub fn of_program(program: &[&str], directory: &Path, options: &[&str]) -> Self {
+    pub fn from_program(program: &[&str], directory: &Path, options: &[&str]) -> Self {
         std::fs::create_dir_all(directory).expect("the node's directory can be made");
-        let owned = |words: &[&str]| words.iter().map(|&word| word.to_owned()).collect::<Vec<String>>();
+        let owned = |args: &[&str]| args.iter().map(|&word| word.to_owned()).collect::<Vec<String>>();
         let (program, options) = (owned(program), owned(options));
         Self {
             program,

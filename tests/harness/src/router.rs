@@ -13,7 +13,7 @@ use crate::cluster::slot_of;
 /// A command that is redirected more often than this is in a loop.
 const REDIRECTIONS_MAX: usize = 16;
 /// How long connecting may take. A machine that is switched off does not even refuse.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The cluster client.
 pub struct Router {
@@ -22,7 +22,7 @@ pub struct Router {
     /// Slot → node, as learnt from redirections.
     known: HashMap<u16, SocketAddr>,
     connections: HashMap<SocketAddr, Client>,
-    patience: Duration,
+    timeout: Duration,
     /// The most redirections that one command needed.
     pub longest_chain: usize,
 }
@@ -41,14 +41,14 @@ impl Router {
             password: password.map(str::to_owned),
             known: HashMap::new(),
             connections: HashMap::new(),
-            patience: Duration::from_secs(20),
+            timeout: Duration::from_secs(20),
             longest_chain: 0,
         }
     }
 
     /// How long a reply may take before the connection counts as failed.
-    pub fn set_patience(&mut self, patience: Duration) {
-        self.patience = patience;
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.timeout = timeout;
     }
 
     /// Sends a command with one key, its second word, to the node that serves the key's slot.
@@ -56,13 +56,13 @@ impl Router {
     /// # Errors
     /// When the connection fails, or after too many redirections. The command may have been executed or not.
     /// After a failed connection, the next call tries another node.
-    pub fn call<W: AsRef<str>>(&mut self, words: &[W]) -> io::Result<Reply> {
-        let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
-        let slot = slot_of(words[1]);
+    pub fn call<W: AsRef<str>>(&mut self, args: &[W]) -> io::Result<Reply> {
+        let args: Vec<&str> = args.iter().map(AsRef::as_ref).collect();
+        let slot = slot_of(args[1]);
         let mut node = *self.known.entry(slot).or_insert(self.seeds[usize::from(slot) % self.seeds.len()]);
         let mut asking = false;
         for chain in 1..=REDIRECTIONS_MAX {
-            let reply = match self.send(node, asking, &words) {
+            let reply = match self.send(node, asking, &args) {
                 Ok(reply) => reply,
                 Err(error) => {
                     self.connections.remove(&node);
@@ -85,26 +85,26 @@ impl Router {
         Err(io::Error::other(format!("slot {slot}: redirected {REDIRECTIONS_MAX} times")))
     }
 
-    fn send(&mut self, node: SocketAddr, asking: bool, words: &[&str]) -> io::Result<Reply> {
+    fn send(&mut self, node: SocketAddr, asking: bool, args: &[&str]) -> io::Result<Reply> {
         if self.connections.get(&node).is_some_and(Client::is_closed) {
             self.connections.remove(&node);
         }
         let client = match self.connections.entry(node) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
-                let mut client = Client::connect_to(node, self.patience.min(CONNECT_PATIENCE))?;
-                client.set_patience(self.patience);
+                let mut client = Client::connect_to(node, self.timeout.min(CONNECT_TIMEOUT))?;
+                client.set_timeout(self.timeout);
                 if let Some(password) = &self.password {
                     client.try_call(&["AUTH", password])?;
                 }
                 entry.insert(client)
             }
         };
-        client.set_patience(self.patience);
+        client.set_timeout(self.timeout);
         if asking {
             client.try_call(&["ASKING"])?;
         }
-        client.try_call(words)
+        client.try_call(args)
     }
 
     /// The node does not answer, so the next call for this slot goes to the next node.

@@ -1,4 +1,4 @@
-//! Scenes with several clients, played on a node and on redis-server. Both have to give the same answers,
+//! Scenarios with several clients, played on a node and on redis-server. Both have to give the same answers,
 //! word for word.
 
 use std::time::{Duration, Instant};
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crate::client::Client;
 use crate::process::{Binary, Node};
 
-/// A server on which a scene is played, and the answers so far.
+/// A server on which a scenario is played, and the answers so far.
 pub struct RecordedServer<'n> {
     /// The server.
     pub node: &'n Node,
@@ -21,10 +21,10 @@ impl RecordedServer<'_> {
     }
 
     /// Sends a command and records the answer.
-    pub fn ask(&mut self, client: &mut Client, words: &str) {
-        let words: Vec<&str> = words.split(' ').collect();
-        let reply = client.call(&words);
-        self.answers.push(format!("{}: {reply}", words.join(" ")));
+    pub fn ask(&mut self, client: &mut Client, args: &str) {
+        let args: Vec<&str> = args.split(' ').collect();
+        let reply = client.call(&args);
+        self.answers.push(format!("{}: {reply}", args.join(" ")));
     }
 
     /// Reads the client's next answer or message, and records it under this name.
@@ -33,16 +33,16 @@ impl RecordedServer<'_> {
     }
 
     /// A new client that is blocked in this command. Returns when it is blocked.
-    pub fn blocked_client(&self, words: &str) -> Client {
+    pub fn blocked_client(&self, args: &str) -> Client {
         let mut client = self.client();
-        self.block(&mut client, words);
+        self.block(&mut client, args);
         client
     }
 
     /// Lets the client block in this command. Returns when it is blocked.
-    pub fn block(&self, client: &mut Client, words: &str) {
+    pub fn block(&self, client: &mut Client, args: &str) {
         let before = self.blocked_count();
-        client.send(&words.split(' ').collect::<Vec<_>>()).expect("sent");
+        client.send(&args.split(' ').collect::<Vec<_>>()).expect("sent");
         self.wait_until_blocked(before + 1);
     }
 
@@ -62,20 +62,20 @@ impl RecordedServer<'_> {
     }
 }
 
-/// Plays the scene on a holdfast node and on redis-server, and panics when their answers differ.
-pub fn assert_same_as_redis(binary: Binary, scene: impl Fn(&mut RecordedServer<'_>)) {
+/// Plays the scenario on a holdfast node and on redis-server, and panics when their answers differ.
+pub fn assert_same_as_redis(binary: Binary, scenario: impl Fn(&mut RecordedServer<'_>)) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let play_on = |node: Node| {
         let mut server = RecordedServer { node: &node, answers: Vec::new() };
         // Right after its start, a node holds writes back for a moment. Clients with such writes would count
         // as blocked.
         drop(server.client().call(&["DEL", "q"]));
-        scene(&mut server);
+        scenario(&mut server);
         server.answers
     };
     // Two workers, so that a blocked client and the client that serves it can be on different ones.
     let ours = play_on(Node::started(binary, &directory.path().join("ours"), &["--io-threads", "2"]));
-    let mut theirs = Node::of_program(&["redis-server"], &directory.path().join("theirs"), &["--save", ""]);
+    let mut theirs = Node::from_program(&["redis-server"], &directory.path().join("theirs"), &["--save", ""]);
     theirs.start();
     let theirs = play_on(theirs);
     let length = ours.len().max(theirs.len());

@@ -8,15 +8,15 @@ use std::path::Path;
 use holdfast_ids::Lsn;
 use holdfast_storage::log::{RecordView, SEGMENT_HEADER_SIZE, VisitError, reader};
 
-/// Overwrites the end of the log with zeros, from a random position that is not below the durable mark in the
-/// log. Returns how many bytes are lost.
+/// Overwrites the end of the log with zeros, from a random position that is not below the durable watermark
+/// in the log. Returns how many bytes are lost.
 pub fn zero_log_tail(node_directory: &Path, rng: &mut fastrand::Rng) -> u64 {
     let skip = &mut |_: &RecordView<'_>| Ok::<(), VisitError>(());
     let found =
-        reader::read(&node_directory.join("wal"), Lsn::ZERO, skip).expect("a killed node's log is sound");
+        reader::read(&node_directory.join("wal"), Lsn::ZERO, skip).expect("a killed node's log is valid");
     let Some(last) = found.segments.last() else { return 0 };
     let (first, end) = (last.header.first_lsn.0, found.end_lsn.0);
-    let kept = found.mark.durable_lsn.0.max(first);
+    let kept = found.watermark.durable_lsn.0.max(first);
     let from = if kept < end { rng.u64(kept..=end) } else { end };
     write_zeros(&last.path, SEGMENT_HEADER_SIZE + from - first, end - from);
     change_boot_id(node_directory);
@@ -27,7 +27,7 @@ pub fn zero_log_tail(node_directory: &Path, rng: &mut fastrand::Rng) -> u64 {
 pub fn zero_log_range(node_directory: &Path, from: Lsn, to: Lsn) {
     let skip = &mut |_: &RecordView<'_>| Ok::<(), VisitError>(());
     let found =
-        reader::read(&node_directory.join("wal"), Lsn::ZERO, skip).expect("a killed node's log is sound");
+        reader::read(&node_directory.join("wal"), Lsn::ZERO, skip).expect("a killed node's log is valid");
     let segment = found.segments.iter().rfind(|segment| segment.header.first_lsn <= from);
     let segment = segment.expect("a segment holds it");
     write_zeros(&segment.path, SEGMENT_HEADER_SIZE + from.since(segment.header.first_lsn), to.since(from));
@@ -49,13 +49,13 @@ fn change_boot_id(node_directory: &Path) {
     std::fs::write(&path, header).expect("it can be written");
 }
 
-/// Changes the boot id in the durable marks of the node's logs (storage/src/log/format/header.rs), as if the
-/// machine had been restarted.
+/// Changes the boot id in the durable watermarks of the node's logs (storage/src/log/format/header.rs), as if
+/// the machine had been restarted.
 ///
 /// # Errors
 /// When a segment cannot be read or written.
 pub fn change_boot_id_of_logs(node_directory: &Path) -> std::io::Result<()> {
-    const MARKS: [u64; 2] = [512, 1024];
+    const WATERMARKS: [u64; 2] = [512, 1024];
     const BOOT_ID: usize = 20;
     const CRC: std::ops::Range<usize> = 36..40;
     for log in ["wal", "metadata"].map(|name| node_directory.join(name)) {
@@ -68,14 +68,15 @@ pub fn change_boot_id_of_logs(node_directory: &Path) -> std::io::Result<()> {
                 continue;
             }
             let segment = File::options().read(true).write(true).open(path)?;
-            for at in MARKS {
-                let mut mark = [0; CRC.end];
-                let is_mark = segment.read_exact_at(&mut mark, at).is_ok() && mark.starts_with(b"MARK");
-                if is_mark && mark[CRC] == crc32fast::hash(&mark[..CRC.start]).to_le_bytes() {
-                    mark[BOOT_ID] ^= 0xff;
-                    let crc = crc32fast::hash(&mark[..CRC.start]);
-                    mark[CRC].copy_from_slice(&crc.to_le_bytes());
-                    segment.write_all_at(&mark, at)?;
+            for at in WATERMARKS {
+                let mut watermark = [0; CRC.end];
+                let is_watermark =
+                    segment.read_exact_at(&mut watermark, at).is_ok() && watermark.starts_with(b"MARK");
+                if is_watermark && watermark[CRC] == crc32fast::hash(&watermark[..CRC.start]).to_le_bytes() {
+                    watermark[BOOT_ID] ^= 0xff;
+                    let crc = crc32fast::hash(&watermark[..CRC.start]);
+                    watermark[CRC].copy_from_slice(&crc.to_le_bytes());
+                    segment.write_all_at(&watermark, at)?;
                 }
             }
         }

@@ -34,22 +34,22 @@ fn a_copy_of_a_directory_forks_the_archive_and_a_repair_chooses_and_mends() {
     wait_for_field(real.port, "archive_state", |state| state == "forked");
     let verify = || storage.holdfast(&["restore", "--verify", "--archive", &url]);
     let asked = failed(&verify());
-    assert!(asked.contains("more than one timeline") && asked.matches("--without").count() == 2, "{asked}");
+    assert!(asked.contains("more than one branch") && asked.matches("--without").count() == 2, "{asked}");
 
     let node = real.address().to_string();
     let repair = || storage.documented("holdfast archive repair", &[("10.0.0.1:7000", &node)]);
     assert!(repair().contains("this node's counts now"));
     assert!(succeeded(&verify()).contains("2 keys restored"));
-    storage.documented("holdfast mark year-end", &[("10.0.0.1:7000", &node)]);
+    storage.documented("holdfast restore-point year-end", &[("10.0.0.1:7000", &node)]);
     succeeded(&storage.holdfast(&["restore", "--verify", "--archive", &url, "--until", "year-end"]));
 
-    // The first piece of log is garbled while no master could mend it.
+    // The first chunk of log is garbled while no master could mend it.
     assert!(real.terminate().success());
-    let mut pieces = files_in(&path("up"));
-    pieces.retain(|piece| piece.extension().is_some_and(|extension| extension == "lz4"));
-    let piece = pieces.iter().min().unwrap();
-    std::fs::write(piece, "garbled").unwrap();
-    assert!(failed(&verify()).contains(piece.file_name().unwrap().to_str().unwrap()));
+    let mut chunks = files_in(&path("up"));
+    chunks.retain(|chunk| chunk.extension().is_some_and(|extension| extension == "lz4"));
+    let chunk = chunks.iter().min().unwrap();
+    std::fs::write(chunk, "garbled").unwrap();
+    assert!(failed(&verify()).contains(chunk.file_name().unwrap().to_str().unwrap()));
     real.start();
     repair();
     assert!(succeeded(&verify()).contains("2 keys restored"));

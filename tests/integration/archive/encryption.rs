@@ -14,7 +14,7 @@ fn an_encrypted_archive_shows_nothing_and_needs_all_its_keys() {
     let mut server = Node::started(SUITE.binary, Path::new(&path("node")), &options);
     let (node, mut client) = (server.address().to_string(), server.client());
     assert!(client.call(&["SET", "card", SECRET]).is_ok());
-    succeeded(&storage.holdfast(&["mark", "old-key", "--node", &node]));
+    succeeded(&storage.holdfast(&["restore-point", "old-key", "--node", &node]));
     std::fs::write(&keys, format!("{new}\n{old}\n")).unwrap();
     assert!(client.call(&["SET", "later", SECRET]).is_ok() && client.call(&["FLUSHALL"]).is_ok());
     succeeded(&storage.holdfast(&["restore", "--until", "old-key", "--into", &node]));
@@ -32,17 +32,17 @@ fn an_encrypted_archive_shows_nothing_and_needs_all_its_keys() {
         let is_hidden = bytes.starts_with(b"HFcrypt1") && !String::from_utf8_lossy(bytes).contains(SECRET);
         assert!(is_hidden, "{}", file.display());
     }
-    for words in [
+    for args in [
         &["restore", "--verify", "--archive", &url][..],
         &["restore", "--verify", "--archive", &backups],
         &["feed", "--once", "--archive", &url],
         &["wal", "dump", &url],
         &["wal", "diff", &url],
     ] {
-        let with = |file| storage.holdfast(&[words, &["--archive-key-file", file]].concat());
+        let with = |file| storage.holdfast(&[args, &["--archive-key-file", file]].concat());
         succeeded(&with(&keys));
-        assert!(failed(&storage.holdfast(words)).contains("no key is given"), "{words:?}");
-        assert!(words.contains(&&*backups) || failed(&with(&only_new)).contains("wrong key"), "{words:?}");
+        assert!(failed(&storage.holdfast(args)).contains("no key is given"), "{args:?}");
+        assert!(args.contains(&&*backups) || failed(&with(&only_new)).contains("wrong key"), "{args:?}");
     }
 
     // A node without the key says so, and leaves the archive alone.

@@ -124,8 +124,8 @@ impl Storage {
         }
     }
 
-    fn holdfast(&self, words: &[&str]) -> Output {
-        Command::new(SUITE.binary).args(words).envs(self.variables()).output().unwrap()
+    fn holdfast(&self, args: &[&str]) -> Output {
+        Command::new(SUITE.binary).args(args).envs(self.variables()).output().unwrap()
     }
 
     /// Runs a command of docs/backup.md, or else of docs/operations.md. It must succeed.
@@ -197,9 +197,9 @@ fn numbered(cluster: &ClusterUnderTest) -> BTreeMap<String, BTreeSet<i64>> {
 fn cluster_of_masters(name: &str, count: usize) -> ClusterUnderTest {
     let cluster = ClusterUnderTest::lone_nodes(SUITE, name, count, &SMALL);
     let addresses = cluster.addresses();
-    let words =
+    let args =
         ["--cluster", "create", "--cluster-yes"].into_iter().chain(addresses.iter().map(String::as_str));
-    succeeded(&redis_cli(&words.collect::<Vec<_>>()));
+    succeeded(&redis_cli(&args.collect::<Vec<_>>()));
     cluster.wait_until("all nodes to serve", TIMEOUT, || {
         let is_ready = |text: String| {
             text.contains("cluster_state:ok") && text.contains(&format!("cluster_size:{count}"))
@@ -362,10 +362,10 @@ fn a_backup_of_a_running_cluster_is_one_moment_and_has_all_kinds_of_data() {
     let places = [("file:///mnt/backups", &*url), ("10.0.0.1:7000", node)];
     storage.documented("holdfast backup file:", &places);
     writers.stop();
-    assert!(failed(&storage.holdfast(&["mark", "now", "--node", node])).contains("has no archive"));
+    assert!(failed(&storage.holdfast(&["restore-point", "now", "--node", node])).contains("has no archive"));
     let by_time = failed(&storage.holdfast(&["restore", "--archive", &url, "--until", "-1s", "--verify"]));
     assert!(
-        by_time.contains("A backup is restored by its name") && by_time.contains("mark backup-"),
+        by_time.contains("A backup is restored by its name") && by_time.contains("restore point backup-"),
         "{by_time}"
     );
 
@@ -544,8 +544,10 @@ fn history_diff_and_feed_say_who_did_what() {
     );
     assert_eq!(feed(), Vec::<Value>::new());
 
-    storage.documented("holdfast mark before-upgrade", &at);
-    assert!(failed(&storage.holdfast(&["mark", "before-upgrade", "--node", &node])).contains("already"));
+    storage.documented("holdfast restore-point before-upgrade", &at);
+    assert!(
+        failed(&storage.holdfast(&["restore-point", "before-upgrade", "--node", &node])).contains("already")
+    );
     run(&mut shop, &["SET user:17 Mallory", "SET user:19 new"]);
     storage.documented("holdfast restore --until -10m", &[("-10m", "before-upgrade"), at[0]]);
     assert_eq!(
@@ -587,18 +589,18 @@ fn history_diff_and_feed_say_who_did_what() {
     run(&mut shop, &["SET last one"]);
     assert!(server.terminate().success());
     assert!(succeeded(&storage.holdfast(&["wal", "dump", &url, "--key", "last"])).contains("by shop"));
-    let mut pieces = files_in(&storage.root.path().join("up"));
-    pieces.retain(|path| path.extension().is_some_and(|extension| extension == "lz4"));
-    let (piece, unpacked) =
-        (pieces.iter().min().unwrap(), storage.root.path().join("00000000000000000000.wal"));
-    match Command::new("lz4").args(["-q", "-d"]).args([piece, &unpacked]).status() {
+    let mut chunks = files_in(&storage.root.path().join("up"));
+    chunks.retain(|path| path.extension().is_some_and(|extension| extension == "lz4"));
+    let (chunk, unpacked) =
+        (chunks.iter().min().unwrap(), storage.root.path().join("00000000000000000000.wal"));
+    match Command::new("lz4").args(["-q", "-d"]).args([chunk, &unpacked]).status() {
         Ok(_) => assert!(
             succeeded(&storage.holdfast(&["wal", "dump", storage.root.path().to_str().unwrap()]))
                 .contains("Ada")
         ),
         Err(_) => skip::skip_test("lz4 is not installed"),
     }
-    std::fs::remove_file(piece).unwrap();
+    std::fs::remove_file(chunk).unwrap();
     assert!(
         failed(&storage.holdfast(&["restore", "--archive", &url, "--verify"]))
             .contains("the objects from LSN 0 to")

@@ -2,14 +2,14 @@
 
 use super::*;
 
-fn words(line: &str) -> Vec<&str> {
+fn args(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
 /// Runs commands, none of which may fail. Returns the last reply.
 fn run(client: &mut Client, lines: &[&str]) -> Reply {
     let call = |line: &&str| {
-        let reply = client.call(&words(line));
+        let reply = client.call(&args(line));
         assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply}");
         reply
     };
@@ -20,7 +20,7 @@ fn run(client: &mut Client, lines: &[&str]) -> Reply {
 fn small_cluster(name: &str, count: usize) -> ClusterUnderTest {
     let cluster = ClusterUnderTest::lone_nodes(SUITE, name, count, &SMALL);
     let mut create = Command::new(SUITE.binary);
-    succeeded(&create.args(words("cluster create --replicas 0")).args(cluster.addresses()).output().unwrap());
+    succeeded(&create.args(args("cluster create --replicas 0")).args(cluster.addresses()).output().unwrap());
     cluster.wait_until("all nodes to serve", TIMEOUT, || {
         let mut states = (0..count).map(|node| cluster.ask(node, &["CLUSTER", "INFO"]).text());
         states.find(|state| !state.contains("cluster_state:ok"))
@@ -37,7 +37,7 @@ impl Storage {
     }
 
     fn line(&self, line: &str) -> Output {
-        self.holdfast(&words(line))
+        self.holdfast(&args(line))
     }
 
     /// The command that `wal diff` prints below the first line with this text.
@@ -53,7 +53,7 @@ fn the_flush_of_one_master_is_undone_there_alone_and_partitioned_sets_come_back_
     let (storage, cluster) = (Storage::folder(), small_cluster("one-shard", 2));
     (0..2).for_each(|node| assert!(cluster.ask(node, &["CONFIG", "SET", "archive", &storage.url()]).is_ok()));
     let (node, mut router) = (&cluster.addresses()[0], Router::new(&cluster.ports()));
-    let mut call = |line: &str| router.call(&words(line)).unwrap();
+    let mut call = |line: &str| router.call(&args(line)).unwrap();
     let flushed = cluster.master_of_slot(0, slot_of("board"));
     let [lost, logged_out] = [flushed, 1 - flushed].map(|master| cluster.key_served_by(master, "session"));
     let members: String = (0..300).map(|number| format!(" {number} m{number}")).collect();
@@ -134,7 +134,7 @@ fn an_undo_is_not_misled_by_a_backup_or_a_later_flush_and_its_line_has_the_login
     );
     run(&mut purge, &["CLIENT SETNAME purge", "DEL {k}a {k}gone {k}newer {k}renamed"]);
     // It has the same records once more.
-    succeeded(&storage.line(&format!("mark careful --keep 1 --node {node}")));
+    succeeded(&storage.line(&format!("restore point careful --keep 1 --node {node}")));
     let undo = storage.remedy(&node, "keys deleted by purge");
     let keys = |client: &mut Client| {
         BTreeSet::from_iter(run(client, &["KEYS *"]).array().iter().map(|key| key.text()[3..].to_owned()))
@@ -151,14 +151,14 @@ fn an_undo_is_not_misled_by_a_backup_or_a_later_flush_and_its_line_has_the_login
 }
 
 #[test]
-fn a_mark_has_the_users_of_its_moment() {
+fn a_restore_point_has_the_users_of_its_moment() {
     let storage = Storage::folder();
     let (server, node) = storage.node("node", &["--archive", &storage.url(), "--archive-delay", "3600"]);
     let mut client = server.client();
-    succeeded(&storage.line(&format!("mark first --node {node}")));
+    succeeded(&storage.line(&format!("restore point first --node {node}")));
     run(&mut client, &["ACL SETUSER app on >pw +get (~other +set)"]);
     let rules = run(&mut client, &["ACL LIST"]);
-    succeeded(&storage.line(&format!("mark second --node {node}")));
+    succeeded(&storage.line(&format!("restore point second --node {node}")));
     run(&mut client, &["ACL DELUSER app"]);
     succeeded(&storage.line(&format!("restore --users --until second --into {node}")));
     assert_eq!(run(&mut client, &["ACL LIST"]), rules);
@@ -170,7 +170,7 @@ fn another_clusters_data_come_only_when_it_is_named_and_only_into_databases_that
     let url = storage.url();
     let (staging, test) = storage.node("staging", &["--archive", &url]);
     run(&mut staging.client(), &["SET price 0", "SELECT 9", "SET gone 1", "SET ninth 1", "DEL gone"]);
-    succeeded(&storage.line(&format!("mark upgrade --node {test}")));
+    succeeded(&storage.line(&format!("restore point upgrade --node {test}")));
     let (early, undo) = (moment(), storage.remedy(&test, "deleted by"));
     moment();
     let (shop, live) = storage.node("shop", &["--archive", &url, "--databases", "4"]);
@@ -205,7 +205,7 @@ fn the_archive_alone_has_the_users_and_the_configuration_without_secrets() {
     let (mut admin, node) = (cluster.client(0), cluster.addresses()[0].clone());
     run(&mut admin, &[&format!("CONFIG SET archive {url} masterauth hunter2"), "SET key v"]);
     run(&mut admin, &["ACL SETUSER app on >hunter3 ~key +get", "CONFIG SET maxmemory 3000000000"]);
-    succeeded(&storage.line(&format!("mark now --node {node}")));
+    succeeded(&storage.line(&format!("restore point now --node {node}")));
     succeeded(&storage.line(&format!("backup {backups} --node {node}")));
     cluster.kill9_all();
 
@@ -233,15 +233,15 @@ fn the_feed_names_log_that_is_missing_or_damaged_and_goes_on() {
     let (mut server, node) = storage.node("node", &["--archive", &url, "--archive-delay", "3600"]);
     for number in 0..6 {
         run(&mut server.client(), &[&format!("SET k{number} v")]);
-        succeeded(&storage.line(&format!("mark m{number} --node {node}")));
+        succeeded(&storage.line(&format!("restore point m{number} --node {node}")));
     }
     assert!(server.terminate().success());
-    let mut pieces = files_in(&storage.root.path().join("up"));
-    pieces.retain(|path| path.extension().is_some_and(|extension| extension == "lz4"));
-    pieces.sort();
-    let pieces = pieces.last_chunk::<6>().unwrap();
-    [1, 5].iter().for_each(|at| std::fs::remove_file(&pieces[*at]).unwrap());
-    std::fs::write(&pieces[3], "garbled").unwrap();
+    let mut chunks = files_in(&storage.root.path().join("up"));
+    chunks.retain(|path| path.extension().is_some_and(|extension| extension == "lz4"));
+    chunks.sort();
+    let chunks = chunks.last_chunk::<6>().unwrap();
+    [1, 5].iter().for_each(|at| std::fs::remove_file(&chunks[*at]).unwrap());
+    std::fs::write(&chunks[3], "garbled").unwrap();
     let feed = || -> Vec<String> {
         let lines = succeeded(
             &storage.line(&format!("feed --once --archive {url} --resume {}", positions.display())),

@@ -8,8 +8,8 @@ use holdfast_test_support::wait::TIMEOUT;
 const SUITE: Suite = crate::suite("cluster_create");
 
 /// What `holdfast cluster` prints; an error if it fails.
-fn tool<W: AsRef<std::ffi::OsStr>>(verb: &str, words: &[W]) -> Result<String, String> {
-    let output = Command::new(SUITE.binary).args(["cluster", verb]).args(words).output().expect("it starts");
+fn tool<W: AsRef<std::ffi::OsStr>>(verb: &str, args: &[W]) -> Result<String, String> {
+    let output = Command::new(SUITE.binary).args(["cluster", verb]).args(args).output().expect("it starts");
     if output.status.success() { Ok(text_of(&output)) } else { Err(text_of(&output)) }
 }
 

@@ -279,7 +279,7 @@ fn a_replica_serves_reads_after_readonly_and_redirects_without_it() {
 }
 
 #[test]
-fn a_log_tail_that_no_replica_has_is_set_aside_when_its_master_returns() {
+fn a_log_tail_that_no_replica_has_is_quarantined_when_its_master_returns() {
     if peer().is_some() {
         return;
     }
@@ -287,10 +287,10 @@ fn a_log_tail_that_no_replica_has_is_set_aside_when_its_master_returns() {
     let (master, replica) = cluster.shards(0)[1];
     let tag = cluster.key_served_by(master, "tail");
     cluster.wait_caught_up(master, replica);
-    let set_aside = |cluster: &ClusterUnderTest| {
+    let quarantine = |cluster: &ClusterUnderTest| {
         std::fs::read_dir(cluster.nodes[master].directory().join("wal/set-aside")).map_or(0, Iterator::count)
     };
-    let before = set_aside(&cluster);
+    let before = quarantine(&cluster);
     let start =
         cluster_view::info_number(cluster.nodes[master].port, "master_repl_offset").expect("it answers");
     cluster.pause(replica);
@@ -317,7 +317,7 @@ fn a_log_tail_that_no_replica_has_is_set_aside_when_its_master_returns() {
     assert!(cluster.is_master(replica) && !cluster.is_master(master));
     cluster.assert_equal_digests();
     assert_eq!(cluster.ask(master, &["DBSIZE"]).integer(), held, "the old master still has its lost tail");
-    assert!(set_aside(&cluster) > before, "nothing was set aside\n{}", cluster.logs());
+    assert!(quarantine(&cluster) > before, "nothing was quarantined\n{}", cluster.logs());
 }
 
 #[test]
@@ -414,7 +414,7 @@ fn a_write_acknowledged_while_the_replica_is_out_of_sync_is_not_lost() {
     cluster.wait_caught_up(master, replica);
     cluster.pause(replica);
     let mut client = cluster.client(master);
-    client.set_patience(TIMEOUT);
+    client.set_timeout(TIMEOUT);
     // The reply is held until the replica has left the in-sync set, and then until the write is on the
     // master's disk.
     assert!(client.call(&["SET", &tag, "acknowledged"]).is_ok());

@@ -127,7 +127,7 @@ fn every_view_shows_the_in_sync_set_and_why_a_replica_was_dropped() {
     let of = (master, replica, key.as_str());
     shard(&cluster, of).assert_in_sync();
     let mut client = cluster.client(master);
-    client.set_patience(TIMEOUT);
+    client.set_timeout(TIMEOUT);
 
     cluster.pause(replica);
     shard(&cluster, of).assert_out_of_sync(&mut client, "silent");
@@ -187,7 +187,7 @@ fn waitaof_counts_the_disks_that_have_the_write() {
     let key = cluster.key_served_by(master, "waitaof");
     cluster.wait_caught_up(master, replica);
     let mut client = cluster.client(master);
-    client.set_patience(TIMEOUT);
+    client.set_timeout(TIMEOUT);
     assert!(client.call(&["SET", &key, "1"]).is_ok());
     let both = Reply::Array(vec![Reply::Integer(1), Reply::Integer(1)]);
     assert_eq!(client.call(&["WAITAOF", "1", "1", "30000"]), both);
@@ -211,7 +211,7 @@ fn an_in_sync_replica_cannot_leave_a_master_that_does_not_answer() {
     cluster.wait_caught_up(master, replica);
     let (digest, other) = (cluster.digest(replica), cluster.id(other));
     let mut client = cluster.client(replica);
-    client.set_patience(TIMEOUT);
+    client.set_timeout(TIMEOUT);
     cluster.pause(master);
     let refused = client.call(&["CLUSTER", "REPLICATE", &other]);
     cluster.resume(master);
@@ -243,11 +243,11 @@ fn an_error_reply_does_not_reveal_an_unacknowledged_write() {
     assert_eq!(watcher.call(&["PING"]).text(), "QUEUED");
     watcher.send(&["EXEC"]).expect("sent");
     for client in [&mut writer, &mut other, &mut watcher] {
-        client.set_patience(Duration::from_millis(300));
+        client.set_timeout(Duration::from_millis(300));
         assert!(client.read().is_err(), "an answer reveals a write that the replica does not have");
     }
     cluster.resume(replica);
-    other.set_patience(TIMEOUT);
+    other.set_timeout(TIMEOUT);
     assert!(other.read().expect("it has it now").is_error_code("WRONGTYPE"));
 }
 
@@ -261,9 +261,9 @@ fn an_unacknowledged_write_at_a_replaced_master_gets_an_error_and_is_kept_in_a_r
     cluster.wait_caught_up(master, replica);
     let number =
         |name: &str| cluster_view::info_number(cluster.nodes[master].address(), name).expect("it answers");
-    let (start, aside) = (number("master_repl_offset"), number("log_set_aside"));
+    let (start, quarantined) = (number("master_repl_offset"), number("log_quarantined"));
     let mut client = cluster.client(master);
-    client.set_patience(TIMEOUT);
+    client.set_timeout(TIMEOUT);
     cluster.pause(replica);
     // More data than sockets buffer for a process that does not read.
     let value = vec![b'x'; 1 << 20];
@@ -293,17 +293,20 @@ fn an_unacknowledged_write_at_a_replaced_master_gets_an_error_and_is_kept_in_a_r
     let refused = client.try_call(&["PING"]);
     assert!(!refused.is_ok_and(|reply| reply.is_pong()), "the connection goes on as if nothing had happened");
     cluster.wait_until_whole();
-    cluster.wait_until("a tail to be set aside", TIMEOUT, || {
-        let count = number("log_set_aside");
-        (count <= aside).then(|| format!("{count}"))
+    cluster.wait_until("a tail to be quarantined", TIMEOUT, || {
+        let count = number("log_quarantined");
+        (count <= quarantined).then(|| format!("{count}"))
     });
     let log = cluster.nodes[master].log();
-    assert!(log.contains("its tail was set aside"), "{log}");
+    assert!(log.contains("its tail was quarantined"), "{log}");
     let wal = cluster.nodes[master].directory().join("wal");
     let ls = Command::new(SUITE.binary).args(["wal", "ls"]).arg(cluster.nodes[master].directory()).output();
     let ls = text_of(&ls.expect("the tool starts"));
-    let kept =
-        ls.lines().filter_map(|line| line.strip_prefix("set aside: ")).next_back().expect("wal ls shows it");
+    let kept = ls
+        .lines()
+        .filter_map(|line| line.strip_prefix("quarantined: "))
+        .next_back()
+        .expect("wal ls shows it");
     assert!(kept.starts_with(&wal.display().to_string()), "{ls}");
     let dump = Command::new(SUITE.binary).args(["wal", "dump", kept]).output().expect("the tool starts");
     assert!(dump.status.success() && text_of(&dump).contains(&key), "{} bytes of dump", dump.stdout.len());

@@ -22,10 +22,10 @@ fn good_replicas(cluster: &ClusterUnderTest, node: usize) -> Option<String> {
 }
 
 fn assert_held(client: &mut Client, what: &str) {
-    client.set_patience(HELD);
+    client.set_timeout(HELD);
     let reply = client.read();
     assert!(reply.is_err(), "the reply must be held back ({what}), but came: {reply:?}");
-    client.set_patience(TIMEOUT);
+    client.set_timeout(TIMEOUT);
 }
 
 #[test]

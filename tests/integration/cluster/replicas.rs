@@ -22,8 +22,8 @@ fn pair(name: &str, options: &[&str]) -> ReplicaSet {
     set
 }
 
-fn call(node: &Node, words: &[&str]) -> Reply {
-    node.client().call(words)
+fn call(node: &Node, args: &[&str]) -> Reply {
+    node.client().call(args)
 }
 
 fn info(node: &Node, field: &str) -> String {
@@ -49,7 +49,7 @@ fn commands_without_the_write_flag_change_nothing_on_a_replica() {
     let set = pair("reads", &[]);
     let (one, two) = (&set.nodes[0], &set.nodes[1]);
     let mut filling = Client::connect(one.port).expect("the node answers");
-    for words in [
+    for args in [
         "SET string abc",
         "SET number 10 EX 100000",
         "RPUSH list a b 1 7 a",
@@ -57,7 +57,7 @@ fn commands_without_the_write_flag_change_nothing_on_a_replica() {
         "ZADD zset 1 a 2 b 3 7",
         "HSET hash a 1 b 2 7 x",
     ] {
-        filling.call(&words.split(' ').collect::<Vec<_>>());
+        filling.call(&args.split(' ').collect::<Vec<_>>());
     }
     set.wait_caught_up(0, 1);
     let state = || (call(two, &["DEBUG", "DIGEST"]).text(), info(two, "slave_repl_offset"));
@@ -75,7 +75,7 @@ fn commands_without_the_write_flag_change_nothing_on_a_replica() {
         for round in 0..30 {
             let request = any.request(name);
             let mut client = Client::connect(two.port).expect("the replica answers");
-            client.set_patience(Duration::from_secs(20));
+            client.set_timeout(Duration::from_secs(20));
             let in_transaction = round % 5 == 0;
             if in_transaction {
                 client.call(&["MULTI"]);
@@ -114,7 +114,7 @@ fn a_script_that_has_written_continues_when_the_replicas_disconnect() {
     wait_until("the script's first write", || {
         // No answer comes if this client has the same worker as the script.
         let mut other = Client::connect(one.port).expect("the node accepts clients");
-        other.set_patience(Duration::from_secs(2));
+        other.set_timeout(Duration::from_secs(2));
         let statistics = other.try_call(&["INFO", "commandstats"]);
         statistics.is_ok_and(|text| text.text().contains("cmdstat_set:"))
     });

@@ -36,9 +36,9 @@ fn random_and_floating_point_results_are_the_same_on_the_replica() {
     let mut client = cluster.client(master);
     let mut rng = fastrand::Rng::with_seed(5);
     for round in 0..3000 {
-        let words = random_command(&mut rng, &tag);
-        let reply = client.call(&words);
-        assert!(!matches!(reply, Reply::Error(_)), "{words:?}: {reply}");
+        let args = random_command(&mut rng, &tag);
+        let reply = client.call(&args);
+        assert!(!matches!(reply, Reply::Error(_)), "{args:?}: {reply}");
         if round % 3 == 0 {
             let number = rng.u32(..6);
             let extra: Vec<String> = match rng.u32(..12) {
@@ -151,11 +151,11 @@ fn large_values_and_large_collections_reach_the_replica() {
     let value = vec![b'x'; 48 << 20];
     assert!(client.call(&[b"SET".as_slice(), format!("{tag}value").as_bytes(), &value]).is_ok());
     for chunk in 0..30 {
-        let mut words = vec!["ZADD".to_owned(), format!("{tag}zset")];
+        let mut args = vec!["ZADD".to_owned(), format!("{tag}zset")];
         for number in 0..5000 {
-            words.extend([format!("{number}.5"), format!("member {chunk} {number}")]);
+            args.extend([format!("{number}.5"), format!("member {chunk} {number}")]);
         }
-        assert_eq!(client.call(&words).integer(), 5000);
+        assert_eq!(client.call(&args).integer(), 5000);
     }
     assert_equal(&cluster, master, replica);
     let mut reader = reader(&cluster, replica);

@@ -16,10 +16,10 @@ const OPTIONS: &[&str] = &["--wal-segment-size", "8mb"];
 static CLUSTERS: ClusterPool = ClusterPool::new(SUITE, OPTIONS);
 
 /// Runs `redis-cli --cluster …`, which must succeed, and returns what it printed.
-fn cluster_command(words: &[&str]) -> String {
-    let output = redis_cli(&[&["--cluster"], words].concat());
+fn cluster_command(args: &[&str]) -> String {
+    let output = redis_cli(&[&["--cluster"], args].concat());
     let text = text_of(&output);
-    assert!(output.status.success(), "redis-cli --cluster {}:\n{text}", words.join(" "));
+    assert!(output.status.success(), "redis-cli --cluster {}:\n{text}", args.join(" "));
     text
 }
 
@@ -46,10 +46,10 @@ fn wait_until_ports_know(cluster: &ClusterUnderTest, ports: &[u16], count: usize
 fn redis_cli_creates_checks_and_describes_a_cluster_of_six_empty_nodes() {
     let cluster = ClusterUnderTest::lone_nodes(SUITE, "created", 6, OPTIONS);
     let addresses = cluster.addresses();
-    let mut words = vec!["create"];
-    words.extend(addresses.iter().map(String::as_str));
-    words.extend(["--cluster-replicas", "1", "--cluster-yes"]);
-    let text = cluster_command(&words);
+    let mut args = vec!["create"];
+    args.extend(addresses.iter().map(String::as_str));
+    args.extend(["--cluster-replicas", "1", "--cluster-yes"]);
+    let text = cluster_command(&args);
     assert_says(&text, &["[OK] All nodes agree about slots configuration.", "[OK] All 16384 slots covered."]);
     cluster.wait_until_whole();
     write(&mut connect(&addresses), "tools", 0..300);

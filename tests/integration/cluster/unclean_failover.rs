@@ -47,7 +47,7 @@ fn stale(name: &str, allowed: &str, contrary: &str) -> Stale {
     cluster.wait_caught_up(master, replica);
     cluster.kill9(replica);
     let mut client = cluster.client(master);
-    client.set_patience(TIMEOUT);
+    client.set_timeout(TIMEOUT);
     // The write is acknowledged when the replica has left the in-sync set and the write is on the master's
     // disk.
     assert!(client.call(&["SET", &key, "new"]).is_ok());

@@ -1,4 +1,4 @@
-//! Commands that block until there is an element. Each scene is played on a node and on redis-server, and
+//! Commands that block until there is an element. Each scenario is played on a node and on redis-server, and
 //! both have to give the same answers, word for word.
 
 use std::collections::HashSet;
@@ -13,8 +13,8 @@ use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 const SUITE: Suite = crate::suite("blocking");
 
-fn compare(scene: impl Fn(&mut RecordedServer<'_>)) {
-    assert_same_as_redis(SUITE.binary, scene);
+fn compare(scenario: impl Fn(&mut RecordedServer<'_>)) {
+    assert_same_as_redis(SUITE.binary, scenario);
 }
 
 #[test]
@@ -22,7 +22,7 @@ fn blocked_clients_are_served_in_order() {
     compare(|server| {
         let mut clients =
             ["BLPOP q 0", "BRPOP q 0", "BLMPOP 0 2 none q LEFT COUNT 2", "BLPOP q 0", "BLPOP q 0"]
-                .map(|words| server.blocked_client(words));
+                .map(|args| server.blocked_client(args));
         let mut other = server.client();
         server.ask(&mut other, "RPUSH q a b c d e");
         server.ask(&mut other, "EXISTS q");
@@ -68,10 +68,10 @@ fn a_moved_element_wakes_the_client_blocked_on_its_new_key() {
             .for_each(|key| server.ask(&mut other, &format!("LRANGE {key} 0 -1")));
         // An expired value at the destination is removed first.
         server.ask(&mut other, "DEL source");
-        for (key, words) in [("old", "SET old text PX 1"), ("older", "RPUSH older gone")] {
+        for (key, args) in [("old", "SET old text PX 1"), ("older", "RPUSH older gone")] {
             let mut moves = server.blocked_client(&format!("BLMOVE source {key} LEFT RIGHT 0"));
             server.ask(&mut other, "DEL old older");
-            server.ask(&mut other, words);
+            server.ask(&mut other, args);
             drop(other.call(&["PEXPIRE", key, "1"]));
             std::thread::sleep(Duration::from_millis(5));
             server.ask(&mut other, "RPUSH source fresh");
@@ -120,19 +120,19 @@ fn a_transaction_wakes_blocked_clients_at_its_end_and_never_blocks() {
     compare(|server| {
         let mut first = server.blocked_client("BLPOP {t}a {t}b {t}c 0");
         let mut other = server.client();
-        for words in ["MULTI", "RPUSH {t}b 1", "RPUSH {t}a 2", "RPUSH {t}b 3", "EXEC", "DEL {t}a {t}b"] {
-            server.ask(&mut other, words);
+        for args in ["MULTI", "RPUSH {t}b 1", "RPUSH {t}a 2", "RPUSH {t}b 3", "EXEC", "DEL {t}a {t}b"] {
+            server.ask(&mut other, args);
         }
         server.record_next("the first that was filled", &mut first);
         let mut blocked = server.blocked_client("BLPOP k 0");
         let mut other = server.client();
-        for words in
+        for args in
             ["MULTI", "RPUSH k gone", "DEL k", "EXEC", "MULTI", "LPUSH k a", "LPUSH k b", "LLEN k", "EXEC"]
         {
-            server.ask(&mut other, words);
+            server.ask(&mut other, args);
         }
         server.record_next("blocked", &mut blocked);
-        for words in [
+        for args in [
             "DEL k",
             "MULTI",
             "BLPOP k 0",
@@ -142,7 +142,7 @@ fn a_transaction_wakes_blocked_clients_at_its_end_and_never_blocks() {
             "BZMPOP 0 1 z MIN",
             "EXEC",
         ] {
-            server.ask(&mut other, words);
+            server.ask(&mut other, args);
         }
     });
 }
@@ -151,7 +151,7 @@ fn a_transaction_wakes_blocked_clients_at_its_end_and_never_blocks() {
 fn a_block_ends_by_timeout_or_client_unblock_and_wrong_arguments_are_refused() {
     compare(|server| {
         let mut client = server.client();
-        for words in [
+        for args in [
             "BLPOP k 0.01",
             "BRPOPLPUSH k l 0.01",
             "BLMOVE k l LEFT RIGHT 0.001",
@@ -168,7 +168,7 @@ fn a_block_ends_by_timeout_or_client_unblock_and_wrong_arguments_are_refused() {
             "BZMPOP x 1 z MIN",
             "BLMPOP 0 1 k LEFT COUNT 0",
         ] {
-            server.ask(&mut client, words);
+            server.ask(&mut client, args);
         }
         server.ask(&mut client, "SET text 1");
         server.ask(&mut client, "BLPOP text 0");
@@ -176,8 +176,8 @@ fn a_block_ends_by_timeout_or_client_unblock_and_wrong_arguments_are_refused() {
         let mut blocked = server.client();
         let id = blocked.call(&["CLIENT", "ID"]).integer();
         let mut unblock = |server: &mut RecordedServer<'_>, how: &str| {
-            let words = format!("CLIENT UNBLOCK {id}{how}");
-            let reply = client.call(&words.split(' ').collect::<Vec<_>>());
+            let args = format!("CLIENT UNBLOCK {id}{how}");
+            let reply = client.call(&args.split(' ').collect::<Vec<_>>());
             server.answers.push(format!("UNBLOCK{how}: {reply}"));
         };
         unblock(server, "");
@@ -217,10 +217,10 @@ fn clients_blocked_on_sorted_sets_are_served_in_both_protocols() {
         let mut other = server.client();
         for protocol in ["HELLO 2", "HELLO 3"] {
             drop(blocked.call(&protocol.split(' ').collect::<Vec<_>>()));
-            for words in ["BZPOPMIN none z 0", "BZPOPMAX z 0", "BZMPOP 0 2 none z MAX COUNT 2"] {
-                server.block(&mut blocked, words);
+            for args in ["BZPOPMIN none z 0", "BZPOPMAX z 0", "BZMPOP 0 2 none z MAX COUNT 2"] {
+                server.block(&mut blocked, args);
                 server.ask(&mut other, "ZADD z 1 one 2.5 two 3 three");
-                server.record_next(words, &mut blocked);
+                server.record_next(args, &mut blocked);
                 server.ask(&mut other, "ZRANGE z 0 -1");
                 server.ask(&mut other, "DEL z");
             }
@@ -335,7 +335,7 @@ fn jobs_are_done_once_through_a_handover_and_a_killed_master() {
             // Connects to the node that is master now; `None` while a master is being elected.
             let nodes = [master, replica].map(|node| Client::connect(cluster.nodes[node].address()).ok());
             nodes.into_iter().flatten().find_map(|mut client| {
-                client.set_patience(Duration::from_secs(10));
+                client.set_timeout(Duration::from_secs(10));
                 let role = client.try_call(&["ROLE"]).ok()?.array();
                 (role[0].text() == "master").then_some(client)
             })

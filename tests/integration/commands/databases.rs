@@ -14,7 +14,7 @@ const SUITE: Suite = crate::suite("databases");
 fn each_database_has_its_own_keys_and_keys_can_be_moved_between_databases() {
     assert_same_as_redis(BINARY, |server| {
         let (mut client, mut other) = (server.client(), server.client());
-        for words in [
+        for args in [
             "FLUSHALL",
             "SET k zero",
             "SELECT 9",
@@ -63,22 +63,22 @@ fn each_database_has_its_own_keys_and_keys_can_be_moved_between_databases() {
             "FLUSHALL",
             "DBSIZE",
         ] {
-            server.ask(&mut client, words);
+            server.ask(&mut client, args);
         }
         // WATCH and blocking commands belong to the client's own database.
         server.ask(&mut client, "SELECT 1");
         server.ask(&mut client, "WATCH k");
         server.ask(&mut other, "SET k other");
-        for words in ["MULTI", "PING", "EXEC", "WATCH k"] {
-            server.ask(&mut client, words);
+        for args in ["MULTI", "PING", "EXEC", "WATCH k"] {
+            server.ask(&mut client, args);
         }
         server.ask(&mut other, "SWAPDB 0 1");
-        for words in ["MULTI", "PING", "EXEC", "GET k"] {
-            server.ask(&mut client, words);
+        for args in ["MULTI", "PING", "EXEC", "GET k"] {
+            server.ask(&mut client, args);
         }
         server.block(&mut client, "BLPOP l 0");
-        for words in ["RPUSH l zero", "SELECT 1", "RPUSH l one"] {
-            server.ask(&mut other, words);
+        for args in ["RPUSH l zero", "SELECT 1", "RPUSH l one"] {
+            server.ask(&mut other, args);
         }
         server.record_next("blocked in 1", &mut client);
         server.block(&mut client, "BLPOP l 0");
@@ -88,8 +88,8 @@ fn each_database_has_its_own_keys_and_keys_can_be_moved_between_databases() {
         let script = "redis.call('select',7) redis.call('set','s','7') return redis.call('dbsize')";
         let reply = client.call(&["EVAL", script, "0"]);
         assert_eq!(reply, Reply::Integer(1));
-        for words in ["EXISTS s", "SELECT 7", "GET s", "RESET", "EXISTS s"] {
-            server.ask(&mut client, words);
+        for args in ["EXISTS s", "SELECT 7", "GET s", "RESET", "EXISTS s"] {
+            server.ask(&mut client, args);
         }
     });
 }
@@ -157,10 +157,10 @@ fn a_replica_gets_all_databases_from_the_full_copy_and_from_the_log() {
     wait_until_equal();
     check(replica.client());
     let mut client = master.client();
-    for words in
+    for args in
         [&["SELECT", "3"][..], &["RPUSH", "list", "a", "b"], &["MOVE", "list", "4"], &["SWAPDB", "4", "5"]]
     {
-        assert!(!matches!(client.call(words), Reply::Error(_)), "{words:?}");
+        assert!(!matches!(client.call(args), Reply::Error(_)), "{args:?}");
     }
     wait_until_equal();
     let mut client = replica.client();

@@ -79,7 +79,7 @@ impl Run {
         let mut played = Played { pair, sequences: 0, steps: 0 };
         play_rare_commands(&mut played.pair);
         while let Some(seed) = self.next_seed() {
-            let mut sequence = Sequence::of_seed(seed, &self.peers);
+            let mut sequence = Sequence::from_seed(seed, &self.peers);
             sequence.steps.retain(|step| !step.begins_with(&self.without));
             played.sequences += 1;
             played.steps += sequence.steps.len();
@@ -112,7 +112,7 @@ fn play_rare_commands(pair: &mut Pair) {
         "XADD y IDMP producer message * b 2",
     ];
     let known = if pair.a_peer_has("xidmprecord") { &commands[..] } else { &commands[..5] };
-    let call = |text: &&str| Step::Call { client: 0, words: text.split(' ').map(Into::into).collect() };
+    let call = |text: &&str| Step::Call { client: 0, args: text.split(' ').map(Into::into).collect() };
     if let Some(difference) = pair.play(2, &known.iter().map(call).collect::<Vec<_>>()) {
         panic!("{known:?} differ in {difference}");
     }

@@ -14,11 +14,11 @@ fn record_until_marker(server: &mut RecordedServer<'_>, subscriber: &mut Client)
     server.client().call(&["PUBLISH", "end", "end"]);
     loop {
         let message = subscriber.read().expect("a message").array();
-        let words: Vec<String> = message.iter().map(Reply::text).collect();
-        if words.last().is_some_and(|last| last == "end") {
+        let args: Vec<String> = message.iter().map(Reply::text).collect();
+        if args.last().is_some_and(|last| last == "end") {
             return;
         }
-        server.answers.push(words.join(" "));
+        server.answers.push(args.join(" "));
     }
 }
 
@@ -29,9 +29,9 @@ fn assert_same_events(events: &str, commands: &[&str]) {
         let mut subscriber = server.client();
         subscriber.send(&["PSUBSCRIBE", "__key*__:*", "end"]).expect("sent");
         (0..2).for_each(|_| drop(subscriber.read()));
-        for words in commands {
-            server.ask(&mut client, words);
-            if !words.starts_with("XADD") {
+        for args in commands {
+            server.ask(&mut client, args);
+            if !args.starts_with("XADD") {
                 // Record the messages of this command before the next command.
                 record_until_marker(server, &mut subscriber);
             }
@@ -43,10 +43,10 @@ fn assert_same_events(events: &str, commands: &[&str]) {
 fn a_lower_maxmemory_evicts_keys_and_publishes_the_events() {
     assert_same_as_redis(BINARY, |server| {
         let (mut client, mut subscriber) = (server.client(), server.client());
-        for words in
+        for args in
             ["CONFIG SET notify-keyspace-events Ee", "CONFIG SET maxmemory-policy allkeys-lru", "SET k v"]
         {
-            server.ask(&mut client, words);
+            server.ask(&mut client, args);
         }
         server.ask(&mut subscriber, "SUBSCRIBE __keyevent@0__:evicted");
         server.ask(&mut client, "CONFIG SET maxmemory 1");
@@ -223,8 +223,8 @@ fn keyspace_events_are_published_for_expired_keys_and_blocked_pops() {
         server.ask(&mut client, "ZADD z 1 a");
         server.record_next("blocked", &mut blocked);
         record_until_marker(server, &mut subscriber);
-        for words in ["MULTI", "SET k v", "DEL k", "EXEC"] {
-            server.ask(&mut client, words);
+        for args in ["MULTI", "SET k v", "DEL k", "EXEC"] {
+            server.ask(&mut client, args);
         }
         client.call(&["EVAL", "redis.call('rpush','l','1') redis.call('del','l')", "0"]);
         record_until_marker(server, &mut subscriber);
@@ -266,7 +266,7 @@ fn shard_channels_are_separate_from_other_channels() {
         server.ask(&mut subscriber, "SSUBSCRIBE a");
         server.ask(&mut subscriber, "SUBSCRIBE a");
         server.ask(&mut subscriber, "SSUBSCRIBE b");
-        for words in [
+        for args in [
             "SPUBLISH a 1",
             "PUBLISH a 2",
             "PUBSUB SHARDCHANNELS a*",
@@ -274,7 +274,7 @@ fn shard_channels_are_separate_from_other_channels() {
             "PUBSUB CHANNELS a*",
             "SPUBLISH a",
         ] {
-            server.ask(&mut other, words);
+            server.ask(&mut other, args);
         }
         server.record_next("sharded", &mut subscriber);
         server.record_next("all", &mut subscriber);
@@ -292,7 +292,7 @@ fn monitor_shows_every_request_without_passwords() {
     assert_same_as_redis(BINARY, |server| {
         let (mut monitor, mut other) = (server.client(), server.client());
         server.ask(&mut monitor, "MONITOR");
-        for words in [
+        for args in [
             "SET k v",
             "GET",
             "LPUSH k v",
@@ -305,7 +305,7 @@ fn monitor_shows_every_request_without_passwords() {
             "GET k",
             "EXEC",
         ] {
-            server.ask(&mut other, words);
+            server.ask(&mut other, args);
         }
         drop(other.call(&["EVAL", "redis.call('set','s','\\n') return 1", "0"]));
         drop(other.call(&["PING", "last"]));
@@ -314,12 +314,12 @@ fn monitor_shows_every_request_without_passwords() {
             let (time, request) = line.split_once(' ').expect("the time first");
             assert!(time.parse::<f64>().is_ok(), "{line}");
             // Leave out the port, and INFO, which [`RecordedServer`] sends.
-            let (from, words) = request.split_once("] ").expect("who it was");
+            let (from, args) = request.split_once("] ").expect("who it was");
             let from = from.split(':').next().expect("an address");
-            if !words.contains("INFO") {
-                server.answers.push(format!("{from}] {words}"));
+            if !args.contains("INFO") {
+                server.answers.push(format!("{from}] {args}"));
             }
-            if words.contains("last") {
+            if args.contains("last") {
                 break;
             }
         }
@@ -334,7 +334,7 @@ fn no_keyspace_events_are_published_by_default() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let node = Node::started(BINARY, directory.path(), &[]);
     let mut subscriber = node.client();
-    subscriber.set_patience(Duration::from_millis(300));
+    subscriber.set_timeout(Duration::from_millis(300));
     subscriber.call(&["PSUBSCRIBE", "*"]);
     assert!(node.client().call(&["SET", "k", "v"]).is_ok());
     assert!(subscriber.read().is_err());

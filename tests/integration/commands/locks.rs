@@ -113,17 +113,17 @@ fn a_fenced_command_runs_only_while_its_token_holds_the_lock() {
         (!text.contains("blocked_clients:1")).then_some(text)
     });
     let mut client = node.client();
-    for words in
+    for args in
         [&["MULTI"][..], &["HF.FENCED", "l", &token, "RPUSH", "later", "x"], &["HF.UNLOCK", "l", &token]]
     {
-        client.call(words);
+        client.call(args);
     }
     assert!(client.call(&["HF.LOCK", "m", "1", "PX", "9"]).is_error_code("ERR"), "not in MULTI");
     assert!(client.call(&["EXEC"]).is_error_code("EXECABORT"));
-    for words in
+    for args in
         [&["MULTI"][..], &["HF.FENCED", "l", &token, "RPUSH", "later", "x"], &["HF.UNLOCK", "l", &token]]
     {
-        client.call(words);
+        client.call(args);
     }
     assert_eq!(client.call(&["EXEC"]).array().len(), 2);
     assert_eq!(blocked.read().expect("an answer").array().len(), 2);

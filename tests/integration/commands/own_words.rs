@@ -35,7 +35,7 @@ impl Documentation {
     fn read(&mut self, peer: &Peer) {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let options = ["--save", "", "--enable-debug-command", "yes", "--cluster-enabled", "yes"];
-        let mut node = Node::of_program(&peer.command(), directory.path(), &options);
+        let mut node = Node::from_program(&peer.command(), directory.path(), &options);
         node.start();
         let mut client = node.client();
         client.call(&["HELLO", "3"]);

@@ -11,15 +11,15 @@ use holdfast_test_support::wait::TIMEOUT;
 
 const SUITE: Suite = crate::suite("pubsub");
 
-/// Everything that the clients of the scene receive, in order.
+/// Everything that the clients of the scenario receive, in order.
 fn received_messages(node: &Node) -> Vec<String> {
     let mut received = Vec::new();
     let mut subscriber = node.client();
     let mut other = node.client();
-    let mut call = |name: &str, client: &mut Client, words: &str, replies: usize| {
-        client.send(&words.split(' ').collect::<Vec<_>>()).expect("sent");
+    let mut call = |name: &str, client: &mut Client, args: &str, replies: usize| {
+        client.send(&args.split(' ').collect::<Vec<_>>()).expect("sent");
         for _ in 0..replies {
-            received.push(format!("{name} {words}: {}", client.read().expect("an answer")));
+            received.push(format!("{name} {args}: {}", client.read().expect("an answer")));
         }
     };
     call("subscriber", &mut subscriber, "SUBSCRIBE a b a", 3);
@@ -31,7 +31,7 @@ fn received_messages(node: &Node) -> Vec<String> {
     call("other", &mut other, "PUBLISH nobody 1", 1);
     call("other", &mut other, "PUBSUB CHANNELS", 0);
     drop(other.read());
-    for words in [
+    for args in [
         "PUBSUB CHANNELS a*",
         "PUBSUB NUMSUB a b none",
         "PUBSUB NUMPAT",
@@ -40,7 +40,7 @@ fn received_messages(node: &Node) -> Vec<String> {
         "PUBSUB WHAT",
         "PUBLISH a",
     ] {
-        call("other", &mut other, words, 1);
+        call("other", &mut other, args, 1);
     }
     call("subscriber", &mut subscriber, "PUNSUBSCRIBE", 0);
     // The two patterns may end in any order.
@@ -48,16 +48,15 @@ fn received_messages(node: &Node) -> Vec<String> {
     ended.iter_mut().for_each(|line| line.truncate(line.find("Integer").unwrap_or(0)));
     ended.sort_unstable();
     received.extend(ended);
-    let mut call = |name: &str, client: &mut Client, words: &str, replies: usize| {
-        client.send(&words.split(' ').collect::<Vec<_>>()).expect("sent");
+    let mut call = |name: &str, client: &mut Client, args: &str, replies: usize| {
+        client.send(&args.split(' ').collect::<Vec<_>>()).expect("sent");
         for _ in 0..replies {
-            received.push(format!("{name} {words}: {}", client.read().expect("an answer")));
+            received.push(format!("{name} {args}: {}", client.read().expect("an answer")));
         }
     };
-    for (words, replies) in
-        [("MULTI", 1), ("PUBLISH b 2", 1), ("SET k v", 1), ("PUBLISH b 3", 1), ("EXEC", 1)]
+    for (args, replies) in [("MULTI", 1), ("PUBLISH b 2", 1), ("SET k v", 1), ("PUBLISH b 3", 1), ("EXEC", 1)]
     {
-        call("other", &mut other, words, replies);
+        call("other", &mut other, args, replies);
     }
     call("subscriber", &mut subscriber, "UNSUBSCRIBE a", 3);
     call("subscriber", &mut subscriber, "UNSUBSCRIBE none", 1);
@@ -83,7 +82,7 @@ fn received_messages(node: &Node) -> Vec<String> {
 fn subscribers_get_the_same_messages_as_with_redis() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let ours = Node::started(SUITE.binary, &directory.path().join("ours"), &["--io-threads", "2"]);
-    let mut theirs = Node::of_program(&["redis-server"], &directory.path().join("theirs"), &["--save", ""]);
+    let mut theirs = Node::from_program(&["redis-server"], &directory.path().join("theirs"), &["--save", ""]);
     theirs.start();
     let (ours, theirs) = (received_messages(&ours), received_messages(&theirs));
     for (ours, theirs) in ours.iter().zip(&theirs) {
@@ -146,7 +145,7 @@ fn messages_reach_all_nodes_but_not_before_earlier_writes_are_acknowledged() {
     subscribers.iter_mut().for_each(|client| drop(client.call(&["SUBSCRIBE", "news"])));
     let text = |message: Reply| message.array()[2].text();
     let mut other = cluster.client(master);
-    other.set_patience(TIMEOUT);
+    other.set_timeout(TIMEOUT);
     assert_eq!(other.call(&["PUBLISH", "news", "first"]).integer(), 1);
     for client in &mut subscribers {
         assert_eq!(text(client.read().expect("a message")), "first");
@@ -156,12 +155,12 @@ fn messages_reach_all_nodes_but_not_before_earlier_writes_are_acknowledged() {
     other.send(&["SET", &key, "v"]).expect("sent");
     other.send(&["PUBLISH", "news", "it is set"]).expect("sent");
     for client in [master, (replica + 1) % 6] {
-        subscribers[client].set_patience(Duration::from_millis(300));
+        subscribers[client].set_timeout(Duration::from_millis(300));
         assert!(
             subscribers[client].read().is_err(),
             "a message tells of a write that the replica does not have"
         );
-        subscribers[client].set_patience(TIMEOUT);
+        subscribers[client].set_timeout(TIMEOUT);
     }
     // Messages that must not be sent yet may take no more memory than requests that have not run yet.
     let (mut flood, message) = (cluster.client(master), "x".repeat(1 << 20));
@@ -232,7 +231,7 @@ fn messages_published_before_reset_arrive_before_its_reply() {
         let mut messages = 0;
         loop {
             match subscriber.read().expect("an answer") {
-                Reply::Array(words) if words[0].text() == "message" => messages += 1,
+                Reply::Array(args) if args[0].text() == "message" => messages += 1,
                 Reply::Array(_) | Reply::Simple(_) => break,
                 other => panic!("{other}"),
             }
@@ -243,9 +242,9 @@ fn messages_published_before_reset_arrive_before_its_reply() {
     for end in [&["RESET"][..], &["UNSUBSCRIBE", "news"]] {
         let mut client = node.client();
         let mut packet = Vec::new();
-        for words in [&["HELLO", "3"][..], &["SUBSCRIBE", "news"], &["PUBLISH", "news", "own"], end] {
-            write!(packet, "*{}\r\n", words.len()).expect("written");
-            words.iter().for_each(|word| write!(packet, "${}\r\n{word}\r\n", word.len()).expect("written"));
+        for args in [&["HELLO", "3"][..], &["SUBSCRIBE", "news"], &["PUBLISH", "news", "own"], end] {
+            write!(packet, "*{}\r\n", args.len()).expect("written");
+            args.iter().for_each(|word| write!(packet, "${}\r\n{word}\r\n", word.len()).expect("written"));
         }
         client.send_raw(&packet).expect("sent");
         // HELLO's reply, the subscription, the number of receivers, the message, and the end.
@@ -256,8 +255,8 @@ fn messages_published_before_reset_arrive_before_its_reply() {
     let (mut subscriber, mut publisher) = (node.client(), node.client());
     subscriber.call(&["HELLO", "3"]);
     subscriber.call(&["SUBSCRIBE", "news"]);
-    for words in [&["MULTI"][..], &["ECHO", "a"], &["UNSUBSCRIBE", "news"], &["ECHO", "b"]] {
-        subscriber.call(words);
+    for args in [&["MULTI"][..], &["ECHO", "a"], &["UNSUBSCRIBE", "news"], &["ECHO", "b"]] {
+        subscriber.call(args);
     }
     subscriber.send(&["EXEC"]).expect("sent");
     publisher.call(&["PUBLISH", "news", "late"]);

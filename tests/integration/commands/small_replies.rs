@@ -11,8 +11,8 @@ fn start(options: &[&str]) -> (Node, TempDir) {
     (Node::started(BINARY, directory.path(), options), directory)
 }
 
-fn ask(client: &mut Client, words: &str) -> String {
-    client.call(&words.split(' ').collect::<Vec<_>>()).flat()
+fn ask(client: &mut Client, args: &str) -> String {
+    client.call(&args.split(' ').collect::<Vec<_>>()).flat()
 }
 
 #[test]
@@ -47,8 +47,8 @@ fn arguments_are_checked_as_the_newest_servers_check_them() {
 fn an_ltrim_that_keeps_everything_disturbs_a_watcher() {
     let (node, _directory) = start(&[]);
     let mut client = node.client();
-    for words in ["RPUSH l a b", "WATCH l", "LTRIM l 0 -1", "MULTI", "SET k v", "EXEC"] {
-        ask(&mut client, words);
+    for args in ["RPUSH l a b", "WATCH l", "LTRIM l 0 -1", "MULTI", "SET k v", "EXEC"] {
+        ask(&mut client, args);
     }
     assert_eq!(ask(&mut client, "EXISTS k"), "0");
 }
@@ -102,7 +102,7 @@ fn a_clients_own_message_comes_right_after_the_reply_to_its_request() {
     ] {
         let mut client = node.client();
         ask(&mut client, "HELLO 3");
-        let encoded = requests.split("; ").flat_map(|words| encode(&words.split(' ').collect::<Vec<_>>()));
+        let encoded = requests.split("; ").flat_map(|args| encode(&args.split(' ').collect::<Vec<_>>()));
         client.send_raw(&encoded.collect::<Vec<u8>>()).expect("sent");
         let got: Vec<String> = expected.split("; ").map(|_| client.read().expect("a reply").flat()).collect();
         assert_eq!(got.join("; "), expected);

@@ -18,8 +18,8 @@ const SUITE: Suite = crate::suite("streams");
 fn every_blocked_reader_gets_a_new_entry_but_only_one_consumer_of_a_group() {
     assert_same_as_redis(SUITE.binary, |server| {
         let mut other = server.client();
-        for words in ["XADD s 1 f old", "XGROUP CREATE s g $", "XREAD BLOCK 1 STREAMS s $", "SADD set m"] {
-            server.ask(&mut other, words);
+        for args in ["XADD s 1 f old", "XGROUP CREATE s g $", "XREAD BLOCK 1 STREAMS s $", "SADD set m"] {
+            server.ask(&mut other, args);
         }
         let mut readers = [
             "XREAD BLOCK 0 STREAMS s $",
@@ -28,15 +28,15 @@ fn every_blocked_reader_gets_a_new_entry_but_only_one_consumer_of_a_group() {
             "XREADGROUP GROUP g one BLOCK 0 STREAMS s >",
             "XREADGROUP GROUP g two BLOCK 0 STREAMS s >",
         ]
-        .map(|words| server.blocked_client(words));
-        for words in ["MULTI", "XADD s 2 f a", "XADD s 3 f b", "EXEC"] {
-            server.ask(&mut other, words);
+        .map(|args| server.blocked_client(args));
+        for args in ["MULTI", "XADD s 2 f a", "XADD s 3 f b", "EXEC"] {
+            server.ask(&mut other, args);
         }
         (0..4).for_each(|number| server.record_next(&number.to_string(), &mut readers[number]));
         server.ask(&mut other, "XADD s 4 f c");
         server.record_next("4", &mut readers[4]);
-        for words in ["XPENDING s g", "XACK s g 2 3 4", "XPENDING s g"] {
-            server.ask(&mut other, words);
+        for args in ["XPENDING s g", "XACK s g 2 3 4", "XPENDING s g"] {
+            server.ask(&mut other, args);
         }
         // A blocked XREAD ignores a list at its key, and a blocked BLPOP ignores a stream.
         let mut lists = server.blocked_client("BLPOP k 0");
@@ -53,10 +53,10 @@ fn every_blocked_reader_gets_a_new_entry_but_only_one_consumer_of_a_group() {
         server.block(&mut reads, "XREAD BLOCK 0 STREAMS s $");
         server.ask(&mut other, "XADD s 5 f d");
         server.record_next("in RESP3", &mut reads);
-        for words in
+        for args in
             ["MULTI", "XREAD BLOCK 0 STREAMS s $", "EXEC", "XREADGROUP GROUP g one BLOCK 5 STREAMS s >"]
         {
-            server.ask(&mut other, words);
+            server.ask(&mut other, args);
         }
         server.ask(&mut other, "XREADGROUP GROUP g one BLOCK 5 STREAMS s >");
     });
@@ -142,7 +142,7 @@ fn streams_and_their_groups_survive_a_crash() {
     for number in 1..=1000 {
         client.call(&["XADD", "s", &number.to_string(), "number", &number.to_string()]);
     }
-    for words in [
+    for args in [
         "XGROUP CREATE s g 0",
         "XGROUP CREATE s idle 0",
         "XREADGROUP GROUP g one COUNT 300 STREAMS s >",
@@ -160,8 +160,8 @@ fn streams_and_their_groups_survive_a_crash() {
         "XGROUP CREATE s far 0 ENTRIESREAD 9223372036854775807",
         "XREADGROUP GROUP far c COUNT 1 STREAMS s >",
     ] {
-        let reply = client.call(&words.split(' ').collect::<Vec<_>>());
-        assert!(!matches!(reply, Reply::Error(_)), "{words}: {reply}");
+        let reply = client.call(&args.split(' ').collect::<Vec<_>>());
+        assert!(!matches!(reply, Reply::Error(_)), "{args}: {reply}");
     }
     let looks = |node: &Node| {
         let mut client = node.client();
@@ -173,7 +173,7 @@ fn streams_and_their_groups_survive_a_crash() {
             "XADD s IDMP producer message * f v",
             "DEBUG DIGEST",
         ]
-        .map(|words| client.call(&words.split(' ').collect::<Vec<_>>()))
+        .map(|args| client.call(&args.split(' ').collect::<Vec<_>>()))
         .into_iter()
         .map(|reply| without_times(reply).to_string())
         .collect::<Vec<_>>()
@@ -250,7 +250,7 @@ fn no_event_is_lost_or_handled_twice_when_the_master_is_killed() {
         let connect = || {
             let nodes = [master, replica].map(|node| Client::connect(cluster.nodes[node].address()).ok());
             nodes.into_iter().flatten().find_map(|mut client| {
-                client.set_patience(Duration::from_secs(10));
+                client.set_timeout(Duration::from_secs(10));
                 let role = client.try_call(&["ROLE"]).ok()?.array();
                 (role[0].text() == "master").then_some(client)
             })
@@ -267,7 +267,7 @@ fn no_event_is_lost_or_handled_twice_when_the_master_is_killed() {
                             // Read first what this consumer had when its connection broke.
                             let mut from = "0";
                             while !is_over.load(Ordering::SeqCst) {
-                                let words = [
+                                let args = [
                                     "XREADGROUP",
                                     "GROUP",
                                     "g",
@@ -280,7 +280,7 @@ fn no_event_is_lost_or_handled_twice_when_the_master_is_killed() {
                                     key,
                                     from,
                                 ];
-                                let Ok(reply) = client.try_call(&words) else { break };
+                                let Ok(reply) = client.try_call(&args) else { break };
                                 let ids = ids_of(&reply);
                                 if ids.is_empty() {
                                     from = ">";

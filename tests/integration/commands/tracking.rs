@@ -30,14 +30,14 @@ fn compare(options: &'static str, commands: &[(&'static str, &'static str)]) {
     assert_same_as_redis(BINARY, |server| {
         let (mut tracker, mut other) = (server.client(), server.client());
         drop(tracker.call(&["HELLO", "3"]));
-        for words in ["MSET a 1 b 2 ab 3 {x}1 1 {x}2 2", "SADD s m"] {
-            server.ask(&mut other, words);
+        for args in ["MSET a 1 b 2 ab 3 {x}1 1 {x}2 2", "SADD s m"] {
+            server.ask(&mut other, args);
         }
         server.ask(&mut tracker, &format!("CLIENT TRACKING ON{options}"));
-        for (name, words) in commands {
+        for (name, args) in commands {
             let client = if *name == "tracker" { &mut tracker } else { &mut other };
-            client.send(&words.split(' ').collect::<Vec<_>>()).expect("sent");
-            server.answers.push(format!("{name} {words}"));
+            client.send(&args.split(' ').collect::<Vec<_>>()).expect("sent");
+            server.answers.push(format!("{name} {args}"));
             record_until_pong(server, name, client);
             record_until_pong(server, "tracker", &mut tracker);
         }
@@ -117,8 +117,8 @@ fn optin_and_optout_choose_the_tracked_keys() {
                 server.ask(&mut tracker, nonsense);
             }
             server.ask(&mut tracker, "SET a own");
-            for words in ["MULTI", &format!("CLIENT CACHING {choice}"), "GET a", "GET b", "EXEC"] {
-                server.ask(&mut tracker, words);
+            for args in ["MULTI", &format!("CLIENT CACHING {choice}"), "GET a", "GET b", "EXEC"] {
+                server.ask(&mut tracker, args);
             }
             server.ask(&mut other, "MSET a 2 b 2");
             record_until_pong(server, mode, &mut tracker);
@@ -170,13 +170,13 @@ fn bcast_invalidates_by_prefix_and_redirect_notifies_another_client() {
         ] {
             server.ask(&mut tracker, nonsense);
         }
-        for words in [
+        for args in [
             "CLIENT TRACKING ON BCAST PREFIX ab PREFIX a",
             "CLIENT TRACKING ON BCAST PREFIX ab",
             "CLIENT TRACKING ON BCAST PREFIX a",
             "CLIENT TRACKING ON OPTIN",
         ] {
-            server.ask(&mut other, words);
+            server.ask(&mut other, args);
         }
         server.answers.iter_mut().for_each(|answer| answer.truncate(without_advice(answer).len()));
     });

@@ -34,9 +34,9 @@ fn fields(reply: Reply, names: &[&str]) -> String {
 
 fn value(client: &mut Client, key: &[u8], details: Details) -> String {
     let mut ask = |before: &str, after: &[&[u8]]| {
-        let words: Vec<&[u8]> =
+        let args: Vec<&[u8]> =
             before.split(' ').map(str::as_bytes).chain([key]).chain(after.iter().copied()).collect();
-        client.call(&words)
+        client.call(&args)
     };
     let list = |reply| if let Reply::Array(all) = reply { all } else { Vec::new() };
     let bytes = |reply: &Reply| if let Reply::Bulk(bytes) = reply { bytes.clone() } else { Vec::new() };

@@ -77,7 +77,7 @@ fn nothing_is_lost_or_doubled_when_the_import_the_link_a_master_and_the_source_f
     let mut running = start(&cluster);
     running.wait_for("ready:");
     let refusal = cluster.ask(0, &["SET", &cluster.key_served_by(0, "k"), "v"]).flat();
-    assert_eq!(refusal, format!("READONLY this node is being filled from {}", source.address()));
+    assert_eq!(refusal, format!("READONLY this node is importing from {}", source.address()));
     for (master, replica) in cluster.shards(0) {
         call(&source, "CLIENT KILL TYPE replica");
         cluster.wait_caught_up(master, replica);
@@ -181,9 +181,9 @@ fn source_and_target_never_both_take_writes_whenever_the_import_is_stopped() {
         let mut asking = target.client();
         wait_for("the switch to begin", TIMEOUT, || {
             let is_noted = |_| {
-                let state = asking.call(&["HF.FILL", "STATE"]).flat();
+                let state = asking.call(&["HF.IMPORT", "STATE"]).flat();
                 state.contains(" 0 10;")
-                    && (state.contains("filling") || asking.call(&["DBSIZE"]).integer() > 0)
+                    && (state.contains("importing") || asking.call(&["DBSIZE"]).integer() > 0)
             };
             (!(0..2000).any(is_noted)).then(|| running.screen())
         });
@@ -309,11 +309,11 @@ fn a_transaction_that_was_applied_in_part_is_completed_and_not_repeated() {
     let info = call(&source, "INFO replication");
     let field = |name| info.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim();
     let at = |step| format!("{} {} {step} 0", field("master_replid:"), field("master_repl_offset:"));
-    wait_for_answer(&target, "HF.FILL STATE", &at(0));
+    wait_for_answer(&target, "HF.IMPORT STATE", &at(0));
     drop(running);
     source.client().call(&["EVAL", "redis.call('INCR', 'a') redis.call('INCR', 'b')", "0"]);
-    call(&target, &format!("HF.FILL BEGIN killed {}", source.address()));
-    target.client().call(&["HF.FILL", "APPLY", "killed", "0", &at(0), &at(1), "2", "INCR", "a"]);
+    call(&target, &format!("HF.IMPORT BEGIN killed {}", source.address()));
+    target.client().call(&["HF.IMPORT", "APPLY", "killed", "0", &at(0), &at(1), "2", "INCR", "a"]);
     assert_eq!(call(&target, "GET a"), "1");
     let screen = Import::start(&url(&source), &target, &LONG_PAUSE).switch(&target);
     assert!(!screen.contains("begins again") && call(&target, "MGET a b") == "1 1", "{screen}");

@@ -44,7 +44,7 @@ fn each_server_follows_random_commands_with_one_file() {
         wait_for_answer(
             &node,
             "INFO replication",
-            &format!("follower0:ip=127.0.0.1,port={},state=online", follower.port),
+            &format!("psync_replica0:ip=127.0.0.1,port={},state=online", follower.port),
         );
         assert_eq!(call(&node, "WAIT 1 1"), "0");
         // A field that expires must not cost a server that does not know of that the rest of the transaction.
@@ -91,7 +91,7 @@ fn followers_of_a_shard_go_on_after_failovers_without_a_new_file() {
     assert_eq!(assert_same("all shards", &masters(&cluster), &followers, details(peer)), 27);
     assert_eq!(cluster.nodes.iter().map(files_sent).sum::<usize>(), 3, "{}", cluster.logs());
 
-    // A key that has moved is at the other shard's follower, and only there.
+    // A key that has moved is at the other shard's psync replica, and only there.
     let holders = || followers.iter().map(|follower| call(follower, "EXISTS list{0}")).collect::<Vec<_>>();
     let from = holders().iter().position(|count| count == "1").unwrap();
     let (to, slot) = ((from + 1) % 3, slot_of("{0}").to_string());

@@ -139,7 +139,7 @@ fn every_command_of_the_page_works() {
     let monitor = format!("sentinel monitor main 127.0.0.1 {master_port} 1\n");
     std::fs::write(file("sentinel.conf"), monitor).unwrap();
     assert_eq!(call(&replica, "ACL SETUSER mover on >secret ~* +@all"), "OK");
-    let mut sentinel = Node::of_program(
+    let mut sentinel = Node::from_program(
         &peer.command(),
         &directory.join("sentinel"),
         &[&tls[..], &["--tls-port", &sentinel_port, "--sentinel"]].concat(),
@@ -168,7 +168,7 @@ fn every_command_of_the_page_works() {
     assert_eq!(call(&source, "SET new w"), "OK");
     reader.run("REPLICAOF 10.0.0.1");
     wait_for_answer(&source, "MGET k new", "v v");
-    assert!(reader.run("INFO replication").contains("follower0"));
+    assert!(reader.run("INFO replication").contains("psync_replica0"));
     reader.run("--rdb");
     assert_eq!(*reader.used.borrow(), commands().collect());
 }

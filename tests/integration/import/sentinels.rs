@@ -47,7 +47,7 @@ impl Watched {
             let directory = directory(test, format!("sentinel-{index}"));
             let config = directory.join("sentinel.conf");
             std::fs::write(&config, format!("sentinel monitor main 127.0.0.1 {port} 2\n")).unwrap();
-            let mut sentinel = Node::of_program(&peer.command(), &directory, &["--sentinel"]);
+            let mut sentinel = Node::from_program(&peer.command(), &directory, &["--sentinel"]);
             sentinel.set_config(config.to_str().unwrap());
             sentinel.start();
             sentinel
@@ -93,9 +93,9 @@ fn sidekiq_moves_in_as_the_recipe_says_although_both_sides_fail_over() {
     let ports =
         old.sentinels.iter().map(|one| one.port).chain((1..3).map(|at| set.sentinel_address(at).port()));
     let ports = ports.map(|port| port.to_string()).collect::<Vec<_>>().join(" ");
-    let ruby = |words: &[&str], output: &str, errors: &str| {
+    let ruby = |args: &[&str], output: &str, errors: &str| {
         let mut ruby = Command::new("ruby");
-        ruby.args(words).arg(concat!(env!("CARGO_MANIFEST_DIR"), "/clients/sidekiq_moves.rb"));
+        ruby.args(args).arg(concat!(env!("CARGO_MANIFEST_DIR"), "/clients/sidekiq_moves.rb"));
         ruby.env("SENTINELS", &ports).stdin(Stdio::piped());
         let file = |name| File::create(files.join(name)).unwrap();
         Program(ruby.stdout(file(output)).stderr(file(errors)).spawn().unwrap())

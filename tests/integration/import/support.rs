@@ -56,7 +56,7 @@ pub fn server(peer: &Peer, test: &str, options: &[&str]) -> Node {
     let directory = directory(test, peer);
     let config = directory.join("redis.conf");
     std::fs::write(&config, "").expect("the directory can be written");
-    let mut server = Node::of_program(&peer.command(), &directory, &[SOURCE_OPTIONS, options].concat());
+    let mut server = Node::from_program(&peer.command(), &directory, &[SOURCE_OPTIONS, options].concat());
     server.set_config(config.to_str().expect("the path is text"));
     server.start();
     server
@@ -98,14 +98,14 @@ pub fn wait_for_answer(node: &Node, command: &str, part: &str) {
 pub fn play(node: &Node, peer: &Peer, seed: u64, left_out: &[&str]) {
     let mut clients: Vec<Client> = (0..CLIENTS).map(|_| node.client()).collect();
     clients[0].call(&["FUNCTION", "LOAD", "REPLACE", &library()]);
-    for step in Sequence::of_seed(seed, std::slice::from_ref(peer)).steps {
+    for step in Sequence::from_seed(seed, std::slice::from_ref(peer)).steps {
         let (Step::Call { client, .. } | Step::Script { client, .. } | Step::Expire { client, .. }) = step
         else {
             continue;
         };
         let calls = if let Step::Script { calls, .. } = &step { calls.clone() } else { vec![step.request()] };
-        let is_left_out = |words: &Vec<Vec<u8>>| {
-            let text = format!("{} ", shown(words).to_lowercase());
+        let is_left_out = |args: &Vec<Vec<u8>>| {
+            let text = format!("{} ", shown(args).to_lowercase());
             // Redis does not tell its replicas when a BITFIELD that fails has lengthened a string.
             left_out
                 .iter()
@@ -133,7 +133,7 @@ impl Writer {
             redis.call('XADD', KEYS[3], '*', 'n', n) redis.call('PEXPIRE', KEYS[1], 1000000 + n) return n";
         let (is_stopped, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let (stop, count, mut router) = (is_stopped.clone(), acknowledged.clone(), Router::new(ports));
-        router.set_patience(TIMEOUT);
+        router.set_timeout(TIMEOUT);
         let thread = std::thread::spawn(move || {
             for round in (0u64..).take_while(|_| !stop.load(SeqCst)) {
                 let tag = if is_cluster { format!("{{{}}}", round % 9) } else { String::new() };
@@ -147,13 +147,13 @@ impl Writer {
                 count.fetch_add(1, SeqCst);
                 if !is_cluster && round % 8 == 0 {
                     let number = number.to_string();
-                    for words in [
+                    for args in [
                         &["LPUSH", "a", &number][..],
                         &["RPOPLPUSH", "a", "b"],
                         &["SET", "c", &number],
                         &["RENAME", "c", "d"],
                     ] {
-                        router.call(words).ok();
+                        router.call(args).ok();
                     }
                 }
                 std::thread::sleep(Duration::from_millis(1));
@@ -176,11 +176,11 @@ impl Writer {
 }
 
 /// Runs `holdfast import` to its end.
-pub fn import(to: &Node, words: &[&str]) -> Output {
+pub fn import(to: &Node, args: &[&str]) -> Output {
     let mut command = Command::new(BINARY);
     command
         .args(["import", "--to", &to.address().to_string()])
-        .args(words)
+        .args(args)
         .output()
         .expect("holdfast can be started")
 }
@@ -192,12 +192,12 @@ pub struct Import {
 }
 
 impl Import {
-    pub fn start(from: &str, to: &Node, words: &[&str]) -> Self {
+    pub fn start(from: &str, to: &Node, args: &[&str]) -> Self {
         let mut command = Command::new(BINARY);
         Self::of(
             command
                 .args(["import", "--follow", "--from", from, "--to", &to.address().to_string()])
-                .args(words),
+                .args(args),
         )
     }
 
@@ -236,7 +236,7 @@ impl Import {
         });
     }
 
-    /// Asks for the switch until it is made. A lane may be catching up after a failure.
+    /// Asks for the switch until it is made. A stream may be catching up after a failure.
     pub fn switch(mut self, to: &Node) -> String {
         self.wait_for("ready:");
         wait_for("the switch", TIMEOUT, || {

@@ -40,8 +40,8 @@ fn every_rule_fires_in_its_test_and_links_to_its_remedy() {
     if let Some(why) = web::missing(&["promtool"]) {
         return skip_test(why);
     }
-    for (words, file) in [(["test", "rules"], "alerts-test.yml"), (["check", "config"], "prometheus.yml")] {
-        let output = Command::new("promtool").args(words).arg(shipped(file)).output().expect("it starts");
+    for (args, file) in [(["test", "rules"], "alerts-test.yml"), (["check", "config"], "prometheus.yml")] {
+        let output = Command::new("promtool").args(args).arg(shipped(file)).output().expect("it starts");
         assert!(output.status.success(), "{}", text_of(&output));
     }
 }
@@ -56,10 +56,10 @@ fn metrics_in(text: &str) -> BTreeSet<&str> {
 
 /// Rules, board and documents name only metrics that nodes have, and each panel has something to draw.
 fn assert_all_queries_find_something(prometheus: &Prometheus) {
-    let texts = [read("alerts.yml"), read("grafana.json"), read("../../docs/watching.md")].concat();
+    let texts = [read("alerts.yml"), read("grafana.json"), read("../../docs/monitoring.md")].concat();
     let mut queries: Vec<String> =
         metrics_in(&texts).into_iter().filter(|name| *name != "redis_exporter").map(str::to_owned).collect();
-    // A member that is alone would set off alarms, so Prometheus does not watch it.
+    // A member that is alone would set off alerts, so Prometheus does not watch it.
     let (mut member, port) =
         (Node::new(SUITE.binary, &folder("member"), &["--replica-set", "main"]), free_port());
     member.add_options(&["--metrics-port", &port.to_string()]);
@@ -68,9 +68,9 @@ fn assert_all_queries_find_something(prometheus: &Prometheus) {
         queries.retain(|query| query != name);
         wait_for(name, TIMEOUT, || Some(web::get(port, "/metrics").1).filter(|text| !text.contains(name)));
     }
-    let board: Value = serde_json::from_str(&read("grafana.json")).expect("the board is JSON");
+    let leaderboard: Value = serde_json::from_str(&read("grafana.json")).expect("the board is JSON");
     let targets =
-        board["panels"].as_array().into_iter().flatten().flat_map(|panel| panel["targets"].as_array());
+        leaderboard["panels"].as_array().into_iter().flatten().flat_map(|panel| panel["targets"].as_array());
     queries.extend(targets.flatten().map(|target| {
         let query = target["expr"].as_str().expect("a panel has a query");
         query.replace("job=\"$job\"", "job=~\"holdfast.*\"").replace("$__rate_interval", "5m")
@@ -82,8 +82,8 @@ fn assert_all_queries_find_something(prometheus: &Prometheus) {
     }
 }
 
-/// `JOB ALARM` for each alarm that this query finds.
-fn alarms(prometheus: &Prometheus, query: &str) -> BTreeSet<String> {
+/// `JOB ALERT` for each alert that this query finds.
+fn alerts(prometheus: &Prometheus, query: &str) -> BTreeSet<String> {
     let named = |labels: Value| {
         let label = |name: &str| labels[name].as_str().unwrap_or_default().to_owned();
         format!("{} {}", label("job").replace("holdfast-", ""), label("alertname").replace("Holdfast", ""))
@@ -107,7 +107,7 @@ impl Drop for Thaw<'_> {
 /// Each incident has a cluster or a node of its own, so that all can happen at once.
 #[test]
 #[ignore = "takes long: .ci/long runs it"]
-fn each_incident_gives_its_alarm_and_no_other() {
+fn each_incident_gives_its_alert_and_no_other() {
     if let Some(why) = web::missing(&["prometheus", "losetup"]) {
         return skip_test(why);
     }
@@ -197,16 +197,16 @@ fn each_incident_gives_its_alarm_and_no_other() {
     .map(str::to_owned)
     .into();
     let mut seen = BTreeSet::new();
-    wait_for("the alarms", 2 * TIMEOUT, || {
+    wait_for("the alerts", 2 * TIMEOUT, || {
         std::thread::sleep(Duration::from_secs(1));
         writer.call(&["INCR", "counter"]).expect("the cluster without an incident serves");
-        let firing = alarms(&prometheus, "ALERTS{alertstate=\"firing\"}");
-        assert!(firing.is_subset(&wanted), "false alarms: {:?}", firing.difference(&wanted));
-        for alarm in firing.iter().filter(|alarm| seen.insert((*alarm).clone())) {
-            println!("{alarm} after {:.0?}", began.elapsed());
+        let firing = alerts(&prometheus, "ALERTS{alertstate=\"firing\"}");
+        assert!(firing.is_subset(&wanted), "false alerts: {:?}", firing.difference(&wanted));
+        for alert in firing.iter().filter(|alert| seen.insert((*alert).clone())) {
+            println!("{alert} after {:.0?}", began.elapsed());
         }
         // No other one is on its way either. This machine's disk may really be slow.
-        let all = alarms(&prometheus, "ALERTS{alertname!=\"HoldfastDiskSlow\"}");
+        let all = alerts(&prometheus, "ALERTS{alertname!=\"HoldfastDiskSlow\"}");
         (firing != wanted || all != wanted).then(|| format!("{firing:?} fire, of {all:?}"))
     });
     assert_all_queries_find_something(&prometheus);

@@ -91,7 +91,7 @@ fn the_page_asks_without_a_command_and_sees_what_holds_clients_up() {
     assert!(client.call(&["CONFIG", "RESETSTAT"]).is_ok());
     wait_for_state("\"verdict\":\"OK\"");
     assert!(!client.call(&["INFO", "commandstats"]).text().contains("cmdstat_info"));
-    client.set_patience(TIMEOUT);
+    client.set_timeout(TIMEOUT);
     client.send(&["EVAL", "while true do end", "0"]).expect("it is sent");
     wait_for_state("BUSY: a script has run");
     // If this gets the script's own worker, the script ends at its limit.

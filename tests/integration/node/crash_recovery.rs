@@ -26,15 +26,15 @@ impl Writer {
         let Ok(mut client) = Client::connect(port) else { return 0 };
         let mut acknowledged = 0;
         while !stop.load(Ordering::Relaxed) {
-            let words = random_command(&mut rng, prefix);
-            match client.try_call(&words) {
+            let args = random_command(&mut rng, prefix);
+            match client.try_call(&args) {
                 Ok(reply) => {
-                    assert!(!matches!(reply, Reply::Error(_)), "{words:?}: {reply}");
-                    self.model.apply(&words);
+                    assert!(!matches!(reply, Reply::Error(_)), "{args:?}: {reply}");
+                    self.model.apply(&args);
                     acknowledged += 1;
                 }
                 Err(_) => {
-                    self.open = Some(words);
+                    self.open = Some(args);
                     break;
                 }
             }
@@ -46,10 +46,10 @@ impl Writer {
     /// model holds the same.
     fn check(&mut self, client: &mut Client, prefix: &str, round: usize) {
         let found = Model::read(client, prefix);
-        if let Some(words) = self.open.take()
+        if let Some(args) = self.open.take()
             && found != self.model
         {
-            self.model.apply(&words);
+            self.model.apply(&args);
         }
         let difference = found.difference(&self.model);
         assert!(difference.is_empty(), "round {round}, after kill -9: {difference:#?}");
@@ -96,11 +96,11 @@ fn kill_rounds(options: &[&str], rounds: usize) {
 }
 
 #[test]
-fn a_damaged_byte_near_the_logs_end_deletes_no_sound_record() {
+fn a_damaged_byte_near_the_logs_end_deletes_no_valid_record() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mut node = Node::started(BINARY, directory.path(), &["--appendfsync", "no"]);
     let mut client = node.client();
-    // Nothing is synced, so that all of the log is above the durable mark.
+    // Nothing is synced, so that all of the log is above the durable watermark.
     (0..101).for_each(|number| assert!(client.call(&["SET", &format!("key:{number}"), "value"]).is_ok()));
     node.kill();
     let segment = directory.path().join("wal/00000000000000000000.wal");
@@ -117,10 +117,10 @@ fn a_damaged_byte_near_the_logs_end_deletes_no_sound_record() {
             String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
         )
     };
-    let (is_sound, text) = tool(&["wal", "verify"]);
-    assert!(!is_sound && text.contains("damage at offset"), "{text}");
+    let (is_valid, text) = tool(&["wal", "verify"]);
+    assert!(!is_valid && text.contains("damage at offset"), "{text}");
     node.spawn();
-    assert!(!node.wait().success(), "the node starts without 63 sound records");
+    assert!(!node.wait().success(), "the node starts without 63 valid records");
     assert!(node.log().contains("holdfast salvage"), "{}", node.log());
     assert!(std::fs::read(&segment).expect("it is there") == bytes, "nothing was changed");
     let (is_done, text) = tool(&["salvage", "--accept-loss"]);

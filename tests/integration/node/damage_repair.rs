@@ -247,7 +247,7 @@ fn a_replica_that_needs_a_damaged_part_of_its_masters_log_gets_a_full_copy() {
     shard.cluster.kill9(replica);
     // The master has the only copy of what the replica lacks.
     let mut client = shard.cluster.client(master);
-    client.set_patience(LONG);
+    client.set_timeout(LONG);
     let key = shard.keys[0].clone();
     for _ in 0..300 {
         assert!(client.call(&["SET", &key, &value(&key)]).is_ok());
@@ -332,7 +332,7 @@ fn salvage_of_a_lone_node_keeps_undamaged_keys_and_names_the_lost_ones() {
     kill_during_salvage(&directory, "images", "");
     kill_during_salvage(&directory, "set-aside", "damaged-log");
     let (is_done, output) = output_of(salvage(&directory, &["--accept-loss"]));
-    assert!(is_done || output.contains("is sound"), "{output}");
+    assert!(is_done || output.contains("is valid"), "{output}");
 
     cluster.restart(0);
     cluster.wait_until("it to serve", LONG, || {
@@ -381,8 +381,8 @@ fn damage_that_a_checkpoint_covers_does_not_keep_a_lone_node_from_starting() {
         verify.args(["wal", "verify"]).arg(&directory);
         output_of(verify)
     };
-    let (is_sound, output) = verify();
-    assert!(!is_sound && output.contains("nothing is lost"), "{output}");
+    let (is_valid, output) = verify();
+    assert!(!is_valid && output.contains("nothing is lost"), "{output}");
     let (is_done, output) = output_of(salvage(&directory, &[]));
     assert!(is_done && output.contains("Nothing is lost") && output.contains("Start the node"), "{output}");
     node.start();
@@ -392,8 +392,8 @@ fn damage_that_a_checkpoint_covers_does_not_keep_a_lone_node_from_starting() {
     for key in &keys {
         assert_eq!(client.call(&["GET", key]).text(), value(key), "{key}");
     }
-    let (is_sound, output) = verify();
-    assert!(is_sound, "{output}");
+    let (is_valid, output) = verify();
+    assert!(is_valid, "{output}");
 }
 
 fn write_keys(node: &Node, numbers: std::ops::Range<usize>) {
@@ -449,18 +449,18 @@ fn salvage_rebuilds_a_damaged_image_from_the_log() {
 fn the_keys_of_a_master_that_has_lost_its_metadata_are_imported() {
     let mut cluster = ClusterUnderTest::lone_nodes(SUITE, "no-metadata", 3, OPTIONS);
     let addresses = cluster.addresses();
-    let holdfast = |words: &[&str]| {
+    let holdfast = |args: &[&str]| {
         let mut command = Command::new(SUITE.binary);
-        command.args(words);
+        command.args(args);
         let (is_done, output) = output_of(command);
         assert!(is_done, "{output}");
     };
     holdfast(&["cluster", "create", "--replicas", "0", &addresses[0], &addresses[1], &addresses[2]]);
     let lost = cluster.master_of_slot(0, 0);
     let (living, key, id) = ((lost + 1) % 3, cluster.key_served_by(lost, "kept"), cluster.id(lost));
-    let succeeds = |cluster: &ClusterUnderTest, node, words: &[&str]| {
-        cluster.wait_until(&words.join(" "), LONG, || {
-            Some(cluster.ask(node, words)).filter(|reply| !reply.is_ok()).map(|reply| reply.to_string())
+    let succeeds = |cluster: &ClusterUnderTest, node, args: &[&str]| {
+        cluster.wait_until(&args.join(" "), LONG, || {
+            Some(cluster.ask(node, args)).filter(|reply| !reply.is_ok()).map(|reply| reply.to_string())
         });
     };
     succeeds(&cluster, lost, &["SET", &key, "v"]);

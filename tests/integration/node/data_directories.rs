@@ -159,8 +159,8 @@ fn a_master_that_was_started_on_an_older_directory_leads_again_with_the_newer_on
     };
     let start_on = |cluster: &mut ClusterUnderTest, other: &Path| {
         cluster.kill9(0);
-        let aside = other.with_extension("aside");
-        for (from, to) in [(&*directory, &*aside), (other, &*directory), (&*aside, other)] {
+        let quarantined = other.with_extension("aside");
+        for (from, to) in [(&*directory, &*quarantined), (other, &*directory), (&*quarantined, other)] {
             std::fs::rename(from, to).unwrap();
         }
         cluster.restart(0);
@@ -282,13 +282,13 @@ fn the_last_copy_of_slots_is_not_removed_by_a_command_and_a_lost_node_that_is_ba
     let (master_id, replica_id) = (cluster.id(master), cluster.id(replica));
     let slot = slot_of(&key).to_string();
     cluster.kill9(master);
-    for (node, words) in [
+    for (node, args) in [
         (replica, &["CLUSTER", "RESET"][..]),
         (witness, &["CLUSTER", "FORGET", &replica_id]),
         (witness, &["CLUSTER", "DELSLOTS", &slot]),
     ] {
-        let reply = cluster.ask(node, words);
-        assert!(reply.is_error_code("ERR"), "{words:?}: {reply}");
+        let reply = cluster.ask(node, args);
+        assert!(reply.is_error_code("ERR"), "{args:?}: {reply}");
     }
     cluster.wait_until("the replica to lead", TIMEOUT, || {
         let value = cluster.ask(replica, &["GET", &key]).flat();
@@ -320,7 +320,7 @@ fn the_last_copy_of_slots_is_not_removed_by_a_command_and_a_lost_node_that_is_ba
     }
     cluster.restart(replica);
     let kept = cluster.nodes[replica].directory().join("set-aside/node");
-    cluster.wait_until("the node to set its data aside", TIMEOUT, || {
+    cluster.wait_until("the node to quarantine its data", TIMEOUT, || {
         let is_empty = cluster.ask(replica, &["DBSIZE"]).flat() == "0";
         (!kept.join("wal").exists() || !is_empty).then(|| "not yet".into())
     });

@@ -23,13 +23,13 @@ fn the_limits_of_small_sets_can_be_configured() {
     let node = Node::started(BINARY, directory.path(), &["--set-max-listpack-entries", "2"]);
     let mut client = node.client();
     assert!(client.call(&["CONFIG", "SET", "set-max-listpack-value", "3"]).is_ok());
-    for (words, encoding) in [
+    for (args, encoding) in [
         (&["SADD", "small", "a", "b"][..], "listpack"),
         (&["SADD", "many", "a", "b", "c"], "hashtable"),
         (&["SADD", "long", "abcd"], "hashtable"),
     ] {
-        client.call(words);
-        assert_eq!(client.call(&["OBJECT", "ENCODING", words[1]]).text(), encoding, "{words:?}");
+        client.call(args);
+        assert_eq!(client.call(&["OBJECT", "ENCODING", args[1]]).text(), encoding, "{args:?}");
     }
 }
 
@@ -387,8 +387,8 @@ fn restore_sets_how_often_and_when_a_key_was_used() {
     client.call(&["SET", "key", "value"]);
     let Reply::Bulk(payload) = client.call(&["DUMP", "key"]) else { panic!("the key exists") };
     let mut restore = |key: &str, option: &str, number: &str| {
-        let words = [&b"RESTORE"[..], key.as_bytes(), b"0", &payload, option.as_bytes(), number.as_bytes()];
-        assert!(client.call(&words).is_ok());
+        let args = [&b"RESTORE"[..], key.as_bytes(), b"0", &payload, option.as_bytes(), number.as_bytes()];
+        assert!(client.call(&args).is_ok());
         client.call(&["OBJECT", option, key]).integer()
     };
     // It falls by 1 when a minute ends.
@@ -406,7 +406,7 @@ fn called_by_a_link_with_the_name_holdfast_server_the_program_is_a_node() {
     std::os::unix::fs::symlink(BINARY, &link).unwrap();
     // With a password among its options the program starts itself again, and has to keep its name.
     let options = ["--requirepass", "a password"];
-    let mut node = Node::of_program(&[link.to_str().unwrap()], &directory.path().join("data"), &options);
+    let mut node = Node::from_program(&[link.to_str().unwrap()], &directory.path().join("data"), &options);
     node.start();
     let mut client = node.client();
     assert!(client.call(&["AUTH", "a password"]).is_ok());

@@ -14,13 +14,13 @@ use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 use crate::BINARY;
 
-fn holdfast(words: &[&str]) -> Output {
-    Command::new(BINARY).args(words).output().expect("the tool can be started")
+fn holdfast(args: &[&str]) -> Output {
+    Command::new(BINARY).args(args).output().expect("the tool can be started")
 }
 
-fn assert_succeeds(words: &[&str]) -> String {
-    let output = holdfast(words);
-    assert!(output.status.success(), "holdfast {}: {}", words.join(" "), text_of(&output));
+fn assert_succeeds(args: &[&str]) -> String {
+    let output = holdfast(args);
+    assert!(output.status.success(), "holdfast {}: {}", args.join(" "), text_of(&output));
     text_of(&output)
 }
 
@@ -100,9 +100,9 @@ fn up_starts_a_cluster_and_starts_it_again_with_its_data() {
     assert!(up.wait().expect("up ends").success());
     for port in first_port..first_port + 6 {
         let pid = std::fs::read_to_string(format!("{dir}/{port}/node.pid")).expect("up writes it");
-        let words = std::fs::read(format!("/proc/{pid}/cmdline")).expect("the node runs");
+        let args = std::fs::read(format!("/proc/{pid}/cmdline")).expect("the node runs");
         assert!(
-            !String::from_utf8_lossy(&words).contains("geheim"),
+            !String::from_utf8_lossy(&args).contains("geheim"),
             "every user of the machine sees the password"
         );
         let mut client = Client::connect(port).expect("the node answers");

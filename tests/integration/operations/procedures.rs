@@ -30,9 +30,9 @@ impl Drop for Server {
     }
 }
 
-fn start(program: &str, words: &[&str]) -> Server {
+fn start(program: &str, args: &[&str]) -> Server {
     let mut command = Command::new(program);
-    Server(command.args(words).stdout(Stdio::null()).spawn().expect("the server can be started"))
+    Server(command.args(args).stdout(Stdio::null()).spawn().expect("the server can be started"))
 }
 
 fn client(port: u16) -> Client {
@@ -43,8 +43,8 @@ fn client(port: u16) -> Client {
     Client::connect(port).expect("it has just answered")
 }
 
-fn holdfast(words: &[&str]) -> Output {
-    Command::new(SUITE.binary).args(words).output().expect("the tool can be started")
+fn holdfast(args: &[&str]) -> Output {
+    Command::new(SUITE.binary).args(args).output().expect("the tool can be started")
 }
 
 fn flip(path: &Path, offset: u64) {
@@ -69,7 +69,7 @@ fn a_node_does_not_start_beside_a_redis_dump_and_import_copies_its_keys() {
     let port = free_ports(2);
     let redis = start("redis-server", &["--port", &port.to_string(), "--dir", dir, "--save", ""]);
     let mut old = client(port);
-    for words in [
+    for args in [
         &["SET", "old:text", "x\r\ny"][..],
         &["SET", "old:soon", "gone", "PX", "3600000"],
         &["HSET", "old:hash", "a", "1", "b", "2"],
@@ -78,7 +78,7 @@ fn a_node_does_not_start_beside_a_redis_dump_and_import_copies_its_keys() {
         &["ZADD", "old:scores", "1.5", "m", "-inf", "n"],
         &["XADD", "old:stream", "*", "a", "b"],
     ] {
-        old.call(words);
+        old.call(args);
     }
     assert!(old.call(&["SAVE"]).is_ok());
     // Start holdfast on Redis's directory, as if only the binary had been replaced.
@@ -99,12 +99,12 @@ fn a_node_does_not_start_beside_a_redis_dump_and_import_copies_its_keys() {
     let text = text_of(&output);
     assert!(text.contains("7 keys copied") && output.status.success(), "{text}");
     let mut new = connect(&cluster.addresses());
-    let mut ask = |words: &[&str]| -> String {
-        let mut command = redis::cmd(words[0]);
-        let value: redis::Value = command.arg(&words[1..]).query(&mut new).expect("the cluster answers");
+    let mut ask = |args: &[&str]| -> String {
+        let mut command = redis::cmd(args[0]);
+        let value: redis::Value = command.arg(&args[1..]).query(&mut new).expect("the cluster answers");
         format!("{value:?}")
     };
-    for words in [
+    for args in [
         &["GET", "old:text"][..],
         &["HGETALL", "old:hash"],
         &["LRANGE", "old:list", "0", "-1"],
@@ -113,8 +113,8 @@ fn a_node_does_not_start_beside_a_redis_dump_and_import_copies_its_keys() {
     ] {
         let mut old =
             redis::Client::open(format!("redis://127.0.0.1:{port}/")).unwrap().get_connection().unwrap();
-        let value: redis::Value = redis::cmd(words[0]).arg(&words[1..]).query(&mut old).unwrap();
-        assert_eq!(ask(words), format!("{value:?}"), "{words:?}");
+        let value: redis::Value = redis::cmd(args[0]).arg(&args[1..]).query(&mut old).unwrap();
+        assert_eq!(ask(args), format!("{value:?}"), "{args:?}");
     }
     assert!(ask(&["PTTL", "old:soon"]).contains("35"), "the time to live was not copied");
     let again = text_of(&holdfast(&["import", "--from", &format!("127.0.0.1:{port}"), "--to", &to]));
@@ -137,14 +137,14 @@ fn a_node_does_not_start_beside_a_redis_dump_and_import_copies_its_keys() {
 fn import_copies_a_partitioned_sorted_set_and_the_keys_beside_it() {
     let cluster = CLUSTERS.lend();
     let (master, _) = cluster.shards(0)[0];
-    let (board, text) = (cluster.key_served_by(master, "board"), cluster.key_served_by(master, "text"));
-    for words in [
-        &["HF.ZPARTITION", &board][..],
-        &["ZADD", &board, "1", "ann", "2", "bob", "3", "eve"],
+    let (leaderboard, text) = (cluster.key_served_by(master, "board"), cluster.key_served_by(master, "text"));
+    for args in [
+        &["HF.ZPARTITION", &leaderboard][..],
+        &["ZADD", &leaderboard, "1", "ann", "2", "bob", "3", "eve"],
         &["SET", &text, "beside"],
     ] {
-        let reply = cluster.ask(master, words);
-        assert!(reply.is_ok() || reply.flat() == "3", "{words:?}: {reply}");
+        let reply = cluster.ask(master, args);
+        assert!(reply.is_ok() || reply.flat() == "3", "{args:?}: {reply}");
     }
     let directory = tempfile::tempdir().expect("a temporary directory");
     let port = free_ports(1);
@@ -154,8 +154,8 @@ fn import_copies_a_partitioned_sorted_set_and_the_keys_beside_it() {
     let output = holdfast(&["import", "--from", &cluster.addresses()[master], "--to", &address]);
     assert!(output.status.success(), "{}", text_of(&output));
     assert_eq!(alone.call(&["GET", &text]).text(), "beside");
-    assert_eq!(alone.call(&["ZCARD", &board]).flat(), "3");
-    assert_eq!(alone.call(&["ZSCORE", &board, "bob"]).text(), "2");
+    assert_eq!(alone.call(&["ZCARD", &leaderboard]).flat(), "3");
+    assert_eq!(alone.call(&["ZSCORE", &leaderboard, "bob"]).text(), "2");
 }
 
 /// The target takes no argument longer than a megabyte, so that longer values come in pieces.
@@ -177,21 +177,21 @@ fn import_copies_long_keys_in_pieces_and_changes_nothing_when_some_are_missing()
         let elements: Vec<String> = (first..first + 1000)
             .map(|number| format!("{:08x}", number.wrapping_mul(2_654_435_761)))
             .collect();
-        let words: Vec<&str> =
+        let args: Vec<&str> =
             ["RPUSH", "long"].into_iter().chain(elements.iter().map(String::as_str)).collect();
-        assert_eq!(from.call(&words).integer(), i64::from(first) + 1000);
+        assert_eq!(from.call(&args).integer(), i64::from(first) + 1000);
     }
     let text = "long text ".repeat(250_000);
     assert!(from.call(&["SET", "text", &text, "PX", "3600000"]).is_ok());
     assert_eq!(from.call(&["HSET", "wide", "field", &text]).integer(), 1);
     assert!(to.call(&["SET", "long", "old"]).is_ok());
     let addresses = [port, port + 1].map(|port| format!("127.0.0.1:{port}"));
-    let words = ["import", "--from", &addresses[0], "--to", &addresses[1], "--replace"];
+    let args = ["import", "--from", &addresses[0], "--to", &addresses[1], "--replace"];
 
     let begin = |to: &mut Client| {
         let mut import = Command::new(SUITE.binary);
         let import =
-            import.args(words).args(["--pattern", "long"]).stdout(Stdio::piped()).stderr(Stdio::piped());
+            import.args(args).args(["--pattern", "long"]).stdout(Stdio::piped()).stderr(Stdio::piped());
         let import = import.spawn().expect("the tool can be started");
         wait_for("the first pieces", TIMEOUT, || {
             to.call(&["KEYS", "long:*"]).flat().is_empty().then(|| "there are none".to_owned())
@@ -212,11 +212,11 @@ fn import_copies_long_keys_in_pieces_and_changes_nothing_when_some_are_missing()
         .map(|name| cluster_view::info_number(port + 1, name).expect("a number"));
     let limit = (used[0] + used[1] + 3_000_000).to_string();
     let set = |to: &mut Client, limit: &str| {
-        let words = ["CONFIG", "SET", "maxmemory-policy", "volatile-lru", "maxmemory", limit];
-        assert!(to.call(&words).is_ok());
+        let args = ["CONFIG", "SET", "maxmemory-policy", "volatile-lru", "maxmemory", limit];
+        assert!(to.call(&args).is_ok());
     };
     set(&mut to, &limit);
-    let output = holdfast(&[&words[..], &["--pattern", "long"]].concat());
+    let output = holdfast(&[&args[..], &["--pattern", "long"]].concat());
     assert!(
         !output.status.success() && text_of(&output).contains("removed the first"),
         "{}",
@@ -233,7 +233,7 @@ fn import_copies_long_keys_in_pieces_and_changes_nothing_when_some_are_missing()
     let left = to.call(&["KEYS", "long:*"]).flat();
     assert!((1..=3_600_000).contains(&to.call(&["PTTL", &left]).integer()), "{left} stays for ever");
 
-    let output = text_of(&holdfast(&words));
+    let output = text_of(&holdfast(&args));
     assert!(output.contains("2 keys copied") && output.contains("proto-max-bulk-len"), "{output}");
     assert_eq!(to.call(&["LLEN", "long"]).integer(), i64::from(ELEMENTS));
     for index in ["0", "499999", "-1"] {
@@ -254,9 +254,9 @@ fn partitioned_set(cluster: &ClusterUnderTest, master: usize) -> String {
     assert!(cluster.ask(master, &["HF.ZPARTITION", &name]).is_ok());
     let pairs: Vec<String> =
         (0..MEMBERS).flat_map(|number| [number.to_string(), format!("m{number}")]).collect();
-    let words: Vec<&str> =
+    let args: Vec<&str> =
         ["ZADD", name.as_str()].into_iter().chain(pairs.iter().map(String::as_str)).collect();
-    assert_eq!(cluster.ask(master, &words), Reply::Integer(MEMBERS));
+    assert_eq!(cluster.ask(master, &args), Reply::Integer(MEMBERS));
     name
 }
 
@@ -507,8 +507,8 @@ fn the_documented_commands_solve_a_series_of_incidents() {
     let check = || run("redis-cli --cluster check", &[("HOST:PORT", &addresses[master])]).1;
     wait_for_text("[ERR] Not all 16384 slots are covered by nodes.", &check);
     let free = free_slots(&cluster, master);
-    let words = ["CLUSTER", "ADDSLOTSRANGE", &free.0.to_string(), &free.1.to_string()];
-    assert!(cluster.ask(master, &words).is_ok());
+    let args = ["CLUSTER", "ADDSLOTSRANGE", &free.0.to_string(), &free.1.to_string()];
+    assert!(cluster.ask(master, &args).is_ok());
     wait_for_text("[OK] All 16384 slots covered.", &check);
     wait_for_text("cluster_state:ok", &|| why_down(other));
     assert_eq!(cluster.ask(master, &["GET", &keys[0]]).text().len(), 8000);

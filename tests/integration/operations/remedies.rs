@@ -44,8 +44,8 @@ fn ask(node: &Node, command: &str) -> String {
     node.client().call(&command.split(' ').collect::<Vec<_>>()).flat()
 }
 
-fn holdfast(words: &[&str]) -> String {
-    text_of(&Command::new(SUITE.binary).args(words).output().expect("the tool starts"))
+fn holdfast(args: &[&str]) -> String {
+    text_of(&Command::new(SUITE.binary).args(args).output().expect("the tool starts"))
 }
 
 fn status(node: &Node) -> String {

@@ -39,8 +39,8 @@ impl Supervisor {
     }
 
     /// Whether the node reports this within this time.
-    fn is_notified(&self, what: &str, patience: Duration) -> bool {
-        let deadline = Instant::now() + patience;
+    fn is_notified(&self, what: &str, timeout: Duration) -> bool {
+        let deadline = Instant::now() + timeout;
         let mut buffer = [0; 4096];
         loop {
             let left = deadline.saturating_duration_since(Instant::now());

@@ -128,7 +128,7 @@ fn a_member_that_is_cut_off_closes_its_port_and_its_clients_are_given_nothing() 
     assert_eq!(web::get(metrics, "/readyz").0, 503);
     dialogue(&mut set.client(0), &[("ROLE", "slave"), ("GET k", "MASTERDOWN"), ("KEYS *", "MASTERDOWN")]);
     assert!(say(&mut set.client(0), "INFO replication").contains("role:slave"));
-    operator.set_patience(TIMEOUT);
+    operator.set_timeout(TIMEOUT);
     let refusal = operator.read().unwrap();
     assert!(refusal.is_error_code("MASTERDOWN"), "{refusal}");
 

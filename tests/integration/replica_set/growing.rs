@@ -17,9 +17,9 @@ fn call(client: &mut Client, command: &str) -> String {
     client.call(&command.split(' ').collect::<Vec<_>>()).flat()
 }
 
-fn holdfast(words: &[&str]) -> String {
-    let output = Command::new(SUITE.binary).args(words).output().expect("holdfast can be started");
-    assert!(output.status.success(), "{words:?}: {}", text_of(&output));
+fn holdfast(args: &[&str]) -> String {
+    let output = Command::new(SUITE.binary).args(args).output().expect("holdfast can be started");
+    assert!(output.status.success(), "{args:?}: {}", text_of(&output));
     text_of(&output)
 }
 
@@ -90,7 +90,7 @@ fn a_lone_node_grows_with_all_that_it_has_and_can_then_be_killed() {
     assert!(token(&mut client, "{lock}new") > old_token);
 
     // One archive has what the lone node and both masters have written.
-    holdfast(&["mark", "grown", "--node", &set.addresses()[master]]);
+    holdfast(&["restore-point", "grown", "--node", &set.addresses()[master]]);
     let restored = set.directory().join("restored");
     holdfast(&["restore", "--archive", &archive, "--until", "grown", "--dir", &restored.to_string_lossy()]);
     let restored = Node::started(SUITE.binary, &restored, &[]);

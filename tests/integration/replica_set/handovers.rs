@@ -143,9 +143,9 @@ fn busy_clients_get_no_error_miss_no_message_and_run_nothing_twice() {
     let listen = |mut client: Client| {
         let (mut heard, mut ends) = ([0; 3], 0);
         while ends < 3 {
-            let words: Vec<String> = client.read().unwrap().array().iter().map(Reply::flat).collect();
-            let channel: usize = words[1][1..].parse().unwrap();
-            match (&*words[0], &*words[2]) {
+            let args: Vec<String> = client.read().unwrap().array().iter().map(Reply::flat).collect();
+            let channel: usize = args[1][1..].parse().unwrap();
+            match (&*args[0], &*args[2]) {
                 ("subscribe", _) => {}
                 (_, "end") => ends += 1,
                 (_, number) => {

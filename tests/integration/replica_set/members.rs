@@ -45,8 +45,8 @@ fn status_when_well(set: &ClusterUnderTest, index: usize) -> String {
 fn write(set: &ClusterUnderTest, index: usize, round: usize) {
     set.wait_until("a write", TIMEOUT, || {
         let mut client = set.client(index);
-        let words = ["MSET", &format!("a{round}"), "1", &format!("b{round}"), "1"];
-        let reply = client.try_call(&["SELECT", "5"]).and_then(|_| client.try_call(&words));
+        let args = ["MSET", &format!("a{round}"), "1", &format!("b{round}"), "1"];
+        let reply = client.try_call(&["SELECT", "5"]).and_then(|_| client.try_call(&args));
         (!reply.as_ref().is_ok_and(|reply| reply.is_ok())).then(|| format!("{reply:?}"))
     });
 }
@@ -308,8 +308,7 @@ fn up_starts_a_replica_set_that_comes_back_with_its_data() {
     local.first_port = free_ports(9);
     let (dir, port) = (&local.dir, local.first_port);
     let up = |option: &str| tool(&format!("up{option} --detach --dir {dir} --port {port}"));
-    let ask =
-        |port: u16, words: &[&str]| holdfast_harness::client::Client::connect(port).unwrap().call(words);
+    let ask = |port: u16, args: &[&str]| holdfast_harness::client::Client::connect(port).unwrap().call(args);
     assert_has(&up(" --replica-set a,b").unwrap_err(), &["letters, digits"]);
     for (option, why) in [("--witness yes", "for every node"), ("--replica-set main", "put it before --")] {
         assert_has(&tool(&format!("up --detach --dir {dir} --port {port} -- {option}")).unwrap_err(), &[why]);

@@ -134,7 +134,7 @@ fn a_client_that_does_not_read_holds_up_no_other(set: &ReplicaSet) {
 }
 
 #[test]
-fn tls_certificates_rights_and_the_clients_address_reach_the_master() {
+fn tls_certificates_permissions_and_the_clients_address_reach_the_master() {
     let files = tempfile::tempdir().unwrap();
     make_certificates(files.path());
     let path = |name: &str| files.path().join(name).display().to_string();
@@ -155,8 +155,8 @@ fn tls_certificates_rights_and_the_clients_address_reach_the_master() {
         cli.arg(set.service_address(1).port().to_string()).current_dir(files.path());
         cli
     };
-    let ask = |words: &[&str]| {
-        text_of(&cli().args(words).output().expect("redis-cli is installed")).trim().to_owned()
+    let ask = |args: &[&str]| {
+        text_of(&cli().args(args).output().expect("redis-cli is installed")).trim().to_owned()
     };
     assert_eq!((ask(&["ACL", "WHOAMI"]), ask(&["SET", "own:1", "v"])), ("client".into(), "OK".into()));
     assert!(ask(&["SET", "other", "v"]).starts_with("NOPERM"));

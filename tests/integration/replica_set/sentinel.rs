@@ -23,7 +23,7 @@ pub fn sentinel(set: &ReplicaSet, index: usize) -> Client {
     found.expect("it was waited for")
 }
 
-fn words(address: SocketAddr) -> String {
+fn args(address: SocketAddr) -> String {
     format!("{} {}", address.ip(), address.port())
 }
 
@@ -63,14 +63,14 @@ fn every_member_answers_as_a_sentinel_through_a_handover_and_an_election() {
     let mut asking = sentinel(&set, 1);
     assert!(asking.call(&["SENTINEL", "FAILOVER", NAME]).is_ok());
     let named = asking.call(&ADDRESS).flat();
-    let second = (1..3).find(|index| words(set.service_address(*index)) == named).expect("a new master");
+    let second = (1..3).find(|index| args(set.service_address(*index)) == named).expect("a new master");
     set.wait_until_promoted(second);
     assert_eq!(set.wait_until_settled(), second);
     assert!(set.nodes[1].log().contains("SENTINEL FAILOVER main"), "the log names the command");
-    let switch = format!("+switch-master {NAME} {} {named}", words(set.service_address(0)));
+    let switch = format!("+switch-master {NAME} {} {named}", args(set.service_address(0)));
     await_events(&mut by_name, &[format!("message {switch}")]);
     let old = set.nodes[0].address();
-    let as_replica = format!("pmessage * +slave slave {old} {} @ {NAME} {named}", words(old));
+    let as_replica = format!("pmessage * +slave slave {old} {} @ {NAME} {named}", args(old));
     await_events(&mut by_pattern, &[format!("pmessage * {switch}"), as_replica]);
 
     // No answer names a master that this member knows to be down, unless the election takes long.
@@ -83,7 +83,7 @@ fn every_member_answers_as_a_sentinel_through_a_handover_and_an_election() {
     let answer = asking.call(&["SENTINEL", "MASTER", NAME]).flat();
     assert!(answer.contains("flags master") || asked.elapsed().as_secs() >= 2, "it has not waited: {answer}");
     let third = set.master();
-    let named = words(set.service_address(third));
+    let named = args(set.service_address(third));
     await_answer(&set, &mut asking, &ADDRESS, &[&named]);
     let down = ["flags s_down,slave", "master-link-status err"];
     await_answer(&set, &mut asking, &["SENTINEL", "REPLICAS", NAME], &down);
@@ -95,10 +95,10 @@ fn every_member_answers_as_a_sentinel_through_a_handover_and_an_election() {
     set.nodes[second].add_options(&["--cluster-announce-hostname", "localhost"]);
     set.restart(second);
     let back = set.nodes[second].address();
-    await_events(&mut subscriber, &[format!("message -sdown slave {back} {} @ {NAME} {named}", words(back))]);
+    await_events(&mut subscriber, &[format!("message -sdown slave {back} {} @ {NAME} {named}", args(back))]);
     set.wait_until_settled();
     set.hand_over_to(second);
-    await_answer(&set, &mut asking, &ADDRESS, &[&words(back)]);
+    await_answer(&set, &mut asking, &ADDRESS, &[&args(back)]);
     assert!(set.ask(0, &["CONFIG", "SET", "cluster-preferred-endpoint-type", "hostname"]).is_ok());
     await_answer(&set, &mut asking, &ADDRESS, &[&format!("localhost {}", back.port())]);
     await_answer(
@@ -121,7 +121,7 @@ fn every_member_answers_as_a_sentinel_through_a_handover_and_an_election() {
 fn a_master_that_was_replaced_while_it_stood_still_does_not_name_itself() {
     let set = ReplicaSet::formed(SUITE, "paused", &[]);
     let (old, mut clients) = (set.wait_until_settled(), Vec::new());
-    let own = words(set.service_address(old));
+    let own = args(set.service_address(old));
     for mut client in (0..20).map(|_| sentinel(&set, old)) {
         await_answer(&set, &mut client, &["PING"], &["PONG"]);
         clients.push(client);
@@ -152,7 +152,7 @@ fn a_witness_is_a_sentinel_and_no_replica() {
     set.wait_until("a handover that the witness asks for", TIMEOUT, || {
         Some(witness.call(&["SENTINEL", "FAILOVER", NAME])).filter(|reply| !reply.is_ok()).map(|it| it.flat())
     });
-    assert_eq!(witness.call(&ADDRESS).flat(), words(set.service_address(1)));
+    assert_eq!(witness.call(&ADDRESS).flat(), args(set.service_address(1)));
 }
 
 /// The answers of a replica set whose first member is the master.
@@ -164,7 +164,7 @@ fn check_answers(set: &ReplicaSet, index: usize) {
     let of_master = [&entry(NAME, master, 0, "master"), "num-slaves 2 num-other-sentinels 2 quorum 2"];
     await_answer(set, &mut client, &["SENTINEL", "MASTER", NAME], &of_master);
     assert_eq!(client.call(&["SENTINEL", "MASTERS"]).array(), [client.call(&["SENTINEL", "MASTER", NAME])]);
-    assert_eq!(client.call(&ADDRESS).flat(), words(master));
+    assert_eq!(client.call(&ADDRESS).flat(), args(master));
     let link = format!("master-link-status ok master-host {} master-port {}", master.ip(), master.port());
     for (replica, word) in [(1, "REPLICAS"), (2, "slaves")] {
         let at = set.nodes[replica].address();

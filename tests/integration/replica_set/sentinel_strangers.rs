@@ -22,7 +22,7 @@ const FAILOVER: [&str; 3] = ["SENTINEL", "FAILOVER", NAME];
 const MASTER: [&str; 3] = ["SENTINEL", "MASTER", NAME];
 
 fn await_close(set: &ReplicaSet, client: &mut Client, who: &str) {
-    client.set_patience(TIMEOUT);
+    client.set_timeout(TIMEOUT);
     let error = std::iter::repeat_with(|| client.read()).find_map(Result::err).expect("it never ends");
     assert_ne!(error.kind(), std::io::ErrorKind::WouldBlock, "{who} stays connected\n{}", set.logs());
 }
@@ -78,8 +78,8 @@ fn check_logins(set: &ReplicaSet) {
     for rules in
         ["app on >app +@all -@admin ~*", "operator on >operator +failover", "default resetpass >root"]
     {
-        let words: Vec<&str> = ["ACL", "SETUSER"].into_iter().chain(rules.split(' ')).collect();
-        assert!(admin.call(&words).is_ok());
+        let args: Vec<&str> = ["ACL", "SETUSER"].into_iter().chain(rules.split(' ')).collect();
+        assert!(admin.call(&args).is_ok());
     }
     let mut client = sentinel(set, 0);
     assert!(client.call(&MASTER).flat().contains("flags master"));
@@ -93,8 +93,8 @@ fn check_logins(set: &ReplicaSet) {
 
     assert!(admin.call(&["CONFIG", "SET", "sentinel-auth", "yes"]).is_ok());
     let mut stranger = sentinel(set, 0);
-    for words in [&MASTER[..], &["INFO"], &["HELLO", "3"], &["PSUBSCRIBE", "*"]] {
-        assert!(stranger.call(words).is_error_code("NOAUTH"), "{words:?}");
+    for args in [&MASTER[..], &["INFO"], &["HELLO", "3"], &["PSUBSCRIBE", "*"]] {
+        assert!(stranger.call(args).is_error_code("NOAUTH"), "{args:?}");
     }
     assert!(stranger.call(&["AUTH", "wrong"]).is_error_code("WRONGPASS"));
     assert!(client.call(&MASTER).flat().contains("flags master"));
@@ -122,7 +122,7 @@ fn protected_mode_keeps_other_machines_off_the_sentinel_port() {
     assert!(sentinel(&set, 0).call(&["PING"]).is_pong());
     assert!(set.ask(0, &["CONFIG", "SET", "protected-mode", "yes"]).is_ok());
     let mut stranger = Client::connect(set.sentinel_address(0)).expect("a connection");
-    stranger.set_patience(TIMEOUT);
+    stranger.set_timeout(TIMEOUT);
     assert!(stranger.read().expect("the reason").is_error_code("DENIED"));
 }
 

@@ -266,7 +266,7 @@ const OF_LUA: &[&str] = &[
     "return redis.set_repl(4)",
 ];
 
-fn words<'a>(script: &'a str, more: &[&'a str]) -> Vec<&'a str> {
+fn args<'a>(script: &'a str, more: &[&'a str]) -> Vec<&'a str> {
     [&["EVAL", script], more].concat()
 }
 
@@ -274,29 +274,29 @@ fn words<'a>(script: &'a str, more: &[&'a str]) -> Vec<&'a str> {
 fn scripts_answer_as_redis_answers() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let ours = Node::started(BINARY, &directory.path().join("ours"), &[]);
-    let mut theirs = Node::of_program(&["redis-server"], &directory.path().join("theirs"), &["--save", ""]);
+    let mut theirs = Node::from_program(&["redis-server"], &directory.path().join("theirs"), &["--save", ""]);
     theirs.start();
     let mut clients = [ours.client(), theirs.client()];
     let mut differences = Vec::new();
-    let mut compare = |clients: &mut [Client; 2], words: &[&str]| {
-        let [ours, theirs] = clients.each_mut().map(|client| client.call(words));
+    let mut compare = |clients: &mut [Client; 2], args: &[&str]| {
+        let [ours, theirs] = clients.each_mut().map(|client| client.call(args));
         if ours != theirs {
-            differences.push(format!("{words:?}\n  holdfast {ours}\n  redis    {theirs}"));
+            differences.push(format!("{args:?}\n  holdfast {ours}\n  redis    {theirs}"));
         }
     };
-    for words in [
+    for args in [
         &["SET", "s", "text"][..],
         &["RPUSH", "l", "1", "2", "3"],
         &["HSET", "h", "f", "v"],
         &["ZADD", "z", "1.5", "m"],
     ] {
-        clients.iter_mut().for_each(|client| drop(client.call(words)));
+        clients.iter_mut().for_each(|client| drop(client.call(args)));
     }
     for script in SCRIPTS.iter().chain(OF_LIBRARIES).chain(OF_LUA) {
-        compare(&mut clients, &words(script, &["0"]));
+        compare(&mut clients, &args(script, &["0"]));
     }
     for protocol in ["3", "2"] {
-        compare(&mut clients, &words("return 1", &["0"]));
+        compare(&mut clients, &args("return 1", &["0"]));
         clients.iter_mut().for_each(|client| drop(client.call(&["HELLO", protocol])));
         for script in [
             "return {double=1.5}",
@@ -305,11 +305,11 @@ fn scripts_answer_as_redis_answers() {
             "return nil",
             "redis.setresp(3) return true",
         ] {
-            compare(&mut clients, &words(script, &["0"]));
+            compare(&mut clients, &args(script, &["0"]));
         }
     }
     let sha = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
-    for words in [
+    for args in [
         &["EVAL", "return {KEYS[1],KEYS[2],ARGV[1],#ARGV}", "2", "a", "b", "c"][..],
         &["EVAL", "return 1", "x"],
         &["EVAL", "return 1", "1"],
@@ -337,7 +337,7 @@ fn scripts_answer_as_redis_answers() {
         &["EXEC"],
         &["GET", "m"],
     ] {
-        compare(&mut clients, words);
+        compare(&mut clients, args);
     }
     assert!(differences.is_empty(), "{} differ:\n{}", differences.len(), differences.join("\n"));
     assert!(

@@ -37,9 +37,9 @@ fn a_blocking_command_in_a_script_answers_at_once() {
     let node = Node::started(SUITE.binary, directory.path(), &[]);
     let mut client = node.client();
     client.call(&["RPUSH", "list", "a"]);
-    let mut run = |words: &str| client.call(&["EVAL", &format!("return redis.call({words})"), "0"]);
+    let mut run = |args: &str| client.call(&["EVAL", &format!("return redis.call({args})"), "0"]);
     assert_eq!(run("'BLPOP', 'list', 0").array()[1].text(), "a");
-    for words in [
+    for args in [
         "'BLPOP', 'list', 0",
         "'BRPOP', 'list', 0",
         "'BRPOPLPUSH', 'list', 'other', 0",
@@ -48,7 +48,7 @@ fn a_blocking_command_in_a_script_answers_at_once() {
         "'BZPOPMAX', 'set', 0",
         "'XREAD', 'BLOCK', 0, 'STREAMS', 'stream', '$'",
     ] {
-        assert_eq!(run(words), Reply::Null, "{words}");
+        assert_eq!(run(args), Reply::Null, "{args}");
     }
     assert_eq!(run("'WAIT', 1, 0"), Reply::Integer(0));
 }
@@ -63,8 +63,8 @@ fn time_stands_still_within_a_script_or_a_transaction() {
     let [one, two] = [(); 2].map(|()| client.call(&["EVAL", TWICE, "0"]).array());
     assert_eq!(one[0], one[1]);
     assert_ne!(one[0], two[0], "the next script has its own time");
-    for words in [&["MULTI"][..], &["TIME"], &["EVAL", TWICE, "0"]] {
-        client.call(words);
+    for args in [&["MULTI"][..], &["TIME"], &["EVAL", TWICE, "0"]] {
+        client.call(args);
     }
     let replies = client.call(&["EXEC"]).array();
     assert_eq!(replies[0], replies[1].clone().array()[1]);
@@ -302,7 +302,7 @@ fn no_script_stops_the_node() {
         // A client of the script's own worker is not served meanwhile, so connect again until another worker
         // serves.
         let mut other = node.client();
-        other.set_patience(Duration::from_millis(300));
+        other.set_timeout(Duration::from_millis(300));
         if other.try_call(&["SCRIPT", "KILL"]).is_ok_and(|reply| reply.is_ok()) {
             break;
         }

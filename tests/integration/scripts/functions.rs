@@ -21,9 +21,9 @@ const LIBRARY: &str = "#!lua name=shop\n\
 fn functions_are_loaded_called_and_refused_as_in_redis() {
     assert_same_as_redis(SUITE.binary, |server| {
         let mut client = server.client();
-        let mut call = |words: &[&str]| {
-            let reply = client.call(words);
-            server.answers.push(format!("{words:?}: {reply}"));
+        let mut call = |args: &[&str]| {
+            let reply = client.call(args);
+            server.answers.push(format!("{args:?}: {reply}"));
         };
         call(&["FUNCTION", "LOAD", LIBRARY]);
         call(&["FUNCTION", "LOAD", LIBRARY]);
@@ -89,7 +89,7 @@ fn functions_are_loaded_called_and_refused_as_in_redis() {
             server.answers.push(format!("restore {how}: {reply}"));
         };
         ["APPEND", "REPLACE", "FLUSH", "FOO"].into_iter().for_each(&mut restore);
-        for words in [
+        for args in [
             "FCALL_RO count 1 apples",
             "FUNCTION FLUSH FOO",
             "FUNCTION FLUSH SYNC MORE",
@@ -100,7 +100,7 @@ fn functions_are_loaded_called_and_refused_as_in_redis() {
             "FUNCTION DELETE shop",
             "FUNCTION LIST",
         ] {
-            server.ask(&mut client, words);
+            server.ask(&mut client, args);
         }
         server.ask(&mut client, "CONFIG SET maxmemory 1");
         for script in [

@@ -56,10 +56,10 @@ fn runs_of_a_sparse_hyperloglog_cannot_pass_its_end() {
         let header = b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80";
         let sketch = [&header[..], &[0x7f, 0xff].repeat(140_000), &[0x80]].concat();
         assert!(client.call(&[&b"SET"[..], b"sketch", &sketch]).is_ok());
-        for words in
+        for args in
             [&["PFCOUNT", "sketch"][..], &["PFCOUNT", "sketch", "other"], &["PFMERGE", "other", "sketch"]]
         {
-            assert!(client.call(words).is_error_code("INVALIDOBJ"), "{words:?}");
+            assert!(client.call(args).is_error_code("INVALIDOBJ"), "{args:?}");
         }
     });
 }
@@ -82,8 +82,8 @@ fn xackdel_takes_many_ids() {
     survives(|_, client| {
         assert!(client.call(&["XGROUP", "CREATE", "jobs", "workers", "0", "MKSTREAM"]).is_ok());
         let start = ["XACKDEL", "jobs", "workers", "IDS", "5000"].map(str::to_owned);
-        let words: Vec<String> = start.into_iter().chain((1..=5000).map(|ms| format!("{ms}-0"))).collect();
-        assert_eq!(client.call(&words).array().len(), 5000);
+        let args: Vec<String> = start.into_iter().chain((1..=5000).map(|ms| format!("{ms}-0"))).collect();
+        assert_eq!(client.call(&args).array().len(), 5000);
     });
 }
 
@@ -105,12 +105,12 @@ fn a_blocked_client_may_be_evicted_while_it_is_served() {
             Some(client.call(&["INFO", "clients"]).text()).filter(|info| !info.contains("blocked_clients:1"))
         });
         let large = "x".repeat(4 << 20);
-        for words in [
+        for args in [
             &["MULTI"][..],
             &["XADD", "jobs", "*", "job", &large],
             &["CONFIG", "SET", "maxmemory-clients", "1"],
         ] {
-            client.call(words);
+            client.call(args);
         }
         assert!(client.call(&["EXEC"]).array()[1].is_ok());
         assert!(client.call(&["CONFIG", "SET", "maxmemory-clients", "0"]).is_ok());

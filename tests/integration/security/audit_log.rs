@@ -13,7 +13,7 @@ fn logged(node: &Node, client: &mut Client, command: &str) -> String {
 }
 
 #[test]
-fn granted_rights_and_outcomes_are_logged_and_passwords_are_not() {
+fn granted_permissions_and_outcomes_are_logged_and_passwords_are_not() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let node = Node::started(BINARY, directory.path(), &["--loglevel", "nothing"]);
     let mut admin = node.client();

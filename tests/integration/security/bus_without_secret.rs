@@ -18,7 +18,7 @@ fn call(client: &mut Client, command: &str) -> String {
 
 fn as_admin(node: &Node, command: &str) -> String {
     let mut client = node.client();
-    // It fails while there is no such user. Then `default` has all rights.
+    // It fails while there is no such user. Then `default` has all permissions.
     call(&mut client, "AUTH admin admin-password");
     call(&mut client, command)
 }
@@ -43,7 +43,7 @@ fn assert_refuses(node: &Node, password: &str, directory: &Path) {
 }
 
 #[test]
-fn a_password_opens_the_bus_only_while_it_gives_a_client_all_rights() {
+fn a_password_opens_the_bus_only_while_it_gives_a_client_all_permissions() {
     let cases = [
         ("off", "", "off"),
         ("restricted", "known", "resetkeys ~app:*"),

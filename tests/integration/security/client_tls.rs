@@ -39,11 +39,11 @@ impl TlsNode {
         self.directory.path().join(name)
     }
 
-    fn redis_cli(&self, options: &[&str], words: &[&str], input: &[u8]) -> Output {
+    fn redis_cli(&self, options: &[&str], args: &[&str], input: &[u8]) -> Output {
         let mut child = Command::new("redis-cli")
             .args(["--tls", "--cacert", "ca.crt", "-p", &self.tls_port])
             .args(options)
-            .args(words)
+            .args(args)
             .current_dir(self.directory.path())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -61,8 +61,8 @@ impl TlsNode {
         output
     }
 
-    fn reply_to(&self, words: &[&str]) -> String {
-        text_of(&self.redis_cli(&[], words, b"")).trim().to_owned()
+    fn reply_to(&self, args: &[&str]) -> String {
+        text_of(&self.redis_cli(&[], args, b"")).trim().to_owned()
     }
 }
 

@@ -77,8 +77,8 @@ fn data_archive_and_backup_are_their_owners_alone_whatever_the_umask() {
     call(&mut node.client(), "SET payroll private");
     wait_for("the first upload", TIMEOUT, || (all_within(&archive).len() < 4).then(String::new));
     let (from, to) = (node.address().to_string(), format!("file://{}", backup.display()));
-    let words = [BINARY, "backup", "--node", &from, &to];
-    let output = Command::new("sh").args(&with_umask[1..]).args(words).output().expect("it starts");
+    let args = [BINARY, "backup", "--node", &from, &to];
+    let output = Command::new("sh").args(&with_umask[1..]).args(args).output().expect("it starts");
     assert!(output.status.success(), "{}", text_of(&output));
     assert_eq!(node.log().matches("HF.ARCHIVE BACKUP").count(), 1, "a copy of all data is logged");
     node.terminate();
@@ -95,8 +95,8 @@ fn data_archive_and_backup_are_their_owners_alone_whatever_the_umask() {
     // So root must not leave files in the directory of another user's node.
     node.terminate();
     if std::os::unix::fs::chown(data.join("node"), Some(65534), None).is_ok() {
-        for words in [["salvage", "--accept-loss", &dir], ["cluster", "recover", &dir]] {
-            let output = Command::new(BINARY).args(words).output().expect("it starts");
+        for args in [["salvage", "--accept-loss", &dir], ["cluster", "recover", &dir]] {
+            let output = Command::new(BINARY).args(args).output().expect("it starts");
             assert!(text_of(&output).contains("sudo -u '#65534'"), "{}", text_of(&output));
         }
     }
@@ -107,17 +107,17 @@ fn a_tool_uses_its_passwords_and_does_not_show_them_in_the_process_list() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("it is bound");
     let (url, to) = (format!("redis://app:hunter2@{address}"), address.to_string());
-    for words in [
+    for args in [
         &["import", "--from", &url, "--to", &to, "--password=hunter2"][..],
         &["status", "--port", &address.port().to_string(), "-a", "hunter2"],
     ] {
-        let mut tool = Command::new(BINARY).args(words).spawn().expect("it starts");
+        let mut tool = Command::new(BINARY).args(args).spawn().expect("it starts");
         let (connection, _) = listener.accept().expect("the tool connects");
         let shown = std::fs::read_to_string(format!("/proc/{}/cmdline", tool.id()));
         let request = holdfast_harness::client::read_reply(&mut std::io::BufReader::new(&connection));
         tool.kill().and_then(|()| tool.wait()).expect("it ends");
         let shown = shown.expect("the tool runs");
-        assert!(shown.contains(words[0]) && !shown.contains("hunter2"), "{shown}");
+        assert!(shown.contains(args[0]) && !shown.contains("hunter2"), "{shown}");
         assert!(request.expect("it logs in").flat().contains("hunter2"));
     }
 }

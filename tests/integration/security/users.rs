@@ -1,5 +1,5 @@
-//! Users with rights (ACL) on real nodes: they belong to the cluster, outlast restarts and failovers, and
-//! mean what they mean in Redis and Valkey.
+//! Users with permissions (ACL) on real nodes: they belong to the cluster, outlast restarts and failovers,
+//! and mean what they mean in Redis and Valkey.
 
 use std::process::Command;
 
@@ -167,7 +167,7 @@ fn random_rules_allow_what_they_allow_in_valkey_and_redis() {
     }
     for peer in recent {
         let directory = tempfile::tempdir().unwrap();
-        let mut theirs = Node::of_program(&peer.command(), &directory.path().join("peer"), &[]);
+        let mut theirs = Node::from_program(&peer.command(), &directory.path().join("peer"), &[]);
         theirs.start();
         let ours = Node::started(BINARY, &directory.path().join("node"), &[]);
         let mut clients = [ours.client(), theirs.client()];

@@ -144,7 +144,7 @@ fn a_move_cancelled_at_any_step_leaves_everything_at_the_source_and_can_begin_ag
     if from != home {
         move_slots(&cluster, from, home, first, last);
     }
-    let words: Vec<&str> = std::iter::once("UNLINK").chain(keys.iter().map(String::as_str)).collect();
-    assert_eq!(cluster.ask(home, &words).integer(), KEYS as i64);
+    let args: Vec<&str> = std::iter::once("UNLINK").chain(keys.iter().map(String::as_str)).collect();
+    assert_eq!(cluster.ask(home, &args).integer(), KEYS as i64);
     cluster.assert_equal_digests();
 }

@@ -19,8 +19,8 @@ pub const MOVES_MAX: u32 = 20;
 /// The moves that a node knows, newest first, each with its fields.
 pub fn moves_seen_by(client: &mut Client) -> Vec<BTreeMap<String, String>> {
     let fields = |one: Reply| {
-        let words: Vec<String> = one.array().iter().map(Reply::flat).collect();
-        words.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect()
+        let args: Vec<String> = one.array().iter().map(Reply::flat).collect();
+        args.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect()
     };
     client.call(&["CLUSTER", "GETSLOTMIGRATIONS"]).array().into_iter().map(fields).collect()
 }
@@ -47,8 +47,8 @@ fn is_over(state: &str) -> bool {
 /// Orders a move of the slots from `first` to `last`, and does not wait for its end.
 pub fn begin_move(cluster: &ClusterUnderTest, from: usize, to: usize, first: u16, last: u16) {
     let (first, last, to) = (first.to_string(), last.to_string(), cluster.id(to));
-    let words = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &first, &last, "NODE", &to];
-    let reply = cluster.ask(from, &words);
+    let args = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &first, &last, "NODE", &to];
+    let reply = cluster.ask(from, &args);
     assert!(reply.is_ok(), "{reply}");
 }
 
@@ -130,11 +130,11 @@ pub fn only_server(cluster: &ClusterUnderTest, key: &str) -> usize {
 }
 
 /// Runs `holdfast cluster …` on a cluster, which must succeed, and returns what it printed.
-pub fn holdfast_cluster(cluster: &ClusterUnderTest, words: &[&str]) -> String {
+pub fn holdfast_cluster(cluster: &ClusterUnderTest, args: &[&str]) -> String {
     let port = cluster.nodes[0].port.to_string();
-    let words = [&["cluster"], words, &["--port", &port]].concat();
-    let output = Command::new(SUITE.binary).args(&words).output().expect("the tool can be started");
+    let args = [&["cluster"], args, &["--port", &port]].concat();
+    let output = Command::new(SUITE.binary).args(&args).output().expect("the tool can be started");
     let text = text_of(&output);
-    assert!(output.status.success(), "{words:?}\n{text}\n{}", cluster.logs());
+    assert!(output.status.success(), "{args:?}\n{text}\n{}", cluster.logs());
     text
 }

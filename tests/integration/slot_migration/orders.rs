@@ -96,10 +96,10 @@ fn reshard_words(cluster: &ClusterUnderTest, from: usize, to: usize, count: usiz
     line.split(' ').map(str::to_owned).collect()
 }
 
-fn run_tool(cluster: &ClusterUnderTest, program: &str, words: &[String]) {
-    let output = Command::new(program).args(words).output().expect("the tool can be started");
+fn run_tool(cluster: &ClusterUnderTest, program: &str, args: &[String]) {
+    let output = Command::new(program).args(args).output().expect("the tool can be started");
     let text = text_of(&output);
-    assert!(output.status.success() && !text.contains("[ERR]"), "{words:?}\n{text}\n{}", cluster.logs());
+    assert!(output.status.success() && !text.contains("[ERR]"), "{args:?}\n{text}\n{}", cluster.logs());
 }
 
 #[test]
@@ -193,8 +193,8 @@ fn a_client_can_withdraw_an_order_and_the_series_learns_of_it() {
     for command in ["CANCELSLOTMIGRATIONS", "SETSLOT"] {
         let mut series = Series::to_a_full_target(&cluster, command);
         let ordered = series.order_in_vain(command);
-        let words = ["CLUSTER", command, &slot(&ordered), "STABLE"];
-        assert!(cluster.ask(series.from, &words[..if command == "SETSLOT" { 4 } else { 2 }]).is_ok());
+        let args = ["CLUSTER", command, &slot(&ordered), "STABLE"];
+        assert!(cluster.ask(series.from, &args[..if command == "SETSLOT" { 4 } else { 2 }]).is_ok());
         let nodes = series.source.call(&["CLUSTER", "NODES"]).text();
         assert!(!nodes.contains("->-"), "{nodes}");
         let next = series.write(&format!("{command}:next"));
@@ -239,9 +239,9 @@ fn valkey_cli_moves_slots_atomically() {
             (!output.status.success()).then(|| text_of(&output))
         });
         let before = slot_count(&cluster, from);
-        let mut words = reshard_words(&cluster, from, to, count);
-        words.push("--cluster-use-atomic-slot-migration".to_owned());
-        run_tool(&cluster, program, &words);
+        let mut args = reshard_words(&cluster, from, to, count);
+        args.push("--cluster-use-atomic-slot-migration".to_owned());
+        run_tool(&cluster, program, &args);
         // The tool rounds the number up, at times by one too many.
         assert!((count..=count + 1).contains(&(before - slot_count(&cluster, from))));
     }

@@ -39,8 +39,8 @@ fn holdfast_rebalances_slots_under_load_and_draws_what_it_does() {
     writers.wait_for_more(500);
     // The progress is drawn only on a terminal, which `script` provides.
     let command = format!("{} cluster rebalance --port {}", SUITE.binary, cluster.nodes[0].port);
-    let words = ["--quiet", "--return", "--command", &command, "/dev/null"];
-    let output = Command::new("script").args(words).output().expect("script is installed (bsdutils)");
+    let args = ["--quiet", "--return", "--command", &command, "/dev/null"];
+    let output = Command::new("script").args(args).output().expect("script is installed (bsdutils)");
     let text = text_of(&output);
     assert!(output.status.success(), "{text}\n{}", cluster.logs());
     let row = |name: &str| {

@@ -23,11 +23,11 @@ fn redis_cli_reshards_rebalances_and_checks_as_its_documentation_shows() {
     write(&mut connection, "resharded", 0..3000);
     let (from, to) = two_masters(&cluster, 100);
     let address = cluster.nodes[0].address().to_string();
-    let run = |words: &[&str]| {
-        let output = redis_cli(words);
+    let run = |args: &[&str]| {
+        let output = redis_cli(args);
         let text = text_of(&output);
-        assert!(output.status.success(), "{words:?}\n{text}\n{}", cluster.logs());
-        assert!(!text.contains("[ERR]"), "{words:?}\n{text}");
+        assert!(output.status.success(), "{args:?}\n{text}\n{}", cluster.logs());
+        assert!(!text.contains("[ERR]"), "{args:?}\n{text}");
         text
     };
     let (from_id, to_id) = (cluster.id(from), cluster.id(to));
@@ -103,13 +103,13 @@ fn redis_cli_fixes_slots_without_an_owner_and_open_slots() {
 fn write_large(source: &mut Client) -> Vec<String> {
     let numbers = |step: usize| (0..3000).step_by(step).map(|number| number.to_string()).collect::<Vec<_>>();
     let pairs: Vec<String> = numbers(1).into_iter().flat_map(|number| [number.clone(), number]).collect();
-    for (command, words) in [
+    for (command, args) in [
         ("RPUSH large:list", numbers(1)),
         ("SADD large:set", numbers(3)),
         ("HSET large:hash", pairs.clone()),
         ("ZADD large:sorted", pairs),
     ] {
-        let reply = ask(source, &format!("{command} {}", words.join(" ")));
+        let reply = ask(source, &format!("{command} {}", args.join(" ")));
         assert!(matches!(reply, Reply::Integer(_)), "{command}: {reply}");
     }
     let fields = format!("HMGET large:hash {}", numbers(7).join(" "));
@@ -128,7 +128,7 @@ fn redis_cli_imports_keys_of_every_type_from_a_redis_server() {
     }
     let cluster = CLUSTERS.lend();
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut redis = Node::of_program(&["redis-server"], directory.path(), &["--save", ""]);
+    let mut redis = Node::from_program(&["redis-server"], directory.path(), &["--save", ""]);
     redis.start();
     let mut source = redis.client();
     sample_data::write_all(|command| ask(&mut source, command));

@@ -47,7 +47,7 @@ impl CommandGenerator {
 
     /// Makes a command from this template.
     pub fn fill(&mut self, template: &str) -> Vec<Vec<u8>> {
-        let mut words = Vec::new();
+        let mut args = Vec::new();
         let mut skipping = false;
         for token in template.split_whitespace() {
             let (opens, token) = token.strip_prefix('[').map_or((false, token), |rest| (true, rest));
@@ -56,7 +56,7 @@ impl CommandGenerator {
                 skipping = self.rng.u8(..3) > 0;
             }
             if !skipping {
-                self.expand(token, &mut words);
+                self.expand(token, &mut args);
             }
             if closes {
                 skipping = false;
@@ -79,18 +79,18 @@ impl CommandGenerator {
         ];
         let may_spoil = !ALWAYS_VALID.iter().any(|word| template.contains(word));
         if may_spoil && self.rng.u8(..40) == 0 {
-            self.add_mistake(&mut words);
+            self.add_mistake(&mut args);
         }
-        words
+        args
     }
 
     /// Changes the words as a client might that makes a mistake.
-    fn add_mistake(&mut self, words: &mut Vec<Vec<u8>>) {
-        let index = self.rng.usize(1..=words.len());
+    fn add_mistake(&mut self, args: &mut Vec<Vec<u8>>) {
+        let index = self.rng.usize(1..=args.len());
         match self.rng.u8(..3) {
-            0 => words.insert(index, b"junk".to_vec()),
-            1 if index < words.len() => drop(words.remove(index)),
-            _ if index < words.len() => words[index] = self.junk(),
+            0 => args.insert(index, b"junk".to_vec()),
+            1 if index < args.len() => drop(args.remove(index)),
+            _ if index < args.len() => args[index] = self.junk(),
             _ => {}
         }
     }
@@ -111,27 +111,27 @@ impl CommandGenerator {
         junk[self.rng.usize(..junk.len())].to_vec()
     }
 
-    fn expand(&mut self, token: &str, words: &mut Vec<Vec<u8>>) {
+    fn expand(&mut self, token: &str, args: &mut Vec<Vec<u8>>) {
         if let Some(kind) = token.strip_prefix('#') {
             self.keys = self.rng.usize(1..4);
-            words.push(self.keys.to_string().into_bytes());
-            (0..self.keys).for_each(|_| words.push(self.argument(kind)));
+            args.push(self.keys.to_string().into_bytes());
+            (0..self.keys).for_each(|_| args.push(self.argument(kind)));
         } else if let Some(kind) = token.strip_suffix('*') {
-            (0..self.keys).for_each(|_| words.push(self.argument(kind)));
+            (0..self.keys).for_each(|_| args.push(self.argument(kind)));
         } else if let Some(kinds) = token.strip_suffix('+') {
             let count = self.rng.usize(1..5);
-            self.repeat(kinds, count, words);
+            self.repeat(kinds, count, args);
         } else if let Some(kinds) = token.strip_suffix('^') {
             let count = self.rng.usize(50..200);
-            self.repeat(kinds, count, words);
+            self.repeat(kinds, count, args);
         } else {
-            words.push(self.argument(token));
+            args.push(self.argument(token));
         }
     }
 
-    fn repeat(&mut self, kinds: &str, count: usize, words: &mut Vec<Vec<u8>>) {
+    fn repeat(&mut self, kinds: &str, count: usize, args: &mut Vec<Vec<u8>>) {
         for _ in 0..count {
-            kinds.split(',').for_each(|kind| words.push(self.argument(kind)));
+            kinds.split(',').for_each(|kind| args.push(self.argument(kind)));
         }
     }
 
@@ -191,8 +191,8 @@ impl CommandGenerator {
                 let patterns: [&[u8]; 6] = [b"*", b"m*", b"*1*", b"m[0-5]", b"?", b"m\\1"];
                 patterns[self.rng.usize(..patterns.len())].to_vec()
             }
-            words => {
-                let choices: Vec<&str> = words.split('|').collect();
+            args => {
+                let choices: Vec<&str> = args.split('|').collect();
                 let word = choices[self.rng.usize(..choices.len())];
                 if self.rng.bool() { word.to_lowercase().into_bytes() } else { word.to_owned().into_bytes() }
             }

@@ -28,9 +28,9 @@ fn forget_advice(reply: &mut Reply) {
     }
 }
 
-/// Makes the reply to the command `words` comparable.
-pub fn normalized(words: &[Vec<u8>], mut reply: Reply) -> Reply {
-    let name = words[0].to_ascii_lowercase();
+/// Makes the reply to the command `args` comparable.
+pub fn normalized(args: &[Vec<u8>], mut reply: Reply) -> Reply {
+    let name = args[0].to_ascii_lowercase();
     forget_advice(&mut reply);
     if name.starts_with(b"z") || name.starts_with(b"bz") {
         unify_scores(&mut reply);
@@ -42,7 +42,7 @@ pub fn normalized(words: &[Vec<u8>], mut reply: Reply) -> Reply {
                 elements.sort();
             }
         }
-        b"hrandfield" if is_flat_pairs(words, &reply) => sort_pairs(&mut reply),
+        b"hrandfield" if is_flat_pairs(args, &reply) => sort_pairs(&mut reply),
         b"hrandfield" => {
             if let Some(elements) = reply.elements() {
                 elements.sort();
@@ -63,7 +63,7 @@ pub fn normalized(words: &[Vec<u8>], mut reply: Reply) -> Reply {
             }
         }
         b"sscan" | b"scan" => sort_page(&mut reply),
-        b"zscan" | b"hscan" if wants_only_names(words) => sort_page(&mut reply),
+        b"zscan" | b"hscan" if wants_only_names(args) => sort_page(&mut reply),
         b"zscan" | b"hscan" => {
             if let Some([_, page]) = reply.elements().map(Vec::as_mut_slice) {
                 sort_pairs(page);
@@ -77,8 +77,8 @@ pub fn normalized(words: &[Vec<u8>], mut reply: Reply) -> Reply {
 
 /// The unit of the time in this command's reply, in ms. `None` if the reply is not a time. Such replies are
 /// compared with a tolerance, because the two servers use clocks of their own.
-pub fn unit_of_time_ms(words: &[Vec<u8>]) -> Option<i64> {
-    match words.first()?.to_ascii_lowercase().as_slice() {
+pub fn unit_of_time_ms(args: &[Vec<u8>]) -> Option<i64> {
+    match args.first()?.to_ascii_lowercase().as_slice() {
         b"ttl" | b"expiretime" => Some(1000),
         b"pttl" | b"pexpiretime" => Some(1),
         _ => None,
@@ -112,8 +112,8 @@ fn forget_newer_fields(reply: &mut Reply) {
 }
 
 /// Whether HRANDFIELD's fields and values are in one flat array, as in RESP2.
-fn is_flat_pairs(words: &[Vec<u8>], reply: &Reply) -> bool {
-    matches!(reply, Reply::Array(elements) if words.len() == 4 && matches!(elements.first(), Some(Reply::Bulk(_))))
+fn is_flat_pairs(args: &[Vec<u8>], reply: &Reply) -> bool {
+    matches!(reply, Reply::Array(elements) if args.len() == 4 && matches!(elements.first(), Some(Reply::Bulk(_))))
 }
 
 /// Removes the idle times of the entries that `XREADGROUP … CLAIM` returns.
@@ -126,8 +126,8 @@ fn forget_idle_times(reply: &mut Reply) {
 }
 
 /// Whether a scan ends with NOVALUES or NOSCORES.
-fn wants_only_names(words: &[Vec<u8>]) -> bool {
-    matches!(words[words.len() - 1].to_ascii_lowercase().as_slice(), b"novalues" | b"noscores")
+fn wants_only_names(args: &[Vec<u8>]) -> bool {
+    matches!(args[args.len() - 1].to_ascii_lowercase().as_slice(), b"novalues" | b"noscores")
 }
 
 /// Sorts the elements that a scan has returned.

@@ -90,19 +90,19 @@ impl RedisClient {
 
     /// Sends a command, given as words between spaces, and waits for its reply.
     pub fn run(&mut self, command: &str) -> Reply {
-        self.call(&words(command))
+        self.call(&args(command))
     }
 
     /// Sends a command and waits for its reply.
-    pub fn call(&mut self, words: &[Vec<u8>]) -> Reply {
-        let encoded = self.encoded(words);
+    pub fn call(&mut self, args: &[Vec<u8>]) -> Reply {
+        let encoded = self.encoded(args);
         Reply::decode(&encoded).expect("a whole reply").0
     }
 
     /// As [`Self::call`], but returns the reply as it was received.
-    pub fn encoded(&mut self, words: &[Vec<u8>]) -> Vec<u8> {
-        let mut request = format!("*{}\r\n", words.len()).into_bytes();
-        for word in words {
+    pub fn encoded(&mut self, args: &[Vec<u8>]) -> Vec<u8> {
+        let mut request = format!("*{}\r\n", args.len()).into_bytes();
+        for word in args {
             request.extend(format!("${}\r\n", word.len()).into_bytes());
             request.extend(word);
             request.extend(b"\r\n");
@@ -121,6 +121,6 @@ impl RedisClient {
 }
 
 /// Splits a command into its words. `''` is an empty word.
-pub fn words(command: &str) -> Vec<Vec<u8>> {
+pub fn args(command: &str) -> Vec<Vec<u8>> {
     command.split_whitespace().map(|word| word.replace("''", "").into_bytes()).collect()
 }

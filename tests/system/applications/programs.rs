@@ -17,9 +17,9 @@ use tempfile::TempDir;
 use super::{BINARY, NODE_PACKAGES, NODE_REDIS, PYTHON_PACKAGES, TARGET, ledger};
 
 /// Programs that hang end after so many seconds. So none outlives a killed test for long.
-const PATIENCE_S: &str = "120";
+const TIMEOUT_S: &str = "120";
 /// The same for programs that run until the test stops them.
-const STEADY_PATIENCE_S: &str = "900";
+const STEADY_TIMEOUT_S: &str = "900";
 
 /// An application and its servers. When its test fails, the logs are printed.
 pub struct Application {
@@ -155,27 +155,27 @@ impl Application {
     }
 
     /// Starts a program of `tests/clients/replica_set`, which runs until it is stopped.
-    pub fn start_steady(&self, words: &[&str]) -> Steady {
-        let mut command = self.command_for(STEADY_PATIENCE_S, words);
+    pub fn start_steady(&self, args: &[&str]) -> Steady {
+        let mut command = self.command_for(STEADY_TIMEOUT_S, args);
         command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/clients/replica_set"));
         Steady(
             command.stdin(Stdio::null()).stdout(self.log()).spawn().expect("timeout (coreutils) can be run"),
         )
     }
 
-    fn command(&self, words: &[&str]) -> Command {
-        self.command_for(PATIENCE_S, words)
+    fn command(&self, args: &[&str]) -> Command {
+        self.command_for(TIMEOUT_S, args)
     }
 
-    fn command_for(&self, patience_s: &str, words: &[&str]) -> Command {
+    fn command_for(&self, timeout_s: &str, args: &[&str]) -> Command {
         let ports: Vec<String> = self.ports.iter().map(u16::to_string).collect();
         let mut command = Command::new("timeout");
         command
             // Without this, Ctrl-C would not reach the program.
             .arg("--foreground")
-            .args(["--kill-after=10", patience_s])
+            .args(["--kill-after=10", timeout_s])
             .arg(&self.interpreter)
-            .args(words)
+            .args(args)
             .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/clients"))
             .env("PORTS", ports.join(" "))
             .envs(self.environment.iter().map(|(name, value)| (name, value)))

@@ -171,12 +171,12 @@ impl Trial {
         Some(trial)
     }
 
-    /// How long each queue takes to run a job that it sends from now on; `None` if longer than `patience`.
-    fn times_to_new_jobs(&mut self, patience: Duration) -> Vec<Option<Duration>> {
+    /// How long each queue takes to run a job that it sends from now on; `None` if longer than `timeout`.
+    fn times_to_new_jobs(&mut self, timeout: Duration) -> Vec<Option<Duration>> {
         // The next job may be on its way already.
         let old: Vec<_> = self.queues.iter_mut().map(|queue| queue.ledger().queued.len() + 1).collect();
         let (began, mut times) = (Instant::now(), vec![None; old.len()]);
-        while times.contains(&None) && began.elapsed() < patience {
+        while times.contains(&None) && began.elapsed() < timeout {
             std::thread::sleep(Duration::from_millis(100));
             for ((queue, old), time) in self.queues.iter_mut().zip(&old).zip(&mut times) {
                 let ledger = queue.ledger();

@@ -27,11 +27,11 @@ fn client_libraries_follow_a_handover_and_an_election_by_sentinel() {
     let mut set = ReplicaSet::formed(SUITE, "sentinel-clients", &["--cluster-node-timeout", "10000"]);
     let sentinels: Vec<_> = (0..3).map(|index| set.sentinel_address(index).to_string()).collect();
     let mut clients = Vec::new();
-    for (database, (name, install, words)) in LIBRARIES.into_iter().enumerate() {
+    for (database, (name, install, args)) in LIBRARIES.into_iter().enumerate() {
         let Some(mut application) = install() else { continue };
         application.set_variable("SENTINELS", sentinels.join(" "));
         application.set_variable("DATABASE", database);
-        clients.push((name, application.start_steady(words), application));
+        clients.push((name, application.start_steady(args), application));
     }
     let urls = sentinels.iter().map(|address| format!("redis://{address}")).collect();
     let mut redis_rs = redis::sentinel::Sentinel::build(urls).expect("the addresses are valid");

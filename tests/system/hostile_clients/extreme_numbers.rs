@@ -38,7 +38,7 @@ CLIENT KILL ID #|CLIENT LIST ID #|CLIENT NO-EVICT #|SLOWLOG GET #|CONFIG SET max
 WAIT 0 #|WAIT # 1|HELLO #|PING #|ECHO #|EXISTS #|DEBUG SLEEP 0|OBJECT FREQ #|TOUCH #|RENAME # #|MSET # #|LOLWUT VERSION #";
 
 fn fill(client: &mut Client) {
-    for words in [
+    for args in [
         "DEL s t n l l2 m m2 h z z2",
         "SET s text",
         "SET n 5",
@@ -51,7 +51,7 @@ fn fill(client: &mut Client) {
         "ZADD z2 1 a 2 b 3 c",
         "CONFIG SET maxclients 1000 timeout 0",
     ] {
-        client.call(&words.split(' ').collect::<Vec<_>>());
+        client.call(&args.split(' ').collect::<Vec<_>>());
     }
 }
 
@@ -96,30 +96,30 @@ fn compare(servers: &[Server], grammar: &str, own: &[&str]) {
         // In a command with two numbers, both ends of the range meet.
         for (index, first) in EXTREMES.iter().enumerate() {
             let mut numbers = [*first, EXTREMES[(index + 7) % EXTREMES.len()]].into_iter().cycle();
-            let words: Vec<&str> = template
+            let args: Vec<&str> = template
                 .split(' ')
                 .map(|word| if word == "#" { numbers.next().unwrap_or("") } else { word })
                 .collect();
-            for words in [words.clone(), [&["MULTI"][..], &words[..]].concat()] {
-                let is_queued = words[0] == "MULTI";
+            for args in [args.clone(), [&["MULTI"][..], &args[..]].concat()] {
+                let is_queued = args[0] == "MULTI";
                 let replies: Vec<Reply> = servers
                     .iter()
                     .zip(&mut clients)
                     .map(|(server, client)| {
-                        let mut ask = |words: &[&str]| {
-                            client.try_call(words).unwrap_or_else(|error| {
+                        let mut ask = |args: &[&str]| {
+                            client.try_call(args).unwrap_or_else(|error| {
                                 panic!(
-                                    "{} does not answer {words:?}: {error}\n{}",
+                                    "{} does not answer {args:?}: {error}\n{}",
                                     server.name(),
                                     server.node.log()
                                 )
                             })
                         };
                         if !is_queued {
-                            return ask(&words);
+                            return ask(&args);
                         }
                         ask(&["MULTI"]);
-                        ask(&words[1..]);
+                        ask(&args[1..]);
                         ask(&["EXEC"])
                     })
                     .collect();
@@ -132,7 +132,7 @@ fn compare(servers: &[Server], grammar: &str, own: &[&str]) {
                     // There WAIT counts a replica.
                     let has_replica = server.kind == Kind::Forwarded && template.starts_with("WAIT");
                     if !has_replica && !are_alike(ours, redis) {
-                        different.push(format!("{}: {words:?}: {ours} instead of {redis}", server.name()));
+                        different.push(format!("{}: {args:?}: {ours} instead of {redis}", server.name()));
                     }
                 }
             }

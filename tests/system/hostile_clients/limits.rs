@@ -24,8 +24,8 @@ fn large_values_and_transactions_stay_within_maxmemory() {
         for first in (0..200_000).step_by(10_000) {
             let pairs: Vec<String> =
                 (first..first + 10_000).flat_map(|key| [format!("small{key}"), "v".to_owned()]).collect();
-            let words: Vec<&str> = ["MSET"].into_iter().chain(pairs.iter().map(String::as_str)).collect();
-            assert!(client.call(&words).is_ok(), "{}", server.name());
+            let args: Vec<&str> = ["MSET"].into_iter().chain(pairs.iter().map(String::as_str)).collect();
+            assert!(client.call(&args).is_ok(), "{}", server.name());
         }
         let large = "v".repeat(1 << 20);
         for number in 0..60 {
@@ -78,7 +78,7 @@ fn memory_of_queued_commands_is_counted_and_limited() {
 fn connections_leave_enough_file_descriptors_for_the_log() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let program = ["prlimit", "--nofile=200:200", BINARY, "server"];
-    let mut node = Node::of_program(&program, directory.path(), &["--wal-segment-size", "1mb"]);
+    let mut node = Node::from_program(&program, directory.path(), &["--wal-segment-size", "1mb"]);
     node.start();
     let mut honest = node.client();
     let silent: Vec<TcpStream> = (0..250).filter_map(|_| TcpStream::connect(node.address()).ok()).collect();

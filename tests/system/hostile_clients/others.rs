@@ -48,12 +48,12 @@ fn a_transaction_without_keys_waits_for_no_slot() {
     std::thread::sleep(Duration::from_millis(50));
     for _ in 0..3 {
         assert!(plain.call(&["MULTI"]).is_ok());
-        for words in [&["PING"][..], &["ECHO", "x"], &["TIME"], &["CLIENT", "ID"], &["INFO"]] {
-            assert_eq!(plain.call(words).text(), "QUEUED");
+        for args in [&["PING"][..], &["ECHO", "x"], &["TIME"], &["CLIENT", "ID"], &["INFO"]] {
+            assert_eq!(plain.call(args).text(), "QUEUED");
         }
         assert_eq!(plain.call(&["EXEC"]).array().len(), 5);
     }
-    holds.set_patience(Duration::from_millis(1));
+    holds.set_timeout(Duration::from_millis(1));
     assert!(holds.read().is_err(), "EXEC of commands without keys waited for a slot");
 }
 
@@ -74,14 +74,14 @@ fn a_name_server_that_does_not_answer_delays_no_other_client() {
     };
     let script = format!("mount --bind {} /etc/resolv.conf && exec \"$0\" \"$@\"", settings.display());
     let program = ["unshare", "--mount", "sh", "-c", &script, BINARY, "server"];
-    let mut node = Node::of_program(&program, &directory.path().join("data"), &["--io-threads", "1"]);
+    let mut node = Node::from_program(&program, &directory.path().join("data"), &["--io-threads", "1"]);
     node.start();
     let (mut asks, mut honest) = (node.client(), node.client());
     assert!(asks.call(&["SET", "key", "value"]).is_ok());
     asks.send(&["MIGRATE", "target.example", "7000", "key", "0", "60000"]).expect("sent");
     std::thread::sleep(Duration::from_millis(50));
     assert!(honest.call(&["PING"]).is_pong());
-    asks.set_patience(Duration::from_millis(1));
+    asks.set_timeout(Duration::from_millis(1));
     assert!(asks.read().is_err(), "the name server answers, or PING waited for it");
 }
 

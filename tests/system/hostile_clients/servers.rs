@@ -61,13 +61,13 @@ pub fn servers_of(kinds: &[Kind], options: &[&str]) -> Vec<Server> {
 /// Makes one member the master and the other its replica. The harness for replica sets knows no passwords.
 fn form(master: &Node, replica: &Node, options: &[&str]) {
     let password = options.windows(2).find(|pair| pair[0] == "--requirepass").map(|pair| pair[1]);
-    let ask = |node: &Node, words: &[&str]| {
+    let ask = |node: &Node, args: &[&str]| {
         let mut client = node.client();
         assert!(password.is_none_or(|password| client.call(&["AUTH", password]).is_ok()));
-        client.call(words).flat()
+        client.call(args).flat()
     };
-    let until = |node: &Node, words: &[&str], expected: &str| {
-        wait_for(expected, TIMEOUT, || Some(ask(node, words)).filter(|reply| !reply.contains(expected)));
+    let until = |node: &Node, args: &[&str], expected: &str| {
+        wait_for(expected, TIMEOUT, || Some(ask(node, args)).filter(|reply| !reply.contains(expected)));
     };
     until(master, &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"], "OK");
     until(replica, &["CLUSTER", "MEET", "127.0.0.1", &master.port.to_string()], "OK");
@@ -82,7 +82,7 @@ impl Server {
         let start = |name: &str, own: &[&str]| {
             let (path, options) = (directory.path().join(name), [own, options].concat());
             let mut node = match kind {
-                Kind::Redis => Node::of_program(&["redis-server"], &path, &options),
+                Kind::Redis => Node::from_program(&["redis-server"], &path, &options),
                 _ => Node::new(BINARY, &path, &[&["--io-threads", "1"], &options[..]].concat()),
             };
             node.start();
@@ -199,8 +199,8 @@ impl Drop for Server {
 }
 
 /// The same command many times.
-pub fn pipeline(words: &[&[u8]], count: usize) -> Vec<u8> {
-    encode(words).repeat(count)
+pub fn pipeline(args: &[&[u8]], count: usize) -> Vec<u8> {
+    encode(args).repeat(count)
 }
 
 /// Reads until the connection ends, or until at least `most` bytes have come.

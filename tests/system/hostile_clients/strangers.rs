@@ -78,14 +78,14 @@ fn passwords_are_in_neither_slow_log_nor_process_list_nor_log() {
         let mut client = server.client();
         // A replica set was formed by commands.
         assert!(client.call(&["AUTH", "geheim1"]).is_ok() && client.call(&["SLOWLOG", "RESET"]).is_ok());
-        for words in [
+        for args in [
             &["AUTH", "geheim1"][..],
             &["AUTH", "default", "geheim1"],
             &["AUTH", "default", "geheim9"],
             &["HELLO", "2", "AUTH", "default", "geheim1", "SETNAME", "me"],
             &["CONFIG", "SET", "requirepass", "geheim3", "timeout", "0"],
         ] {
-            client.call(words);
+            client.call(args);
         }
         let slow = client.call(&["SLOWLOG", "GET", "-1"]).array();
         let requests = slow.into_iter().map(|entry| entry.array().swap_remove(3)).collect::<Vec<Reply>>();
@@ -93,7 +93,7 @@ fn passwords_are_in_neither_slow_log_nor_process_list_nor_log() {
         slow_logs.push(
             requests
                 .into_iter()
-                .filter(|words| !format!("{words:?}").contains("80, 73, 78, 71"))
+                .filter(|args| !format!("{args:?}").contains("80, 73, 78, 71"))
                 .collect::<Vec<_>>(),
         );
         for node in server.nodes().filter(|_| !server.is_redis()) {

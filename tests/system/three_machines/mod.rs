@@ -84,7 +84,7 @@ fn no_acknowledged_write_is_lost_on_three_machines_under_systemd() {
 
 #[test]
 #[ignore = "takes long: .ci/long runs it"]
-fn from_the_package_to_tls_users_and_alarms_and_the_data_outlast_the_package() {
+fn from_the_package_to_tls_users_and_alerts_and_the_data_outlast_the_package() {
     if let Some(why) = reason_to_skip().or_else(|| web::missing(&["prometheus"])) {
         return skip_test(format!("three machines under systemd: {why}"));
     }
@@ -116,7 +116,7 @@ fn from_the_package_to_tls_users_and_alarms_and_the_data_outlast_the_package() {
         prometheus.query("holdfast_machines_that_may_fail == 1").len() == 6
             && prometheus.query("ALERTS").is_empty()
     });
-    println!("from apt install to alarms: {:?}", stopwatch.elapsed());
+    println!("from apt install to alerts: {:?}", stopwatch.elapsed());
 
     holdfast_harness::notices::assert_complete(&testbed.machines[0].root().join("usr/share/doc/holdfast"));
     let manuals = "test -s /usr/share/man/man1/holdfast-cluster-create.1.gz && grep -q accept-loss /usr/share/bash-completion/completions/holdfast";

@@ -75,7 +75,7 @@ impl Scenario {
         let addresses: Vec<SocketAddr> = Testbed::nodes().into_iter().map(address).collect();
         let router = || {
             let mut router = Router::of(&addresses, Some(PASSWORD));
-            router.set_patience(TIMEOUT);
+            router.set_timeout(TIMEOUT);
             router
         };
         let writers = BackgroundWriters::start_with(router, 1, "new addresses");

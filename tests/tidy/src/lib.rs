@@ -114,7 +114,7 @@ fn every_lint_that_is_switched_off_has_a_reason() {
 }
 
 #[test]
-fn every_unsafe_block_says_why_it_is_sound() {
+fn every_unsafe_block_says_why_it_is_valid() {
     expect_none(&habits::unsafe_without_a_proof(&SOURCES));
 }
 

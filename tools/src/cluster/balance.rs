@@ -295,10 +295,10 @@ fn balance(
 /// Moves slots, and waits until the target has them.
 fn move_slots(source: &mut NodeClient, to: &str, slots: &[u16]) -> Result<()> {
     let ranges = ranges(slots);
-    let mut words = vec!["CLUSTER".to_owned(), "MIGRATESLOTS".to_owned(), "SLOTSRANGE".to_owned()];
-    words.extend(ranges.iter().flat_map(|(first, last)| [first.to_string(), last.to_string()]));
-    words.extend(["NODE".to_owned(), to.to_owned()]);
-    source.call::<()>(&words.iter().map(String::as_str).collect::<Vec<_>>())?;
+    let mut args = vec!["CLUSTER".to_owned(), "MIGRATESLOTS".to_owned(), "SLOTSRANGE".to_owned()];
+    args.extend(ranges.iter().flat_map(|(first, last)| [first.to_string(), last.to_string()]));
+    args.extend(["NODE".to_owned(), to.to_owned()]);
+    source.call::<()>(&args.iter().map(String::as_str).collect::<Vec<_>>())?;
     let shown = ranges.iter().map(|(first, last)| format!("{first}-{last}")).collect::<Vec<_>>().join(" ");
     loop {
         let moves: Vec<BTreeMap<String, String>> = source.call(&["CLUSTER", "GETSLOTMIGRATIONS"])?;

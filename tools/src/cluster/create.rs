@@ -5,18 +5,15 @@
 use std::io::Write;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use clap::Args;
 use holdfast_ids::SLOT_COUNT;
 use holdfast_server::health::summary;
 
 use super::create_replica_set;
-use super::named::{
-    Named, check_distinct, check_no_strangers, retry, wait_until_all_are_known, wait_until_safe,
-};
+use super::forming::{NodeToJoin, check_distinct, check_no_strangers, form, retry, share, wait_until_safe};
 use crate::login::Login;
 use crate::nodes::{NodeLine, parse_address};
-use crate::up::forming::share;
 
 /// Arguments of `holdfast cluster create`.
 #[derive(Args)]
@@ -42,8 +39,8 @@ pub struct CreateArguments {
 pub fn create(arguments: &CreateArguments, out: &mut dyn Write) -> Result<()> {
     let CreateArguments { nodes: addresses, replicas, wait, login } = arguments;
     addresses.iter().try_for_each(|address| parse_address(address).map(drop))?;
-    let mut nodes: Vec<Named> = retry(Duration::from_secs((*wait).into()), || {
-        addresses.iter().map(|address| Named::ask(address, login)).collect()
+    let mut nodes: Vec<NodeToJoin> = retry(Duration::from_secs((*wait).into()), || {
+        addresses.iter().map(|address| NodeToJoin::ask(address, login)).collect()
     })?;
     check_distinct(&nodes)?;
     if nodes.iter().any(|node| node.replica_set.is_some()) {
@@ -64,18 +61,10 @@ pub fn create(arguments: &CreateArguments, out: &mut dyn Write) -> Result<()> {
     for (index, members) in shards.iter().enumerate() {
         check_shard(&nodes, members, slots(index))?;
     }
-    nodes.iter_mut().try_for_each(Named::check_empty)?;
-    meet_all(&mut nodes)?;
-    wait_until_all_are_known(&mut nodes)?;
-    for members in &shards {
-        let master = nodes[members[0]].own.id.clone();
-        for &replica in &members[1..] {
-            nodes[replica].replicate(&master)?;
-        }
-    }
+    nodes.iter_mut().try_for_each(NodeToJoin::check_empty)?;
+    form(&mut nodes, &shards)?;
     for (index, members) in shards.iter().enumerate() {
-        let ((first, last), master) = (slots(index), &mut nodes[members[0]]);
-        master.take_slots(first, last)?;
+        let (first, last) = slots(index);
         let shown = |&at: &usize| format!("{} on {}", addresses[at], nodes[at].machine);
         writeln!(
             out,
@@ -87,30 +76,11 @@ pub fn create(arguments: &CreateArguments, out: &mut dyn Write) -> Result<()> {
     Ok(writeln!(out, "the cluster serves; copies: {}", summary::copies(&cluster))?)
 }
 
-/// Two clusters cannot be merged. So all nodes join the same one, in whichever order they were named.
-fn meet_all(nodes: &mut [Named]) -> Result<()> {
-    let mut nodes: Vec<&mut Named> = nodes.iter_mut().collect();
-    nodes.sort_by_key(|node| (node.members.len() == 1, node.own.id.clone()));
-    let (first, others) = nodes.split_first_mut().context("no node was named")?;
-    if let Some(apart) =
-        others.iter().find(|other| other.members.len() > 1 && !first.knows(other) && !other.knows(first))
-    {
-        bail!(
-            "{} and {} are in two clusters: run CLUSTER RESET on the nodes of one",
-            first.client.address,
-            apart.client.address
-        );
-    }
-    others
-        .iter_mut()
-        .filter(|other| other.members.len() == 1)
-        .try_for_each(|other| first.client.meet(&mut other.client))
-}
-
 /// Whether the nodes are one cluster with all slots. Refuses nodes that are in a cluster with others.
-fn is_formed(nodes: &[Named]) -> Result<bool> {
-    let has_all =
-        |node: &&Named| node.members.iter().map(NodeLine::slot_count).sum::<u32>() == u32::from(SLOT_COUNT);
+fn is_formed(nodes: &[NodeToJoin]) -> Result<bool> {
+    let has_all = |node: &&NodeToJoin| {
+        node.members.iter().map(NodeLine::slot_count).sum::<u32>() == u32::from(SLOT_COUNT)
+    };
     if let Some(member) = nodes.iter().find(has_all) {
         let Some(outside) = nodes.iter().find(|node| !member.knows(node)) else { return Ok(true) };
         bail!(
@@ -123,9 +93,9 @@ fn is_formed(nodes: &[Named]) -> Result<bool> {
 }
 
 /// Refuses members that have other slots or another master than an interrupted run would have left.
-fn check_shard(nodes: &[Named], members: &[usize], (first, last): (u32, u32)) -> Result<()> {
+fn check_shard(nodes: &[NodeToJoin], members: &[usize], (first, last): (u32, u32)) -> Result<()> {
     let master = &nodes[members[0]].own.id;
-    for Named { client, own, .. } in members.iter().map(|&at| &nodes[at]) {
+    for NodeToJoin { client, own, .. } in members.iter().map(|&at| &nodes[at]) {
         let is_master = own.id == *master;
         let has_its_share = is_master && own.slot_numbers().into_iter().map(u32::from).eq(first..=last);
         ensure!(

@@ -6,13 +6,12 @@ use std::io::Write;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_cluster::registry::change::directive;
-use holdfast_ids::SLOT_COUNT;
 use holdfast_server::health::summary;
 
-use super::named::{Named, check_no_strangers, wait_until_all_are_known, wait_until_safe};
+use super::forming::{NodeToJoin, check_no_strangers, form, wait_until_safe};
 
 /// Makes the replica set, and waits until it serves and its replicas are in sync.
-pub(super) fn create(nodes: &mut [Named], out: &mut dyn Write) -> Result<()> {
+pub(super) fn create(nodes: &mut [NodeToJoin], out: &mut dyn Write) -> Result<()> {
     let name = common_name(nodes)?;
     check_counts(nodes)?;
     if is_formed(nodes)? {
@@ -25,25 +24,10 @@ pub(super) fn create(nodes: &mut [Named], out: &mut dyn Write) -> Result<()> {
     check_no_strangers(nodes)?;
     let at = choose_master(nodes)?;
     nodes[..=at].rotate_right(1);
-    let (master, others) = nodes.split_first_mut().context("no node was named")?;
-    if let Some(apart) =
-        others.iter().find(|other| other.members.len() > 1 && !master.knows(other) && !other.knows(master))
-    {
-        let (master, apart) = (&master.client.address, &apart.client.address);
-        bail!("{master} and {apart} are in two replica sets: run CLUSTER RESET on {apart}");
-    }
-    // The node that asks is the one that joins. So the master keeps its registry, and the users in it.
-    for other in others.iter_mut().filter(|other| other.members.len() == 1) {
-        other.client.meet(&mut master.client)?;
-    }
-    wait_until_all_are_known(nodes)?;
-    let (master, others) = nodes.split_first_mut().context("no node was named")?;
-    for other in others.iter_mut().filter(|other| !is_witness(other)) {
-        other.replicate(&master.own.id)?;
-    }
-    master.take_slots(0, u32::from(SLOT_COUNT) - 1)?;
+    form(nodes, &[(0..nodes.len()).collect()])?;
+    let (master, others) = nodes.split_first().context("no node was named")?;
     writeln!(out, "master   {} on {}", master.client.address, master.machine)?;
-    for other in &*others {
+    for other in others {
         let role = if is_witness(other) { "witness" } else { "replica" };
         writeln!(out, "{role:8} {} on {}", other.client.address, other.machine)?;
     }
@@ -54,11 +38,11 @@ pub(super) fn create(nodes: &mut [Named], out: &mut dyn Write) -> Result<()> {
     Ok(writeln!(out, "replica set {name} serves; copies: {}", summary::copies(&set))?)
 }
 
-fn is_witness(node: &Named) -> bool {
+fn is_witness(node: &NodeToJoin) -> bool {
     node.own.has("witness")
 }
 
-fn common_name(nodes: &[Named]) -> Result<String> {
+fn common_name(nodes: &[NodeToJoin]) -> Result<String> {
     let first = &nodes[0];
     if let Some(other) = nodes.iter().find(|other| other.replica_set != first.replica_set) {
         bail!(
@@ -72,7 +56,7 @@ fn common_name(nodes: &[Named]) -> Result<String> {
     Ok(first.replica_set.clone().unwrap_or_default())
 }
 
-fn check_counts(nodes: &[Named]) -> Result<()> {
+fn check_counts(nodes: &[NodeToJoin]) -> Result<()> {
     ensure!(
         nodes.len() >= 3,
         "a replica set needs three members or more. Two machines have only one voter, and cannot go on without it. \
@@ -86,12 +70,12 @@ fn check_counts(nodes: &[Named]) -> Result<()> {
 }
 
 /// Whether there is a master, and all nodes have their parts.
-fn is_formed(nodes: &[Named]) -> Result<bool> {
-    let has_master = |node: &&Named| node.members.iter().any(|line| !line.slots.is_empty());
+fn is_formed(nodes: &[NodeToJoin]) -> Result<bool> {
+    let has_master = |node: &&NodeToJoin| node.members.iter().any(|line| !line.slots.is_empty());
     let Some(member) = nodes.iter().filter(has_master).max_by_key(|node| node.members.len()) else {
         return Ok(false);
     };
-    let has_part = |node: &&Named| {
+    let has_part = |node: &&NodeToJoin| {
         member.knows(node) && (is_witness(node) || node.own.master.is_some() || !node.own.slots.is_empty())
     };
     let Some(outside) = nodes.iter().find(|node| !has_part(node)) else { return Ok(true) };
@@ -107,7 +91,7 @@ fn is_formed(nodes: &[Named]) -> Result<bool> {
 
 /// The index of the node that has the data, or that an interrupted run has chosen. Else of the first one that
 /// can hold data.
-fn choose_master(nodes: &mut [Named]) -> Result<usize> {
+fn choose_master(nodes: &mut [NodeToJoin]) -> Result<usize> {
     let mut owners = Vec::new();
     for (at, node) in nodes.iter_mut().enumerate().filter(|(_, node)| node.own.master.is_none()) {
         if !node.own.slots.is_empty() || !node.client.fields(&["INFO", "keyspace"])?.is_empty() {

@@ -6,8 +6,8 @@ mod accept_loss;
 mod balance;
 /// `remove`: takes a member out.
 mod remove;
-/// The nodes that `create` was given.
-mod named;
+/// Forms a cluster or a replica set of running nodes.
+pub(crate) mod forming;
 /// `create` for the members of a replica set.
 mod create_replica_set;
 /// `create`: makes one cluster of empty nodes.

@@ -87,12 +87,12 @@ pub(super) fn recover(
     let after = recovered(&known.registry, me, &surviving, cluster);
     write!(out, "{}", show::plan(&known, &after, now_ms))?;
     confirm(arguments.yes, input, out)?;
-    let aside = back_up_metadata(&data)?;
+    let quarantined = back_up_metadata(&data)?;
     group.begin_group(me, &after.registry)?;
     writeln!(
         out,
         "\nDone. The old metadata is kept in {}.\nStart this node. On each other survivor, while it is stopped, run",
-        aside.display()
+        quarantined.display()
     )?;
     writeln!(out, "  holdfast cluster recover DIR --into {cluster}\nand start it. It joins with its data.")?;
     for node in surviving.iter().filter(|node| **node != me) {
@@ -123,12 +123,12 @@ fn join(
         out,
         "\nThis node leaves its cluster and waits, with its data, for the nodes of cluster {cluster}.\nIt must be named there as a \
          node that is left (--keep, --lost), or it waits for ever. When it follows its shard's new\nmaster, records that the master \
-         does not have are set aside; they stay readable."
+         does not have are quarantined; they stay readable."
     )?;
     confirm(arguments.yes, input, out)?;
-    let aside = back_up_metadata(data)?;
+    let quarantined = back_up_metadata(data)?;
     group.join_group(cluster)?;
-    writeln!(out, "\nDone. The old metadata is kept in {}. Start this node.", aside.display())?;
+    writeln!(out, "\nDone. The old metadata is kept in {}. Start this node.", quarantined.display())?;
     Ok(())
 }
 
@@ -176,8 +176,9 @@ pub(super) fn confirm(yes: bool, input: &mut dyn BufRead, out: &mut dyn Write) -
 
 /// Copies `metadata/` to `set-aside/metadata-<n>`, durably.
 fn back_up_metadata(data: &DataDir) -> Result<PathBuf> {
-    let (from, aside) = (data.metadata(), data.set_aside_dir());
-    let free = (1u32..).map(|number| aside.join(format!("metadata-{number}"))).find(|path| !path.exists());
+    let (from, quarantined) = (data.metadata(), data.quarantine_dir());
+    let free =
+        (1u32..).map(|number| quarantined.join(format!("metadata-{number}"))).find(|path| !path.exists());
     let to = free.context("no free name")?;
     let cannot = |path: &Path| format!("cannot keep a copy of {}", path.display());
     fs::create_dir_all(&to).with_context(|| cannot(&from))?;
@@ -189,7 +190,7 @@ fn back_up_metadata(data: &DataDir) -> Result<PathBuf> {
             fs::File::open(&copy).and_then(|file| file.sync_all()).with_context(|| cannot(&path))?;
         }
     }
-    for directory in [&to, &aside] {
+    for directory in [&to, &quarantined] {
         fs::File::open(directory).and_then(|file| file.sync_all()).with_context(|| cannot(&from))?;
     }
     Ok(to)

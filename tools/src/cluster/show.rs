@@ -59,9 +59,9 @@ pub fn known(known: &KnownMetadata, me: NodeId, now_ms: u64) -> String {
     }
     let plain = |text: String| (text, Colour::Plain);
     let row = |record: &NodeRecord| {
-        let register = registry.shards.get(&record.shard);
-        let is_master = register.is_some_and(|register| register.master == record.id);
-        let in_sync = register.is_some_and(|register| register.in_sync.contains(&record.id));
+        let shard_config = registry.shards.get(&record.shard);
+        let is_master = shard_config.is_some_and(|shard_config| shard_config.master == record.id);
+        let in_sync = shard_config.is_some_and(|shard_config| shard_config.in_sync.contains(&record.id));
         let slots: Vec<SlotRange> = registry.slots.of_shard(record.shard).collect();
         let (role, copy) = match (is_master, in_sync) {
             _ if record.address.is_witness() => ("witness", "none"),
@@ -77,7 +77,7 @@ pub fn known(known: &KnownMetadata, me: NodeId, now_ms: u64) -> String {
             plain(copy.into()),
             plain(if registry.voters.contains(&record.id) { "voter" } else { "" }.into()),
             plain(record.shard.to_string()[..8].into()),
-            plain(register.map(|register| register.epoch.0.to_string()).unwrap_or_default()),
+            plain(shard_config.map(|shard_config| shard_config.epoch.0.to_string()).unwrap_or_default()),
             plain(if is_master { ranges(&slots) } else { String::new() }),
         ]
     };

@@ -1,8 +1,8 @@
-//! FORMAT: collects one lane's commands for each master of the target, and knows which of them a master has
-//! applied already. A lane is one input: a shard of the source, or a file.
+//! FORMAT: collects one stream's commands for each master of the target, and knows which of them a master has
+//! applied already. A stream is one input: a shard of the source, or a file.
 //!
 //! ```text
-//! position = "copy " name                            within a file; the lane cannot be continued
+//! position = "copy " name                            within a file; the stream cannot be continued
 //!          | id " " offset " " step " " database     within the stream with this id
 //! ```
 //!
@@ -72,16 +72,16 @@ impl Outlet {
         self.count += 1;
     }
 
-    fn command(&mut self, words: &[&[u8]]) {
-        self.word(itoa::Buffer::new().format(words.len()).as_bytes());
-        words.iter().for_each(|word| self.word(word));
+    fn command(&mut self, args: &[&[u8]]) {
+        self.word(itoa::Buffer::new().format(args.len()).as_bytes());
+        args.iter().for_each(|word| self.word(word));
     }
 }
 
-/// One lane's batches.
+/// One stream's batches.
 pub(super) struct Batches {
     pub target: Arc<Target>,
-    lane: String,
+    stream: String,
     outlets: Vec<Outlet>,
     /// That of the next step; `None` within a file.
     pub position: Option<Position>,
@@ -90,15 +90,15 @@ pub(super) struct Batches {
 }
 
 impl Batches {
-    /// For a lane that is at these positions at the masters.
-    pub fn new(target: &Arc<Target>, lane: usize, positions: &[String]) -> Self {
+    /// For a stream that is at these positions at the masters.
+    pub fn new(target: &Arc<Target>, stream: usize, positions: &[String]) -> Self {
         let outlet = |(index, master)| {
             let at: String = positions.get(index).cloned().unwrap_or_default();
             let done = Position::parse(&at).map_or((0, 0), |position| position.order());
             Outlet { master, at, done, bytes: Vec::new(), count: 0, database: 0 }
         };
         let outlets = target.masters().into_iter().enumerate().map(outlet).collect();
-        Self { target: target.clone(), lane: lane.to_string(), outlets, position: None, database: 0 }
+        Self { target: target.clone(), stream: stream.to_string(), outlets, position: None, database: 0 }
     }
 
     /// The number of masters.
@@ -112,12 +112,12 @@ impl Batches {
     }
 
     /// Adds a command to the present step, which must be due.
-    pub fn add(&mut self, master: usize, words: &[&[u8]]) {
+    pub fn add(&mut self, master: usize, args: &[&[u8]]) {
         let outlet = &mut self.outlets[master];
         if std::mem::replace(&mut outlet.database, self.database) != self.database {
             outlet.command(&[b"SELECT", self.database.to_string().as_bytes()]);
         }
-        outlet.command(words);
+        outlet.command(args);
     }
 
     /// Ends the present step.
@@ -126,9 +126,9 @@ impl Batches {
     }
 
     /// A step of one command.
-    pub fn step(&mut self, master: usize, words: &[&[u8]]) {
+    pub fn step(&mut self, master: usize, args: &[&[u8]]) {
         if self.is_due(master) {
-            self.add(master, words);
+            self.add(master, args);
         }
         self.next_step();
     }
@@ -157,7 +157,7 @@ impl Batches {
         }
         let (commands, from) =
             (std::mem::take(&mut outlet.bytes), std::mem::replace(&mut outlet.at, to.clone()));
-        ["HF.FILL", "APPLY", &self.target.run, &self.lane, &from, &to]
+        ["HF.IMPORT", "APPLY", &self.target.run, &self.stream, &from, &to]
             .iter()
             .for_each(|word| outlet.word(word.as_bytes()));
         let request = [format!("*{}\r\n", outlet.count).as_bytes(), &outlet.bytes, &commands].concat();
@@ -192,14 +192,14 @@ impl Batches {
         // In a batch of their own: one that was applied before its answer was lost gives no replies.
         self.send(master)?;
         let outlet = &mut self.outlets[master];
-        let (mut words, at) = (Vec::new(), outlet.at.as_bytes());
+        let (mut args, at) = (Vec::new(), outlet.at.as_bytes());
         let (database, counts): (_, Vec<_>) =
-            (self.database.to_string(), commands.iter().map(|words| words.len().to_string()).collect());
-        words.extend([
-            b"HF.FILL",
+            (self.database.to_string(), commands.iter().map(|args| args.len().to_string()).collect());
+        args.extend([
+            b"HF.IMPORT",
             &b"APPLY"[..],
             self.target.run.as_bytes(),
-            self.lane.as_bytes(),
+            self.stream.as_bytes(),
             at,
             at,
             b"2",
@@ -209,9 +209,9 @@ impl Batches {
         commands
             .iter()
             .zip(&counts)
-            .for_each(|(command, count)| words.extend([&[count.as_bytes()], *command].concat()));
+            .for_each(|(command, count)| args.extend([&[count.as_bytes()], *command].concat()));
         let mut request = Vec::new();
-        holdfast_protocol::resp::as_client::write_request(&mut request, &words);
+        holdfast_protocol::resp::as_client::write_request(&mut request, &args);
         outlet.master.send(request)?;
         Ok(outlet.master.answer()?.into_sequence().unwrap_or_default())
     }

@@ -62,7 +62,7 @@ pub(super) fn copy(
     longest: usize,
 ) -> Result<bool> {
     let mut pieces =
-        Pieces { target, name: name_beside(name), longest, waiting: Vec::new(), has_begun: false };
+        ChunkedCopy { target, name: name_beside(name), longest, waiting: Vec::new(), has_begun: false };
     let copied = collect(source, &mut pieces, name, kind).and_then(|()| {
         match time_to_live(source, name)? {
             Some(ttl_ms) => pieces.take_name(name, ttl_ms, replace),
@@ -86,7 +86,7 @@ fn time_to_live(source: &mut Source, name: &[u8]) -> Result<Option<u64>> {
 }
 
 /// Reads the key from the source, and sends its pieces.
-fn collect(source: &mut Source, pieces: &mut Pieces<'_>, name: &[u8], kind: &str) -> Result<()> {
+fn collect(source: &mut Source, pieces: &mut ChunkedCopy<'_>, name: &[u8], kind: &str) -> Result<()> {
     let (mut at, mut cursor) = (0, 0u64);
     loop {
         let (add, part, is_last) = match kind {
@@ -132,7 +132,7 @@ fn collect(source: &mut Source, pieces: &mut Pieces<'_>, name: &[u8], kind: &str
 /// `pairs` are fields and values that were added just now.
 fn copy_expiry_of_fields(
     source: &mut Source,
-    pieces: &mut Pieces<'_>,
+    pieces: &mut ChunkedCopy<'_>,
     name: &[u8],
     pairs: &[Vec<u8>],
 ) -> Result<()> {
@@ -155,7 +155,7 @@ fn copy_expiry_of_fields(
 }
 
 /// The pieces of a key that is not complete yet.
-struct Pieces<'t> {
+struct ChunkedCopy<'t> {
     target: &'t mut Connection,
     /// The name under which they are collected.
     name: Vec<u8>,
@@ -168,7 +168,7 @@ struct Pieces<'t> {
     has_begun: bool,
 }
 
-impl Pieces<'_> {
+impl ChunkedCopy<'_> {
     /// Adds elements with this command.
     fn add(&mut self, add: &str, elements: &[Vec<u8>]) -> Result<()> {
         if let Some(long) = elements.iter().find(|element| element.len() > self.longest) {
@@ -258,7 +258,7 @@ fn name_beside(name: &[u8]) -> Vec<u8> {
     let numbers = (0u32..).map(|number| number.to_string().into_bytes());
     let mut names = std::iter::once(name.to_vec()).chain(numbers).map(beside);
     names
-        .find(|beside| SlotId::of_key(beside) == SlotId::of_key(name))
+        .find(|beside| SlotId::from_key(beside) == SlotId::from_key(name))
         .expect("each slot has countless names")
 }
 
@@ -270,7 +270,7 @@ mod tests {
     fn the_pieces_of_a_key_are_in_its_slot_whatever_braces_its_name_has() {
         for name in ["plain", "user:{17}:all", "{}empty", "a}b", "a{b", "}{", "{{x}}", ""] {
             let beside = name_beside(name.as_bytes());
-            assert_eq!(SlotId::of_key(&beside), SlotId::of_key(name.as_bytes()), "{name:?}");
+            assert_eq!(SlotId::from_key(&beside), SlotId::from_key(name.as_bytes()), "{name:?}");
             assert!(beside.len() > name.len() && beside.starts_with(name.as_bytes()), "{name:?}");
             assert_ne!(beside, name_beside(name.as_bytes()), "two imports would mix their pieces");
         }

@@ -36,7 +36,7 @@ const SAMPLE_KEYS: usize = 1000;
 const CLOCKS_MS: u64 = 5000;
 /// The pass waits while more keys than this are in doubt.
 const DOUBTS_MAX: usize = 100_000;
-/// A key differs when both sides have stayed as they are for this long, with the lane at work.
+/// A key differs when both sides have stayed as they are for this long, with the stream at work.
 const SETTLED: Duration = Duration::from_secs(3);
 
 /// Keys of one shard of the source and one database.
@@ -95,7 +95,7 @@ fn print_of(value: ValueRef<'_>, gone_ms: u64) -> Option<u64> {
 fn ask(node: &mut NodeClient, database: u64, commands: &[Vec<&[u8]>]) -> Result<Vec<Value>> {
     let mut requests = Vec::new();
     write_request(&mut requests, &["SELECT", &database.to_string()]);
-    commands.iter().for_each(|words| write_request(&mut requests, words));
+    commands.iter().for_each(|args| write_request(&mut requests, args));
     node.send(&requests)?;
     let mut replies = (0..=commands.len()).map(|_| node.receive()).collect::<Result<Vec<_>>>()?;
     for reply in &replies {
@@ -198,10 +198,10 @@ impl Comparison {
     fn parts(&mut self, sides: &mut Sides) -> Result<Vec<(Part, u64)>> {
         let mut parts = Vec::new();
         for (shard, node) in sides.sources.iter_mut().enumerate() {
-            for (database, figures) in keyspace(node)? {
-                let figure = |name| figures.get(name).copied().unwrap_or(0);
-                self.has_expiring_fields |= figure("subexpiry") + figure("keys_with_volatile_items") > 0;
-                parts.push((Part { shard, database }, figure("keys")));
+            for (database, stats) in keyspace(node)? {
+                let stat = |name| stats.get(name).copied().unwrap_or(0);
+                self.has_expiring_fields |= stat("subexpiry") + stat("keys_with_volatile_items") > 0;
+                parts.push((Part { shard, database }, stat("keys")));
             }
         }
         Ok(parts)
@@ -388,9 +388,9 @@ impl Comparison {
 fn counts(masters: &mut [NodeClient]) -> Result<BTreeMap<u64, (u64, u64)>> {
     let mut counts: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
     for master in masters {
-        for (database, figures) in keyspace(master)? {
+        for (database, stats) in keyspace(master)? {
             let (keys, expiring) =
-                figures.get("keys").zip(figures.get("expires")).context("INFO keyspace lacks its figures")?;
+                stats.get("keys").zip(stats.get("expires")).context("INFO keyspace lacks its figures")?;
             let sums = counts.entry(database).or_default();
             *sums = (sums.0 + keys, sums.1 + expiring);
         }

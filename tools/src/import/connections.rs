@@ -98,8 +98,8 @@ fn connect(host: &str, port: u16, login: &Login) -> Result<redis::Connection> {
     let cannot = || format!("cannot connect to {}", address_text(host, port));
     let client = login.client(&address_text(host, port)).with_context(cannot)?;
     let mut connection = client.get_connection().with_context(cannot)?;
-    if let Some(words) = login.auth_command() {
-        cmd(words[0]).arg(&words[1..]).query::<()>(&mut connection).with_context(cannot)?;
+    if let Some(args) = login.auth_command() {
+        cmd(args[0]).arg(&args[1..]).query::<()>(&mut connection).with_context(cannot)?;
     }
     Ok(connection)
 }

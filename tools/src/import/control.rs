@@ -1,4 +1,4 @@
-//! `--switch` and `--cancel` from another terminal. The request for a switch, and its answer, are a lane at
+//! `--switch` and `--cancel` from another terminal. The request for a switch, and its answer, are a stream at
 //! the target's first master, which the running import reads.
 
 use std::sync::Arc;
@@ -12,24 +12,24 @@ use super::switch::FINISHED;
 use super::target::{Master, State, Target};
 use crate::print::print_line;
 
-/// The lane, and its positions besides the empty one. A refusal is followed by its reason.
-pub(super) const LANE: &str = "switch";
+/// The stream, and its positions besides the empty one. A refusal is followed by its reason.
+pub(super) const STREAM: &str = "switch";
 pub(super) const ASKED: &str = "asked";
 pub(super) const TAKEN: &str = "taken";
 pub(super) const REFUSED: &str = "refused ";
 
 /// For so long a request waits to be taken, and then for its answer.
-const TAKE_PATIENCE: Duration = Duration::from_secs(10);
-const ANSWER_PATIENCE: Duration = Duration::from_secs(120);
+const TAKE_TIMEOUT: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
 /// For so long the hook is waited for.
-const FINISH_PATIENCE: Duration = Duration::from_secs(30);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
 
-fn not_being_filled(target: &Target, state: &State) -> String {
+fn no_import(target: &Target, state: &State) -> String {
     let (name, source) = (&target.servers.name, state.get("source"));
     match state.get("phase") {
         "switched" => format!("{name} has been switched from {source} already: {}", state.get("summary")),
         "cancelled" => format!("the import from {source} to {name} was cancelled"),
-        _ => format!("no import fills {name}"),
+        _ => format!("no import runs into {name}"),
     }
 }
 
@@ -37,9 +37,9 @@ fn not_being_filled(target: &Target, state: &State) -> String {
 pub(super) fn ask_for_switch(target: &Arc<Target>) -> Result<()> {
     let mut first = target.masters().remove(0);
     let state = first.change(&["STATE"])?;
-    ensure!(state.is_closed(), not_being_filled(target, &state));
+    ensure!(state.is_closed(), no_import(target, &state));
     let run = state.get("run").to_owned();
-    ensure!(first.note(&run, LANE, state.at(LANE), ASKED)?, "somebody else is asking for the switch");
+    ensure!(first.note(&run, STREAM, state.at(STREAM), ASKED)?, "somebody else is asking for the switch");
     let began = Instant::now();
     loop {
         std::thread::sleep(Duration::from_millis(50));
@@ -47,15 +47,15 @@ pub(super) fn ask_for_switch(target: &Arc<Target>) -> Result<()> {
         if state.get("phase") == "switched" {
             return report_switch(target, &mut first);
         }
-        ensure!(state.is_closed(), not_being_filled(target, &state));
-        match state.at(LANE) {
-            ASKED if began.elapsed() > TAKE_PATIENCE && first.note(&run, LANE, ASKED, "")? => {
+        ensure!(state.is_closed(), no_import(target, &state));
+        match state.at(STREAM) {
+            ASKED if began.elapsed() > TAKE_TIMEOUT && first.note(&run, STREAM, ASKED, "")? => {
                 bail!(
                     "not switched: no import answers. Start it again with --follow; it goes on where it was"
                 );
             }
             ASKED | TAKEN => ensure!(
-                began.elapsed() < ANSWER_PATIENCE,
+                began.elapsed() < ANSWER_TIMEOUT,
                 "the import has not answered: look at its screen, or start it again"
             ),
             other => {
@@ -74,8 +74,8 @@ fn report_switch(target: &Arc<Target>, first: &mut Master) -> Result<()> {
             print_line(state.at(FINISHED));
             return Ok(());
         }
-        let failure = state.at(LANE).strip_prefix(REFUSED);
-        if failure.is_some() || began.elapsed() > FINISH_PATIENCE {
+        let failure = state.at(STREAM).strip_prefix(REFUSED);
+        if failure.is_some() || began.elapsed() > FINISH_TIMEOUT {
             // It may have been killed before it has opened them all.
             target.change_all(&["END", state.get("run"), state.get("summary")])?;
             print_line(format!("switched: {}", state.get("summary")));
@@ -95,11 +95,11 @@ fn report_switch(target: &Arc<Target>, first: &mut Master) -> Result<()> {
 pub(super) fn cancel(target: &Arc<Target>, source: impl FnOnce(&str) -> Result<Servers>) -> Result<()> {
     let state = target.masters()[0].change(&["CANCEL"])?;
     if state.get("phase") != "cancelled" {
-        bail!("{}. Nothing was changed", not_being_filled(target, &state));
+        bail!("{}. Nothing was changed", no_import(target, &state));
     }
     target.change_all(&["CANCEL"])?;
-    if !state.at(fence::LANE).is_empty() {
-        fence::lift(&source(state.get("source"))?, state.at(fence::LANE)).context(
+    if !state.at(fence::STREAM).is_empty() {
+        fence::lift(&source(state.get("source"))?, state.at(fence::STREAM)).context(
 "the target is empty and open, but the source is still fenced. Run --cancel again, with the --from options of the import")?;
     }
     print_line(format!(

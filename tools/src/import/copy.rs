@@ -172,7 +172,7 @@ impl<'c> Copier<'c> {
             Err(error) => return Err(error).context(REFUSED),
         }
         for (name, ttl_ms, reason) in without_payload {
-            let is_copied = self.copy_in_pieces(&name, ttl_ms, reason)?;
+            let is_copied = self.copy_in_chunks(&name, ttl_ms, reason)?;
             self.counts.copied += u64::from(is_copied);
         }
         Ok(())
@@ -196,7 +196,7 @@ impl<'c> Copier<'c> {
                 Some(answer) if answer.code() == "BUSYKEY" => true,
                 // It does not take this payload, or no payloads.
                 Some(answer) if matches!(answer.code(), "ERR" | "NOPERM") => {
-                    self.copy_in_pieces(&dumped.name, dumped.ttl_ms, text_of(&answer))?
+                    self.copy_in_chunks(&dumped.name, dumped.ttl_ms, text_of(&answer))?
                 }
                 // It takes nothing at the moment. Pieces would only replace the key's old value by nothing.
                 _ => return Err(error).context(REFUSED),
@@ -207,7 +207,7 @@ impl<'c> Copier<'c> {
     }
 
     /// Copies a key whose payload cannot be had or used; `reason` says why. Returns whether it was copied.
-    fn copy_in_pieces(&mut self, name: &[u8], ttl_ms: u64, mut reason: String) -> Result<bool> {
+    fn copy_in_chunks(&mut self, name: &[u8], ttl_ms: u64, mut reason: String) -> Result<bool> {
         let (kind,): (String,) = self.source.ask(&[command("TYPE", name)])?;
         let directory = match self.source.is_alone && kind == "zset" {
             true => partitioned::directory_of(self.source, name)?,

@@ -14,8 +14,8 @@ use super::sentinels::Sentinels;
 use super::servers::{Layout, Servers};
 use crate::nodes::{NodeClient, address_text};
 
-/// The lane that has the note.
-pub(super) const LANE: &str = "fence";
+/// The stream that has the note.
+pub(super) const STREAM: &str = "fence";
 const SETTINGS: [&str; 2] = ["min-replicas-to-write", "min-replicas-max-lag"];
 const RAISED: [&str; 2] = ["100000", "10"];
 

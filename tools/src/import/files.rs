@@ -93,9 +93,9 @@ pub(super) fn import(paths: &[&Path], target: &Arc<Target>, tally: &Arc<Tally>) 
     }
     let bar = ProgressBar::new(bytes)
         .with_style(ProgressStyle::with_template("{bar:40} {bytes} of {total_bytes}, {eta} to go")?);
-    let filled = servers.iter().enumerate().try_for_each(|(lane, files)| {
-        let share = if paths.len() == 1 { Share::All } else { Share::Some(lane) };
-        let mut replay = Replay::new(Batches::new(target, lane, &[]), share, tally.clone());
+    let filled = servers.iter().enumerate().try_for_each(|(stream, files)| {
+        let share = if paths.len() == 1 { Share::All } else { Share::Some(stream) };
+        let mut replay = Replay::new(Batches::new(target, stream, &[]), share, tally.clone());
         for (index, (file, path)) in files.iter().enumerate() {
             replay_file(&mut replay, path, bar.wrap_read(file)).with_context(|| path.display().to_string())?;
             let path = path.display();

@@ -21,7 +21,7 @@ use super::switch::{FINISHED, Outcome, Switch, Terms, leave_source, run_hook};
 use super::target::{StartOver, State, Target};
 use crate::print::{counted, grouped, human_bytes, print_line};
 
-/// Time between two looks at the lanes and at the operator's wishes.
+/// Time between two looks at the streams and at the operator's wishes.
 const TICK: Duration = Duration::from_millis(100);
 /// Time between two lines about the progress, when they go to a file.
 const LINE_PERIOD: Duration = Duration::from_secs(5);
@@ -87,7 +87,7 @@ impl Follow {
         let masters = counted(states.len() as u64, "master");
         print_line(format!(
             "{about}; target: {masters}, {}",
-            if states.iter().all(State::is_new) { "empty" } else { "filled in part" }
+            if states.iter().all(State::is_new) { "empty" } else { "imported in part" }
         ));
         if let Some((name, _)) = self.source.sentinels() {
             print_line(format!(
@@ -97,7 +97,7 @@ impl Follow {
         // Said now, so that it does not come as a surprise at the switch.
         match Fence::plan(&self.source, &layout) {
             Ok(fence) => fence.warnings.iter().for_each(|warning| print_line(format!("warning: {warning}"))),
-            Err(_) if !states[0].at(fence::LANE).is_empty() => {}
+            Err(_) if !states[0].at(fence::STREAM).is_empty() => {}
             Err(error) => print_line(format!("warning: the switch would be refused: {error:#}")),
         }
         let mut screen =
@@ -229,7 +229,7 @@ impl Follow {
         if state.at(FINISHED).is_empty() {
             print_line("that run has not finished: --on-switch and the steps at the source follow now");
             run_hook(&self.terms, &self.source, target)?;
-            let note = state.at(fence::LANE);
+            let note = state.at(fence::STREAM);
             let masters = if self.terms.keeps_source {
                 vec![self.source.first()?]
             } else if self.source.has_sentinels() {
@@ -250,8 +250,8 @@ impl Follow {
     /// Takes back what an earlier run has done for a switch that it has not decided.
     fn undo_leftovers(&self, state: &State) -> Result<()> {
         let mut first = self.target.masters().remove(0);
-        if !state.at(fence::LANE).is_empty() {
-            match fence::lift(&self.source, state.at(fence::LANE)) {
+        if !state.at(fence::STREAM).is_empty() {
+            match fence::lift(&self.source, state.at(fence::STREAM)) {
                 Ok(()) => print_line(
                     "the last run had been broken off during the switch: the source takes writes again",
                 ),
@@ -260,8 +260,10 @@ impl Follow {
                 )),
             }
         }
-        for lane in [fence::LANE, control::LANE].into_iter().filter(|lane| !state.at(lane).is_empty()) {
-            first.note(&self.target.run, lane, state.at(lane), "")?;
+        for stream in
+            [fence::STREAM, control::STREAM].into_iter().filter(|stream| !state.at(stream).is_empty())
+        {
+            first.note(&self.target.run, stream, state.at(stream), "")?;
         }
         Ok(())
     }
@@ -344,7 +346,7 @@ impl Follow {
             ensure!(state.get("phase") != "cancelled", "the import was cancelled");
             ensure!(state.get("run") == run, "another holdfast import has taken over");
             let is_asked =
-                state.at(control::LANE) == ASKED && first.note(run, control::LANE, ASKED, TAKEN)?;
+                state.at(control::STREAM) == ASKED && first.note(run, control::STREAM, ASKED, TAKEN)?;
             let is_own_attempt = self.switches && not_ready.is_none();
             if !(is_asked || is_own_attempt || typed.try_recv().is_ok()) {
                 continue;
@@ -360,7 +362,7 @@ impl Follow {
                 Outcome::Switched(lines, afterwards) => {
                     lines.into_iter().chain(self.tally.left_out_line()).for_each(|line| screen.say(line));
                     if let (Err(error), true) = (&afterwards, is_asked) {
-                        first.note(run, control::LANE, TAKEN, &format!("{REFUSED}{error:#}"))?;
+                        first.note(run, control::STREAM, TAKEN, &format!("{REFUSED}{error:#}"))?;
                     }
                     return afterwards;
                 }
@@ -368,7 +370,7 @@ impl Follow {
                     screen
                         .say(format!("not switched: {why}. The source takes writes, and the import goes on"));
                     if is_asked {
-                        first.note(run, control::LANE, TAKEN, &format!("{REFUSED}{why}"))?;
+                        first.note(run, control::STREAM, TAKEN, &format!("{REFUSED}{why}"))?;
                     }
                     attempts += u32::from(is_own_attempt);
                     ensure!(attempts < ATTEMPTS, "the switch has failed {ATTEMPTS} times");

@@ -1,4 +1,4 @@
-//! The lanes of one copy: begins or continues them, keeps them at their shards' masters, and knows how far
+//! The streams of one copy: begins or continues them, keeps them at their shards' masters, and knows how far
 //! behind they are.
 
 use std::collections::VecDeque;
@@ -11,24 +11,24 @@ use anyhow::{Context as _, Result, ensure};
 use super::batches::{Batches, Position};
 use super::replay::{Replay, Share, Tally};
 use super::servers::{Layout, Servers};
-use super::stream::{Lane, Status};
+use super::stream::{ImportStream, Status};
 use super::target::{StartOver, State, Target};
 use crate::nodes::NodeClient;
 
-/// The lane that notes which shard of the source has which slots.
-const SLOTS_LANE: &str = "slots";
+/// The stream that notes which shard of the source has which slots.
+const SLOTS_STREAM: &str = "slots";
 /// How often the source is asked for its masters, and how often while one does not answer.
 const LOOK: Duration = Duration::from_secs(2);
 const LOOK_IN_TROUBLE: Duration = Duration::from_millis(200);
 
-/// The lanes. They stop when this is dropped.
+/// The streams. They stop when this is dropped.
 pub(super) struct Live {
     pub layout: Layout,
     /// The age of the oldest change that was received and not applied, at the last look.
     pub lag: Duration,
-    lanes: Vec<Arc<Lane>>,
+    streams: Vec<Arc<ImportStream>>,
     looked: Instant,
-    /// What each lane had received at moments whose changes the target has not all applied yet.
+    /// What each stream had received at moments whose changes the target has not all applied yet.
     unapplied: VecDeque<(Instant, Vec<u64>)>,
 }
 
@@ -38,7 +38,7 @@ pub(super) fn moves_slots(master: &mut NodeClient) -> Result<bool> {
     Ok(nodes.contains("->-") || nodes.contains("-<-"))
 }
 
-/// Where a lane goes on whose masters at the target are at these positions: at the first of them.
+/// Where a stream goes on whose masters at the target are at these positions: at the first of them.
 fn resume_at(master: &mut NodeClient, positions: &[String]) -> Result<Position> {
     let again = |why: &str| StartOver(why.to_owned());
     let positions: Option<Vec<Position>> = positions.iter().map(|text| Position::parse(text)).collect();
@@ -65,7 +65,7 @@ fn resume_at(master: &mut NodeClient, positions: &[String]) -> Result<Position> 
 }
 
 impl Live {
-    /// Starts the lanes where the target's masters, which are in these states, have come to.
+    /// Starts the streams where the target's masters, which are in these states, have come to.
     ///
     /// # Errors
     /// [`StartOver`] when they cannot go on there.
@@ -84,14 +84,14 @@ impl Live {
             .map(|run| format!("{}x{} ", run.len(), run[0]))
             .collect();
         if is_new {
-            target.masters()[0].note(&target.run, SLOTS_LANE, "", &slots)?;
+            target.masters()[0].note(&target.run, SLOTS_STREAM, "", &slots)?;
         } else {
             ensure!(
-                states.iter().all(|state| state.get("phase") == "filling"),
+                states.iter().all(|state| state.get("phase") == "importing"),
                 StartOver("the last run has ended with an error".into())
             );
             ensure!(
-                states[0].at(SLOTS_LANE) == slots,
+                states[0].at(SLOTS_STREAM) == slots,
                 StartOver("the source's shards have other slots than in the last run".into())
             );
         }
@@ -107,27 +107,28 @@ impl Live {
                 if layout.masters.len() == 1 { Share::All } else { Share::Shard(layout.clone(), index) };
             replays.push(Replay::new(batches, share, tally.clone()));
         }
-        let start = |(address, replay): (&String, _)| Lane::start(address, &source.login, spool, replay);
-        let lanes = layout.masters.iter().zip(replays).map(start).collect();
-        Ok(Self { layout, lag: Duration::ZERO, lanes, looked: Instant::now(), unapplied: VecDeque::new() })
+        let start =
+            |(address, replay): (&String, _)| ImportStream::start(address, &source.login, spool, replay);
+        let streams = layout.masters.iter().zip(replays).map(start).collect();
+        Ok(Self { layout, lag: Duration::ZERO, streams, looked: Instant::now(), unapplied: VecDeque::new() })
     }
 
-    /// How far each lane has come.
+    /// How far each stream has come.
     pub fn statuses(&self) -> Vec<Status> {
-        self.lanes.iter().map(|lane| lane.status.lock().clone()).collect()
+        self.streams.iter().map(|stream| stream.status.lock().clone()).collect()
     }
 
-    /// For how long the quietest lane has received nothing of its stream.
+    /// For how long the quietest stream has received nothing of its stream.
     pub fn silence(&self) -> Option<Duration> {
         self.statuses().iter().filter_map(|status| Some(status.heard?.elapsed())).max()
     }
 
-    /// Looks after the lanes. Call it several times a second.
+    /// Looks after the streams. Call it several times a second.
     ///
     /// # Errors
     /// Why one of them has ended.
     pub fn tend(&mut self, source: &Servers) -> Result<()> {
-        if let Some(error) = self.lanes.iter().find_map(|lane| lane.failure.lock().take()) {
+        if let Some(error) = self.streams.iter().find_map(|stream| stream.failure.lock().take()) {
             return Err(error);
         }
         let statuses = self.statuses();
@@ -139,16 +140,16 @@ impl Live {
         self.lag = self.unapplied.front().map_or(Duration::ZERO, |(then, _)| then.elapsed());
         let is_in_trouble = statuses.iter().any(|status| status.trouble.is_some());
         if self.looked.elapsed() >= if is_in_trouble { LOOK_IN_TROUBLE } else { LOOK } {
-            // While no server answers, the lanes say what is wrong.
+            // While no server answers, the streams say what is wrong.
             if let Ok(layout) = source.layout() {
                 ensure!(
                     layout.owners == self.layout.owners,
                     StartOver("slots have moved at the source".into())
                 );
-                self.lanes
+                self.streams
                     .iter()
                     .zip(&layout.masters)
-                    .for_each(|(lane, address)| lane.status.lock().address.clone_from(address));
+                    .for_each(|(stream, address)| stream.status.lock().address.clone_from(address));
                 self.layout = layout;
             }
             self.looked = Instant::now();
@@ -159,6 +160,6 @@ impl Live {
 
 impl Drop for Live {
     fn drop(&mut self) {
-        self.lanes.iter().for_each(|lane| lane.stop());
+        self.streams.iter().for_each(|stream| stream.stop());
     }
 }

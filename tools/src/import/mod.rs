@@ -23,7 +23,7 @@ mod servers;
 pub(crate) mod extras;
 /// The masters that are being filled.
 mod target;
-/// FORMAT: one lane's commands for each master, and its position.
+/// FORMAT: one stream's commands for each master, and its position.
 mod batches;
 /// Commands whose keys are at several masters.
 mod spread;
@@ -37,7 +37,7 @@ mod spool;
 mod psync;
 /// Follows one shard of the source.
 mod stream;
-/// The lanes of one copy.
+/// The streams of one copy.
 mod live;
 /// Compares source and target.
 mod compare;
@@ -200,7 +200,7 @@ pub fn import(arguments: &ImportArguments) -> Result<()> {
     if arguments.switch && !arguments.follow {
         return control::ask_for_switch(&target::Target::new(to)?);
     }
-    let to_fill = |to| -> Result<_> {
+    let for_import = |to| -> Result<_> {
         let target = target::Target::new(to)?;
         let masters =
             target.layout.masters.iter().map(|address| parse_address(address)).collect::<Result<Vec<_>>>()?;
@@ -215,14 +215,14 @@ pub fn import(arguments: &ImportArguments) -> Result<()> {
             is_plain,
             "--follow, --pattern, --replace and --with-users need one server as the source, such as redis://HOST:PORT"
         );
-        let (target, tally) = to_fill(to)?;
+        let (target, tally) = for_import(to)?;
         return files::import(&paths, &target, &tally);
     }
     let source = source(&from[0])?;
     if !arguments.follow {
         return copy_keys(arguments, &source, &to);
     }
-    let (target, tally) = to_fill(to)?;
+    let (target, tally) = for_import(to)?;
     let (max_pause, hook, keeps_source) = (
         arguments.max_pause.unwrap_or(Duration::from_secs(1)),
         arguments.on_switch.clone(),

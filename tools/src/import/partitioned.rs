@@ -75,7 +75,7 @@ impl Listed {
         loop {
             let (next, sets, parts) = ask(cursor)?;
             for set in sets.chunks_exact(3) {
-                let directory = Directory::of_member(&set[2]).context("a set is of a newer version")?;
+                let directory = Directory::for_member(&set[2]).context("a set is of a newer version")?;
                 self.sets.push((number(&set[0])? as i64, set[1].clone(), directory));
             }
             for part in parts.chunks_exact(2) {
@@ -185,8 +185,8 @@ pub(crate) fn copy_part(
     part: usize,
     replace: bool,
 ) -> Result<u64> {
-    let mut step = |words: &[&[u8]]| {
-        let step = command("HF.ZRESTORE", name).arg("PART").arg(part).arg(words).clone();
+    let mut step = |args: &[&[u8]]| {
+        let step = command("HF.ZRESTORE", name).arg("PART").arg(part).arg(args).clone();
         target.run(&[step]).context(REFUSED).map(drop)
     };
     let begin: &[&[u8]] = if replace { &[b"BEGIN", b"REPLACE"] } else { &[b"BEGIN"] };
@@ -198,8 +198,8 @@ pub(crate) fn copy_part(
             break;
         }
         members += page.len() as u64 / 2;
-        let words: Vec<&[u8]> = std::iter::once(&b"ADD"[..]).chain(page.iter().map(Vec::as_slice)).collect();
-        step(&words)?;
+        let args: Vec<&[u8]> = std::iter::once(&b"ADD"[..]).chain(page.iter().map(Vec::as_slice)).collect();
+        step(&args)?;
     }
     step(&[b"OPEN", members.to_string().as_bytes()])?;
     Ok(members)

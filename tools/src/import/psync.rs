@@ -84,8 +84,8 @@ impl<'w> Link<'w> {
         // sends no file that has fields that expire.
         let greetings =
             [vec!["REPLCONF", "capa", "eof", "capa", "psync2"], vec!["REPLCONF", "version", "9.1.0"]];
-        for words in login.auth_command().into_iter().chain(greetings) {
-            link.send(&words)?;
+        for args in login.auth_command().into_iter().chain(greetings) {
+            link.send(&args)?;
             link.line()?;
         }
         let (id, next) = after.map_or(("?", "-1".to_owned()), |(id, offset)| (id, (offset + 1).to_string()));
@@ -104,9 +104,9 @@ impl<'w> Link<'w> {
     }
 
     /// Sends a command.
-    pub fn send(&mut self, words: &[&str]) -> io::Result<()> {
+    pub fn send(&mut self, args: &[&str]) -> io::Result<()> {
         let mut request = Vec::new();
-        write_request(&mut request, words);
+        write_request(&mut request, args);
         self.socket.write_all(&request).and_then(|()| self.socket.flush())
     }
 

@@ -29,7 +29,7 @@ const WHOLE_BYTES_MAX: usize = 64 << 20;
 /// Bytes of one part, about.
 const PART_BYTES: usize = 512 << 10;
 
-/// What all lanes have done, and may leave out.
+/// What all streams have done, and may leave out.
 #[derive(Default)]
 pub(super) struct Tally {
     /// `--without`.
@@ -64,7 +64,7 @@ impl Tally {
     }
 }
 
-/// Which keys a lane brings.
+/// Which keys a stream brings.
 pub(super) enum Share {
     /// All of the target's.
     All,
@@ -74,7 +74,7 @@ pub(super) enum Share {
     Some(usize),
 }
 
-/// One lane.
+/// One stream.
 pub(super) struct Replay {
     pub batches: Batches,
     /// Offsets of the stream, each with the time at which the bytes from there on came, ms since 1970.
@@ -232,9 +232,9 @@ impl Replay {
             ValueRef::Stream(_) => unreachable!("a stream is sent whole"),
         };
         let (mut elements, mut part, mut bytes) = (elements.peekable(), Vec::new(), 0);
-        while let Some(words) = elements.next() {
-            bytes += words.iter().map(|word| word.len() + size_of::<Vec<u8>>()).sum::<usize>();
-            part.extend(words);
+        while let Some(args) = elements.next() {
+            bytes += args.iter().map(|word| word.len() + size_of::<Vec<u8>>()).sum::<usize>();
+            part.extend(args);
             if bytes >= PART_BYTES || elements.peek().is_none() {
                 self.batches.add(
                     master,
@@ -269,22 +269,22 @@ impl Replay {
         {
             at += request.length();
             self.length += (at - std::mem::replace(&mut counted, at)) as u64;
-            let words = request.arguments();
+            let args = request.arguments();
             let offset = self.batches.position.as_ref().map_or(0, |position| position.offset);
             while self.arrivals.get(1).is_some_and(|(from, _)| *from <= offset) {
                 self.arrivals.pop_front();
             }
             match &mut self.transaction {
                 // A time stamp of an append-only file.
-                _ if words[0].starts_with(b"#") => {}
-                None if is(words[0], "MULTI") => self.transaction = Some(Vec::new()),
-                None => self.run(words)?,
-                Some(queued) if !is(words[0], "EXEC") => {
-                    queued.push(words.iter().map(|word| word.to_vec()).collect())
+                _ if args[0].starts_with(b"#") => {}
+                None if is(args[0], "MULTI") => self.transaction = Some(Vec::new()),
+                None => self.run(args)?,
+                Some(queued) if !is(args[0], "EXEC") => {
+                    queued.push(args.iter().map(|word| word.to_vec()).collect())
                 }
                 Some(_) => {
-                    for words in self.transaction.take().unwrap_or_default() {
-                        self.run(&words.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
+                    for args in self.transaction.take().unwrap_or_default() {
+                        self.run(&args.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
                     }
                 }
             }
@@ -299,12 +299,12 @@ impl Replay {
         Ok(())
     }
 
-    fn run(&mut self, words: &[&[u8]]) -> Result<()> {
+    fn run(&mut self, args: &[&[u8]]) -> Result<()> {
         use CommandId as C;
         let is_shard = matches!(self.share, Share::Shard(..));
-        let (id, spec) = match resolve(words) {
+        let (id, spec) = match resolve(args) {
             Ok((C::Cluster, _)) | Err(_)
-                if is_shard && ["CLUSTER", "TRIMSLOTS", "SFLUSH"].iter().any(|name| is(words[0], name)) =>
+                if is_shard && ["CLUSTER", "TRIMSLOTS", "SFLUSH"].iter().any(|name| is(args[0], name)) =>
             {
                 bail!(StartOver("slots move at the source".into()));
             }
@@ -313,19 +313,19 @@ impl Replay {
                 return Ok(());
             }
             Ok(found) => found,
-            Err(_) => return self.leave_out(words),
+            Err(_) => return self.leave_out(args),
         };
         if id == C::Select {
-            self.batches.database = parse_i64(words[1])
+            self.batches.database = parse_i64(args[1])
                 .and_then(|number| number.try_into().ok())
                 .context("SELECT has no number")?;
             return Ok(());
         }
         self.tally.changes.fetch_add(1, Relaxed);
         match id {
-            C::Function => return self.function(words),
+            C::Function => return self.function(args),
             C::Flushall | C::Flushdb | C::Swapdb => match self.share {
-                Share::All => return self.at_all_masters(words),
+                Share::All => return self.at_all_masters(args),
                 Share::Shard(..) => {
                     bail!(StartOver(format!("a shard of the source has run '{}'", spec.name)))
                 }
@@ -339,34 +339,34 @@ impl Replay {
             ),
             _ => {}
         }
-        if let Some(changed) = with_absolute_time(id, words, || {
+        if let Some(changed) = with_absolute_time(id, args, || {
             self.arrivals.front().map_or_else(wall_clock_ms, |(_, at_ms)| *at_ms)
         }) {
             return self.run(&changed.iter().map(Vec::as_slice).collect::<Vec<_>>());
         }
         let (mut first, mut is_spread) = (None, false);
-        for key in key_indexes_with_spec(spec, words) {
-            let master = self.master_of(words[key])?;
+        for key in key_indexes_with_spec(spec, args) {
+            let master = self.master_of(args[key])?;
             is_spread |= *first.get_or_insert(master) != master;
         }
         // The key that is renamed or copied may be one that was left out.
         let may_be_missing = !self.tally.without.is_empty()
             && matches!(id, C::Rename | C::Renamenx | C::Copy)
-            && words[1] != words[2];
+            && args[1] != args[2];
         match first {
-            _ if may_be_missing => rename_or_copy(&mut self.batches, id, words, true)?,
+            _ if may_be_missing => rename_or_copy(&mut self.batches, id, args, true)?,
             _ if is_spread => {
-                spread(&mut self.batches, id, words, &key_indexes_with_spec(spec, words).collect::<Vec<_>>())?
+                spread(&mut self.batches, id, args, &key_indexes_with_spec(spec, args).collect::<Vec<_>>())?
             }
-            Some(master) => self.batches.step(master, words),
+            Some(master) => self.batches.step(master, args),
             None => bail!("the source has sent '{}', which names no key", spec.name),
         }
         Ok(())
     }
 
-    fn leave_out(&self, words: &[&[u8]]) -> Result<()> {
+    fn leave_out(&self, args: &[&[u8]]) -> Result<()> {
         let (name, key) =
-            (String::from_utf8_lossy(words[0]).to_uppercase(), words.get(1).copied().unwrap_or_default());
+            (String::from_utf8_lossy(args[0]).to_uppercase(), args.get(1).copied().unwrap_or_default());
         ensure!(
             self.tally.may_leave_out(&name),
             "the source has run {name} \"{}\", which holdfast does not have (--without {name} leaves it out)",
@@ -377,18 +377,18 @@ impl Replay {
     }
 
     /// Each master gets the command in a batch of its own.
-    fn at_all_masters(&mut self, words: &[&[u8]]) -> Result<()> {
+    fn at_all_masters(&mut self, args: &[&[u8]]) -> Result<()> {
         for master in 0..self.batches.masters() {
             self.batches.send(master)?;
-            self.batches.step(master, words);
+            self.batches.step(master, args);
             self.batches.send(master)?;
         }
         Ok(())
     }
 
     /// Libraries are changed in such a way that a repetition does no harm.
-    fn function(&mut self, words: &[&[u8]]) -> Result<()> {
-        let libraries = match words {
+    fn function(&mut self, args: &[&[u8]]) -> Result<()> {
+        let libraries = match args {
             [_, load, .., code] if is(load, "LOAD") => vec![code.to_vec()],
             [_, restore, payload, policy @ ..] if is(restore, "RESTORE") => {
                 if policy.iter().any(|word| is(word, "FLUSH")) {
@@ -396,7 +396,7 @@ impl Replay {
                 }
                 libraries_of_dump(payload).context("the payload of FUNCTION RESTORE cannot be read")?
             }
-            _ => return self.at_all_masters(words),
+            _ => return self.at_all_masters(args),
         };
         libraries.iter().try_for_each(|code| self.at_all_masters(&[b"FUNCTION", b"LOAD", b"REPLACE", code]))
     }
@@ -404,14 +404,14 @@ impl Replay {
 
 /// Redis before 7 passes on times to live as its clients gave them. They are counted from their arrival, as
 /// its replicas do. `None`: the command has no such time.
-fn with_absolute_time(id: CommandId, words: &[&[u8]], now_ms: impl Fn() -> u64) -> Option<Vec<Vec<u8>>> {
+fn with_absolute_time(id: CommandId, args: &[&[u8]], now_ms: impl Fn() -> u64) -> Option<Vec<Vec<u8>>> {
     use CommandId as C;
     let at = |time: &[u8], unit_ms: i64| {
         Some(parse_i64(time)?.saturating_mul(unit_ms).saturating_add_unsigned(now_ms()).to_string())
     };
     let unit_ms = if matches!(id, C::Expire | C::Setex) { 1000 } else { 1 };
     let owned = |parts: &[&[&[u8]]]| Some(parts.concat().into_iter().map(<[u8]>::to_vec).collect());
-    match (id, words) {
+    match (id, args) {
         (C::Expire | C::Pexpire, [_, key, time, ..]) => {
             owned(&[&[b"PEXPIREAT", key, at(time, unit_ms)?.as_bytes()]])
         }
@@ -419,10 +419,9 @@ fn with_absolute_time(id: CommandId, words: &[&[u8]], now_ms: impl Fn() -> u64) 
             owned(&[&[b"SET", key, value, b"PXAT", at(time, unit_ms)?.as_bytes()]])
         }
         (C::Set, _) => {
-            let index =
-                (3..words.len() - 1).find(|&index| is(words[index], "EX") || is(words[index], "PX"))?;
-            let time = at(words[index + 1], if is(words[index], "EX") { 1000 } else { 1 })?;
-            owned(&[&words[..index], &[b"PXAT", time.as_bytes()], &words[index + 2..]])
+            let index = (3..args.len() - 1).find(|&index| is(args[index], "EX") || is(args[index], "PX"))?;
+            let time = at(args[index + 1], if is(args[index], "EX") { 1000 } else { 1 })?;
+            owned(&[&args[..index], &[b"PXAT", time.as_bytes()], &args[index + 2..]])
         }
         (C::Restore | C::RestoreAsking, [_, key, time, rest @ ..])
             if *time != b"0" && !rest[1..].iter().any(|word| is(word, "ABSTTL")) =>

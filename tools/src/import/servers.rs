@@ -39,17 +39,17 @@ pub(super) struct Layout {
 impl Layout {
     /// The index of this key's master.
     pub fn owner(&self, key: &[u8]) -> usize {
-        self.owners[SlotId::of_key(key).index()].into()
+        self.owners[SlotId::from_key(key).index()].into()
     }
 }
 
 /// The databases that have keys, with the fields of their line in INFO keyspace.
 pub(super) fn keyspace(node: &mut NodeClient) -> Result<BTreeMap<u64, BTreeMap<String, u64>>> {
-    let figure = |pair: &str| {
+    let stat = |pair: &str| {
         pair.split_once('=').and_then(|(name, count)| Some((name.to_owned(), count.parse().ok()?)))
     };
     let database = |(name, line): (String, String)| {
-        Some((name.strip_prefix("db")?.parse().ok()?, line.split(',').filter_map(figure).collect()))
+        Some((name.strip_prefix("db")?.parse().ok()?, line.split(',').filter_map(stat).collect()))
     };
     Ok(node.fields(&["INFO", "keyspace"])?.into_iter().filter_map(database).collect())
 }

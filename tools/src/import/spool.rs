@@ -70,8 +70,8 @@ impl Spool {
         self.changed.notify_one();
     }
 
-    /// Takes the next bytes, and returns their number: 0 at the end. `None`: none came within `patience`.
-    pub fn take(&self, bytes: &mut [u8], patience: Duration) -> io::Result<Option<usize>> {
+    /// Takes the next bytes, and returns their number: 0 at the end. `None`: none came within `timeout`.
+    pub fn take(&self, bytes: &mut [u8], timeout: Duration) -> io::Result<Option<usize>> {
         let mut queue = self.queue.lock();
         loop {
             queue.pieces.pop_front_if(|first| first.read >= FILE_BYTES && first.read == first.written);
@@ -84,7 +84,7 @@ impl Spool {
             if queue.is_closed {
                 return Ok(Some(0));
             }
-            if self.changed.wait_for(&mut queue, patience).timed_out() {
+            if self.changed.wait_for(&mut queue, timeout).timed_out() {
                 return Ok(None);
             }
         }

@@ -11,19 +11,19 @@ use redis::Value;
 use super::batches::Batches;
 
 /// Adds the steps for a command that has its keys at these indexes.
-pub(super) fn spread(batches: &mut Batches, id: CommandId, words: &[&[u8]], keys: &[usize]) -> Result<()> {
+pub(super) fn spread(batches: &mut Batches, id: CommandId, args: &[&[u8]], keys: &[usize]) -> Result<()> {
     use CommandId as C;
     let target = batches.target.clone();
-    let mut at_key = |words: &[&[u8]]| batches.step(target.layout.owner(words[1]), words);
+    let mut at_key = |args: &[&[u8]]| batches.step(target.layout.owner(args[1]), args);
     match id {
-        C::Del | C::Unlink => keys.iter().for_each(|&key| at_key(&[b"UNLINK", words[key]])),
+        C::Del | C::Unlink => keys.iter().for_each(|&key| at_key(&[b"UNLINK", args[key]])),
         // The source passes a command on only if its condition has held.
         C::Mset | C::Msetnx | C::Msetex => {
             let options =
-                words[keys[keys.len() - 1] + 2..].iter().filter(|word| !is(word, "NX") && !is(word, "XX"));
+                args[keys[keys.len() - 1] + 2..].iter().filter(|word| !is(word, "NX") && !is(word, "XX"));
             for &key in keys {
                 at_key(
-                    &[b"SET", words[key], words[key + 1]]
+                    &[b"SET", args[key], args[key + 1]]
                         .into_iter()
                         .chain(options.clone().copied())
                         .collect::<Vec<_>>(),
@@ -31,16 +31,16 @@ pub(super) fn spread(batches: &mut Batches, id: CommandId, words: &[&[u8]], keys
             }
         }
         C::Smove => {
-            at_key(&[b"SADD", words[2], words[3]]);
-            at_key(&[b"SREM", words[1], words[3]]);
+            at_key(&[b"SADD", args[2], args[3]]);
+            at_key(&[b"SREM", args[1], args[3]]);
         }
         C::Lmove | C::Rpoplpush => {
-            let is_left = |index: usize, otherwise| words.get(index).map_or(otherwise, |end| is(end, "LEFT"));
-            move_element(batches, words[1], words[2], is_left(3, false), is_left(4, true))?;
+            let is_left = |index: usize, otherwise| args.get(index).map_or(otherwise, |end| is(end, "LEFT"));
+            move_element(batches, args[1], args[2], is_left(3, false), is_left(4, true))?;
         }
-        C::Rename | C::Renamenx | C::Copy => rename_or_copy(batches, id, words, false)?,
-        C::Bitop => run_at(batches, words, keys, 2)?,
-        C::Sort | C::Georadius | C::Georadiusbymember => run_at(batches, words, keys, keys[keys.len() - 1])?,
+        C::Rename | C::Renamenx | C::Copy => rename_or_copy(batches, id, args, false)?,
+        C::Bitop => run_at(batches, args, keys, 2)?,
+        C::Sort | C::Georadius | C::Georadiusbymember => run_at(batches, args, keys, keys[keys.len() - 1])?,
         C::Sunionstore
         | C::Sinterstore
         | C::Sdiffstore
@@ -49,11 +49,11 @@ pub(super) fn spread(batches: &mut Batches, id: CommandId, words: &[&[u8]], keys
         | C::Zdiffstore
         | C::Zrangestore
         | C::Geosearchstore
-        | C::Pfmerge => run_at(batches, words, keys, 1)?,
+        | C::Pfmerge => run_at(batches, args, keys, 1)?,
         _ => bail!(
             "'{}' has keys at several masters of the target, such as \"{}\"",
             id.spec().name,
-            words[keys[0]].escape_ascii()
+            args[keys[0]].escape_ascii()
         ),
     }
     Ok(())
@@ -64,26 +64,26 @@ pub(super) fn spread(batches: &mut Batches, id: CommandId, words: &[&[u8]], keys
 pub(super) fn rename_or_copy(
     batches: &mut Batches,
     id: CommandId,
-    words: &[&[u8]],
+    args: &[&[u8]],
     may_be_missing: bool,
 ) -> Result<()> {
-    let (source, home) = (batches.target.layout.owner(words[1]), batches.target.layout.owner(words[2]));
+    let (source, home) = (batches.target.layout.owner(args[1]), batches.target.layout.owner(args[2]));
     if may_be_missing
         && batches.is_due(home)
-        && batches.read(source, &[&[b"EXISTS", words[1]]])? == [Value::Int(0)]
+        && batches.read(source, &[&[b"EXISTS", args[1]]])? == [Value::Int(0)]
     {
         let other_database =
-            words[3..].windows(2).find(|pair| is(pair[0], "DB")).and_then(|pair| parse_i64(pair[1]));
+            args[3..].windows(2).find(|pair| is(pair[0], "DB")).and_then(|pair| parse_i64(pair[1]));
         let selected = batches.database;
         batches.database = other_database.map_or(selected, |number| number as u64);
-        batches.step(home, &[b"UNLINK", words[2]]);
+        batches.step(home, &[b"UNLINK", args[2]]);
         batches.database = selected;
         batches.settle(home)?;
     } else {
-        run_at(batches, words, &[1, 2], 2)?;
+        run_at(batches, args, &[1, 2], 2)?;
     }
     if id != CommandId::Copy {
-        batches.step(source, &[b"UNLINK", words[1]]);
+        batches.step(source, &[b"UNLINK", args[1]]);
     }
     Ok(())
 }
@@ -111,16 +111,16 @@ fn move_element(
 
 /// Runs the command at the master of the key that it writes, with copies of the keys that are elsewhere. The
 /// copies are made and deleted in the same batch, so no client sees them.
-fn run_at(batches: &mut Batches, words: &[&[u8]], keys: &[usize], destination: usize) -> Result<()> {
+fn run_at(batches: &mut Batches, args: &[&[u8]], keys: &[usize], destination: usize) -> Result<()> {
     let target = batches.target.clone();
-    let home = target.layout.owner(words[destination]);
+    let home = target.layout.owner(args[destination]);
     if batches.is_due(home) {
         let elsewhere: Vec<usize> =
-            keys.iter().copied().filter(|&key| target.layout.owner(words[key]) != home).collect();
+            keys.iter().copied().filter(|&key| target.layout.owner(args[key]) != home).collect();
         let names = (0u64..).map(|number| format!("holdfast:{}:{number}", target.run).into_bytes());
         let names: Vec<Vec<u8>> =
             names.filter(|name| target.layout.owner(name) == home).take(elsewhere.len()).collect();
-        let mut changed = words.to_vec();
+        let mut changed = args.to_vec();
         for (&index, name) in elsewhere.iter().zip(&names) {
             let key = std::mem::replace(&mut changed[index], name);
             let found = batches.read(target.layout.owner(key), &[&[b"DUMP", key], &[b"PEXPIRETIME", key]])?;

@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// need not go far back.
 const TELL_ALL: Duration = Duration::from_millis(100);
 
-/// How far a lane has come.
+/// How far a stream has come.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Status {
     /// The master that it is to follow.
@@ -44,8 +44,8 @@ pub(super) struct Status {
     start: u64,
 }
 
-/// One lane. Its threads end soon after [`Lane::stop`].
-pub(super) struct Lane {
+/// One stream. Its threads end soon after [`ImportStream::stop`].
+pub(super) struct ImportStream {
     pub status: Mutex<Status>,
     /// Why it has ended.
     pub failure: Mutex<Option<Error>>,
@@ -56,8 +56,8 @@ pub(super) struct Lane {
     stream: Spool,
 }
 
-impl Lane {
-    /// Starts the threads. The lane goes on at the position of the replay's batches, if they have one.
+impl ImportStream {
+    /// Starts the threads. The stream goes on at the position of the replay's batches, if they have one.
     pub fn start(address: &str, login: &Login, spool: &Path, replay: Replay) -> Arc<Self> {
         let mut status =
             Status { address: address.to_owned(), trouble: Some("connecting".into()), ..Status::default() };
@@ -65,7 +65,7 @@ impl Lane {
             (status.id, status.received, status.applied) = (id, offset, Some(offset));
         }
         let (file, stream) = (Spool::new(spool), Spool::new(spool));
-        let lane = Arc::new(Self {
+        let this = Arc::new(Self {
             status: Mutex::new(status),
             failure: Mutex::default(),
             arrivals: Mutex::default(),
@@ -73,10 +73,10 @@ impl Lane {
             file,
             stream,
         });
-        let (receiving, applying, login) = (lane.clone(), lane.clone(), login.clone());
+        let (receiving, applying, login) = (this.clone(), this.clone(), login.clone());
         std::thread::spawn(move || receiving.end(receiving.receive(&login)));
         std::thread::spawn(move || applying.end(applying.apply(replay)));
-        lane
+        this
     }
 
     pub fn stop(&self) {
@@ -177,9 +177,9 @@ impl Lane {
             replay.batches.position = Some(Position { id, offset: start, step: 0, database });
         }
         replay.batches.database = replay.batches.position.as_ref().map_or(0, |position| position.database);
-        let (mut bytes, mut told, mut patience) = (vec![0; 256 << 10], None::<Instant>, Duration::ZERO);
+        let (mut bytes, mut told, mut timeout) = (vec![0; 256 << 10], None::<Instant>, Duration::ZERO);
         while is_wanted() {
-            let length = self.stream.take(&mut bytes, patience)?.unwrap_or(0);
+            let length = self.stream.take(&mut bytes, timeout)?.unwrap_or(0);
             let position = replay.batches.position.as_mut().expect("it is within the stream");
             // What was received is a part of the stream that has this id, even if it had another one then.
             position.id.clone_from(&self.status.lock().id);
@@ -191,7 +191,7 @@ impl Lane {
                 self.status.lock().applied = replay.batches.position.as_ref().map(|position| position.offset);
                 told = if tells_all { Some(Instant::now()) } else { told };
             }
-            patience = TELL_ALL;
+            timeout = TELL_ALL;
         }
         Ok(())
     }

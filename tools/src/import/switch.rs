@@ -25,7 +25,7 @@ use crate::nodes::{NodeClient, parse_address};
 /// The pause is asked for this much longer than it may last, for the fence and the hook.
 const PAUSE_MARGIN: Duration = Duration::from_secs(4);
 
-/// The lane that notes that step 5 is done. Its position is what was printed then.
+/// The stream that notes that step 5 is done. Its position is what was printed then.
 pub(super) const FINISHED: &str = "finished";
 
 /// How the operator wants the switch.
@@ -69,7 +69,7 @@ impl Switch<'_> {
         // Connected now, so that the pause is short.
         masters.iter_mut().try_for_each(|master| master.change(&["STATE"]).map(drop))?;
         ensure!(
-            masters[0].note(run, fence::LANE, "", &fence.note)?,
+            masters[0].note(run, fence::STREAM, "", &fence.note)?,
             "the target has the note of another fence"
         );
         let mut paused = Instant::now();
@@ -100,7 +100,7 @@ impl Switch<'_> {
                 ensure!(!self.is_fence_of_another(), "another holdfast import has taken over");
                 fence::lift(self.source, &fence.note)
                     .with_context(|| format!("the switch has failed ({error:#})"))?;
-                masters[0].note(run, fence::LANE, &fence.note, "")?;
+                masters[0].note(run, fence::STREAM, &fence.note, "")?;
                 return Ok(Outcome::Undone(format!("{error:#}")));
             }
         };
@@ -146,7 +146,7 @@ impl Switch<'_> {
         let is_of_another = |state: State| {
             state.get("run") != self.target.run
                 && state.get("phase") != "cancelled"
-                && !state.at(fence::LANE).is_empty()
+                && !state.at(fence::STREAM).is_empty()
         };
         self.target.glance().is_ok_and(is_of_another)
     }
@@ -171,7 +171,7 @@ impl Switch<'_> {
         Ok(())
     }
 
-    /// Checks that no server has taken writes that the lanes do not bring. From now on none can.
+    /// Checks that no server has taken writes that the streams do not bring. From now on none can.
     fn check_masters(&self, fence: &mut Fence) -> Result<()> {
         let (before, now) = (&self.live.layout, self.source.layout()?);
         ensure!(

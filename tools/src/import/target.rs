@@ -1,4 +1,4 @@
-//! The masters that an import fills with HF.FILL (`server/src/request/import.rs`). Each request may be
+//! The masters that an import fills with HF.IMPORT (`server/src/request/import.rs`). Each request may be
 //! repeated, so it is sent again, to whichever node leads the shard then, until one answers.
 
 use std::collections::BTreeMap;
@@ -50,19 +50,19 @@ impl State {
         self.0.get(field).map_or("", String::as_str)
     }
 
-    /// How far a lane has come.
-    pub fn at(&self, lane: &str) -> &str {
-        self.get(&format!("at {lane}"))
+    /// How far a stream has come.
+    pub fn at(&self, stream: &str) -> &str {
+        self.get(&format!("at {stream}"))
     }
 
     /// Whether the master is being filled.
     pub fn is_closed(&self) -> bool {
-        matches!(self.get("phase"), "filling" | "broken")
+        matches!(self.get("phase"), "importing" | "broken")
     }
 
-    /// Whether no lane has begun.
+    /// Whether no stream has begun.
     pub fn is_new(&self) -> bool {
-        self.get("phase") == "filling" && !self.0.keys().any(|field| field.starts_with("at "))
+        self.get("phase") == "importing" && !self.0.keys().any(|field| field.starts_with("at "))
     }
 }
 
@@ -123,12 +123,12 @@ impl Target {
 
     /// The state at the first shard, if the node that was its master answers. It is asked only once.
     pub fn glance(&self) -> Result<State> {
-        self.servers.connect(&self.layout.masters[0])?.call(&["HF.FILL", "STATE"]).map(State)
+        self.servers.connect(&self.layout.masters[0])?.call(&["HF.IMPORT", "STATE"]).map(State)
     }
 
     /// Sends the same to all masters. The first one decides between a switch and `--cancel`.
-    pub fn change_all(self: &Arc<Self>, words: &[&str]) -> Result<Vec<State>> {
-        self.masters().iter_mut().map(|master| master.change(words)).collect()
+    pub fn change_all(self: &Arc<Self>, args: &[&str]) -> Result<Vec<State>> {
+        self.masters().iter_mut().map(|master| master.change(args)).collect()
     }
 }
 
@@ -204,21 +204,21 @@ impl Master {
         Ok((client.receive()?, &client.address))
     }
 
-    fn call(&mut self, words: &[&str]) -> Result<Value> {
+    fn call(&mut self, args: &[&str]) -> Result<Value> {
         let mut request = Vec::new();
-        write_request(&mut request, &[&["HF.FILL"], words].concat());
+        write_request(&mut request, &[&["HF.IMPORT"], args].concat());
         self.send(request)?;
         self.answer()
     }
 
     /// Sends a subcommand that answers with the state.
-    pub fn change(&mut self, words: &[&str]) -> Result<State> {
-        Ok(State(redis::from_redis_value(self.call(words)?)?))
+    pub fn change(&mut self, args: &[&str]) -> Result<State> {
+        Ok(State(redis::from_redis_value(self.call(args)?)?))
     }
 
-    /// Moves a lane that has no commands. `false`: it was not at `from`.
-    pub fn note(&mut self, run: &str, lane: &str, from: &str, to: &str) -> Result<bool> {
-        match self.call(&["APPLY", run, lane, from, to]) {
+    /// Moves a stream that has no commands. `false`: it was not at `from`.
+    pub fn note(&mut self, run: &str, stream: &str, from: &str, to: &str) -> Result<bool> {
+        match self.call(&["APPLY", run, stream, from, to]) {
             Err(error) if error.is::<StartOver>() => Ok(false),
             done => done.map(|_| true),
         }

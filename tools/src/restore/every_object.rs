@@ -1,4 +1,5 @@
-//! What `--verify` checks besides the moment that it restores: all objects, older moments, and marks.
+//! What `--verify` checks besides the moment that it restores: all objects, older moments, and restore
+//! points.
 
 use anyhow::{Result, ensure};
 use holdfast_archive::catalog::Catalog;
@@ -14,16 +15,16 @@ const FAULTS_SHOWN: usize = 20;
 
 /// Reads every object, and says which moments are whole.
 pub(super) fn verify(catalog: &Catalog) -> Result<()> {
-    let bar = new_bar(catalog.stretches.iter().map(|stretch| stretch.bytes).sum());
+    let bar = new_bar(catalog.timelines.iter().map(|timeline| timeline.bytes).sum());
     let verified = holdfast_archive::verify::verify(catalog, wall_clock_ms(), &mut |bytes| bar.inc(bytes));
     bar.finish_and_clear();
     let verified = verified?;
     for (shard, first_ms, last_ms) in &verified.whole {
         let (shard, first, last) = (short(*shard), utc(*first_ms), utc(*last_ms));
-        print_line(format!("shard {shard}: the objects of every moment from {first} to {last} are sound"));
+        print_line(format!("shard {shard}: the objects of every moment from {first} to {last} are valid"));
     }
-    for stretch in catalog.stretches.iter().filter(|stretch| stretch.is_overruled) {
-        print_line(format!("left out: {}, a timeline that was not chosen", stretch.id.folder()));
+    for timeline in catalog.timelines.iter().filter(|timeline| timeline.is_overruled) {
+        print_line(format!("left out: {}, a branch that was not chosen", timeline.id.folder()));
     }
     let heads = catalog.shards().into_keys().flat_map(|shard| catalog.heads(shard));
     for name in heads.flat_map(|head| &head.complete).flat_map(|complete| &complete.garbled) {
@@ -33,13 +34,16 @@ pub(super) fn verify(catalog: &Catalog) -> Result<()> {
     let lost = verified.lost.iter().map(|(shard, until_ms)| {
         format!("moments of the shard {} before {} cannot be restored", short(*shard), utc(*until_ms))
     });
-    let marks = verified.lost_marks.iter().map(|(name, why)| {
-        format!("the mark {name} cannot be restored ({why}); delete {}/marks/{name}", catalog.cluster)
+    let restore_points = verified.lost_restore_points.iter().map(|(name, why)| {
+        format!(
+            "the restore point {name} cannot be restored ({why}); delete {}/marks/{name}",
+            catalog.cluster
+        )
     });
-    let faults: Vec<String> = lost.chain(marks).chain(garbled).collect();
+    let faults: Vec<String> = lost.chain(restore_points).chain(garbled).collect();
     ensure!(
         faults.is_empty(),
-        "the archive is damaged, {}:\n  {}\nPut sound objects back if you can. `holdfast archive repair` has the masters mend what they can, and accepts the rest; a damaged mark or backup has to be deleted",
+        "the archive is damaged, {}:\n  {}\nPut valid objects back if you can. `holdfast archive repair` has the masters mend what they can, and accepts the rest; a damaged restore point or backup has to be deleted",
         counted(faults.len() as u64, "fault"),
         faults[..faults.len().min(FAULTS_SHOWN)].join("\n  ")
     );

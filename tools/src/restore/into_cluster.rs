@@ -222,7 +222,7 @@ impl Sender {
             return Ok(());
         }
         let is_written_since = key.is_written_since && !self.terms.replaces;
-        if let Some(directory) = Directory::of_value(Some(key.value)).filter(|_| is_alive) {
+        if let Some(directory) = Directory::from_value(Some(key.value)).filter(|_| is_alive) {
             self.sets.push(Set { database, name, directory, expiry_ms: key.expiry_ms, is_written_since });
             return Ok(());
         }

@@ -88,7 +88,7 @@ fn write(reading: &Reading, root: &Path, raises_tokens: bool, setup: Option<&Set
         if key.database.is_selectable() {
             (keys, databases) = (keys + 1, databases.max(key.database.0 + 1));
         }
-        if let Some(set) = Directory::of_value(Some(key.value)).filter(|_| !reading.is_all()) {
+        if let Some(set) = Directory::from_value(Some(key.value)).filter(|_| !reading.is_all()) {
             sets.insert((key.slot, set.id.set_key(key.slot)));
             sets.extend((0..set.parts).flat_map(|part| {
                 [set.part_key(part), set.open_key(part)].map(|name| (set.slot(part), name))

@@ -42,7 +42,7 @@ pub use undo::{UndoArguments, undo};
 #[command(group = ArgGroup::new("target").args(["into", "dir", "verify", "show_config"]).required(true))]
 pub struct RestoreArguments {
     /// The moment: '2026-12-23 14:02:59' (UTC, or with +01:00), -10m for ten minutes ago, or the name of a
-    /// mark or a backup. Default: the newest that there is
+    /// restore point or a backup. Default: the newest that there is
     #[arg(long, value_name = "MOMENT", allow_hyphen_values = true)]
     until: Option<String>,
     /// Copy the keys into this running cluster or lone node. Keys that exist there stay as they are
@@ -171,12 +171,12 @@ pub fn restore(arguments: &RestoreArguments) -> Result<()> {
     Ok(())
 }
 
-/// An archive that no node writes to any more is sound, but a rehearsal must not pass with it.
+/// An archive that no node writes to any more is valid, but a rehearsal must not pass with it.
 fn check_age(reading: &Reading, catalog: &Catalog) -> Result<()> {
     const AGE_MS_MAX: u64 = 3_600_000;
     let shards = catalog.shards();
-    for cut in reading.cuts.iter().filter(|cut| shards[&cut.stretch.shard].is_none()) {
-        let (shard, end) = (short(cut.stretch.shard), utc(cut.at_ms));
+    for cut in reading.cuts.iter().filter(|cut| shards[&cut.timeline.shard].is_none()) {
+        let (shard, end) = (short(cut.timeline.shard), utc(cut.at_ms));
         let is_recent = wall_clock_ms().saturating_sub(cut.at_ms) < AGE_MS_MAX;
         ensure!(
             is_recent,
@@ -193,10 +193,10 @@ fn verify(reading: &Reading, catalog: &Catalog) -> Result<()> {
         Ok(())
     })?;
     let all: Vec<SlotId> = SlotId::all().collect();
-    for stretch in
-        catalog.stretches.iter().filter(|stretch| reading.cuts.iter().any(|cut| cut.stretch == stretch.id))
+    for timeline in
+        catalog.timelines.iter().filter(|timeline| reading.cuts.iter().any(|cut| cut.timeline == timeline.id))
     {
-        let Some(rehearsal) = Rehearsal::of(catalog, stretch)? else { continue };
+        let Some(rehearsal) = Rehearsal::of(catalog, timeline)? else { continue };
         let cuts = std::slice::from_ref(&rehearsal.cut);
         let rounds = rounds(cuts, &all, reading.memory_bytes);
         let bar = new_bar(rounds.iter().map(|slots| bytes_to_read(cuts, slots)).sum());

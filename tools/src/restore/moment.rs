@@ -2,9 +2,9 @@
 
 use anyhow::{Result, anyhow, bail};
 use holdfast_archive::catalog::Catalog;
-use holdfast_archive::names::is_mark_name;
+use holdfast_archive::names::is_restore_point_name;
 use holdfast_archive::plan::{Cut, Moment, PlanError, plan};
-use holdfast_archive::stretch::CLOCKS_DIFFER_MS_MAX;
+use holdfast_archive::timeline::CLOCKS_DIFFER_MS_MAX;
 use holdfast_server::platform::time::{self, utc};
 use holdfast_storage::platform::clock::wall_clock_ms;
 
@@ -21,7 +21,7 @@ pub(super) struct Chosen<'a> {
 /// The moment `until` of this cluster of the archive.
 pub(super) fn choose<'a>(archive: &Archive, catalog: &'a Catalog, until: Option<&str>) -> Result<Chosen<'a>> {
     let at_ms = until
-        .filter(|until| !is_mark_name(until))
+        .filter(|until| !is_restore_point_name(until))
         .map(time::parse)
         .transpose()
         .map_err(|why| anyhow!(why))?;
@@ -41,15 +41,17 @@ pub(super) fn choose<'a>(archive: &Archive, catalog: &'a Catalog, until: Option<
             contents()
         ),
         (_, Some(at_ms)) => Moment::Time(at_ms),
-        (Some(name), None) if catalog.marks.iter().any(|mark| mark == name) => {
-            Moment::Mark(catalog.mark(name)?)
+        (Some(name), None) if catalog.restore_points.iter().any(|restore_point| restore_point == name) => {
+            Moment::RestorePoint(catalog.restore_point(name)?)
         }
         (Some(name), None) => bail!(
-            "{url} has no mark {name}, and that is no time such as '2026-12-23 14:02:59' or -10m\n\n{}",
+            "{url} has no restore point {name}, and that is no time such as '2026-12-23 14:02:59' or -10m\n\n{}",
             contents()
         ),
         (None, None) if catalog.is_continuous() => Moment::Newest,
-        (None, None) if let Some(newest) = catalog.marks.last() => Moment::Mark(catalog.mark(newest)?),
+        (None, None) if let Some(newest) = catalog.restore_points.last() => {
+            Moment::RestorePoint(catalog.restore_point(newest)?)
+        }
         (None, None) => bail!("{url} has no complete backup\n\n{}", contents()),
     };
     let cuts = plan(catalog, &moment).map_err(|error| explain(archive, catalog, &error))?;
@@ -89,7 +91,7 @@ fn describe(archive: &Archive, moment: &Moment, cuts: &[Cut]) -> Vec<String> {
     let times = || cuts.iter().filter(|cut| !cut.is_gone).map(|cut| cut.at_ms);
     let (first, last) = (utc(times().min().unwrap_or_default()), utc(times().max().unwrap_or_default()));
     let (what, caveat) = match moment {
-        Moment::Mark(_) => (format!("as of {first}, exactly over all shards"), ""),
+        Moment::RestorePoint(_) => (format!("as of {first}, exactly over all shards"), ""),
         Moment::Time(_) => (
             format!("as of {first}"),
             "Each shard is exact by its master's clock. Between shards the moment is as exact as these clocks agree",
@@ -110,7 +112,7 @@ fn describe(archive: &Archive, moment: &Moment, cuts: &[Cut]) -> Vec<String> {
     for cut in cuts.iter().filter(|cut| cut.clock_went_back) {
         lines.push(format!(
             "warning: a clock of the shard {} went back. Its log is taken up to LSN {}, where this time came first; later writes have earlier times",
-            short(cut.stretch.shard),
+            short(cut.timeline.shard),
             cut.lsn
         ));
     }

@@ -69,7 +69,7 @@ impl Wanted {
 
     fn slots(&self) -> BTreeSet<SlotId> {
         match self {
-            Self::Keys(keys) => keys.iter().map(|key| SlotId::of_key(key)).collect(),
+            Self::Keys(keys) => keys.iter().map(|key| SlotId::from_key(key)).collect(),
             Self::All | Self::Pattern(_) => SlotId::all().collect(),
         }
     }

@@ -8,11 +8,11 @@ use std::ops::Range;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_archive::ArchiveError;
 use holdfast_archive::catalog::Catalog;
-use holdfast_archive::names::StretchId;
+use holdfast_archive::names::TimelineId;
 use holdfast_archive::plan::{Cut, Moment, cut_at, plan};
 use holdfast_archive::records::Records;
 use holdfast_archive::restore::{rounds, shard_at};
-use holdfast_archive::stretch::{CLOCKS_DIFFER_MS_MAX, Piece, Stretch};
+use holdfast_archive::timeline::{CLOCKS_DIFFER_MS_MAX, Chunk, Timeline};
 use holdfast_commands::partitioned_set::{Directory, SetId};
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
 use holdfast_storage::log::RecordView;
@@ -26,22 +26,22 @@ use crate::accident::{Kind, Place, writer_word};
 /// Where a record is.
 #[derive(Clone, Copy)]
 struct Point {
-    stretch: StretchId,
+    timeline: TimelineId,
     lsn: Lsn,
     at_ms: u64,
 }
 
 impl Point {
-    fn of(stretch: StretchId, record: &RecordView<'_>) -> Self {
-        Self { stretch, lsn: record.lsn, at_ms: record.header.wall_clock_ms }
+    fn of(timeline: TimelineId, record: &RecordView<'_>) -> Self {
+        Self { timeline, lsn: record.lsn, at_ms: record.header.wall_clock_ms }
     }
 
-    /// Within a stretch the log says it. Otherwise only the clocks can, but two stretches of a shard may have
-    /// the same record.
+    /// Within a timeline the log says it. Otherwise only the clocks can, but two timelines of a shard may
+    /// have the same record.
     fn is_after(self, other: Self) -> bool {
-        if self.stretch == other.stretch {
+        if self.timeline == other.timeline {
             self.lsn > other.lsn
-        } else if self.stretch.shard == other.stretch.shard {
+        } else if self.timeline.shard == other.timeline.shard {
             (self.at_ms, self.lsn) > (other.at_ms, other.lsn)
         } else {
             self.at_ms >= other.at_ms
@@ -64,8 +64,8 @@ type Visit<'v> = &'v mut dyn FnMut(&RecordView<'_>, &Changes<'_>) -> Result<()>;
 type IsMeant<'m> = &'m dyn Fn(&RecordView<'_>, &Changes<'_>, DatabaseId, &Mutation<'_>) -> bool;
 
 /// Some records of one shard, and the way to the state before them.
-struct Scene<'c> {
-    stretch: &'c Stretch,
+struct Replay<'c> {
+    timeline: &'c Timeline,
     lsns: Range<Lsn>,
     cut: Cut,
     /// The slots from which they remove something that is looked for.
@@ -79,38 +79,38 @@ pub(super) struct Accident<'c> {
     writer: Option<String>,
     wanted: Wanted,
     memory_bytes: u64,
-    scenes: Vec<Scene<'c>>,
+    replays: Vec<Replay<'c>>,
     databases: BTreeSet<u8>,
     /// Where the key of each partitioned sorted set was removed.
     sets: RefCell<BTreeMap<SetId, Point>>,
 }
 
-fn visit_all(catalog: &Catalog, stretch: StretchId, pieces: &[Piece], visit: Visit<'_>) -> Result<()> {
+fn visit_all(catalog: &Catalog, timeline: TimelineId, chunks: &[Chunk], visit: Visit<'_>) -> Result<()> {
     let (mut records, mut reader) =
-        (Records::new(&catalog.objects, stretch, pieces), ChangeReader::default());
+        (Records::new(&catalog.objects, timeline, chunks), ChangeReader::default());
     while let Some(record) = records.take()? {
         visit(&record, &reader.read(&record)?)?;
     }
     Ok(())
 }
 
-impl<'c> Scene<'c> {
-    fn new(catalog: &Catalog, stretch: &'c Stretch, lsns: Range<Lsn>) -> Result<Self> {
-        let cut = cut_at(catalog, stretch, lsns.start, u64::MAX)?;
-        Ok(Self { stretch, lsns, cut, slots: BTreeSet::new() })
+impl<'c> Replay<'c> {
+    fn new(catalog: &Catalog, timeline: &'c Timeline, lsns: Range<Lsn>) -> Result<Self> {
+        let cut = cut_at(catalog, timeline, lsns.start, u64::MAX)?;
+        Ok(Self { timeline, lsns, cut, slots: BTreeSet::new() })
     }
 
     /// Visits its records. Reading begins earlier, for the notes that name their writers.
     fn visit(&self, catalog: &Catalog, visit: Visit<'_>) -> Result<()> {
-        let (all, Range { start, end }) = (&self.stretch.pieces, self.lsns.clone());
-        let before = &all[..all.partition_point(|piece| piece.end <= start)];
-        let at_ms = before.last().map_or(0, |piece| piece.name.newest_ms);
-        let noted = before.iter().rev().take_while(|piece| piece.name.newest_ms + NOTE_LASTS_MS >= at_ms);
-        let mut pieces: Vec<Piece> = noted.copied().collect();
-        pieces.reverse();
-        let first = all.get(before.len()).map_or(start, |piece| piece.first.min(start));
-        pieces.extend(self.stretch.between(first, end)?);
-        visit_all(catalog, self.stretch.id, &pieces, &mut |record, changes| match record.lsn < start {
+        let (all, Range { start, end }) = (&self.timeline.chunks, self.lsns.clone());
+        let before = &all[..all.partition_point(|chunk| chunk.end <= start)];
+        let at_ms = before.last().map_or(0, |chunk| chunk.name.newest_ms);
+        let noted = before.iter().rev().take_while(|chunk| chunk.name.newest_ms + NOTE_LASTS_MS >= at_ms);
+        let mut chunks: Vec<Chunk> = noted.copied().collect();
+        chunks.reverse();
+        let first = all.get(before.len()).map_or(start, |chunk| chunk.first.min(start));
+        chunks.extend(self.timeline.between(first, end)?);
+        visit_all(catalog, self.timeline.id, &chunks, &mut |record, changes| match record.lsn < start {
             true => Ok(()),
             false => visit(record, changes),
         })
@@ -131,7 +131,7 @@ impl<'c> Scene<'c> {
         }
         let mut data = shard_at(&catalog.objects, &self.cut, &slots)?;
         self.visit(catalog, &mut |record, changes| {
-            let (slot, point) = (record.header.slot, Point::of(self.stretch.id, record));
+            let (slot, point) = (record.header.slot, Point::of(self.timeline.id, record));
             let Ok(place) = slots.binary_search(&slot) else { return Ok(()) };
             for (database, mutation) in &changes.mutations {
                 let mut keep = |name: &[u8], value: ValueRef<'_>, expiry_ms| {
@@ -185,16 +185,16 @@ impl<'c> Accident<'c> {
         wanted: Wanted,
         memory_bytes: u64,
     ) -> Result<Self> {
-        let (scenes, databases, sets) = Default::default();
-        let mut accident = Self { catalog, kind, writer, wanted, memory_bytes, scenes, databases, sets };
+        let (replays, databases, sets) = Default::default();
+        let mut accident = Self { catalog, kind, writer, wanted, memory_bytes, replays, databases, sets };
         for place in places {
-            let stretch = catalog.stretches.iter().find(|stretch| place.is_in(stretch.id));
-            let stretch =
-                stretch.with_context(|| format!("the archive has no log with the place {place}"))?;
-            let mut scene = Scene::new(catalog, stretch, place.lsns.clone())
+            let timeline = catalog.timelines.iter().find(|timeline| place.is_in(timeline.id));
+            let timeline =
+                timeline.with_context(|| format!("the archive has no log with the place {place}"))?;
+            let mut replay = Replay::new(catalog, timeline, place.lsns.clone())
                 .with_context(|| format!("the archive does not have the keys as they were before {place}"))?;
             let (mut slots, mut databases) = (BTreeSet::new(), BTreeSet::new());
-            scene.visit(catalog, &mut |record, changes| {
+            replay.visit(catalog, &mut |record, changes| {
                 for (database, mutation) in &changes.mutations {
                     if accident.is_meant(record, changes, *database, mutation) {
                         slots.insert(record.header.slot);
@@ -207,8 +207,8 @@ impl<'c> Accident<'c> {
                 !slots.is_empty(),
                 "nothing like that was removed at {place}: copy the line that `holdfast wal diff` prints"
             );
-            scene.slots = slots;
-            accident.scenes.push(scene);
+            replay.slots = slots;
+            accident.replays.push(replay);
             accident.databases.extend(databases);
         }
         Ok(accident)
@@ -226,10 +226,10 @@ impl<'c> Accident<'c> {
             && self.writer.as_ref().is_none_or(|word| *word == writer_word(changes.writer.as_deref()))
     }
 
-    /// The slots of these scenes, in rounds that fit into memory.
-    fn rounds(&self, scenes: &[Scene<'_>]) -> Vec<Vec<SlotId>> {
-        let cuts: Vec<Cut> = scenes.iter().map(|scene| scene.cut.clone()).collect();
-        let slots: BTreeSet<SlotId> = scenes.iter().flat_map(|scene| &scene.slots).copied().collect();
+    /// The slots of these scenarios, in rounds that fit into memory.
+    fn rounds(&self, replays: &[Replay<'_>]) -> Vec<Vec<SlotId>> {
+        let cuts: Vec<Cut> = replays.iter().map(|replay| replay.cut.clone()).collect();
+        let slots: BTreeSet<SlotId> = replays.iter().flat_map(|replay| &replay.slots).copied().collect();
         rounds(&cuts, &Vec::from_iter(slots), self.memory_bytes)
     }
 
@@ -240,21 +240,23 @@ impl<'c> Accident<'c> {
         visit: &mut dyn FnMut(Point, &RecordView<'_>, &Changes<'_>),
     ) -> Result<()> {
         let Some(first_ms) = points.iter().map(|point| point.at_ms).min() else { return Ok(()) };
-        for stretch in &self.catalog.stretches {
-            let own = points.iter().filter(|point| point.stretch == stretch.id).map(|point| point.lsn).min();
-            // A backup repeats a part of the history, and a timeline that was not chosen is none of it.
-            if own.is_none() && self.catalog.of_shard(stretch.id.shard).all(|other| other.id != stretch.id) {
+        for timeline in &self.catalog.timelines {
+            let own =
+                points.iter().filter(|point| point.timeline == timeline.id).map(|point| point.lsn).min();
+            // A backup repeats a part of the history, and a branch that was not chosen is none of it.
+            if own.is_none() && self.catalog.of_shard(timeline.id.shard).all(|other| other.id != timeline.id)
+            {
                 continue;
             }
-            let is_earlier = |piece: &&Piece| {
-                own.is_none_or(|lsn| piece.end <= lsn)
-                    && piece.name.newest_ms + CLOCKS_DIFFER_MS_MAX < first_ms
+            let is_earlier = |chunk: &&Chunk| {
+                own.is_none_or(|lsn| chunk.end <= lsn)
+                    && chunk.name.newest_ms + CLOCKS_DIFFER_MS_MAX < first_ms
             };
-            let Some(first) = stretch.pieces.iter().find(|piece| !is_earlier(piece)) else { continue };
-            let pieces = stretch.between(first.first, stretch.end())?;
-            visit_all(self.catalog, stretch.id, &pieces, &mut |record, changes| {
+            let Some(first) = timeline.chunks.iter().find(|chunk| !is_earlier(chunk)) else { continue };
+            let chunks = timeline.between(first.first, timeline.end())?;
+            visit_all(self.catalog, timeline.id, &chunks, &mut |record, changes| {
                 if !WriterNumber::of(&record.header).is_move() {
-                    visit(Point::of(stretch.id, record), record, changes);
+                    visit(Point::of(timeline.id, record), record, changes);
                 }
                 Ok(())
             })?;
@@ -328,16 +330,16 @@ impl Source for Accident<'_> {
         let is_meant: IsMeant<'_> =
             &|record, changes, database, mutation| self.is_meant(record, changes, database, mutation);
         let mut extras = Extras::default();
-        for round in self.rounds(&self.scenes) {
+        for round in self.rounds(&self.replays) {
             let mut found = BySlot::new();
-            for scene in &self.scenes {
-                scene.replay(self.catalog, &round, is_meant, &mut found)?;
+            for replay in &self.replays {
+                replay.replay(self.catalog, &round, is_meant, &mut found)?;
                 found.values_mut().for_each(|keys| keys.retain(|(_, name), _| self.wanted.has(name)));
                 // Each shard has libraries of its own.
                 for (slot, libraries) in found.extract_if(.., |_, _| self.kind == Kind::Functions) {
                     for ((_, name), library) in libraries {
                         let ValueRef::String(text) = library.value.as_ref() else { continue };
-                        extras.shards.entry(name.clone()).or_default().insert(scene.stretch.id.shard);
+                        extras.shards.entry(name.clone()).or_default().insert(replay.timeline.id.shard);
                         extras.libraries.insert(name, (slot, text.bytes(&mut itoa::Buffer::new()).to_vec()));
                     }
                 }
@@ -346,7 +348,7 @@ impl Source for Accident<'_> {
             for (slot, keys) in found {
                 for (name, key) in &keys {
                     if let Some(set) =
-                        Directory::of_value(Some(key.value.as_ref())).filter(|set| !set.is_alias)
+                        Directory::from_value(Some(key.value.as_ref())).filter(|set| !set.is_alias)
                     {
                         self.sets.borrow_mut().insert(set.id, key.point);
                     }
@@ -362,22 +364,22 @@ impl Source for Accident<'_> {
         let ends = self.sets.borrow();
         let closings =
             self.closings(&parts.iter().map(|(set, part)| (set.open_key(*part), ends[&set.id])).collect())?;
-        for stretch in &self.catalog.stretches {
-            let own = closings.values().filter(|(point, ..)| point.stretch == stretch.id);
+        for timeline in &self.catalog.timelines {
+            let own = closings.values().filter(|(point, ..)| point.timeline == timeline.id);
             let lsns: BTreeSet<Lsn> = own.clone().map(|(point, ..)| point.lsn).collect();
             let Some((&from, end)) = lsns.first().zip(own.clone().map(|(_, end, _)| *end).max()) else {
                 continue;
             };
             let slots = own.map(|(.., slot)| *slot).collect();
-            let scene = Scene { slots, ..Scene::new(self.catalog, stretch, from..end)? };
+            let replay = Replay { slots, ..Replay::new(self.catalog, timeline, from..end)? };
             let is_meant: IsMeant<'_> = &|record, _, database, mutation| {
                 lsns.contains(&record.lsn)
                     && database == DatabaseId::PARTS
                     && matches!(mutation, Mutation::Delete { .. })
             };
-            for round in self.rounds(std::slice::from_ref(&scene)) {
+            for round in self.rounds(std::slice::from_ref(&replay)) {
                 let mut found = BySlot::new();
-                scene.replay(self.catalog, &round, is_meant, &mut found)?;
+                replay.replay(self.catalog, &round, is_meant, &mut found)?;
                 for (slot, keys) in found {
                     keys.iter().try_for_each(|(name, key)| each(key.as_key(slot, name)))?;
                 }

@@ -23,16 +23,16 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) struct Setups(Vec<(ShardId, holdfast_archive::Result<(u64, Setup)>)>);
 
 impl Setups {
-    /// Reads those of these cuts, or the newest ones of their stretches.
+    /// Reads those of these cuts, or the newest ones of their timelines.
     pub(super) fn read(objects: &dyn Objects, cuts: &[Cut], are_newest: bool) -> Self {
-        let read = |cut: &Cut| setup::at(objects, cut.stretch, (!are_newest).then_some(cut.at_ms));
-        Self(cuts.iter().filter(|cut| !cut.is_gone).map(|cut| (cut.stretch.shard, read(cut))).collect())
+        let read = |cut: &Cut| setup::at(objects, cut.timeline, (!are_newest).then_some(cut.at_ms));
+        Self(cuts.iter().filter(|cut| !cut.is_gone).map(|cut| (cut.timeline.shard, read(cut))).collect())
     }
 
     /// The one that was written last. All shards have the same users, but one may have failed earlier.
     pub(super) fn latest(&self) -> Result<&Setup> {
-        let sound = self.0.iter().filter_map(|(_, read)| read.as_ref().ok());
-        match sound.max_by_key(|(at_ms, _)| *at_ms) {
+        let valid = self.0.iter().filter_map(|(_, read)| read.as_ref().ok());
+        match valid.max_by_key(|(at_ms, _)| *at_ms) {
             Some((_, setup)) => Ok(setup),
             None => self.check().and_then(|()| anyhow::bail!("no shard is left to restore")),
         }

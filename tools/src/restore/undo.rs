@@ -54,7 +54,7 @@ pub struct UndoArguments {
 pub fn undo(arguments: &UndoArguments) -> Result<()> {
     let UndoArguments { kind, places, writer, into, from, .. } = arguments;
     let mut archive = from.open(Some(into))?;
-    archive.prefer(|catalog| catalog.stretches.iter().any(|stretch| places[0].is_in(stretch.id)));
+    archive.prefer(|catalog| catalog.timelines.iter().any(|timeline| places[0].is_in(timeline.id)));
     ensure!(archive.catalogs.len() == 1, "{} has no log with the place {}", archive.url, places[0]);
     let catalog = &archive.catalogs[0];
     ensure!(

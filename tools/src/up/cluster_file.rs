@@ -76,14 +76,10 @@ impl LocalClusterConfig {
         self.replica_set.as_ref().map(|_| [port + count, port + 2 * count])
     }
 
-    pub(super) fn master_ports(&self) -> impl Iterator<Item = u16> {
-        self.first_port..self.first_port + self.masters
-    }
-
-    /// Pairs `(replica, master)`. The replicas are given to the masters in turn.
-    pub(super) fn replica_ports(&self) -> impl Iterator<Item = (u16, u16)> {
-        let (first, masters) = (self.first_port, self.masters);
-        (0..masters * self.replicas).map(move |index| (first + masters + index, first + index % masters))
+    /// The members of each shard, the master first, as indexes into [`Self::ports`].
+    pub(super) fn shards(&self) -> Vec<Vec<usize>> {
+        let (masters, nodes) = (usize::from(self.masters), self.ports().count());
+        (0..masters).map(|master| (master..nodes).step_by(masters).collect()).collect()
     }
 }
 
@@ -159,11 +155,7 @@ mod tests {
             replica_set: None,
             formed: false,
         };
-        let pairs: Vec<(u16, u16)> = config.replica_ports().collect();
-        assert_eq!(
-            pairs,
-            [(7003, 7000), (7004, 7001), (7005, 7002), (7006, 7000), (7007, 7001), (7008, 7002)]
-        );
+        assert_eq!(config.shards(), [[0, 3, 6], [1, 4, 7], [2, 5, 8]]);
         assert_eq!(config.ports().count(), 9);
     }
 }

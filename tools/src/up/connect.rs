@@ -15,6 +15,10 @@ pub(super) fn set_login(given: &Login, requirepass: Option<String>) {
     LOGIN.get_or_init(|| Login { password, ..given.clone() });
 }
 
+pub(super) fn login() -> &'static Login {
+    LOGIN.get_or_init(Login::default)
+}
+
 pub(super) fn connect(host: &str, port: u16) -> Result<NodeClient> {
     NodeClient::connect(host, port, LOGIN.get().unwrap_or(&Login::default()))
 }

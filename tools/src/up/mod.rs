@@ -6,8 +6,6 @@
 mod arguments;
 /// FORMAT: the number and the addresses of the nodes, as `cluster.json`.
 mod cluster_file;
-/// Ctrl-C and SIGTERM.
-mod interrupt;
 /// Connects to the nodes.
 mod connect;
 /// The nodes' options and secret.
@@ -16,8 +14,8 @@ mod options;
 mod terminal;
 /// The nodes as processes.
 mod processes;
-/// Makes one cluster of the nodes.
-pub(crate) mod forming;
+/// Waits until the cluster serves.
+mod readiness;
 /// `holdfast down`.
 mod down;
 
@@ -29,13 +27,15 @@ use std::sync::atomic::Ordering;
 
 use anyhow::{Context as _, Result, bail, ensure};
 
+use crate::cluster::forming::{NodeToJoin, form};
+use crate::interrupt::{INTERRUPTED, handle_interrupt};
+use crate::nodes::address_text;
 use crate::print::print_line;
 use cluster_file::config_for;
-use connect::{is_member, set_login};
-use forming::{form, wait_until_serves};
-use interrupt::{INTERRUPTED, handle_interrupt};
+use connect::{is_member, login, set_login};
 use options::{keep_options, options, password, secret};
 use processes::{LocalCluster, LocalNode, Process, running_node};
+use readiness::wait_until_serves;
 use terminal::{Progress, print_welcome};
 
 pub use arguments::{DownArguments, UpArguments};
@@ -141,7 +141,9 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
         keep_options(&arguments.dir, &options)?;
     }
     if !config.formed {
-        form(&config, &progress)?;
+        progress.show("joining the nodes");
+        let nodes = config.ports().map(|port| NodeToJoin::ask(&address_text(&config.host, port), login()));
+        form(&mut nodes.collect::<Result<Vec<_>>>()?, &config.shards())?;
         config.formed = true;
         config.save(&arguments.dir)?;
     }

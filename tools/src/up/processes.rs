@@ -13,8 +13,8 @@ use anyhow::{Context as _, Result, bail, ensure};
 use super::arguments::UpArguments;
 use super::cluster_file::LocalClusterConfig;
 use super::connect::connect;
-use super::interrupt::{INTERRUPTED, check_interrupted};
 use super::terminal::Progress;
+use crate::interrupt::{INTERRUPTED, check_interrupted};
 
 /// How long the cluster may take to serve, and a node to stop.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
@@ -130,7 +130,7 @@ impl LocalNode {
                 connect(host, self.port).and_then(|mut node| node.call::<String>(&["INFO", "cluster"]));
             let Err(error) = answered else { return Ok(()) };
             let text = format!("{error:#}");
-            ensure!(!text.contains("NOPERM"), "{text}: give --user with all rights");
+            ensure!(!text.contains("NOPERM"), "{text}: give --user with all permissions");
             ensure!(
                 !["NOAUTH", "WRONGPASS"].into_iter().any(|code| text.contains(code)),
                 "the node on port {} needs a password: add it at the end, as -- --requirepass PASSWORD. If users were set with ACL, give --user and --password",

@@ -8,7 +8,7 @@ use std::ops::Range;
 use anyhow::Result;
 use clap::Args;
 use holdfast_archive::catalog::Catalog;
-use holdfast_archive::names::StretchId;
+use holdfast_archive::names::TimelineId;
 use holdfast_ids::{DatabaseId, Lsn};
 use holdfast_protocol::glob;
 use holdfast_server::platform::time::utc;
@@ -49,7 +49,7 @@ struct OfWriter {
     /// The times of its first and its last deletion.
     deleted_ms: Option<(u64, u64)>,
     /// Where its deletions are.
-    places: BTreeMap<StretchId, Range<Lsn>>,
+    places: BTreeMap<TimelineId, Range<Lsn>>,
 }
 
 struct OfKey {
@@ -74,10 +74,10 @@ const DELETED: &str = "deleted";
 pub(super) fn diff(arguments: &DiffArguments, out: &mut dyn Write) -> Result<()> {
     let (span, mut diff) = (&arguments.span, Diff::default());
     let logs = span.open()?;
-    let lacking = logs.read(Lsn::ZERO, span.since, span.until, true, &mut |stretch, record, reader| {
+    let lacking = logs.read(Lsn::ZERO, span.since, span.until, true, &mut |timeline, record, reader| {
         let changes = reader.read(record)?;
         if span.has(record) && !WriterNumber::of(&record.header).is_move() {
-            diff.add(stretch, record, &changes, arguments.pattern.as_deref());
+            diff.add(timeline, record, &changes, arguments.pattern.as_deref());
         }
         Ok(())
     })?;
@@ -104,22 +104,22 @@ pub(super) fn diff(arguments: &DiffArguments, out: &mut dyn Write) -> Result<()>
 /// The options that lead another command to the same archive and cluster. The node that was asked is its
 /// target only if it is of that cluster.
 fn options_for(span: &Span, catalog: &Catalog, is_running: bool) -> String {
-    let (options, mut words) = (&span.options, Vec::new());
+    let (options, mut args) = (&span.options, Vec::new());
     if let Some(url) = span.url() {
-        words.extend([("archive", url), ("cluster", catalog.cluster.to_string()[..8].to_owned())]);
+        args.extend([("archive", url), ("cluster", catalog.cluster.to_string()[..8].to_owned())]);
     }
-    words.extend(options.keys.archive_key_file.clone().map(|file| ("archive-key-file", file)));
-    words.extend(options.without.iter().map(|shard| ("without", shard.clone())));
+    args.extend(options.keys.archive_key_file.clone().map(|file| ("archive-key-file", file)));
+    args.extend(options.without.iter().map(|shard| ("without", shard.clone())));
     // The password is left out, because the line is printed and passed around.
     let Login { user, tls, cacert, cert, key, password: _ } = &options.login;
-    words.extend(user.clone().map(|user| ("user", user)));
+    args.extend(user.clone().map(|user| ("user", user)));
     for (name, file) in [("cacert", cacert), ("cert", cert), ("key", key)] {
-        words.extend(file.as_ref().map(|file| (name, file.display().to_string())));
+        args.extend(file.as_ref().map(|file| (name, file.display().to_string())));
     }
     let node = if is_running { options.node.as_deref().unwrap_or(DEFAULT_NODE) } else { "HOST:PORT" };
-    words.push(("into", node.to_owned()));
-    let words = words.iter().map(|(name, value)| format!(" --{name} {}", shell_word(value)));
-    tls.then(|| " --tls".to_owned()).into_iter().chain(words).collect()
+    args.push(("into", node.to_owned()));
+    let args = args.iter().map(|(name, value)| format!(" --{name} {}", shell_word(value)));
+    tls.then(|| " --tls".to_owned()).into_iter().chain(args).collect()
 }
 
 fn print_table(out: &mut dyn Write, head: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Result<()> {
@@ -134,12 +134,12 @@ fn print_table(out: &mut dyn Write, head: &[&str], rows: impl Iterator<Item = Ve
 impl Diff {
     fn add(
         &mut self,
-        stretch: StretchId,
+        timeline: TimelineId,
         record: &RecordView<'_>,
         changes: &Changes<'_>,
         pattern: Option<&str>,
     ) {
-        self.removals.add(stretch, record, changes);
+        self.removals.add(timeline, record, changes);
         let (at_ms, writer) = (record.header.wall_clock_ms, &changes.writer);
         for (database, mutation) in changes.mutations.iter().filter(|(database, _)| database.is_selectable())
         {
@@ -157,7 +157,7 @@ impl Diff {
                 keys.filter(|(key, _)| pattern.is_none_or(|pattern| glob::matches(pattern.as_bytes(), key)))
             {
                 let change = OfKey { changes: 1, at_ms, kind, writer: writer.clone() };
-                self.add_key(*database, key, change, (stretch, record.lsn..record.end()));
+                self.add_key(*database, key, change, (timeline, record.lsn..record.end()));
             }
         }
     }
@@ -167,7 +167,7 @@ impl Diff {
         database: DatabaseId,
         key: &[u8],
         change: OfKey,
-        (stretch, lsns): (StretchId, Range<Lsn>),
+        (timeline, lsns): (TimelineId, Range<Lsn>),
     ) {
         let has_room = self.writers.len() < ROWS_MAX || self.writers.contains_key(&change.writer);
         let of_writer = self.writers.entry(change.writer.clone().filter(|_| has_room)).or_default();
@@ -176,7 +176,7 @@ impl Diff {
             let (first_ms, last_ms) = of_writer.deleted_ms.unwrap_or((u64::MAX, 0));
             of_writer.deleted_ms = Some((first_ms.min(change.at_ms), last_ms.max(change.at_ms)));
             of_writer.deleted += 1;
-            of_writer.places.entry(stretch).or_insert(lsns.clone()).end = lsns.end;
+            of_writer.places.entry(timeline).or_insert(lsns.clone()).end = lsns.end;
         }
         let name = [&[database.0], key].concat();
         match self.keys.get_mut(&name) {
@@ -206,7 +206,7 @@ impl Diff {
         writers.retain(|(_, of)| of.deleted > 0 && remedy.0.is_some());
         for (writer, of) in writers.iter().take(ROWS_SHOWN) {
             let places =
-                of.places.iter().map(|(stretch, lsns)| format!(" {}", Place::new(*stretch, lsns.clone())));
+                of.places.iter().map(|(timeline, lsns)| format!(" {}", Place::new(*timeline, lsns.clone())));
             let (places, word) = (places.collect::<String>(), writer_word(writer.as_deref()));
             let pattern = pattern.map(|pattern| format!(" {}", shell_word(&format!("--pattern={pattern}"))));
             writeln!(out, "{} deleted by {}", counted(of.deleted, "key"), who(writer.as_deref()))?;

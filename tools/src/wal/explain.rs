@@ -24,7 +24,7 @@ pub(super) fn explain(directory: &Path, error: OpenError) -> anyhow::Error {
     };
     match reader::can_start_from(directory, covered) {
         Ok(true) => anyhow::Error::new(error).context(
-            "nothing is lost: slot images hold this part of the log, and the node's next start sets it aside",
+            "nothing is lost: slot images hold this part of the log, and the node's next start quarantines it",
         ),
         Ok(false) => error.into(),
         Err(needed) => needed.into(),

@@ -39,10 +39,11 @@ pub(super) fn who(writer: Option<&Writer>) -> String {
 
 pub(super) fn history(arguments: &HistoryArguments, out: &mut dyn Write) -> Result<()> {
     let (key, span) = (&key_of(&arguments.key)[..], &arguments.span);
-    let (slot, mut lines, mut count, mut latest) = (SlotId::of_key(key), BTreeMap::new(), 0, BTreeMap::new());
+    let (slot, mut lines, mut count, mut latest) =
+        (SlotId::from_key(key), BTreeMap::new(), 0, BTreeMap::new());
     let lacking =
-        span.open()?.read(Lsn::ZERO, span.since, span.until, true, &mut |stretch, record, reader| {
-            let (shard, changes) = (stretch.shard, reader.read(record)?);
+        span.open()?.read(Lsn::ZERO, span.since, span.until, true, &mut |timeline, record, reader| {
+            let (shard, changes) = (timeline.shard, reader.read(record)?);
             if record.header.slot != slot || !span.has(record) {
                 return Ok(());
             }

@@ -28,11 +28,11 @@ pub(super) fn ls(directory: &Path, past_damage: bool, out: &mut dyn Write) -> Re
                 plain(segment.records.to_string()),
                 plain(epoch.to_string()),
                 plain(if segment.sealed_end.is_some() { "sealed" } else { "open" }.to_owned()),
-                plain(segment.mark.durable_lsn.to_string()),
+                plain(segment.watermark.durable_lsn.to_string()),
             ]
         })
         .collect();
-    let head = ["segment", "first lsn", "end lsn", "size", "records", "epoch", "state", "durable mark"];
+    let head = ["segment", "first lsn", "end lsn", "size", "records", "epoch", "state", "durable watermark"];
     write!(out, "{}", table(Painter::for_stdout(), &head, &rows))?;
     for (epoch, start) in &found.history {
         writeln!(out, "epoch {epoch} begins at LSN {start}")?;
@@ -40,13 +40,13 @@ pub(super) fn ls(directory: &Path, past_damage: bool, out: &mut dyn Write) -> Re
     if let Some(torn) = &found.torn {
         writeln!(
             out,
-            "the log ends at LSN {}: after it {torn} (above the durable mark: no damage)",
+            "the log ends at LSN {}: after it {torn} (above the durable watermark: no damage)",
             found.end_lsn
         )?;
     }
-    let aside = directory.join("set-aside");
-    for entry in std::fs::read_dir(aside).into_iter().flatten().flatten() {
-        writeln!(out, "set aside: {}", entry.path().display())?;
+    let quarantined = directory.join("set-aside");
+    for entry in std::fs::read_dir(quarantined).into_iter().flatten().flatten() {
+        writeln!(out, "quarantined: {}", entry.path().display())?;
     }
     Ok(())
 }

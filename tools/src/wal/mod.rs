@@ -46,7 +46,8 @@ enum WalVerb {
     Diff(Box<diff::DiffArguments>),
     /// Each change of one key: when, what, and who
     History(Box<history::HistoryArguments>),
-    /// List the segments: LSN ranges, records, sealed or not, the durable mark. Of an archive: its moments
+    /// List the segments: LSN ranges, records, sealed or not, the durable watermark. Of an archive: its
+    /// moments
     Ls {
         /// A node's directory, its wal/, a set-aside log, or the URL of an archive
         dir: PathBuf,
@@ -133,7 +134,7 @@ mod tests {
             let header = RecordHeader {
                 kind: RecordKind::Mutations,
                 flags: 0,
-                slot: SlotId::of_key(b"foo"),
+                slot: SlotId::from_key(b"foo"),
                 epoch: Epoch::ZERO,
                 sequence: SlotSequence(number + 1),
                 wall_clock_ms: 1_700_000_000_000 + number * 1000,
@@ -154,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sound_log_is_listed_dumped_counted_and_verified() {
+    fn a_valid_log_is_listed_dumped_counted_and_verified() {
         let sample = sample();
         let dir = sample.path().to_owned();
         let (result, text) = run(WalVerb::Ls { dir: dir.clone(), past_damage: false });
@@ -180,14 +181,14 @@ mod tests {
     }
 
     /// Runs a whole command line; returns its result and its output.
-    fn run_line(words: &[&str]) -> (Result<()>, String) {
+    fn run_line(args: &[&str]) -> (Result<()>, String) {
         #[derive(clap::Parser)]
         struct Line {
             #[command(flatten)]
             wal: WalArguments,
         }
         let line =
-            <Line as clap::Parser>::try_parse_from([&["wal"], words].concat()).map_err(anyhow::Error::from);
+            <Line as clap::Parser>::try_parse_from([&["wal"], args].concat()).map_err(anyhow::Error::from);
         line.map_or_else(|error| (Err(error), String::new()), |line| run(line.wal.verb))
     }
 

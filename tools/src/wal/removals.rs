@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use holdfast_archive::catalog::Catalog;
-use holdfast_archive::names::StretchId;
+use holdfast_archive::names::TimelineId;
 use holdfast_archive::setup;
 use holdfast_ids::{DatabaseId, Lsn};
 use holdfast_server::acl::lines::rules_of;
@@ -57,7 +57,7 @@ enum Command {
 /// Such a command in one shard.
 struct Removal {
     at_ms: u64,
-    stretch: StretchId,
+    timeline: TimelineId,
     lsns: Range<Lsn>,
     writer: Who,
     databases: BTreeSet<u8>,
@@ -76,7 +76,7 @@ pub(super) struct Removals {
 
 impl Removals {
     /// Reads a client's record.
-    pub(super) fn add(&mut self, stretch: StretchId, record: &RecordView<'_>, changes: &Changes<'_>) {
+    pub(super) fn add(&mut self, timeline: TimelineId, record: &RecordView<'_>, changes: &Changes<'_>) {
         for (database, mutation) in &changes.mutations {
             let command = match (Kind::of(*database, mutation), mutation) {
                 (Some(Kind::Flush), _) => Command::Flush,
@@ -90,7 +90,7 @@ impl Removals {
             };
             let removal = self.open.entry(command).or_insert_with(|| Removal {
                 at_ms: record.header.wall_clock_ms,
-                stretch,
+                timeline,
                 lsns: record.lsn..record.lsn,
                 writer: changes.writer.clone(),
                 databases: BTreeSet::new(),
@@ -121,7 +121,7 @@ impl Removals {
             let is_part = |at: &usize| {
                 let parts = &commands[*at].1;
                 removal.at_ms - parts[0].at_ms < COMMAND_LASTS_MS_MAX
-                    && parts.iter().all(|part| part.stretch.shard != removal.stretch.shard)
+                    && parts.iter().all(|part| part.timeline.shard != removal.timeline.shard)
             };
             match last.get(&(command, &removal.writer)).copied().filter(is_part) {
                 Some(at) => commands[at].1.push(removal),
@@ -156,10 +156,10 @@ impl Removals {
                 utc(parts[0].at_ms),
                 who(parts[0].writer.as_deref()),
                 counted(parts.len() as u64, "shard"),
-                each(|part| short(part.stretch.shard))
+                each(|part| short(part.timeline.shard))
             )?;
             if let Some(kind) = kind {
-                let places = each(|part| Place::new(part.stretch, part.lsns.clone()).to_string());
+                let places = each(|part| Place::new(part.timeline, part.lsns.clone()).to_string());
                 remedy.print(&format!("undo {kind} {places}"), out)?;
             }
         }
@@ -182,8 +182,8 @@ pub(super) fn print_deleted_users(
     out: &mut dyn Write,
 ) -> Result<()> {
     let mut deleted: BTreeMap<String, u64> = BTreeMap::new();
-    for stretch in catalog.stretches.iter().filter(|stretch| stretch.last_ms() >= times.start) {
-        let all = setup::list(&*catalog.objects, stretch.id)?;
+    for timeline in catalog.timelines.iter().filter(|timeline| timeline.last_ms() >= times.start) {
+        let all = setup::list(&*catalog.objects, timeline.id)?;
         let first = all.iter().rposition(|entry| entry.at_ms < times.start).unwrap_or(0);
         let mut before = BTreeMap::new();
         for entry in all[first..].iter().filter(|entry| entry.at_ms < times.end) {

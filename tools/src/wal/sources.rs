@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, ensure};
 use clap::Args;
 use holdfast_archive::catalog::Catalog;
-use holdfast_archive::names::StretchId;
+use holdfast_archive::names::TimelineId;
 use holdfast_archive::records::Records;
 use holdfast_ids::{Lsn, ShardId};
 use holdfast_server::platform::time::{self, utc};
@@ -41,9 +41,9 @@ pub(super) enum Logs {
     Archive(Catalog, bool),
 }
 
-/// Gets each record, with its stretch and the reader of that log. Of a directory's stretch only the shard is
-/// known.
-pub(super) type Visit<'v> = &'v mut dyn FnMut(StretchId, &RecordView<'_>, &mut ChangeReader) -> Result<()>;
+/// Gets each record, with its timeline and the reader of that log. Of a directory's timeline only the shard
+/// is known.
+pub(super) type Visit<'v> = &'v mut dyn FnMut(TimelineId, &RecordView<'_>, &mut ChangeReader) -> Result<()>;
 
 fn url_of(place: &Path) -> Option<String> {
     place.to_str().filter(|text| text.contains("://")).map(str::to_owned)
@@ -75,7 +75,7 @@ impl Span {
         ensure!(is_one || url.is_none(), "give directories or one archive, not both");
         if self.directories.is_empty() || url.is_some() {
             let options = ArchiveOptions { archive: url, ..self.options.clone() };
-            return Logs::of_archive(options.open(None)?);
+            return Logs::for_archive(options.open(None)?);
         }
         let mut logs = Vec::new();
         for directory in &self.directories {
@@ -110,7 +110,7 @@ fn logs_at(directory: &Path) -> Result<Vec<PathBuf>> {
 }
 
 impl Logs {
-    fn of_archive(archive: Archive) -> Result<Self> {
+    fn for_archive(archive: Archive) -> Result<Self> {
         let (running, catalog) = (archive.running, archive.into_one()?);
         let is_running = running == Some(catalog.cluster);
         Ok(Self::Archive(catalog, is_running))
@@ -119,7 +119,7 @@ impl Logs {
     /// The log of one directory, the logs in a folder such as `wal/set-aside`, or an archive.
     pub(super) fn at(place: &Path, past_damage: bool, keys: &KeyOption) -> Result<Self> {
         match archive_at(place, keys)? {
-            Some(archive) => Self::of_archive(archive),
+            Some(archive) => Self::for_archive(archive),
             None => Ok(Self::Directories(logs_at(place)?, past_damage)),
         }
     }
@@ -180,7 +180,7 @@ fn read_directories(
                 return Ok(());
             }
             *end = Some(record.end());
-            visit(StretchId { shard, ..StretchId::default() }, record, changes).map_err(|error| {
+            visit(TimelineId { shard, ..TimelineId::default() }, record, changes).map_err(|error| {
                 match error.downcast::<std::io::Error>() {
                     Ok(error) => error.into(),
                     Err(error) => error.into(),
@@ -203,9 +203,9 @@ fn read_archive(
     let (mut wanted, mut lacking) = (Vec::new(), Vec::new());
     for (shard, gone_ms) in catalog.shards() {
         let mut known_ms = since_ms;
-        for stretch in catalog.of_shard(shard).filter(|stretch| stretch.last_ms() >= since_ms) {
-            let begins_ms = if stretch.first() == Lsn::ZERO { 0 } else { stretch.id.number };
-            let first_ms = stretch.first_ms().unwrap_or(begins_ms).max(begins_ms);
+        for timeline in catalog.of_shard(shard).filter(|timeline| timeline.last_ms() >= since_ms) {
+            let begins_ms = if timeline.first() == Lsn::ZERO { 0 } else { timeline.id.number };
+            let first_ms = timeline.first_ms().unwrap_or(begins_ms).max(begins_ms);
             if begins_ms > 0 && first_ms > known_ms && until_ms.is_none_or(|until_ms| known_ms < until_ms) {
                 lacking.push(format!(
                     "the archive lacks log of the shard {} from {} to {}",
@@ -214,37 +214,37 @@ fn read_archive(
                     utc(first_ms)
                 ));
             }
-            known_ms = known_ms.max(stretch.last_ms());
-            let first = stretch.pieces.iter().find(|piece| {
-                piece.name.newest_ms.saturating_add(NOTE_LASTS_MS) >= since_ms && piece.end > from
+            known_ms = known_ms.max(timeline.last_ms());
+            let first = timeline.chunks.iter().find(|chunk| {
+                chunk.name.newest_ms.saturating_add(NOTE_LASTS_MS) >= since_ms && chunk.end > from
             });
-            let is_last = |piece: &&holdfast_archive::stretch::Piece| {
-                until_ms.is_some_and(|until_ms| piece.name.newest_ms > until_ms)
+            let is_last = |chunk: &&holdfast_archive::timeline::Chunk| {
+                until_ms.is_some_and(|until_ms| chunk.name.newest_ms > until_ms)
             };
-            let end = stretch.pieces.iter().find(is_last).map_or(stretch.end(), |piece| piece.end);
+            let end = timeline.chunks.iter().find(is_last).map_or(timeline.end(), |chunk| chunk.end);
             wanted.extend(
                 first
-                    .map(|first| stretch.between(first.first, end))
+                    .map(|first| timeline.between(first.first, end))
                     .transpose()?
-                    .map(|pieces| (stretch.id, pieces)),
+                    .map(|chunks| (timeline.id, chunks)),
             );
         }
         if gone_ms.is_none() && catalog.of_shard(shard).next().is_none() {
             lacking.push(format!("the archive has nothing of the shard {}", short(shard)));
         }
     }
-    let bytes = wanted.iter().flat_map(|(_, pieces)| pieces).map(|piece| piece.end.since(piece.first)).sum();
+    let bytes = wanted.iter().flat_map(|(_, chunks)| chunks).map(|chunk| chunk.end.since(chunk.first)).sum();
     let bar = if shows_bar { new_bar(bytes) } else { indicatif::ProgressBar::hidden() };
-    for (stretch, pieces) in wanted {
+    for (timeline, chunks) in wanted {
         let (mut records, mut changes, mut unreported) =
-            (Records::new(&catalog.objects, stretch, &pieces), ChangeReader::default(), 0);
+            (Records::new(&catalog.objects, timeline, &chunks), ChangeReader::default(), 0);
         while let Some(record) = records.take()? {
             unreported += record.bytes.len() as u64;
             if unreported >= 1 << 20 {
                 bar.inc(std::mem::take(&mut unreported));
             }
             if record.lsn >= from {
-                visit(stretch, &record, &mut changes)?;
+                visit(timeline, &record, &mut changes)?;
             }
         }
     }

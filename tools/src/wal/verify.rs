@@ -46,7 +46,7 @@ pub(super) fn verify(directory: &Path, out: &mut dyn Write) -> Result<()> {
         if behind > 0 {
             writeln!(
                 out,
-                "{behind} bytes of records behind it were not known to be on the disk; the next start sets them aside"
+                "{behind} bytes of records behind it were not known to be on the disk; the next start quarantines them"
             )?;
         }
     }
@@ -59,23 +59,23 @@ pub(super) fn verify(directory: &Path, out: &mut dyn Write) -> Result<()> {
 /// Checks all log of an archive, and by the listing that no image is missing.
 pub(super) fn verify_archive(archive: &Archive, out: &mut dyn Write) -> Result<()> {
     let mut count = 0;
-    for (catalog, stretch) in archive
+    for (catalog, timeline) in archive
         .catalogs
         .iter()
-        .flat_map(|catalog| catalog.stretches.iter().map(move |stretch| (catalog, stretch)))
+        .flat_map(|catalog| catalog.timelines.iter().map(move |timeline| (catalog, timeline)))
     {
-        stretch.check_end()?;
-        let first = stretch.indexes.iter().map(|index| index.from).fold(stretch.first(), Lsn::min);
+        timeline.check_end()?;
+        let first = timeline.indexes.iter().map(|index| index.from).fold(timeline.first(), Lsn::min);
         let (mut records, mut sequences) = (
-            Records::new(&catalog.objects, stretch.id, &stretch.between(first, stretch.end())?),
+            Records::new(&catalog.objects, timeline.id, &timeline.between(first, timeline.end())?),
             SequenceCheck::default(),
         );
         while let Some(record) = records.take()? {
             sequences.record(&record).map_err(|error| anyhow::anyhow!("{}: {error}", records.object()))?;
             count += 1;
         }
-        for &name in &stretch.indexes {
-            stretch.check_images(&stretch.read_index(&*catalog.objects, name)?)?;
+        for &name in &timeline.indexes {
+            timeline.check_images(&timeline.read_index(&*catalog.objects, name)?)?;
         }
     }
     let records = counted(count, "record");

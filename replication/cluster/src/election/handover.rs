@@ -1,14 +1,14 @@
-//! Planned failover (CLUSTER FAILOVER). The replica asks for it through the register, the master holds writes
-//! and reports the end of its log, and the replica catches up and is promoted. Abort and promotion are
-//! compare-and-sets on one register, so that writes resume only once the promotion can no longer happen. A
-//! master that is about to stop begins the handover itself.
+//! Planned failover (CLUSTER FAILOVER). The replica asks for it through the shard config, the master holds
+//! writes and reports the end of its log, and the replica catches up and is promoted. Abort and promotion are
+//! compare-and-sets on one shard config, so that writes resume only once the promotion can no longer happen.
+//! A master that is about to stop begins the handover itself.
 
 use holdfast_ids::{Epoch, LogPoint, NodeId, ShardId};
 
 use crate::gossip::message::{Body, LogReport};
 use crate::registry::Registry;
 use crate::registry::change::{Change, Refusal};
-use crate::registry::shard_config::{Pending, ShardRegister};
+use crate::registry::shard_config::{Pending, ShardConfig};
 
 /// After this time the replica gives up a handover (Redis's CLUSTER_MF_TIMEOUT).
 pub const HANDOVER_MS_MAX: u64 = 5000;
@@ -27,7 +27,7 @@ pub struct ReplicaSide {
     asked: Option<(ShardId, u64)>,
     /// When this node last gave up. A handover that is committed late is not taken up again.
     gave_up_ms: Option<u64>,
-    /// The register has shown the handover that this node tries. If it is gone again, it was aborted.
+    /// The shard config has shown the handover that this node tries. If it is gone again, it was aborted.
     has_begun: bool,
     ready: Option<(Epoch, LogPoint)>,
 }
@@ -44,13 +44,13 @@ pub enum ReplicaStep {
 }
 
 /// Whether `me` may begin a handover or a forced election now: it must be a replica. Returns its shard and
-/// register.
-pub fn may_fail_over(registry: &Registry, me: NodeId) -> Result<(ShardId, &ShardRegister), Refusal> {
-    let (shard, register) = registry.shard_of(me).ok_or(Refusal::UnknownNode(me))?;
-    if register.master == me {
+/// shard config.
+pub fn may_fail_over(registry: &Registry, me: NodeId) -> Result<(ShardId, &ShardConfig), Refusal> {
+    let (shard, shard_config) = registry.shard_of(me).ok_or(Refusal::UnknownNode(me))?;
+    if shard_config.master == me {
         return Err(Refusal::FailoverNeedsReplica);
     }
-    Ok((shard, register))
+    Ok((shard, shard_config))
 }
 
 /// The handover with which the master `me` leaves. The successor is one of the replicas for which `positions`
@@ -61,11 +61,11 @@ pub fn handover_to_best_replica(
     me: NodeId,
     positions: impl Fn(NodeId) -> Option<LogReport>,
 ) -> Result<Change, Refusal> {
-    let (shard, register) = registry.shard_of(me).ok_or(Refusal::UnknownNode(me))?;
-    if register.master != me {
+    let (shard, shard_config) = registry.shard_of(me).ok_or(Refusal::UnknownNode(me))?;
+    if shard_config.master != me {
         return Err(Refusal::NoReplicaTakesOver(shard));
     }
-    if register.pending.is_some() {
+    if shard_config.pending.is_some() {
         return Err(Refusal::ElectionUnderWay(shard));
     }
     let freshness = |node: NodeId| {
@@ -74,14 +74,14 @@ pub fn handover_to_best_replica(
             true => at.whole.then(|| at.freshness()),
             // It came from another shard a moment ago, and its gossip is older than that. The master added it
             // to the in-sync set, so it has the data.
-            false => register.in_sync.contains(&node).then(Default::default),
+            false => shard_config.in_sync.contains(&node).then(Default::default),
         }
     };
     let may_lead = |node: &&NodeId| registry.nodes.get(node).is_some_and(|record| !record.no_failover);
-    let rank = |&node: &NodeId| Some((register.in_sync.contains(&node), freshness(node)?, node));
-    let best = register.replicas.iter().filter(may_lead).filter_map(rank).max();
+    let rank = |&node: &NodeId| Some((shard_config.in_sync.contains(&node), freshness(node)?, node));
+    let best = shard_config.replicas.iter().filter(may_lead).filter_map(rank).max();
     let (.., to) = best.ok_or(Refusal::NoReplicaTakesOver(shard))?;
-    Ok(Change::BeginHandover { shard, expected: register.expected(), to })
+    Ok(Change::BeginHandover { shard, expected: shard_config.expected(), to })
 }
 
 /// The election with which the master `me` leaves at once, because it cannot write its log. The successor is
@@ -92,21 +92,22 @@ pub fn election_when_log_fails(
     me: NodeId,
     positions: impl Fn(NodeId) -> Option<LogReport>,
 ) -> Result<Change, Refusal> {
-    let (shard, register) = registry.shard_of(me).ok_or(Refusal::UnknownNode(me))?;
-    if register.master != me {
+    let (shard, shard_config) = registry.shard_of(me).ok_or(Refusal::UnknownNode(me))?;
+    if shard_config.master != me {
         return Err(Refusal::NoReplicaTakesOver(shard));
     }
-    if matches!(register.pending, Some(Pending::Election { .. })) {
+    if matches!(shard_config.pending, Some(Pending::Election { .. })) {
         return Err(Refusal::ElectionUnderWay(shard));
     }
     let can_lead = |at: &LogReport| at.shard == shard && at.whole && at.can_write && at.trusted;
     let may_lead = |node: &&NodeId| {
-        register.in_sync.contains(*node) && registry.nodes.get(node).is_some_and(|record| !record.no_failover)
+        shard_config.in_sync.contains(*node)
+            && registry.nodes.get(node).is_some_and(|record| !record.no_failover)
     };
     let rank = |&node: &NodeId| Some((positions(node).filter(can_lead)?.freshness(), node));
-    let best = register.replicas.iter().filter(may_lead).filter_map(rank).max();
+    let best = shard_config.replicas.iter().filter(may_lead).filter_map(rank).max();
     let (_, candidate) = best.ok_or(Refusal::NoReplicaTakesOver(shard))?;
-    Ok(Change::BeginElection { shard, expected: register.expected(), candidate: Some(candidate) })
+    Ok(Change::BeginElection { shard, expected: shard_config.expected(), candidate: Some(candidate) })
 }
 
 impl ReplicaSide {
@@ -129,17 +130,17 @@ impl ReplicaSide {
         now_ms: u64,
     ) -> ReplicaStep {
         let now_in = registry.shard_of(me);
-        let Some((shard, register)) =
+        let Some((shard, shard_config)) =
             now_in.filter(|(shard, _)| self.asked.is_none_or(|(of, _)| of == *shard))
         else {
             return self.stop(now_ms);
         };
-        if register.master == me {
+        if shard_config.master == me {
             *self = Self::default();
             return ReplicaStep::Wait;
         }
-        let expected = register.expected();
-        let mine = match register.pending {
+        let expected = shard_config.expected();
+        let mine = match shard_config.pending {
             Some(Pending::Handover { epoch, to }) if to == me => Some(epoch),
             _ => None,
         };
@@ -147,7 +148,7 @@ impl ReplicaSide {
             asked.is_some_and(|(_, since)| now_ms.saturating_sub(since) < HANDOVER_MS_MAX)
         };
         let had_begun = core::mem::replace(&mut self.has_begun, mine.is_some());
-        if had_begun && register.pending.is_none() && in_time(self.asked) {
+        if had_begun && shard_config.pending.is_none() && in_time(self.asked) {
             // An operator has aborted it. No proposal of it can come late, so the next one may begin at once.
             self.asked = None;
             return ReplicaStep::GaveUp(shard);
@@ -165,7 +166,7 @@ impl ReplicaSide {
             (Some(_), true) => ReplicaStep::Wait,
             // This also aborts a handover that was committed too late.
             (Some(_), false) => ReplicaStep::Propose(Change::AbortHandover { shard, expected }),
-            (None, true) if register.pending.is_none() => {
+            (None, true) if shard_config.pending.is_none() => {
                 ReplicaStep::Propose(Change::BeginHandover { shard, expected, to: me })
             }
             (None, _) => self.stop(now_ms),
@@ -187,7 +188,7 @@ impl ReplicaSide {
     }
 }
 
-/// A forced failover that this node asked for. It is proposed again until the register has it, because
+/// A forced failover that this node asked for. It is proposed again until the shard config has it, because
 /// proposals get lost while the metadata group has no leader.
 #[derive(Clone, Debug, Default)]
 pub struct ForcedFailover {
@@ -215,20 +216,20 @@ impl ForcedFailover {
         let Some(Forced { shard, epoch, accepts_loss, since_ms }) = self.asked else {
             return ReplicaStep::Wait;
         };
-        let Some((_, register)) = registry.shard_of(me).filter(|(now_in, _)| *now_in == shard) else {
+        let Some((_, shard_config)) = registry.shard_of(me).filter(|(now_in, _)| *now_in == shard) else {
             self.asked = None;
             return ReplicaStep::GaveUp(shard);
         };
-        let has_begun = matches!(register.pending, Some(Pending::Election { candidate, .. }) if candidate == Some(me))
-            && register.loss_is_accepted() == accepts_loss;
-        if has_begun || register.epoch > epoch {
+        let has_begun = matches!(shard_config.pending, Some(Pending::Election { candidate, .. }) if candidate == Some(me))
+            && shard_config.loss_is_accepted() == accepts_loss;
+        if has_begun || shard_config.epoch > epoch {
             self.asked = None;
             ReplicaStep::Wait
         } else if now_ms.saturating_sub(since_ms) > FORCED_FAILOVER_MS_MAX {
             self.asked = None;
             ReplicaStep::GaveUp(shard)
         } else {
-            let expected = register.expected();
+            let expected = shard_config.expected();
             ReplicaStep::Propose(match accepts_loss {
                 true => Change::AcceptLoss { shard, expected, node: me },
                 false => Change::BeginElection { shard, expected, candidate: Some(me) },
@@ -285,20 +286,20 @@ impl MasterSide {
 
     /// Decides what to do now.
     pub fn step(&mut self, registry: &Registry, me: NodeId, now_ms: u64) -> MasterStep {
-        let mine = registry.shard_of(me).filter(|(_, register)| register.master == me);
-        let pending = mine.and_then(|(_, register)| register.pending);
+        let mine = registry.shard_of(me).filter(|(_, shard_config)| shard_config.master == me);
+        let pending = mine.and_then(|(_, shard_config)| shard_config.pending);
         match (self.held, pending, mine) {
             (None, Some(Pending::Handover { epoch, to }), Some((shard, _))) => {
                 self.held = Some(HeldWrites { shard, epoch, to, since_ms: now_ms, end: None, sent_ms: None });
                 MasterStep::Pause { shard, epoch, to }
             }
-            (Some(held), Some(Pending::Handover { epoch, .. }), Some((shard, register)))
+            (Some(held), Some(Pending::Handover { epoch, .. }), Some((shard, shard_config)))
                 if held.epoch == epoch =>
             {
                 if now_ms.saturating_sub(held.since_ms) >= HANDOVER_MS_MAX + MASTER_GRACE_MS {
                     return MasterStep::Propose(Change::AbortHandover {
                         shard,
-                        expected: register.expected(),
+                        expected: shard_config.expected(),
                     });
                 }
                 let sent_lately =
@@ -371,8 +372,8 @@ mod tests {
         let (shard, me) = (shard_id(1), node_id(4));
         let expected = registry.shards[&shard].expected();
         apply_ok(&mut registry, Change::BeginHandover { shard, expected, to: me });
-        let register = &registry.shards[&shard];
-        let Some(Pending::Handover { epoch, .. }) = register.pending else { panic!("no handover") };
+        let shard_config = &registry.shards[&shard];
+        let Some(Pending::Handover { epoch, .. }) = shard_config.pending else { panic!("no handover") };
         let end = LogPoint { epoch, lsn: Lsn(100) };
         let at = |applied| LogReport {
             shard,
@@ -384,7 +385,7 @@ mod tests {
         let mut side = ReplicaSide::default();
         side.on_ready(epoch, end);
         assert_eq!(side.step(&registry, me, Some(at(99)), 1000), ReplicaStep::Wait);
-        let promotion = Change::Promote { shard, expected: register.expected(), master: me };
+        let promotion = Change::Promote { shard, expected: shard_config.expected(), master: me };
         assert_eq!(side.step(&registry, me, Some(at(100)), 1001), ReplicaStep::Propose(promotion));
     }
 
@@ -396,9 +397,9 @@ mod tests {
             Ok(Change::BeginHandover { to, .. }) => Some(to),
             _ => None,
         };
-        let register = registry.shards.get_mut(&shard_id(1)).unwrap();
-        let replica = *register.replicas.first().unwrap();
-        register.in_sync = [replica].into();
+        let shard_config = registry.shards.get_mut(&shard_id(1)).unwrap();
+        let replica = *shard_config.replicas.first().unwrap();
+        shard_config.in_sync = [replica].into();
         assert_eq!(to(&registry), Some(replica));
         registry.shards.get_mut(&shard_id(1)).unwrap().in_sync.clear();
         assert_eq!(to(&registry), None);

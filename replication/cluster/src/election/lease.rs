@@ -56,16 +56,16 @@ fn until_ms(detector: &Detector<'_>, table: &NodeTable) -> u64 {
 /// to a replica that knows less about its shard than the voter: such a replica may next learn that it was
 /// made master, and only later that it has been replaced since.
 pub fn may_grant(registry: &Registry, asking: &Header) -> bool {
-    let Some((_, register)) = registry.shard_of(asking.sender) else { return false };
-    let is_master = register.master == asking.sender;
+    let Some((_, shard_config)) = registry.shard_of(asking.sender) else { return false };
+    let is_master = shard_config.master == asking.sender;
     if asking.registry_version < registry.voters_version {
         // The sender may count on voters that were replaced.
         return false;
     }
-    if is_master && matches!(register.pending, Some(Pending::Election { .. })) {
+    if is_master && matches!(shard_config.pending, Some(Pending::Election { .. })) {
         return false;
     }
-    asking.epoch > register.epoch || (asking.epoch == register.epoch && asking.is_master == is_master)
+    asking.epoch > shard_config.epoch || (asking.epoch == shard_config.epoch && asking.is_master == is_master)
 }
 
 /// What the metadata leader knows about the voters that withhold the lease of a master that is being
@@ -111,7 +111,7 @@ impl WithheldLeases {
     /// Forgets elections that have ended.
     pub fn keep_only(&mut self, registry: &Registry) {
         self.by_shard.retain(|shard, (epoch, _)| {
-            let pending = registry.shards.get(shard).and_then(|register| register.pending);
+            let pending = registry.shards.get(shard).and_then(|shard_config| shard_config.pending);
             pending.is_some_and(|pending| pending.epoch() == *epoch)
         });
     }
@@ -224,11 +224,9 @@ impl Lease {
         }
         let is_lost =
             |node| table.get(node).is_some_and(|peer| peer.is_lost(detector.now_ms, detector.timeout_ms));
-        let failed = registry
-            .slots
-            .ranges()
-            .iter()
-            .any(|(_, shard)| registry.shards.get(shard).is_none_or(|register| is_lost(register.master)));
+        let failed = registry.slots.ranges().iter().any(|(_, shard)| {
+            registry.shards.get(shard).is_none_or(|shard_config| is_lost(shard_config.master))
+        });
         failed.then_some(DownReason::SlotFailed)
     }
 

@@ -1,11 +1,11 @@
-//! Whether a node may begin to lead the shard whose register names it as master. If its data may lack
+//! Whether a node may begin to lead the shard whose shard config names it as master. If its data may lack
 //! acknowledged writes, an election among the in-sync set has to come first. The freshest member wins that,
 //! which may be the node itself. (Which members may win is in [`crate::election::promotion`].)
 
 use holdfast_ids::ShardId;
 
 use crate::gossip::message::LogReport;
-use crate::registry::shard_config::ShardRegister;
+use crate::registry::shard_config::ShardConfig;
 
 /// Why a master does not lead before an election has chosen it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -16,25 +16,25 @@ pub enum Doubt {
     Untrusted,
 }
 
-/// Whether the node with this log has just won an election for the register's epoch. An election fences the
-/// members at the epoch that its winner gets, and the winner's log has not begun that epoch yet.
-pub fn is_elected(register: &ShardRegister, log: &LogReport) -> bool {
-    log.fence == register.epoch && log.written.epoch < register.epoch
+/// Whether the node with this log has just won an election for the shard config's epoch. An election fences
+/// the members at the epoch that its winner gets, and the winner's log has not begun that epoch yet.
+pub fn is_elected(shard_config: &ShardConfig, log: &LogReport) -> bool {
+    log.fence == shard_config.epoch && log.written.epoch < shard_config.epoch
 }
 
-/// Checks that the register's master, which has this log, may begin the register's epoch.
+/// Checks that the shard config's master, which has this log, may begin the shard config's epoch.
 ///
 /// # Errors
 /// When an election has to come first.
-pub fn may_begin_epoch(shard: ShardId, register: &ShardRegister, log: &LogReport) -> Result<(), Doubt> {
-    let is_elected = is_elected(register, log);
+pub fn may_begin_epoch(shard: ShardId, shard_config: &ShardConfig, log: &LogReport) -> Result<(), Doubt> {
+    let is_elected = is_elected(shard_config, log);
     // Outdated data win an election only when an operator has accepted the loss.
     if log.damaged && log.shard == shard && !(is_elected && log.outdated) {
         return Err(Doubt::Damaged);
     }
     // A master that is alone in sync asks, too. It wins at once, unless the metadata leader knows that its
     // directory is an older one.
-    if log.trusted || is_elected || register.replicas.is_empty() { Ok(()) } else { Err(Doubt::Untrusted) }
+    if log.trusted || is_elected || shard_config.replicas.is_empty() { Ok(()) } else { Err(Doubt::Untrusted) }
 }
 
 #[cfg(test)]
@@ -47,12 +47,12 @@ mod tests {
     #[test]
     fn a_master_whose_data_may_lack_writes_leads_only_after_an_election() {
         let shard = shard_id(1);
-        let alone = ShardRegister::new(node_id(1), Epoch(5));
-        let register = ShardRegister { replicas: [node_id(2)].into(), ..alone.clone() };
+        let alone = ShardConfig::new(node_id(1), Epoch(5));
+        let shard_config = ShardConfig { replicas: [node_id(2)].into(), ..alone.clone() };
         let written = LogPoint { epoch: Epoch(4), lsn: Lsn(100) };
         let booted = LogReport { shard, fence: Epoch(4), written, ..LogReport::default() };
         let elected = LogReport { fence: Epoch(5), ..booted };
-        let may = |log| may_begin_epoch(shard, &register, &log);
+        let may = |log| may_begin_epoch(shard, &shard_config, &log);
         assert_eq!(may(LogReport { trusted: true, ..booted }), Ok(()));
         assert_eq!(may(booted), Err(Doubt::Untrusted));
         assert_eq!(may(elected), Ok(()));

@@ -190,21 +190,22 @@ impl Routes {
     ) -> Self {
         let my_shard = registry.nodes.get(&me).map(|node| node.shard);
         let mut index = BTreeMap::new();
-        let shards = registry.shards.iter().zip(0u16..).map(|((&shard, register), i)| {
+        let shards = registry.shards.iter().zip(0u16..).map(|((&shard, shard_config), i)| {
             index.insert(shard, i);
-            let address = registry.nodes.get(&register.master).map(|n| n.address.clone()).unwrap_or_default();
+            let address =
+                registry.nodes.get(&shard_config.master).map(|n| n.address.clone()).unwrap_or_default();
             ShardRoute {
                 shard,
-                epoch: register.epoch,
-                master: register.master,
+                epoch: shard_config.epoch,
+                master: shard_config.master,
                 address,
                 mine: my_shard == Some(shard),
-                electing: matches!(register.pending, Some(Pending::Election { .. })),
-                successor: match register.pending {
+                electing: matches!(shard_config.pending, Some(Pending::Election { .. })),
+                successor: match shard_config.pending {
                     Some(Pending::Handover { to, .. }) => Some(to),
                     _ => None,
                 },
-                failed: health(register.master) == Health::Failed,
+                failed: health(shard_config.master) == Health::Failed,
             }
         });
         let shards: Vec<ShardRoute> = shards.collect();
@@ -240,7 +241,7 @@ impl Routes {
 
 /// The figures of CLUSTER INFO that the registry does not have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Figures {
+pub struct ClusterStats {
     /// Slots with an owner.
     pub slots_assigned: usize,
     /// Slots whose master is fine.
@@ -271,7 +272,7 @@ pub struct View {
     /// The shards, ascending by id.
     pub shards: Vec<ShardView>,
     /// Figures for CLUSTER INFO.
-    pub figures: Figures,
+    pub stats: ClusterStats,
     /// The leader of the metadata group, if this node knows one.
     pub leader: Option<NodeId>,
     /// The core's `now_ms` when the snapshot was taken. It converts the times in the snapshot to wall-clock
@@ -308,26 +309,26 @@ impl View {
             .filter_map(|n| node_view(registry, routes.me, n, &slots, &liveness))
             .collect();
         let index: BTreeMap<NodeId, usize> = nodes.iter().zip(0..).map(|(n, i)| (n.record.id, i)).collect();
-        let shards = registry.shards.iter().map(|(&id, register)| ShardView {
+        let shards = registry.shards.iter().map(|(&id, shard_config)| ShardView {
             id,
             slots: slots.get(&id).cloned().unwrap_or_default(),
-            members: register.members().filter_map(|member| index.get(&member).copied()).collect(),
+            members: shard_config.members().filter_map(|member| index.get(&member).copied()).collect(),
         });
         let shards = shards.collect();
-        let mut figures = Figures { sent, received, ..Figures::default() };
+        let mut stats = ClusterStats { sent, received, ..ClusterStats::default() };
         for node in nodes.iter().filter(|node| !node.slots.is_empty()) {
             let count: usize = node.slots.iter().map(|range| range_len(*range)).sum();
-            figures.size += 1;
-            figures.slots_assigned += count;
+            stats.size += 1;
+            stats.slots_assigned += count;
             match node.liveness.health {
-                Health::Fine => figures.slots_ok += count,
-                Health::Suspected => figures.slots_pfail += count,
-                Health::Failed => figures.slots_fail += count,
+                Health::Fine => stats.slots_ok += count,
+                Health::Suspected => stats.slots_pfail += count,
+                Health::Failed => stats.slots_fail += count,
             }
         }
-        figures.my_epoch = registry.shard_of(routes.me).map(|(_, r)| r.epoch).unwrap_or_default();
+        stats.my_epoch = registry.shard_of(routes.me).map(|(_, r)| r.epoch).unwrap_or_default();
         let (registry, routes) = (registry.clone(), routes.clone());
-        Self { registry, routes, nodes, shards, figures, leader, taken_ms: now_ms }
+        Self { registry, routes, nodes, shards, stats, leader, taken_ms: now_ms }
     }
 
     /// The view before any message was received: `me` is in no cluster, or in that of `registry`.
@@ -369,15 +370,15 @@ fn node_view(
     slots: &BTreeMap<ShardId, Vec<SlotRange>>,
     liveness: impl Fn(NodeId) -> Liveness,
 ) -> Option<NodeView> {
-    let register = registry.shards.get(&node.shard)?;
-    let is_master = register.master == node.id;
+    let shard_config = registry.shards.get(&node.shard)?;
+    let is_master = shard_config.master == node.id;
     Some(NodeView {
         record: node.clone(),
         myself: node.id == me,
-        replica_of: (!is_master).then_some(register.master),
-        in_sync: register.in_sync.contains(&node.id),
+        replica_of: (!is_master).then_some(shard_config.master),
+        in_sync: shard_config.in_sync.contains(&node.id),
         votes: registry.voters.contains(&node.id),
-        config_epoch: register.epoch,
+        config_epoch: shard_config.epoch,
         slots: if is_master { slots.get(&node.shard).cloned().unwrap_or_default() } else { vec![] },
         liveness: liveness(node.id),
     })
@@ -417,8 +418,9 @@ mod tests {
         registry.slots.set(&[crate::testing::slots(16383, 16383)], None);
         assert!(!serves(&registry, 3, None, 16383), "a slot without an owner");
         assert!(!serves(&registry, 9, None, 16383), "a node without a shard");
-        let register = registry.shards.get_mut(&shard_id(1)).unwrap();
-        register.pending = Some(Pending::Election { epoch: Epoch(9), candidate: None, accepts_loss: false });
+        let shard_config = registry.shards.get_mut(&shard_id(1)).unwrap();
+        shard_config.pending =
+            Some(Pending::Election { epoch: Epoch(9), candidate: None, accepts_loss: false });
         assert!(!serves(&registry, 1, None, 0), "an election is under way");
     }
 
@@ -434,7 +436,7 @@ mod tests {
         let routes = Arc::new(Routes::new(node_id(3), &registry, health, Some(DownReason::SlotFailed)));
         let liveness = |id| Liveness { health: health(id), ..Liveness::default() };
         let view = View::new(&registry, &routes, liveness, Default::default(), None, 5);
-        let f = view.figures;
+        let f = view.stats;
         assert_eq!((f.slots_assigned, f.slots_ok, f.slots_pfail, f.slots_fail), (16384, 5462, 5461, 5461));
         assert_eq!(f.size, 3);
         assert!(view.routes.shards[0].failed);

@@ -1,13 +1,13 @@
 //! A master's part in keeping its shard's in-sync set: which members its writes wait for, and what it asks of
-//! the metadata group. The register decides which members are in the set. A proposal with an unknown outcome
-//! can take effect at any time until the register's generation moves. Until then the master acts as if it
-//! already had.
+//! the metadata group. The shard config decides which members are in the set. A proposal with an unknown
+//! outcome can take effect at any time until the shard config's generation moves. Until then the master acts
+//! as if it already had.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
 use holdfast_ids::{CommitLimit, Lsn, NodeId};
 
-use crate::in_sync::{Ack, Follower, OutOfSyncReason, SetChange, WriteAck, next_set};
+use crate::in_sync::{Ack, OutOfSyncReason, ReplicaState, SetChange, WriteAck, next_set};
 
 /// What the commit rule depends on, besides the set and the members' acknowledgements.
 #[derive(Clone, Copy, Debug)]
@@ -23,13 +23,13 @@ pub struct CommitTerms {
 /// A change of the in-sync set that the metadata group is to be asked for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InSyncChange {
-    /// The `write-ack` that the register is to have. `None`: the change is about the set.
+    /// The `write-ack` that the shard config is to have. `None`: the change is about the set.
     pub write_ack: Option<WriteAck>,
     /// The in-sync set as this node knows it.
     pub from: BTreeSet<NodeId>,
     /// The wanted set. It is the same as `from` if the change only makes older proposals void.
     pub to: BTreeSet<NodeId>,
-    /// The generation of the shard's register as this node knows it.
+    /// The generation of the shard's shard config as this node knows it.
     pub generation: u64,
     /// Why replicas are to be dropped.
     pub why_dropped: BTreeMap<NodeId, OutOfSyncReason>,
@@ -40,13 +40,13 @@ pub struct InSyncChange {
 pub struct InSyncKeeper {
     /// The in-sync set, as this node last saw it.
     pub in_sync: BTreeSet<NodeId>,
-    /// The register's generation, as this node last saw it.
+    /// The shard config's generation, as this node last saw it.
     pub generation: u64,
     /// Replicas that this node has asked to have added to the set. They may be members of the set already.
     pub joining: BTreeSet<NodeId>,
     /// This node wants to be the only member. It may be that already.
     pub may_be_alone: bool,
-    /// The register's `write_ack`, as this node last saw it.
+    /// The shard config's `write_ack`, as this node last saw it.
     pub write_ack: WriteAck,
     /// This node has asked to have `local` recorded there. That may be so already.
     pub may_be_local: bool,
@@ -66,7 +66,7 @@ impl InSyncKeeper {
         self.acknowledged_lsn = self.acknowledged_lsn.max(lsn);
     }
 
-    /// Takes in the register as this node sees it now.
+    /// Takes in the shard config as this node sees it now.
     pub fn follow(&mut self, in_sync: &BTreeSet<NodeId>, write_ack: WriteAck, generation: u64) {
         if self.generation != generation {
             // Earlier proposals can no longer take effect.
@@ -122,11 +122,11 @@ impl InSyncKeeper {
 
     /// The change of the set to ask for now, if any. From here on [`Self::commit_limit`] takes it into
     /// account. The new rule has to be in force before the caller asks [`Self::may_ask`].
-    pub fn plan(&mut self, followers: &[Follower], lag_max_ms: u64) -> Option<SetChange> {
+    pub fn plan(&mut self, replicas: &[ReplicaState], lag_max_ms: u64) -> Option<SetChange> {
         if !self.binds_elections() {
             return Some(SetChange::WriteAck(WriteAck::InSync));
         }
-        let change = next_set(&self.in_sync, &self.joining, followers, lag_max_ms);
+        let change = next_set(&self.in_sync, &self.joining, replicas, lag_max_ms);
         match &change {
             Some(SetChange::Shrink(to)) => self.may_be_alone |= to.len() == 1,
             Some(SetChange::Grow(to)) => self.joining.extend(to.difference(&self.in_sync)),
@@ -139,15 +139,15 @@ impl InSyncKeeper {
         change
     }
 
-    /// Whether the master may ask for `change` already. `followers` must be those with which it was planned.
+    /// Whether the master may ask for `change` already. `replicas` must be those with which it was planned.
     /// A master that is to be the only member must first have everything on its disk that clients were told
     /// is done, because no other member vouches for it afterwards. A replica that is to be added must first
     /// have everything that clients were told is done; some of it may date from before the commit rule took
     /// the replica into account.
-    pub fn may_ask(&self, change: &SetChange, followers: &[Follower], durable_lsn: Lsn) -> bool {
+    pub fn may_ask(&self, change: &SetChange, replicas: &[ReplicaState], durable_lsn: Lsn) -> bool {
         match change {
             SetChange::Shrink(to) if to.len() == 1 => durable_lsn >= self.acknowledged_lsn,
-            change => self.has_all(change, followers),
+            change => self.has_all(change, replicas),
         }
     }
 
@@ -163,11 +163,11 @@ impl InSyncKeeper {
     }
 
     /// Whether every replica that is to be added has everything that clients were told is done.
-    fn has_all(&self, change: &SetChange, followers: &[Follower]) -> bool {
+    fn has_all(&self, change: &SetChange, replicas: &[ReplicaState]) -> bool {
         let SetChange::Grow(to) = change else { return true };
         let comes =
-            |follower: &&Follower| to.contains(&follower.node) && !self.in_sync.contains(&follower.node);
-        followers.iter().filter(comes).all(|follower| follower.acked_lsn >= self.acknowledged_lsn)
+            |replica: &&ReplicaState| to.contains(&replica.node) && !self.in_sync.contains(&replica.node);
+        replicas.iter().filter(comes).all(|replica| replica.acked_lsn >= self.acknowledged_lsn)
     }
 }
 
@@ -195,8 +195,8 @@ mod tests {
         keeper.commit_limit(&terms, |node| if node == node_id(2) { ack(80, 40) } else { ack(90, 30) })
     }
 
-    fn follower(n: u8, lag_ms: u64, is_steady: bool) -> Follower {
-        Follower { node: node_id(n), lag_ms, is_steady, acked_lsn: Lsn(80) }
+    fn replica(n: u8, lag_ms: u64, is_steady: bool) -> ReplicaState {
+        ReplicaState { node: node_id(n), lag_ms, is_steady, acked_lsn: Lsn(80) }
     }
 
     const NO_OTHERS: Lsn = Lsn(u64::MAX);
@@ -228,51 +228,51 @@ mod tests {
         // `in-sync` again. The proposal is still on its way, and would take effect at any time.
         assert_eq!(rule(&keeper, true, false), nothing);
         let again = Some(SetChange::WriteAck(WriteAck::InSync));
-        assert_eq!(keeper.plan(&[follower(2, 0, true)], 1000), again);
+        assert_eq!(keeper.plan(&[replica(2, 0, true)], 1000), again);
         keeper.follow(&set(&[1, 2]), WriteAck::Local, 8);
         assert_eq!((rule(&keeper, true, false), keeper.plan_local()), (nothing, None));
-        assert_eq!(keeper.plan(&[follower(2, 0, true)], 1000), again);
+        assert_eq!(keeper.plan(&[replica(2, 0, true)], 1000), again);
         keeper.follow(&set(&[1, 2]), WriteAck::InSync, 9);
         assert_eq!(rule(&keeper, true, false), CommitLimit::Written { others: Lsn(80) });
-        assert_eq!(keeper.plan(&[follower(2, 0, true)], 1000), None);
+        assert_eq!(keeper.plan(&[replica(2, 0, true)], 1000), None);
     }
 
     #[test]
     fn a_replica_that_lacks_writes_of_an_earlier_epoch_is_not_added() {
         let mut keeper = keeper(&[1]);
-        let followers = [follower(2, 0, true)];
+        let replicas = [replica(2, 0, true)];
         keeper.begin_epoch(Lsn(81));
-        let grow = keeper.plan(&followers, 1000).unwrap();
-        assert!(!keeper.may_ask(&grow, &followers, Lsn(81)));
+        let grow = keeper.plan(&replicas, 1000).unwrap();
+        assert!(!keeper.may_ask(&grow, &replicas, Lsn(81)));
         keeper.begin_epoch(Lsn(80));
-        assert!(keeper.may_ask(&grow, &followers, Lsn(81)));
+        assert!(keeper.may_ask(&grow, &replicas, Lsn(81)));
     }
 
     #[test]
     fn under_constant_load_writes_wait_for_a_replica_and_then_it_is_added() {
         let mut keeper = keeper(&[1]);
-        let mut followers = [follower(2, 900, true)];
+        let mut replicas = [replica(2, 900, true)];
         // The replica's acknowledgement is always a moment old, and the master has acknowledged more writes
         // since.
         keeper.note_acknowledged(Lsn(90));
-        assert_eq!(keeper.plan(&followers, 1000), None, "it is too slow to be waited for");
-        followers[0].lag_ms = 400;
-        let grow = keeper.plan(&followers, 1000).unwrap();
-        assert!(!keeper.may_ask(&grow, &followers, Lsn(90)));
+        assert_eq!(keeper.plan(&replicas, 1000), None, "it is too slow to be waited for");
+        replicas[0].lag_ms = 400;
+        let grow = keeper.plan(&replicas, 1000).unwrap();
+        assert!(!keeper.may_ask(&grow, &replicas, Lsn(90)));
         assert_eq!(
             rule(&keeper, true, false),
             CommitLimit::Durable { others: Lsn(80) },
             "nothing new is acknowledged"
         );
-        (followers[0].acked_lsn, followers[0].lag_ms) = (Lsn(90), 900);
-        assert_eq!(keeper.plan(&followers, 1000), Some(grow.clone()));
-        assert!(keeper.may_ask(&grow, &followers, Lsn(90)));
+        (replicas[0].acked_lsn, replicas[0].lag_ms) = (Lsn(90), 900);
+        assert_eq!(keeper.plan(&replicas, 1000), Some(grow.clone()));
+        assert!(keeper.may_ask(&grow, &replicas, Lsn(90)));
     }
 
     #[test]
     fn a_joining_replica_is_waited_for_but_does_not_count_as_a_second_member() {
         let mut keeper = keeper(&[1]);
-        assert_eq!(keeper.plan(&[follower(2, 0, true)], 1000), Some(SetChange::Grow(set(&[1, 2]))));
+        assert_eq!(keeper.plan(&[replica(2, 0, true)], 1000), Some(SetChange::Grow(set(&[1, 2]))));
         assert_eq!(rule(&keeper, true, false), CommitLimit::Durable { others: Lsn(80) });
         keeper.follow(&set(&[1, 2]), WriteAck::InSync, 8);
         assert_eq!(rule(&keeper, true, false), CommitLimit::Written { others: Lsn(80) });
@@ -281,32 +281,32 @@ mod tests {
     #[test]
     fn writes_wait_for_each_proposed_replica_until_the_generation_changes() {
         let mut keeper = keeper(&[1]);
-        keeper.plan(&[follower(2, 0, true)], 1000);
-        keeper.plan(&[follower(2, 0, false), follower(3, 0, true)], 1000);
+        keeper.plan(&[replica(2, 0, true)], 1000);
+        keeper.plan(&[replica(2, 0, false), replica(3, 0, true)], 1000);
         assert!(keeper.waits_for(node_id(2)) && keeper.waits_for(node_id(3)));
-        assert_eq!(keeper.plan(&[follower(2, 5000, false)], 1000), Some(SetChange::Confirm), "none is ready");
+        assert_eq!(keeper.plan(&[replica(2, 5000, false)], 1000), Some(SetChange::Confirm), "none is ready");
         keeper.follow(&set(&[1]), WriteAck::InSync, 8);
         assert!(!keeper.waits_for(node_id(2)) && !keeper.waits_for(node_id(3)));
-        assert_eq!(keeper.plan(&[follower(2, 5000, false)], 1000), None);
+        assert_eq!(keeper.plan(&[replica(2, 5000, false)], 1000), None);
     }
 
     #[test]
     fn a_master_becomes_the_only_member_when_all_acknowledged_writes_are_durable() {
         let mut keeper = keeper(&[1, 2]);
         keeper.note_acknowledged(Lsn(80));
-        let alone = keeper.plan(&[follower(2, 1001, false)], 1000).unwrap();
+        let alone = keeper.plan(&[replica(2, 1001, false)], 1000).unwrap();
         assert_eq!(alone, SetChange::Shrink(set(&[1])));
         assert_eq!(rule(&keeper, true, false), CommitLimit::Durable { others: Lsn(80) });
         assert!(!keeper.may_ask(&alone, &[], Lsn(79)));
         assert!(keeper.may_ask(&alone, &[], Lsn(80)));
         // The replica has caught up while the proposal was on its way. Only a new generation shows that it
         // will not be applied.
-        assert_eq!(keeper.plan(&[follower(2, 0, true)], 1000), Some(SetChange::Confirm));
+        assert_eq!(keeper.plan(&[replica(2, 0, true)], 1000), Some(SetChange::Confirm));
         keeper.follow(&set(&[1, 2]), WriteAck::InSync, 8);
         assert_eq!(rule(&keeper, true, false), CommitLimit::Written { others: Lsn(80) });
         // While the set keeps another replica, writes do not wait for a disk.
         keeper.follow(&set(&[1, 2, 3]), WriteAck::InSync, 9);
-        let two = keeper.plan(&[follower(2, 1001, false)], 1000).unwrap();
+        let two = keeper.plan(&[replica(2, 1001, false)], 1000).unwrap();
         assert!(keeper.may_ask(&two, &[], Lsn(0)));
         assert_eq!(rule(&keeper, true, false), CommitLimit::Written { others: Lsn(80) });
     }
@@ -315,14 +315,14 @@ mod tests {
     fn a_replica_that_lacks_acknowledged_writes_is_not_added() {
         let mut keeper = keeper(&[1]);
         keeper.note_acknowledged(Lsn(80));
-        let mut followers = [follower(2, 0, true)];
-        let grow = keeper.plan(&followers, 1000).unwrap();
-        assert!(keeper.may_ask(&grow, &followers, Lsn(0)));
+        let mut replicas = [replica(2, 0, true)];
+        let grow = keeper.plan(&replicas, 1000).unwrap();
+        assert!(keeper.may_ask(&grow, &replicas, Lsn(0)));
         // A write was synced, and acknowledged, before the new commit rule was in force.
         keeper.note_acknowledged(Lsn(90));
-        assert!(!keeper.may_ask(&grow, &followers, Lsn(90)));
-        assert_eq!(keeper.plan(&followers, 1000), Some(grow.clone()), "it is waited for meanwhile");
-        followers[0].acked_lsn = Lsn(90);
-        assert!(keeper.may_ask(&grow, &followers, Lsn(90)));
+        assert!(!keeper.may_ask(&grow, &replicas, Lsn(90)));
+        assert_eq!(keeper.plan(&replicas, 1000), Some(grow.clone()), "it is waited for meanwhile");
+        replicas[0].acked_lsn = Lsn(90);
+        assert!(keeper.may_ask(&grow, &replicas, Lsn(90)));
     }
 }

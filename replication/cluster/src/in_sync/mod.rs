@@ -39,7 +39,7 @@ impl Ack {
 
 /// A replica as its master sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Follower {
+pub struct ReplicaState {
     /// The replica.
     pub node: NodeId,
     /// For how long it has owed an acknowledgement of records that the master has written; `u64::MAX` when it
@@ -128,7 +128,7 @@ pub enum SetChange {
     Grow(BTreeSet<NodeId>),
     /// The same set again, which voids earlier proposals that may still be on their way.
     Confirm,
-    /// The register is to say by which `write-ack` this master acknowledges.
+    /// The shard config is to say by which `write-ack` this master acknowledges.
     WriteAck(WriteAck),
 }
 
@@ -139,22 +139,22 @@ pub enum SetChange {
 pub fn next_set(
     current: &BTreeSet<NodeId>,
     joining: &BTreeSet<NodeId>,
-    followers: &[Follower],
+    replicas: &[ReplicaState],
     lag_max_ms: u64,
 ) -> Option<SetChange> {
     let mut smaller = current.clone();
-    for follower in followers.iter().filter(|follower| follower.lag_ms > lag_max_ms) {
-        smaller.remove(&follower.node);
+    for replica in replicas.iter().filter(|replica| replica.lag_ms > lag_max_ms) {
+        smaller.remove(&replica.node);
     }
     if smaller.len() < current.len() {
         return Some(SetChange::Shrink(smaller));
     }
     let mut larger = current.clone();
-    let is_ready = |follower: &&Follower| {
-        let times = if joining.contains(&follower.node) { 1 } else { 2 };
-        follower.is_steady && follower.lag_ms.saturating_mul(times) <= lag_max_ms
+    let is_ready = |replica: &&ReplicaState| {
+        let times = if joining.contains(&replica.node) { 1 } else { 2 };
+        replica.is_steady && replica.lag_ms.saturating_mul(times) <= lag_max_ms
     };
-    larger.extend(followers.iter().filter(is_ready).map(|follower| follower.node));
+    larger.extend(replicas.iter().filter(is_ready).map(|replica| replica.node));
     (larger.len() > current.len()).then_some(SetChange::Grow(larger))
 }
 
@@ -191,29 +191,29 @@ mod tests {
     #[test]
     fn a_dropped_replica_must_be_faster_to_be_added_again() {
         let set = |members: &[u8]| -> BTreeSet<NodeId> { members.iter().copied().map(node_id).collect() };
-        let follower =
-            |n, lag_ms, is_steady| Follower { node: node_id(n), lag_ms, is_steady, acked_lsn: Lsn(50) };
+        let replica =
+            |n, lag_ms, is_steady| ReplicaState { node: node_id(n), lag_ms, is_steady, acked_lsn: Lsn(50) };
         let next =
-            |members: &[u8], followers: &[Follower]| next_set(&set(members), &set(&[]), followers, 1000);
-        assert_eq!(next(&[1, 2], &[follower(2, 1000, true)]), None);
-        assert_eq!(next(&[1, 2], &[follower(2, 1001, true)]), Some(SetChange::Shrink(set(&[1]))));
-        assert_eq!(next(&[1], &[follower(2, 1001, true)]), None);
+            |members: &[u8], replicas: &[ReplicaState]| next_set(&set(members), &set(&[]), replicas, 1000);
+        assert_eq!(next(&[1, 2], &[replica(2, 1000, true)]), None);
+        assert_eq!(next(&[1, 2], &[replica(2, 1001, true)]), Some(SetChange::Shrink(set(&[1]))));
+        assert_eq!(next(&[1], &[replica(2, 1001, true)]), None);
         assert_eq!(
-            next(&[1], &[follower(2, 501, true)]),
+            next(&[1], &[replica(2, 501, true)]),
             None,
             "a replica that was dropped must be faster to come back"
         );
-        assert_eq!(next(&[1], &[follower(2, 500, true)]), Some(SetChange::Grow(set(&[1, 2]))));
-        assert_eq!(next(&[1], &[follower(2, 0, false)]), None);
-        assert_eq!(next(&[1], &[follower(2, u64::MAX, true)]), None, "it is leaving");
-        let next_with_joining = |lag_ms| next_set(&set(&[1]), &set(&[2]), &[follower(2, lag_ms, true)], 1000);
+        assert_eq!(next(&[1], &[replica(2, 500, true)]), Some(SetChange::Grow(set(&[1, 2]))));
+        assert_eq!(next(&[1], &[replica(2, 0, false)]), None);
+        assert_eq!(next(&[1], &[replica(2, u64::MAX, true)]), None, "it is leaving");
+        let next_with_joining = |lag_ms| next_set(&set(&[1]), &set(&[2]), &[replica(2, lag_ms, true)], 1000);
         assert_eq!(
             next_with_joining(1000),
             Some(SetChange::Grow(set(&[1, 2]))),
             "writes wait for it as for a member"
         );
         assert_eq!(next_with_joining(1001), None);
-        let two = [follower(2, 2000, false), follower(3, 0, true)];
+        let two = [replica(2, 2000, false), replica(3, 0, true)];
         assert_eq!(
             next(&[1, 2], &two),
             Some(SetChange::Shrink(set(&[1]))),

@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 
 use holdfast_ids::{Lsn, NodeId};
 
-use crate::in_sync::Follower;
+use crate::in_sync::ReplicaState;
 
 /// A replica may join the in-sync set when it has been streaming for this time, or longer if it has been
 /// dropped often.
@@ -53,7 +53,7 @@ impl Drops {
     }
 
     /// Judges a replica. One that has been away for `away_max_ms` lags even if it owes nothing.
-    pub fn judge(&self, replica: &ReplicaFacts, lag_max_ms: u64, away_max_ms: u64) -> Follower {
+    pub fn judge(&self, replica: &ReplicaFacts, lag_max_ms: u64, away_max_ms: u64) -> ReplicaState {
         let ReplicaFacts { node, acked_lsn, .. } = *replica;
         let drops = self.0.get(&node).map_or(0, |(count, _)| *count);
         let steady_ms = STEADY_MS << drops.saturating_sub(2).min(STEADY_DOUBLED_MAX);
@@ -62,6 +62,6 @@ impl Drops {
             && replica.streaming_ms >= Some(steady_ms)
             && replica.last_ack_took_ms.is_some_and(is_in_time);
         let is_gone = replica.is_leaving || replica.away_ms > Some(away_max_ms);
-        Follower { node, lag_ms: if is_gone { u64::MAX } else { replica.owes_ms }, is_steady, acked_lsn }
+        ReplicaState { node, lag_ms: if is_gone { u64::MAX } else { replica.owes_ms }, is_steady, acked_lsn }
     }
 }

@@ -25,13 +25,14 @@ pub enum Role {
 
 /// One order. Displays as a line for the node's log file.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Order {
+pub enum Action {
     /// This node has another shard, epoch, role or master than before (also sent once after the start).
     ///
     /// A master takes no frame of an older epoch, appends an EpochStart when the log's epoch is older,
-    /// applies what is logged, and serves. A replica follows `master`; when it rejoins, it sets a diverged
-    /// tail aside. When the log is that of another shard, the log and the data are of no use here: a replica
-    /// takes a full copy, and a master (a node that was forgotten and founded a cluster again) starts empty.
+    /// applies what is logged, and serves. A replica follows `master`; when it rejoins, it quarantines a
+    /// diverged tail. When the log is that of another shard, the log and the data are of no use here: a
+    /// replica takes a full copy, and a master (a node that was forgotten and founded a cluster again) starts
+    /// empty.
     ///
     /// Afterwards feed [`crate::Input::Log`] with `fence` at least `epoch`.
     Role {
@@ -119,7 +120,7 @@ pub enum Work {
     Propose(Change),
     /// Make a new connection to this node: [`Done::Probed`].
     Probe(NodeId),
-    /// Close the slots to commands until [`Order::OpenSlots`] or [`Order::StartAgain`], whatever role is
+    /// Close the slots to commands until [`Action::OpenSlots`] or [`Action::StartAgain`], whatever role is
     /// ordered meanwhile: [`Done::SlotsClosed`], or [`Done::Failed`].
     CloseSlots,
     /// Ask other members whether the cluster has forgotten this node: [`Done::Forgotten`].
@@ -150,11 +151,11 @@ pub struct SlotContents {
     pub are_moving: bool,
 }
 
-impl Order {
+impl Action {
     /// Whether an operator wants to read of it. The others come too often, or are steps of something that is
     /// logged as a whole.
     pub fn is_news(&self) -> bool {
-        use Order::{Fence, Join, MoveSlots, PauseWrites, ResumeWrites, Role};
+        use Action::{Fence, Join, MoveSlots, PauseWrites, ResumeWrites, Role};
         matches!(
             self,
             Role { .. }
@@ -167,7 +168,7 @@ impl Order {
     }
 }
 
-impl fmt::Display for Order {
+impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Role { shard, epoch, role: Role::Master } => {

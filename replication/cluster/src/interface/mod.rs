@@ -22,9 +22,9 @@ use crate::in_sync::keeper::InSyncChange;
 use crate::membership::join::Target;
 use crate::registry::Registry;
 use crate::registry::change::{Change, NodeAddress};
-use actions::{Done, Job, Order};
+use actions::{Action, Done, Job};
 use events::Event;
-use requests::{Answer, Ask, Ticket};
+use requests::{AdminRequest, Answer, Ticket};
 
 /// The configuration directives that the core depends on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,8 +39,8 @@ pub struct Settings {
     /// `cluster-replica-validity-factor`; with 0 a replica may win an election however long its stream has
     /// been down.
     pub replica_validity_factor: u64,
-    /// `write-ack`: when this node acknowledges writes as a master. The shard's register records it, and
-    /// elections follow the register.
+    /// `write-ack`: when this node acknowledges writes as a master. The shard's shard config records it, and
+    /// elections follow the shard config.
     pub write_ack: WriteAck,
     /// `replica-lag-max`.
     pub replica_lag_max_ms: u64,
@@ -53,7 +53,7 @@ pub struct Settings {
     /// `cluster-migration-barrier`: how many replicas a master keeps when one of them moves to a master that
     /// has none. `None`: none of them moves (`cluster-allow-replica-migration no`).
     pub migration_barrier: Option<usize>,
-    /// `unclean-failover`. A master has this setting copied to its shard's register.
+    /// `unclean-failover`. A master has this setting copied to its shard's shard config.
     pub unclean_failover: bool,
     /// A log that is shorter than before its node's last start may lack acknowledged writes. Off only where a
     /// simulation shows that another rule against such logs is needed.
@@ -144,7 +144,7 @@ pub enum Input {
         /// this one.
         is_final: bool,
     },
-    /// The driver could not carry out [`Order::Join`], for this reason. The order comes again.
+    /// The driver could not carry out [`Action::Join`], for this reason. The order comes again.
     JoinFailed(String),
     /// This node has founded a cluster of its own.
     Founded {
@@ -153,7 +153,7 @@ pub enum Input {
         /// The new cluster's registry.
         registry: Arc<Registry>,
     },
-    /// The driver could not carry out [`Order::StartAgain`] or [`Order::Found`], for this reason.
+    /// The driver could not carry out [`Action::StartAgain`] or [`Action::Found`], for this reason.
     NotFounded(String),
     /// This node's part in the metadata group. Fed before each tick.
     Group(GroupPart),
@@ -174,7 +174,7 @@ pub enum Input {
     Log(LogReport),
     /// Writes are held for the handover at `epoch`: the log ends at `end` and stays there.
     WritesPaused {
-        /// The handover's epoch, from [`Order::PauseWrites`].
+        /// The handover's epoch, from [`Action::PauseWrites`].
         epoch: Epoch,
         /// The log's end.
         end: LogPoint,
@@ -184,10 +184,10 @@ pub enum Input {
     /// Whether this node holds any key. A node that does joins no other cluster.
     HoldsKeys(bool),
     /// A client, or the server, asks for something.
-    Asked(Ticket, Ask),
-    /// The driver has done the work of an [`Order::Do`].
+    Asked(Ticket, AdminRequest),
+    /// The driver has done the work of an [`Action::Do`].
     Done(Job, Done),
-    /// The answer to [`Order::PlanInSyncSet`].
+    /// The answer to [`Action::PlanInSyncSet`].
     InSyncPlan(InSyncChange),
     /// This node's address, zone or flags changed (CONFIG SET, or the node learned its own address).
     OwnRecord(OwnRecord),
@@ -221,7 +221,7 @@ pub struct Outputs {
     /// News for the log file.
     pub events: Vec<Event>,
     /// What the driver has to carry out.
-    pub orders: Vec<Order>,
+    pub actions: Vec<Action>,
     /// Changes to propose to the metadata group through its leader. The registry shows whether they were
     /// accepted. A refusal means that another proposal came first. A second later the core proposes again
     /// what is still needed.

@@ -9,16 +9,16 @@ use holdfast_ids::NodeId;
 use crate::membership::join::Target;
 use crate::registry::change::{Change, Outcome, Refusal};
 
-/// The driver's number for an [`Ask`]. Each gets exactly one answer.
+/// The driver's number for an [`AdminRequest`]. Each gets exactly one answer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Ticket(pub u64);
 
-/// The answer to an [`Ask`].
-pub type Answer = Result<Outcome, AskError>;
+/// The answer to an [`AdminRequest`].
+pub type Answer = Result<Outcome, AdminError>;
 
 /// Something that is answered when it is done, or has failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Ask {
+pub enum AdminRequest {
     /// Have the metadata group make this change. One by which a node takes a copy of the data away (CLUSTER
     /// FORGET, CLUSTER REPLICATE) is only proposed when the cluster can spare that node.
     Change(Change),
@@ -89,9 +89,9 @@ impl fmt::Display for ProposalError {
 
 impl core::error::Error for ProposalError {}
 
-/// Why an [`Ask`] has failed. Displays as the text of the error reply.
+/// Why an [`AdminRequest`] has failed. Displays as the text of the error reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum AskError {
+pub enum AdminError {
     /// The state of the cluster does not allow it.
     Refused(Refusal),
     /// The metadata group has not made the change.
@@ -125,13 +125,13 @@ pub enum AskError {
     Failed(String),
 }
 
-impl From<Refusal> for AskError {
+impl From<Refusal> for AdminError {
     fn from(refusal: Refusal) -> Self {
         Self::Refused(refusal)
     }
 }
 
-impl fmt::Display for AskError {
+impl fmt::Display for AdminError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Refused(refusal) => refusal.fmt(f),

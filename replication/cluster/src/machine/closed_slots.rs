@@ -4,12 +4,12 @@
 use super::Cluster;
 use super::under_way::{ClosedSlots, ToJoin};
 use crate::interface::Outputs;
-use crate::interface::actions::{Done, Job, Order, Work};
+use crate::interface::actions::{Action, Done, Job, Work};
 
 impl Cluster {
     pub(super) fn close_slots(&mut self, out: &mut Outputs) -> Job {
         self.closed_slots.is_ordered = true;
-        self.order_work(Work::CloseSlots, out)
+        self.start_work(Work::CloseSlots, out)
     }
 
     /// Whether the slots are closed and hold no key. If they are open, they are closed now.
@@ -35,7 +35,7 @@ impl Cluster {
         let asks_to_join = self.joining.is_joining() || self.may_join() && self.joining.has_meetings();
         if !asks_to_join && !self.is_resetting() {
             self.closed_slots = ClosedSlots::default();
-            out.orders.push(Order::OpenSlots);
+            out.actions.push(Action::OpenSlots);
         }
     }
 }

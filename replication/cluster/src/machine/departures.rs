@@ -19,10 +19,10 @@ use super::Cluster;
 use super::under_way::{Departure, Goal, Stage};
 use crate::gossip::view::Health;
 use crate::interface::Outputs;
-use crate::interface::actions::{Done, Job, Order, SlotContents, Work};
-use crate::interface::requests::{Answer, AskError, ProposalError, Ticket};
+use crate::interface::actions::{Action, Done, Job, SlotContents, Work};
+use crate::interface::requests::{AdminError, Answer, ProposalError, Ticket};
 use crate::membership::departure::{
-    can_be_made, has_everything, is_replica_in_sync, register_of_copy, removal,
+    can_be_made, has_everything, is_replica_in_sync, removal, shard_config_of_copy,
 };
 use crate::registry::Registry;
 use crate::registry::change::{Change, Outcome};
@@ -32,7 +32,7 @@ use crate::registry::voters::{is_vote_needed, voters_without};
 const PAUSE_MS: u64 = 50;
 /// For this time a departure waits for another member of the shard: to drop this replica from the in-sync
 /// set, or to say that it has the data.
-const MEMBER_PATIENCE_MS: u64 = 1000;
+const MEMBER_TIMEOUT_MS: u64 = 1000;
 
 /// How a departure ends.
 enum End {
@@ -47,7 +47,7 @@ fn done() -> Progress {
     Break(End::Answer(Ok(Outcome::Done)))
 }
 
-fn failed(error: AskError) -> Progress {
+fn failed(error: AdminError) -> Progress {
     Break(End::Answer(Err(error)))
 }
 
@@ -55,7 +55,7 @@ impl Cluster {
     /// Begins a departure.
     pub(super) fn depart(&mut self, now_ms: u64, goal: Goal, ticket: Option<Ticket>, out: &mut Outputs) {
         if matches!(goal, Goal::Reset { .. }) && self.is_resetting() {
-            return out.answer(ticket, Err(AskError::ResetUnderWay));
+            return out.answer(ticket, Err(AdminError::ResetUnderWay));
         }
         let stage = Stage::Pause { until_ms: now_ms };
         let (job, removal, is_undecided) = (None, None, false);
@@ -84,7 +84,7 @@ impl Cluster {
         for Departure { stage, ticket, .. } in self.departures.drain(..) {
             match stage {
                 Stage::StartingAgain => out.answer(ticket, of_reset.clone()),
-                _ => out.answer(ticket, Err(AskError::StartedAgain)),
+                _ => out.answer(ticket, Err(AdminError::StartedAgain)),
             }
         }
     }
@@ -167,7 +167,7 @@ impl Cluster {
             (Stage::MovingVote | Stage::Removing, Done::Decided(Err(error))) => {
                 departure.is_undecided |=
                     matches!((&departure.stage, &error), (Stage::Removing, ProposalError::OutcomeUnknown(_)));
-                self.give_up(departure, AskError::NotMade(error), out)
+                self.give_up(departure, AdminError::NotMade(error), out)
             }
             (Stage::Removing, Done::Decided(Ok(_)))
             | (Stage::AskingWhetherForgotten(_), Done::Forgotten(true)) => {
@@ -175,12 +175,13 @@ impl Cluster {
                 Continue(())
             }
             (Stage::AskingWhetherForgotten(error), Done::Forgotten(false)) => {
-                // A refusal means that the shard's register has changed. This node knows that in a moment.
-                let is_outdated = matches!(error, AskError::NotMade(ProposalError::Refused(_)))
-                    && !self.is_out_of_patience(now_ms, departure);
+                // A refusal means that the shard's shard config has changed. This node knows that in a
+                // moment.
+                let is_outdated = matches!(error, AdminError::NotMade(ProposalError::Refused(_)))
+                    && !self.has_timed_out(now_ms, departure);
                 if departure.is_undecided || is_outdated { departure.pause(now_ms) } else { failed(error) }
             }
-            (_, Done::Failed(why)) => failed(AskError::Failed(why)),
+            (_, Done::Failed(why)) => failed(AdminError::Failed(why)),
             (stage, done) => unreachable!("{done:?} does not answer the work of {stage:?}"),
         }
     }
@@ -222,8 +223,8 @@ impl Cluster {
                         self.leave_in_sync_set(now_ms, departure, out)
                     }
                     // Even a replica that is out of sync may be all that is left of its shard.
-                    Some((shard, register)) if registry.slots.owns_any(shard) => {
-                        self.probe(now_ms, departure, [register.master].into(), out)
+                    Some((shard, shard_config)) if registry.slots.owns_any(shard) => {
+                        self.probe(now_ms, departure, [shard_config.master].into(), out)
                     }
                     _ => self.propose_departure(departure, out),
                 }
@@ -241,13 +242,13 @@ impl Cluster {
 
     /// Checks that a reset throws away nothing that only this node has. What a replica has is at its master,
     /// too.
-    fn check_contents(&self, is_master: bool, contents: SlotContents) -> Result<(), AskError> {
+    fn check_contents(&self, is_master: bool, contents: SlotContents) -> Result<(), AdminError> {
         // The keys of damaged images are in the directory and not in memory.
         let is_damaged = self.positions.is_some_and(|log| log.damaged);
         if contents.are_moving {
-            Err(AskError::ResetWhileSlotsMove)
+            Err(AdminError::ResetWhileSlotsMove)
         } else if is_master && (contents.hold_keys || is_damaged) {
-            Err(AskError::ResetWithKeys)
+            Err(AdminError::ResetWithKeys)
         } else {
             Ok(())
         }
@@ -256,12 +257,12 @@ impl Cluster {
     /// Goes on when another living member has the data of the node that leaves, or when nobody needs them.
     fn check_copy(&mut self, now_ms: u64, departure: &mut Departure, out: &mut Outputs) -> Progress {
         let (registry, leaving) = (self.registry.clone(), departure.leaving(self.me));
-        let register = register_of_copy(&registry, leaving).filter(|_| self.settings.keeps_last_copy);
-        let Some(register) = register else { return self.move_vote(now_ms, departure, out) };
-        let others = register.in_sync.iter().copied().filter(|other| *other != leaving);
+        let shard_config = shard_config_of_copy(&registry, leaving).filter(|_| self.settings.keeps_last_copy);
+        let Some(shard_config) = shard_config else { return self.move_vote(now_ms, departure, out) };
+        let others = shard_config.in_sync.iter().copied().filter(|other| *other != leaving);
         let complete: Vec<NodeId> =
             others.clone().filter(|other| self.has_copy_of(now_ms, leaving, *other)).collect();
-        if complete.is_empty() && now_ms < departure.since_ms + MEMBER_PATIENCE_MS {
+        if complete.is_empty() && now_ms < departure.since_ms + MEMBER_TIMEOUT_MS {
             // What they reported last may be from before a handover.
             for other in others {
                 if other != self.me {
@@ -275,8 +276,9 @@ impl Cluster {
 
     /// Whether `other` is in sync with `leaving` and has reported that it has all data.
     fn has_copy_of(&self, now_ms: u64, leaving: NodeId, other: NodeId) -> bool {
-        self.registry.shard_of(leaving).is_some_and(|(_, register)| {
-            register.in_sync.contains(&other) && has_everything(self.positions_of(now_ms, other), register)
+        self.registry.shard_of(leaving).is_some_and(|(_, shard_config)| {
+            shard_config.in_sync.contains(&other)
+                && has_everything(self.positions_of(now_ms, other), shard_config)
         })
     }
 
@@ -294,13 +296,13 @@ impl Cluster {
         }
         let Some(asked) = nodes.pop() else {
             let error = match departure.goal {
-                Goal::Replicate { .. } => AskError::MasterDoesNotAnswer,
-                _ => AskError::LastCopy(departure.leaving(self.me)),
+                Goal::Replicate { .. } => AdminError::MasterDoesNotAnswer,
+                _ => AdminError::LastCopy(departure.leaving(self.me)),
             };
             return self.give_up(departure, error, out);
         };
         departure.stage = Stage::Probing { asked, others: nodes };
-        departure.job = Some(self.order_work(Work::Probe(asked), out));
+        departure.job = Some(self.start_work(Work::Probe(asked), out));
         Continue(())
     }
 
@@ -350,20 +352,20 @@ impl Cluster {
                 _ => self.propose_departure(departure, out),
             };
         }
-        if self.is_out_of_patience(now_ms, departure) {
+        if self.has_timed_out(now_ms, departure) {
             let silent = registry.other_voters(leaving).filter(|voter| !answers(*voter)).collect();
-            return self.give_up(departure, AskError::VoteNeeded { of: leaving, silent }, out);
+            return self.give_up(departure, AdminError::VoteNeeded { of: leaving, silent }, out);
         }
         departure.stage = Stage::MovingVote;
         if let Some(to) = voters_without(&registry, leaving, answers) {
             let change = Change::SetVoters { from: registry.voters.clone(), to };
-            departure.job = Some(self.order_work(Work::Propose(change), out));
+            departure.job = Some(self.start_work(Work::Propose(change), out));
         }
         Continue(())
     }
 
     /// A node that fails meanwhile is noticed within the node timeout, and is then no longer waited for.
-    fn is_out_of_patience(&self, now_ms: u64, departure: &Departure) -> bool {
+    fn has_timed_out(&self, now_ms: u64, departure: &Departure) -> bool {
         now_ms >= departure.since_ms + 2 * self.settings.node_timeout_ms
     }
 
@@ -373,12 +375,12 @@ impl Cluster {
         if !is_replica_in_sync(&self.registry, self.me) {
             return self.propose_departure(departure, out);
         }
-        if now_ms >= departure.since_ms + MEMBER_PATIENCE_MS {
-            return failed(AskError::StillInSync);
+        if now_ms >= departure.since_ms + MEMBER_TIMEOUT_MS {
+            return failed(AdminError::StillInSync);
         }
         departure.stage = Stage::LeavingInSyncSet;
         // Repeated, because the log stream may be down for a moment.
-        out.orders.push(Order::AskToLeaveInSyncSet);
+        out.actions.push(Action::AskToLeaveInSyncSet);
         Continue(())
     }
 
@@ -387,7 +389,7 @@ impl Cluster {
         let change = match (departure.goal, &departure.removal) {
             (Goal::Reset { .. }, Some(removal)) => {
                 departure.stage = Stage::Removing;
-                departure.job = Some(self.order_work(Work::Propose(removal.clone()), out));
+                departure.job = Some(self.start_work(Work::Propose(removal.clone()), out));
                 return Continue(());
             }
             (Goal::Forget { node }, _) => Change::ForgetNode { node, by: self.me },
@@ -400,10 +402,10 @@ impl Cluster {
     }
 
     /// Ends with this error. A reset first asks whether it has only failed because the node is out already.
-    fn give_up(&mut self, departure: &mut Departure, error: AskError, out: &mut Outputs) -> Progress {
+    fn give_up(&mut self, departure: &mut Departure, error: AdminError, out: &mut Outputs) -> Progress {
         let Goal::Reset { .. } = departure.goal else { return failed(error) };
         departure.stage = Stage::AskingWhetherForgotten(error);
-        departure.job = Some(self.order_work(Work::AskWhetherForgotten, out));
+        departure.job = Some(self.start_work(Work::AskWhetherForgotten, out));
         Continue(())
     }
 }

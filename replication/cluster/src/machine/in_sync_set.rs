@@ -6,7 +6,7 @@ use super::Cluster;
 use crate::in_sync::OutOfSyncReason;
 use crate::in_sync::keeper::InSyncChange;
 use crate::interface::Outputs;
-use crate::interface::actions::{Order, Work};
+use crate::interface::actions::{Action, Work};
 use crate::interface::events::Event;
 use crate::registry::change::Change;
 
@@ -17,22 +17,25 @@ const STEADY_LEASE_MS: u64 = 2000;
 impl Cluster {
     /// Has the next change planned, if this node may propose one.
     pub(super) fn keep_in_sync_set(&mut self, now_ms: u64, out: &mut Outputs) {
-        let Some((_, register)) = self.registry.shard_of(self.me) else { return };
+        let Some((_, shard_config)) = self.registry.shard_of(self.me) else { return };
         if now_ms >= self.lease_until_ms(now_ms) && self.registry.serves_slots(self.me) {
             self.in_sync_set.without_lease_ms = now_ms;
         }
-        if self.in_sync_set.proposal.is_none() && register.master == self.me && register.pending.is_none() {
+        if self.in_sync_set.proposal.is_none()
+            && shard_config.master == self.me
+            && shard_config.pending.is_none()
+        {
             let (lag_max_ms, away_max_ms) = (self.settings.replica_lag_max_ms, self.settings.node_timeout_ms);
-            out.orders.push(Order::PlanInSyncSet { lag_max_ms, away_max_ms });
+            out.actions.push(Action::PlanInSyncSet { lag_max_ms, away_max_ms });
         }
     }
 
     /// Proposes the planned change, unless it would leave this node alone by its own fault.
     pub(super) fn on_in_sync_plan(&mut self, now_ms: u64, plan: InSyncChange, out: &mut Outputs) {
         let registry = self.registry.clone();
-        let Some((shard, register)) = registry.shard_of(self.me) else { return };
+        let Some((shard, shard_config)) = registry.shard_of(self.me) else { return };
         let InSyncChange { write_ack, from, to, generation, why_dropped } = plan;
-        let is_current = from == register.in_sync && generation == register.generation;
+        let is_current = from == shard_config.in_sync && generation == shard_config.generation;
         if !is_current || self.in_sync_set.proposal.is_some() {
             return;
         }
@@ -48,11 +51,11 @@ impl Cluster {
         out.events
             .extend(from.difference(&to).map(|node| Event::ReplicaLeavesSet { node: *node, why: why(node) }));
         out.events.extend(to.difference(&from).copied().map(Event::ReplicaJoinsSet));
-        let expected = register.expected();
+        let expected = shard_config.expected();
         let change = match write_ack {
             Some(write_ack) => Change::SetWriteAck { shard, expected, write_ack },
             None => Change::SetInSync { shard, expected, from, to },
         };
-        self.in_sync_set.proposal = Some(self.order_work(Work::Propose(change), out));
+        self.in_sync_set.proposal = Some(self.start_work(Work::Propose(change), out));
     }
 }

@@ -16,12 +16,12 @@ use crate::gossip::message::{Body, Header, LogReport};
 use crate::gossip::node_table::Peer;
 use crate::gossip::view::Health;
 use crate::in_sync::WriteAck;
-use crate::interface::actions::Order;
+use crate::interface::actions::Action;
 use crate::interface::events::Event;
 use crate::interface::{Destination, Outputs};
 use crate::membership::replica_migration::new_master_for;
 use crate::registry::change::Change;
-use crate::registry::shard_config::{Pending, ShardRegister};
+use crate::registry::shard_config::{Pending, ShardConfig};
 use crate::registry::voters::{desired_standbys, desired_voters};
 use crate::slots::slot_balance::SlotBalance;
 
@@ -51,22 +51,23 @@ impl Cluster {
                 .and_then(|r| r.pending)
                 .is_some_and(|pending| pending.epoch() == *epoch)
         });
-        for (&shard, register) in &registry.shards {
-            match register.pending {
+        for (&shard, shard_config) in &registry.shards {
+            match shard_config.pending {
                 Some(Pending::Election { epoch, candidate, .. }) => {
                     let (_, since_ms) = *self.elections.entry(shard).or_insert((epoch, now_ms));
                     let watched_ms = now_ms.saturating_sub(since_ms);
-                    let expires_at_ms = self.lease_expires_at_ms(now_ms, shard, register, epoch);
+                    let expires_at_ms = self.lease_expires_at_ms(now_ms, shard, shard_config, epoch);
                     let lease_expired = expires_at_ms.is_some_and(|at_ms| now_ms >= at_ms);
                     if let Some(at_ms) = expires_at_ms.filter(|_| !lease_expired) {
                         out.wake_at_ms = out.wake_at_ms.min(at_ms);
                     }
-                    let election = Election { shard, register, epoch, candidate, watched_ms, lease_expired };
+                    let election =
+                        Election { shard, shard_config, epoch, candidate, watched_ms, lease_expired };
                     self.conduct_election(now_ms, election, out);
                 }
                 Some(Pending::Handover { .. }) | None => {
-                    if self.needs_election(shard, register) {
-                        let expected = register.expected();
+                    if self.needs_election(shard, shard_config) {
+                        let expected = shard_config.expected();
                         let begin = Change::BeginElection { shard, expected, candidate: None };
                         self.propose(now_ms, begin, out);
                     }
@@ -97,8 +98,9 @@ impl Cluster {
             let timeout_ms = self.node_timeout_ms();
             let is_healthy = |peer: &Peer| peer.health() == Health::Fine && peer.runs(now_ms, timeout_ms);
             let is_alive = |node| node == self.me || self.table.get(node).is_some_and(is_healthy);
-            let is_up_to_date = |register: &ShardRegister, node| {
-                is_alive(node) && (register.write_ack == WriteAck::Local || register.in_sync.contains(&node))
+            let is_up_to_date = |shard_config: &ShardConfig, node| {
+                is_alive(node)
+                    && (shard_config.write_ack == WriteAck::Local || shard_config.in_sync.contains(&node))
             };
             new_master_for(&self.registry, self.me, is_alive, is_up_to_date, barrier)
         });
@@ -126,9 +128,9 @@ impl Cluster {
         let next = slot_balance.step(&self.registry, |node| self.is_healthy(now_ms, node), now_ms, calm_ms);
         self.slot_balance = slot_balance;
         if let Some((slots, shard)) = next
-            && let Some(register) = self.registry.shards.get(&shard)
+            && let Some(shard_config) = self.registry.shards.get(&shard)
         {
-            out.orders.push(Order::MoveSlots { slots, to: register.master });
+            out.actions.push(Action::MoveSlots { slots, to: shard_config.master });
         }
     }
 
@@ -151,13 +153,13 @@ impl Cluster {
         &mut self,
         now_ms: u64,
         shard: ShardId,
-        register: &ShardRegister,
+        shard_config: &ShardConfig,
         epoch: Epoch,
     ) -> Option<u64> {
         // A voter that is itself the old master withholds nothing. It reports with its positions that it has
         // stopped serving.
-        if self.registry.voters.contains(&self.me) && register.master != self.me {
-            let idle_ms = self.since_last_grant_ms(now_ms, register.master);
+        if self.registry.voters.contains(&self.me) && shard_config.master != self.me {
+            let idle_ms = self.since_last_grant_ms(now_ms, shard_config.master);
             self.withheld.note(shard, epoch, self.me, idle_ms, now_ms);
         }
         self.withheld.expires_at_ms(&detector(&self.registry, self, now_ms), shard, epoch)
@@ -176,11 +178,11 @@ impl Cluster {
         if !registry.voters.contains(&self.me) {
             return;
         }
-        for (&shard, register) in &registry.shards {
-            if let Some(Pending::Election { epoch, .. }) = register.pending
-                && register.master != self.me
+        for (&shard, shard_config) in &registry.shards {
+            if let Some(Pending::Election { epoch, .. }) = shard_config.pending
+                && shard_config.master != self.me
             {
-                let idle_ms = self.since_last_grant_ms(now_ms, register.master);
+                let idle_ms = self.since_last_grant_ms(now_ms, shard_config.master);
                 let body = Body::LeaseWithheld { shard, epoch, idle_ms };
                 self.send(now_ms, Destination::Node(leader), body, out);
             }
@@ -196,12 +198,12 @@ impl Cluster {
             return;
         };
         let timeout_ms = self.node_timeout_ms();
-        for register in registry.shards.values() {
-            let Some(Pending::Election { epoch, .. }) = register.pending else { continue };
+        for shard_config in registry.shards.values() {
+            let Some(Pending::Election { epoch, .. }) = shard_config.pending else { continue };
             let is_missed =
                 |peer: &&Peer| peer.reports.contains_key(&leader) && peer.runs(now_ms, timeout_ms);
             let is_fenced = |header: &Header| header.positions.is_some_and(|at| at.fence >= epoch);
-            for member in register.members() {
+            for member in shard_config.members() {
                 let header = self.table.get(member).filter(is_missed).and_then(|peer| peer.header.clone());
                 if let Some(header) = header.filter(is_fenced) {
                     self.send(now_ms, Destination::Node(leader), Body::PassedOn(header), out);
@@ -212,21 +214,24 @@ impl Cluster {
 
     /// Whether the master of slots has failed and a living replica can take over, or the master has started
     /// again with less than it had.
-    fn needs_election(&self, shard: ShardId, register: &ShardRegister) -> bool {
+    fn needs_election(&self, shard: ShardId, shard_config: &ShardConfig) -> bool {
         // Its fence is at the present epoch once it leads, or has won an election.
-        let lacks_writes = self.table.get(register.master).is_some_and(|peer| {
+        let lacks_writes = self.table.get(shard_config.master).is_some_and(|peer| {
             let at = peer.header.as_ref().and_then(|header| header.positions);
             // Alone in sync, it leads with what a power cut has left, but not with an older directory.
-            let lacks =
-                if register.in_sync.len() > 1 { peer.lacks.is_some() } else { peer.lacks_synced.is_some() };
-            lacks && at.is_some_and(|at| at.fence < register.epoch)
+            let lacks = if shard_config.in_sync.len() > 1 {
+                peer.lacks.is_some()
+            } else {
+                peer.lacks_synced.is_some()
+            };
+            lacks && at.is_some_and(|at| at.fence < shard_config.epoch)
         });
-        if lacks_writes && !register.replicas.is_empty() && self.settings.compares_logs {
+        if lacks_writes && !shard_config.replicas.is_empty() && self.settings.compares_logs {
             return true;
         }
-        self.table.health(register.master) == Health::Failed
+        self.table.health(shard_config.master) == Health::Failed
             && self.registry.slots.owns_any(shard)
-            && register.replicas.iter().any(|replica| self.table.health(*replica) != Health::Failed)
+            && shard_config.replicas.iter().any(|replica| self.table.health(*replica) != Health::Failed)
     }
 
     fn conduct_election(&mut self, now_ms: u64, election: Election<'_>, out: &mut Outputs) {
@@ -235,11 +240,11 @@ impl Cluster {
             validity_factor: self.settings.replica_validity_factor,
         };
         let mut members: Vec<MemberState> =
-            election.register.members().map(|member| self.member_state(now_ms, member)).collect();
+            election.shard_config.members().map(|member| self.member_state(now_ms, member)).collect();
         if self.settings.compares_logs {
             distrust_older_master(&election, &mut members);
         }
-        let (shard, expected) = (election.shard, election.register.expected());
+        let (shard, expected) = (election.shard, election.shard_config.expected());
         match election.decide(&rules, &members) {
             Decision::Promote(master) => {
                 self.propose(now_ms, Change::Promote { shard, expected, master }, out);
@@ -372,13 +377,14 @@ impl Cluster {
 /// A replica in sync never has more than the master that sent it. If it does, an older directory was put in
 /// the place of the master's, which may lack acknowledged writes. The replica may not have answered yet.
 fn distrust_older_master(election: &Election<'_>, members: &mut [MemberState]) {
-    let register = election.register;
+    let shard_config = election.shard_config;
     let log_of =
         |member: &MemberState| member.positions.filter(|at| at.shard == election.shard).map(|at| at.written);
-    let is_other =
-        |member: &&MemberState| member.node != register.master && register.in_sync.contains(&member.node);
+    let is_other = |member: &&MemberState| {
+        member.node != shard_config.master && shard_config.in_sync.contains(&member.node)
+    };
     let newest = members.iter().filter(is_other).filter_map(log_of).max();
-    for member in members.iter_mut().filter(|member| member.node == register.master) {
+    for member in members.iter_mut().filter(|member| member.node == shard_config.master) {
         if log_of(member) < newest
             && let Some(positions) = &mut member.positions
         {

@@ -8,9 +8,9 @@ use holdfast_ids::NodeId;
 
 use super::Cluster;
 use super::under_way::{ClosedSlots, Membership};
-use crate::interface::actions::{Order, Work};
+use crate::interface::actions::{Action, Work};
 use crate::interface::events::Event;
-use crate::interface::requests::{AskError, ProposalError};
+use crate::interface::requests::{AdminError, ProposalError};
 use crate::interface::{GroupPart, Outputs};
 use crate::registry::Registry;
 use crate::registry::change::Outcome;
@@ -39,7 +39,7 @@ impl Cluster {
             if !has_no_group {
                 self.on_forgotten(true, out);
             } else if !core::mem::replace(&mut self.membership.is_founding, true) {
-                out.orders.push(Order::Found);
+                out.actions.push(Action::Found);
             }
         }
         // After a long absence no leader sends this node the registry any more.
@@ -47,7 +47,7 @@ impl Cluster {
         if lasts(is_leaderless, &mut self.membership.leaderless_since_ms, now_ms, timeout_ms)
             && self.membership.question.is_none()
         {
-            self.membership.question = Some(self.order_work(Work::AskWhetherForgotten, out));
+            self.membership.question = Some(self.start_work(Work::AskWhetherForgotten, out));
         }
     }
 
@@ -58,11 +58,11 @@ impl Cluster {
         }
     }
 
-    /// This node is out of its cluster: it sets its data aside and founds another one.
+    /// This node is out of its cluster: it quarantines its data and founds another one.
     pub(super) fn start_again(&mut self, out: &mut Outputs) {
         let hard = self.note_reset_has_left();
         if !core::mem::replace(&mut self.membership.is_founding, true) {
-            out.orders.push(Order::StartAgain { hard });
+            out.actions.push(Action::StartAgain { hard });
         }
     }
 
@@ -74,16 +74,16 @@ impl Cluster {
         out: &mut Outputs,
     ) {
         (self.membership, self.closed_slots) = (Membership::default(), ClosedSlots::default());
-        // Its keys were set aside, and a MEET may come before the next tick says so. A join looks at the
+        // Its keys were quarantined, and a MEET may come before the next tick says so. A join looks at the
         // slots.
         self.holds_keys = false;
         self.end_departures(&Ok(Outcome::Done), out);
-        self.fail_meets(&AskError::StartedAgain, out);
+        self.fail_meets(&AdminError::StartedAgain, out);
         if node == self.me {
             return self.on_registry(now_ms, registry, out);
         }
         let unknown =
-            AskError::NotMade(ProposalError::OutcomeUnknown("this node was reset meanwhile".into()));
+            AdminError::NotMade(ProposalError::OutcomeUnknown("this node was reset meanwhile".into()));
         out.answers.extend(self.proposed_for.values().map(|ticket| (*ticket, Err(unknown.clone()))));
         self.fail_users_waits(out);
         *self = Self::new(node, self.myself.clone(), self.settings, registry, self.rng.next_u64());
@@ -96,6 +96,6 @@ impl Cluster {
     pub(super) fn on_not_founded(&mut self, why: String, out: &mut Outputs) {
         // The slots stay closed: the cluster may have removed this node.
         (self.membership.is_founding, self.closed_slots) = (false, ClosedSlots::default());
-        self.end_departures(&Err(AskError::Failed(why)), out);
+        self.end_departures(&Err(AdminError::Failed(why)), out);
     }
 }

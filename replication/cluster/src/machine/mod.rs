@@ -18,7 +18,7 @@ use crate::gossip::node_table::NodeTable;
 use crate::gossip::pings::{self, Gossip, ReportScope};
 use crate::gossip::random::Random;
 use crate::gossip::view::{DownReason, Liveness, Routes, View};
-use crate::interface::actions::{Job, Order, Role};
+use crate::interface::actions::{Action, Job, Role};
 use crate::interface::events::Event;
 use crate::interface::requests::Ticket;
 use crate::interface::{Destination, Input, Outputs, OwnRecord, Send, Settings};
@@ -104,7 +104,7 @@ pub struct Cluster {
     proposed_for: BTreeMap<Job, Ticket>,
     /// Who waits for the outcome of a meeting.
     meeting_for: Vec<(Target, Ticket)>,
-    /// This node is master at this epoch by the register, and may not begin it.
+    /// This node is master at this epoch by the shard config, and may not begin it.
     needs_election: Option<(ShardId, Epoch)>,
     positions: Option<LogReport>,
     /// What the previous start of this node knew of the logs of nodes that this start has not heard yet.
@@ -272,7 +272,7 @@ impl Cluster {
             Input::WritesPaused { epoch, end } => self.master_side.on_paused(epoch, end),
             Input::Remembered(remembered) => self.remembered = remembered,
             Input::HoldsKeys(holds_keys) => self.holds_keys = holds_keys,
-            Input::Asked(ticket, ask) => self.on_ask(now_ms, ticket, ask, &mut out),
+            Input::Asked(ticket, request) => self.on_request(now_ms, ticket, request, &mut out),
             Input::Done(job, done) => self.on_done(now_ms, job, done, &mut out),
             Input::OwnRecord(myself) => {
                 if myself.incarnation != self.myself.incarnation {
@@ -284,7 +284,8 @@ impl Cluster {
             Input::Settings(settings) => {
                 self.settings = settings;
                 self.update_unclean_failover(now_ms, &mut out);
-                // After a change to `write-ack in-sync` nothing is acknowledged before the register says so.
+                // After a change to `write-ack in-sync` nothing is acknowledged before the shard config says
+                // so.
                 self.keep_in_sync_set(now_ms, &mut out);
             }
         }
@@ -443,7 +444,7 @@ impl Cluster {
             out.events.push(Event::MeetFailed { target, refusal });
         }
         if let Some((cluster, seeds)) = self.joining.due_again(now_ms) {
-            out.orders.push(Order::Join { cluster, seeds });
+            out.actions.push(Action::Join { cluster, seeds });
         }
         let asks_to_join = self.may_join() && self.joining.has_meetings();
         if asks_to_join && !self.may_ask_to_join(out) {
@@ -501,15 +502,15 @@ impl Cluster {
     // ---- outgoing messages and proposals ----
 
     fn header(&self, now_ms: u64) -> Header {
-        let register = self.registry.shard_of(self.me).map(|(_, register)| register);
+        let shard_config = self.registry.shard_of(self.me).map(|(_, shard_config)| shard_config);
         Header {
             cluster: self.registry.cluster,
             sender: self.me,
             incarnation: self.myself.incarnation,
             registry_version: self.registry.version,
-            epoch: register.map(|r| r.epoch).unwrap_or_default(),
+            epoch: shard_config.map(|r| r.epoch).unwrap_or_default(),
             current_epoch: self.registry.current_epoch,
-            is_master: register.is_some_and(|r| r.master == self.me),
+            is_master: shard_config.is_some_and(|r| r.master == self.me),
             can_vote: self.can_vote,
             positions: self.my_positions(now_ms),
             ping_token: self.token_base.wrapping_add(now_ms),

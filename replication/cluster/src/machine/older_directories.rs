@@ -26,11 +26,11 @@ impl Cluster {
             .registry
             .shards
             .values()
-            .filter(|register| self.table.i_vote() && register.in_sync.len() == 1);
+            .filter(|shard_config| self.table.i_vote() && shard_config.in_sync.len() == 1);
         let synced = |master: NodeId| {
             self.remembered.get(&master).copied().or_else(|| self.table.get(master)?.synced())
         };
-        lone.filter_map(|register| Some((register.master, synced(register.master)?))).collect()
+        lone.filter_map(|shard_config| Some((shard_config.master, synced(shard_config.master)?))).collect()
     }
 
     /// Takes in what a member's message says about older directories. Must be called before the message is
@@ -45,29 +45,32 @@ impl Cluster {
         }
     }
 
-    /// Whether this node is in sync by the register, and its log lacks what a voter has heard to be on its
-    /// disk. A log that an operator has given up (`holdfast salvage`) has no end.
+    /// Whether this node is in sync by the shard config, and its log lacks what a voter has heard to be on
+    /// its disk. A log that an operator has given up (`holdfast salvage`) has no end.
     pub(super) fn is_older_than_remembered(&self) -> bool {
         let mine =
             self.positions.filter(|mine| mine.written != LogPoint::default() || mine.durable_lsn.0 == 0);
         let lacks = mine.zip(self.had_synced).is_some_and(|(mine, synced)| mine.lacks(synced));
         let is_in_sync = || {
-            self.registry.shard_of(self.me).is_some_and(|(_, register)| register.in_sync.contains(&self.me))
+            self.registry
+                .shard_of(self.me)
+                .is_some_and(|(_, shard_config)| shard_config.in_sync.contains(&self.me))
         };
         lacks && self.settings.compares_logs && is_in_sync()
     }
 
     /// Whether this master should not have its new start recorded yet. If its directory is an older one, an
     /// election has to begin first, so that the newer directory can come back
-    /// (`ShardRegister::last_acknowledging_start`). Safety does not
+    /// (`ShardConfig::last_acknowledging_start`). Safety does not
     /// depend on that, and the others may reach this node only once it is recorded. So the wait has an end.
     pub(super) fn delays_own_start(&mut self, now_ms: u64, out: &mut Outputs) -> bool {
         let registry = self.registry.clone();
-        let (Some((shard, register)), Some(mine)) = (registry.shard_of(self.me), self.my_positions(now_ms))
+        let (Some((shard, shard_config)), Some(mine)) =
+            (registry.shard_of(self.me), self.my_positions(now_ms))
         else {
             return false;
         };
-        if register.master != self.me || register.is_electing() || !registry.serves_slots(self.me) {
+        if shard_config.master != self.me || shard_config.is_electing() || !registry.serves_slots(self.me) {
             return false;
         }
         let waited_ms = now_ms.saturating_sub(*self.unrecorded_ms.get_or_insert(now_ms));
@@ -77,7 +80,7 @@ impl Cluster {
         }
         self.propose(
             now_ms,
-            Change::BeginElection { shard, expected: register.expected(), candidate: None },
+            Change::BeginElection { shard, expected: shard_config.expected(), candidate: None },
             out,
         );
         waited_ms < COMPARE_LOGS_MS + self.node_timeout_ms()
@@ -90,10 +93,10 @@ impl Cluster {
     pub(super) fn has_newest_log(&mut self, now_ms: u64, out: &mut Outputs) -> bool {
         let registry = self.registry.clone();
         let since_ms = *self.recorded_ms.get_or_insert(now_ms);
-        let (Some((shard, register)), Some(mine)) = (registry.shard_of(self.me), self.positions) else {
+        let (Some((shard, shard_config)), Some(mine)) = (registry.shard_of(self.me), self.positions) else {
             return true;
         };
-        if is_elected(register, &mine)
+        if is_elected(shard_config, &mine)
             || mine.shard != shard
             || self.reported_role.is_some()
             || !self.settings.compares_logs
@@ -104,9 +107,9 @@ impl Cluster {
             let header = self.table.get(*node)?.header.as_ref()?;
             header.positions.filter(|at| at.shard == shard).map(|at| at.written)
         };
-        let others = || register.in_sync.iter().filter(|node| **node != self.me);
+        let others = || shard_config.in_sync.iter().filter(|node| **node != self.me);
         if self.is_older_than_remembered() || others().any(|node| log_of(node) > Some(mine.written)) {
-            let expected = register.expected();
+            let expected = shard_config.expected();
             self.propose(now_ms, Change::BeginElection { shard, expected, candidate: None }, out);
             return false;
         }

@@ -9,7 +9,7 @@ use crate::gossip::failure_detector::Detector;
 use crate::gossip::message::{Body, Header, JoinRequest, MeetRefusal, Message, NodeReport};
 use crate::gossip::node_table::Peer;
 use crate::gossip::pings::{self, ReportScope};
-use crate::interface::actions::Order;
+use crate::interface::actions::Action;
 use crate::interface::events::Event;
 use crate::interface::{Destination, Outputs};
 use crate::membership::join::{Target, Verdict, seeds};
@@ -41,7 +41,7 @@ impl Cluster {
                         self.joining.note_unknown_member(token);
                     }
                 } else if self.joining.on_welcome(now_ms, header.cluster, &seeds, token, self.may_join()) {
-                    out.orders.push(Order::Join { cluster: header.cluster, seeds });
+                    out.actions.push(Action::Join { cluster: header.cluster, seeds });
                 }
                 return;
             }
@@ -126,7 +126,7 @@ impl Cluster {
                 }
             }
             Body::HandoverReady { shard, epoch, end } => {
-                if registry.shards.get(&shard).is_some_and(|register| register.master == sender) {
+                if registry.shards.get(&shard).is_some_and(|shard_config| shard_config.master == sender) {
                     self.replica_side.on_ready(epoch, end);
                 }
             }
@@ -236,12 +236,12 @@ impl Cluster {
 
     pub(super) fn join_request(&self, token: u64) -> Option<JoinRequest> {
         let mut node = self.registry.nodes.get(&self.me)?.clone();
-        let (shard, register) = self.registry.shard_of(self.me)?;
+        let (shard, shard_config) = self.registry.shard_of(self.me)?;
         node.address = self.myself.address.clone();
         node.zone = self.myself.zone.clone();
         node.incarnation = self.myself.incarnation;
         node.no_failover = self.myself.no_failover;
         let claims = self.registry.slots.of_shard(shard).collect();
-        Some(JoinRequest { node, epoch: register.epoch, claims, may_join: self.may_join(), token })
+        Some(JoinRequest { node, epoch: shard_config.epoch, claims, may_join: self.may_join(), token })
     }
 }

@@ -11,7 +11,7 @@ use crate::election::lease::Lease;
 use crate::election::may_begin::may_begin_epoch;
 use crate::gossip::node_table::NodeTable;
 use crate::interface::Outputs;
-use crate::interface::actions::{Order, Role};
+use crate::interface::actions::{Action, Role};
 use crate::interface::events::Event;
 use crate::registry::Registry;
 use crate::registry::change::{Change, Refusal};
@@ -64,12 +64,15 @@ impl Cluster {
             self.welcome(now_ms, target, token, out);
         }
         let detector = detector(&registry, self, now_ms);
-        let chosen = registry.shards.iter().filter(|(shard, register)| {
-            before.shards.get(shard).is_some_and(|old| old.pending.is_some() && old.epoch < register.epoch)
+        let chosen = registry.shards.iter().filter(|(shard, shard_config)| {
+            before
+                .shards
+                .get(shard)
+                .is_some_and(|old| old.pending.is_some() && old.epoch < shard_config.epoch)
         });
-        for (_, register) in chosen {
-            if detector.clear_failed(&mut self.table, register.master) {
-                out.events.push(Event::Recovered(register.master));
+        for (_, shard_config) in chosen {
+            if detector.clear_failed(&mut self.table, shard_config.master) {
+                out.events.push(Event::Recovered(shard_config.master));
             }
         }
         let recovered = detector.mark_recovered(&mut self.table);
@@ -104,11 +107,11 @@ impl Cluster {
             let positions = if node == self.me { self.positions } else { reported };
             positions.map(|at| at.written)
         };
-        for (&shard, register) in &self.registry.shards {
+        for (&shard, shard_config) in &self.registry.shards {
             let Some(old) = before.shards.get(&shard) else { continue };
-            if old.unclean_epoch < register.unclean_epoch {
+            if old.unclean_epoch < shard_config.unclean_epoch {
                 let in_sync = old.in_sync.iter().map(|&node| (node, written(node))).collect();
-                let (epoch, master) = (register.unclean_epoch, register.master);
+                let (epoch, master) = (shard_config.unclean_epoch, shard_config.master);
                 let kept = written(master);
                 out.events.push(Event::UncleanPromotion { shard, epoch, master, kept, in_sync });
             }
@@ -116,14 +119,14 @@ impl Cluster {
     }
 
     /// Pings the voters at once when they may grant this master a new lease, so that it need not wait for its
-    /// next ping: its register has changed, or it begins to serve slots.
+    /// next ping: its shard config has changed, or it begins to serve slots.
     fn ask_for_lease(&mut self, now_ms: u64, before: &Registry, out: &mut Outputs) {
         let registry = self.registry.clone();
-        let mine = registry.shard_of(self.me).filter(|(_, register)| register.master == self.me);
-        let Some((shard, register)) = mine else { return };
+        let mine = registry.shard_of(self.me).filter(|(_, shard_config)| shard_config.master == self.me);
+        let Some((shard, shard_config)) = mine else { return };
         let begins_to_serve = registry.serves_slots(self.me) && !before.serves_slots(self.me);
         if begins_to_serve
-            || before.shards.get(&shard).is_none_or(|old| old.expected() != register.expected())
+            || before.shards.get(&shard).is_none_or(|old| old.expected() != shard_config.expected())
         {
             for voter in registry.other_voters(self.me) {
                 self.send_ping(now_ms, voter, out);
@@ -134,42 +137,45 @@ impl Cluster {
     /// Tells the driver which role this node has in its shard, and whether an election fences it.
     pub(super) fn report_role(&mut self, now_ms: u64, out: &mut Outputs) {
         let registry = self.registry.clone();
-        let Some((shard, register)) = registry.shard_of(self.me) else { return };
-        let role =
-            if register.master == self.me { Role::Master } else { Role::Replica { master: register.master } };
-        let now = (shard, register.epoch, role);
+        let Some((shard, shard_config)) = registry.shard_of(self.me) else { return };
+        let role = if shard_config.master == self.me {
+            Role::Master
+        } else {
+            Role::Replica { master: shard_config.master }
+        };
+        let now = (shard, shard_config.epoch, role);
         // A node takes its role only once its present start is recorded. A master then leads at the epoch
         // that this record gave it. A replica has to wait, too: its previous start may have reported
         // positions for an election. Once the new start is recorded, it knows of every such election.
         //
         // A node does not begin to lead during an election. It has reported for the election how far its log
         // goes, and that it serves nothing. It may also have reported that the end of its log is missing.
-        let is_electing = matches!(register.pending, Some(Pending::Election { .. }));
+        let is_electing = matches!(shard_config.pending, Some(Pending::Election { .. }));
         let may_begin = self.start_is_recorded()
             && (role != Role::Master || !is_electing && self.has_newest_log(now_ms, out));
         if may_begin && self.reported_role != Some(now) {
             self.reported_role = Some(now);
             let as_master = self.positions.filter(|_| role == Role::Master);
-            match as_master.and_then(|log| may_begin_epoch(shard, register, &log).err()) {
+            match as_master.and_then(|log| may_begin_epoch(shard, shard_config, &log).err()) {
                 Some(doubt) => {
-                    self.needs_election = Some((shard, register.epoch));
+                    self.needs_election = Some((shard, shard_config.epoch));
                     out.events.push(Event::ElectionFirst { shard, doubt });
                 }
-                None => out.orders.push(Order::Role { shard, epoch: register.epoch, role }),
+                None => out.actions.push(Action::Role { shard, epoch: shard_config.epoch, role }),
             }
         }
-        if self.needs_election == Some((shard, register.epoch))
+        if self.needs_election == Some((shard, shard_config.epoch))
             && role == Role::Master
-            && register.pending.is_none()
+            && shard_config.pending.is_none()
         {
-            let expected = register.expected();
+            let expected = shard_config.expected();
             self.propose(now_ms, Change::BeginElection { shard, expected, candidate: None }, out);
         }
-        if let Some(Pending::Election { epoch, .. }) = register.pending
+        if let Some(Pending::Election { epoch, .. }) = shard_config.pending
             && self.reported_fence != Some((shard, epoch))
         {
             self.reported_fence = Some((shard, epoch));
-            out.orders.push(Order::Fence { shard, epoch });
+            out.actions.push(Action::Fence { shard, epoch });
         }
     }
 }
@@ -188,14 +194,14 @@ fn report_differences(before: &Registry, after: &Registry, out: &mut Outputs) {
     if before.voters != after.voters {
         out.events.push(Event::Voters(after.voters.clone()));
     }
-    for (&shard, register) in &after.shards {
+    for (&shard, shard_config) in &after.shards {
         let Some(old) = before.shards.get(&shard) else { continue };
-        if old.master != register.master {
-            let (epoch, master, was) = (register.epoch, register.master, old.master);
+        if old.master != shard_config.master {
+            let (epoch, master, was) = (shard_config.epoch, shard_config.master, old.master);
             out.events.push(Event::MasterChanged { shard, epoch, master, was });
         }
-        if let Some(Pending::Election { epoch, .. }) = register.pending
-            && old.pending != register.pending
+        if let Some(Pending::Election { epoch, .. }) = shard_config.pending
+            && old.pending != shard_config.pending
         {
             out.events.push(Event::ElectionBegan { shard, epoch });
         }

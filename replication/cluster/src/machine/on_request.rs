@@ -6,36 +6,42 @@ use super::Cluster;
 use super::under_way::Goal;
 use super::users_lease::UsersWait;
 use crate::interface::Outputs;
-use crate::interface::actions::{Done, Job, Order, Work};
+use crate::interface::actions::{Action, Done, Job, Work};
 use crate::interface::events::Event;
-use crate::interface::requests::{Answer, Ask, AskError, Ticket};
+use crate::interface::requests::{AdminError, AdminRequest, Answer, Ticket};
 use crate::registry::change::{Change, Outcome, Refusal};
 
 impl Cluster {
-    pub(super) fn on_ask(&mut self, now_ms: u64, ticket: Ticket, ask: Ask, out: &mut Outputs) {
-        let goal = match ask {
-            Ask::Change(Change::ForgetNode { node, by }) if by == self.me => Goal::Forget { node },
-            Ask::Change(Change::Replicate { node, master, node_is_empty }) if node == self.me => {
+    pub(super) fn on_request(
+        &mut self,
+        now_ms: u64,
+        ticket: Ticket,
+        request: AdminRequest,
+        out: &mut Outputs,
+    ) {
+        let goal = match request {
+            AdminRequest::Change(Change::ForgetNode { node, by }) if by == self.me => Goal::Forget { node },
+            AdminRequest::Change(Change::Replicate { node, master, node_is_empty }) if node == self.me => {
                 Goal::Replicate { master, node_is_empty }
             }
-            Ask::Reset { hard } => Goal::Reset { hard },
-            Ask::LeaveInSyncSet => Goal::LeaveInSyncSet,
-            Ask::PassVoteOn => Goal::PassVoteOn,
-            Ask::AwaitUsers { version } => {
+            AdminRequest::Reset { hard } => Goal::Reset { hard },
+            AdminRequest::LeaveInSyncSet => Goal::LeaveInSyncSet,
+            AdminRequest::PassVoteOn => Goal::PassVoteOn,
+            AdminRequest::AwaitUsers { version } => {
                 return self.users_waits.push(UsersWait::new(ticket, version, now_ms));
             }
-            Ask::Change(change) => return self.propose_for(Some(ticket), change, out),
-            Ask::Meet(_) if self.joining.has_failed() => {
+            AdminRequest::Change(change) => return self.propose_for(Some(ticket), change, out),
+            AdminRequest::Meet(_) if self.joining.has_failed() => {
                 return out.answer(Some(ticket), Err(Refusal::Joining.into()));
             }
-            Ask::Meet(target) => {
+            AdminRequest::Meet(target) => {
                 self.meeting_for.push((target.clone(), ticket));
                 self.joining.meet(target, self.rng.next_u64());
                 return self.send_meets(now_ms, out);
             }
-            Ask::Failover(kind) => {
+            AdminRequest::Failover(kind) => {
                 let begun = self.on_failover(now_ms, kind, out);
-                return out.answer(Some(ticket), begun.map(|()| Outcome::Done).map_err(AskError::from));
+                return out.answer(Some(ticket), begun.map(|()| Outcome::Done).map_err(AdminError::from));
             }
         };
         self.depart(now_ms, goal, Some(ticket), out);
@@ -43,15 +49,15 @@ impl Cluster {
     }
 
     /// Orders work whose result comes back as [`crate::Input::Done`].
-    pub(super) fn order_work(&mut self, work: Work, out: &mut Outputs) -> Job {
+    pub(super) fn start_work(&mut self, work: Work, out: &mut Outputs) -> Job {
         self.last_job = Job(self.last_job.0.wrapping_add(1));
-        out.orders.push(Order::Do(self.last_job, work));
+        out.actions.push(Action::Do(self.last_job, work));
         self.last_job
     }
 
     /// Proposes a change, whose outcome is the answer.
     pub(super) fn propose_for(&mut self, ticket: Option<Ticket>, change: Change, out: &mut Outputs) {
-        let job = self.order_work(Work::Propose(change), out);
+        let job = self.start_work(Work::Propose(change), out);
         self.proposed_for.extend(ticket.map(|ticket| (job, ticket)));
     }
 
@@ -59,7 +65,7 @@ impl Cluster {
     pub(super) fn on_done(&mut self, now_ms: u64, job: Job, done: Done, out: &mut Outputs) {
         let is_this = |waited: &mut Job| *waited == job;
         if let (Some(ticket), Done::Decided(decided)) = (self.proposed_for.remove(&job), &done) {
-            out.answer(Some(ticket), decided.clone().map_err(AskError::NotMade));
+            out.answer(Some(ticket), decided.clone().map_err(AdminError::NotMade));
         } else if self.in_sync_set.proposal.take_if(is_this).is_some() {
             // The registry shows the outcome.
         } else if self.membership.question.take_if(is_this).is_some() {
@@ -77,8 +83,8 @@ impl Cluster {
             let (target, answer): (_, Answer) = match event {
                 Event::Met { target } => (target, Ok(Outcome::Done)),
                 Event::MeetFailed { target, refusal } => {
-                    let no_answer = || AskError::NoAnswer(target.clone());
-                    (target, Err(refusal.clone().map_or_else(no_answer, AskError::Refused)))
+                    let no_answer = || AdminError::NoAnswer(target.clone());
+                    (target, Err(refusal.clone().map_or_else(no_answer, AdminError::Refused)))
                 }
                 _ => continue,
             };
@@ -88,14 +94,14 @@ impl Cluster {
     }
 
     /// Answers all MEETs with this error.
-    pub(super) fn fail_meets(&mut self, error: &AskError, out: &mut Outputs) {
+    pub(super) fn fail_meets(&mut self, error: &AdminError, out: &mut Outputs) {
         out.answers.extend(self.meeting_for.drain(..).map(|(_, ticket)| (ticket, Err(error.clone()))));
     }
 
     pub(super) fn on_join_failed(&mut self, now_ms: u64, why: &str, out: &mut Outputs) {
         self.joining.on_join_failed(now_ms);
         self.fail_meets(
-            &AskError::Failed(String::from("This node cannot leave its own cluster: ") + why),
+            &AdminError::Failed(String::from("This node cannot leave its own cluster: ") + why),
             out,
         );
     }

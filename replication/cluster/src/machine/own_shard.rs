@@ -13,7 +13,7 @@ use crate::election::handover::{
 use crate::gossip::message::LogReport;
 use crate::gossip::view::Health;
 use crate::in_sync::WriteAck;
-use crate::interface::actions::Order;
+use crate::interface::actions::Action;
 use crate::interface::events::Event;
 use crate::interface::requests::Failover;
 use crate::interface::{Destination, Outputs};
@@ -26,8 +26,8 @@ impl Cluster {
         self.was_member |= self.is_in_shard_of_its_data();
         self.hand_over_if_log_fails(now_ms, out);
         let registry = self.registry.clone();
-        let Some((shard, register)) = registry.shard_of(self.me) else { return };
-        let Some(Pending::Election { epoch, .. }) = register.pending else { return };
+        let Some((shard, shard_config)) = registry.shard_of(self.me) else { return };
+        let Some(Pending::Election { epoch, .. }) = shard_config.pending else { return };
         // Two reports are news: that this node has stopped serving, and later that its whole log is on its
         // disk. A member that will be alone in sync does not win before the second one.
         let progress =
@@ -63,7 +63,7 @@ impl Cluster {
         if let Failover::AcceptLoss { only_asks } = kind {
             return self.accept_loss(now_ms, only_asks);
         }
-        let (shard, register) = may_fail_over(&registry, self.me)?;
+        let (shard, shard_config) = may_fail_over(&registry, self.me)?;
         if !detector(&registry, self, now_ms).has_majority(&self.table) {
             return Err(Refusal::NoMajority);
         }
@@ -71,19 +71,19 @@ impl Cluster {
             return Err(Refusal::FailoverCannotWrite);
         }
         match kind {
-            Failover::Graceful if self.table.health(register.master) != Health::Fine => {
+            Failover::Graceful if self.table.health(shard_config.master) != Health::Fine => {
                 Err(Refusal::FailoverMasterDown)
             }
-            Failover::Graceful if register.pending.is_some() => Err(Refusal::ElectionUnderWay(shard)),
+            Failover::Graceful if shard_config.pending.is_some() => Err(Refusal::ElectionUnderWay(shard)),
             Failover::Graceful => {
                 self.replica_side.ask(shard, now_ms);
                 Ok(())
             }
-            _ if register.write_ack == WriteAck::InSync && !register.in_sync.contains(&self.me) => {
-                Err(Refusal::FailoverOutOfSync { in_sync: self.addresses(register.in_sync.iter()) })
+            _ if shard_config.write_ack == WriteAck::InSync && !shard_config.in_sync.contains(&self.me) => {
+                Err(Refusal::FailoverOutOfSync { in_sync: self.addresses(shard_config.in_sync.iter()) })
             }
             _ => {
-                self.forced_failover.ask(shard, register.epoch, false, now_ms);
+                self.forced_failover.ask(shard, shard_config.epoch, false, now_ms);
                 Ok(())
             }
         }
@@ -93,8 +93,8 @@ impl Cluster {
     /// more of them.
     fn accept_loss(&mut self, now_ms: u64, only_asks: bool) -> Result<(), Refusal> {
         let registry = self.registry.clone();
-        let (shard, register) = registry.shard_of(self.me).ok_or(Refusal::UnknownNode(self.me))?;
-        if register.master == self.me && !matches!(register.pending, Some(Pending::Election { .. })) {
+        let (shard, shard_config) = registry.shard_of(self.me).ok_or(Refusal::UnknownNode(self.me))?;
+        if shard_config.master == self.me && !matches!(shard_config.pending, Some(Pending::Election { .. })) {
             return Err(Refusal::NothingToAccept);
         }
         if !detector(&registry, self, now_ms).has_majority(&self.table) {
@@ -107,7 +107,7 @@ impl Cluster {
         let is_alive = |node: NodeId| node == self.me || self.table.health(node) != Health::Failed;
         let has_lost = |at: LogReport| at.shard == shard && (!at.whole || !at.trusted);
         let may_have_all = |node: &&NodeId| is_alive(**node) && !positions(**node).is_some_and(has_lost);
-        let members = self.addresses(register.in_sync.iter().filter(may_have_all));
+        let members = self.addresses(shard_config.in_sync.iter().filter(may_have_all));
         if !members.is_empty() {
             return Err(Refusal::LossNotNeeded { members });
         }
@@ -116,13 +116,13 @@ impl Cluster {
             Some((at.whole || at.outdated, at.freshness()))
         };
         let is_fresher = |node: &NodeId| is_alive(*node) && rank(*node) > rank(self.me);
-        if let Some(fresher) = register.members().find(is_fresher)
+        if let Some(fresher) = shard_config.members().find(is_fresher)
             && let Some(record) = registry.nodes.get(&fresher)
         {
             return Err(Refusal::FresherMember { address: record.address.shown() });
         }
         if !only_asks {
-            self.forced_failover.ask(shard, register.epoch, true, now_ms);
+            self.forced_failover.ask(shard, shard_config.epoch, true, now_ms);
         }
         Ok(())
     }
@@ -177,14 +177,17 @@ impl Cluster {
         }
     }
 
-    /// A master has its shard's register follow its own `unclean-failover`. While a shard has no running
-    /// master, the register keeps its value.
+    /// A master has its shard's shard config follow its own `unclean-failover`. While a shard has no running
+    /// master, the shard config keeps its value.
     pub(super) fn update_unclean_failover(&mut self, now_ms: u64, out: &mut Outputs) {
         let registry = self.registry.clone();
-        let Some((shard, register)) = registry.shard_of(self.me) else { return };
+        let Some((shard, shard_config)) = registry.shard_of(self.me) else { return };
         let allowed = self.settings.unclean_failover;
-        if register.master == self.me && register.pending.is_none() && register.unclean_failover != allowed {
-            let expected = register.expected();
+        if shard_config.master == self.me
+            && shard_config.pending.is_none()
+            && shard_config.unclean_failover != allowed
+        {
+            let expected = shard_config.expected();
             self.propose(now_ms, Change::SetUncleanFailover { shard, expected, allowed }, out);
         }
     }
@@ -203,11 +206,11 @@ impl Cluster {
         match self.master_side.step(&registry, self.me, now_ms) {
             MasterStep::Wait => {}
             MasterStep::Pause { shard, epoch, to } => {
-                out.orders.push(Order::PauseWrites { shard, epoch, to })
+                out.actions.push(Action::PauseWrites { shard, epoch, to })
             }
             MasterStep::Send(to, body) => self.send(now_ms, Destination::Node(to), body, out),
             MasterStep::Propose(change) => self.propose(now_ms, change, out),
-            MasterStep::Resume(shard) => out.orders.push(Order::ResumeWrites { shard }),
+            MasterStep::Resume(shard) => out.actions.push(Action::ResumeWrites { shard }),
         }
     }
 
@@ -221,7 +224,7 @@ impl Cluster {
         if positions.whole && self.is_older_than_remembered() {
             (positions.whole, positions.outdated) = (false, true);
         }
-        let master = self.registry.shard_of(self.me).map(|(_, register)| register.master);
+        let master = self.registry.shard_of(self.me).map(|(_, shard_config)| shard_config.master);
         if let Some(peer) = master.and_then(|master| self.table.get(master)) {
             let silent_since = peer.pong_ms.unwrap_or(peer.known_since_ms);
             positions.stream_down_ms =

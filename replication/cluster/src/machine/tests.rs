@@ -46,9 +46,9 @@ fn sent_to(out: &Outputs, kind: MessageKind) -> Vec<NodeId> {
 
 /// CLUSTER MEET. Slots that are closed for it turn out to be empty.
 fn meet(core: &mut Cluster, now_ms: u64, target: Target) -> Outputs {
-    let out = core.step(now_ms, asked(Ask::Meet(target)));
-    match out.orders[..] {
-        [Order::Do(job, Work::CloseSlots)] => {
+    let out = core.step(now_ms, asked(AdminRequest::Meet(target)));
+    match out.actions[..] {
+        [Action::Do(job, Work::CloseSlots)] => {
             core.step(now_ms, Input::Done(job, Done::SlotsClosed(SlotContents::default())))
         }
         _ => out,
@@ -59,16 +59,17 @@ fn meet(core: &mut Cluster, now_ms: u64, target: Target) -> Outputs {
 fn a_node_asks_to_be_admitted_only_when_its_slots_are_closed_and_empty() {
     for hold_keys in [false, true] {
         let mut c = core(9, &lone(9, "a"));
-        let out = c.step(1001, asked(Ask::Meet(Target { ip: "127.0.0.1".to_string(), bus_port: 17002 })));
-        let ([Order::Do(job, Work::CloseSlots)], []) = (&out.orders[..], &out.send[..]) else {
+        let out =
+            c.step(1001, asked(AdminRequest::Meet(Target { ip: "127.0.0.1".to_string(), bus_port: 17002 })));
+        let ([Action::Do(job, Work::CloseSlots)], []) = (&out.actions[..], &out.send[..]) else {
             panic!("{out:?}")
         };
         let out =
             c.step(1002, Input::Done(*job, Done::SlotsClosed(SlotContents { hold_keys, are_moving: false })));
         assert!(matches!(&out.send[0].message.body, Body::Meet(request) if request.may_join != hold_keys));
-        assert_eq!(out.orders.contains(&Order::OpenSlots), hold_keys);
+        assert_eq!(out.actions.contains(&Action::OpenSlots), hold_keys);
         assert_eq!(
-            c.step(60_000, Input::Tick).orders.contains(&Order::OpenSlots),
+            c.step(60_000, Input::Tick).actions.contains(&Action::OpenSlots),
             !hold_keys,
             "it has given up"
         );
@@ -187,7 +188,7 @@ fn an_unexpected_welcome_is_ignored() {
     let theirs = cluster(3, 1);
     let mut c = core(9, &mine);
     let welcome = |token| message_from(2, 1, &theirs, Body::Welcome { token, seeds: Vec::new() });
-    let joins = |out: Outputs| out.orders.iter().any(|order| matches!(order, Order::Join { .. }));
+    let joins = |out: Outputs| out.actions.iter().any(|action| matches!(action, Action::Join { .. }));
     assert!(!joins(c.step(1001, welcome(0))));
     let out = meet(&mut c, 1002, Target { ip: "127.0.0.1".to_string(), bus_port: 17002 });
     let Body::Meet(request) = &out.send[0].message.body else { panic!("{out:?}") };
@@ -209,13 +210,13 @@ fn a_node_that_cannot_join_the_cluster_that_admitted_it_tries_again_and_says_so(
     let Body::Meet(request) = &out.send[0].message.body else { panic!("{out:?}") };
     let seeds = Vec::from([record(2, "a")]);
     let welcome = Body::Welcome { token: request.token, seeds: seeds.clone() };
-    let join = Order::Join { cluster: theirs.cluster, seeds };
-    assert!(c.step(1002, message_from(2, 1, &theirs, welcome)).orders.contains(&join));
+    let join = Action::Join { cluster: theirs.cluster, seeds };
+    assert!(c.step(1002, message_from(2, 1, &theirs, welcome)).actions.contains(&join));
     c.step(1003, Input::JoinFailed("no space".to_string()));
     assert_eq!(meet(&mut c, 1004, target(3)).answers, [(Ticket(0), Err(Refusal::Joining.into()))]);
-    assert!(!c.step(2002, Input::Tick).orders.contains(&join));
-    assert!(c.step(2003, Input::Tick).orders.contains(&join));
-    assert!(!c.step(9000, Input::Tick).orders.contains(&join), "it is being tried");
+    assert!(!c.step(2002, Input::Tick).actions.contains(&join));
+    assert!(c.step(2003, Input::Tick).actions.contains(&join));
+    assert!(!c.step(9000, Input::Tick).actions.contains(&join), "it is being tried");
     assert!(c.is_meeting(&target(2)));
 }
 
@@ -263,8 +264,8 @@ fn positions_under_a_new_fence_are_reported_to_the_leader_and_the_voters_at_once
         panic!()
     };
     let out = c.step(1002, Input::Registry(Arc::new(registry.clone())));
-    assert!(out.orders.contains(&Order::Fence { shard, epoch }));
-    assert!(c.step(1003, Input::Registry(Arc::new(registry))).orders.is_empty(), "told once");
+    assert!(out.actions.contains(&Action::Fence { shard, epoch }));
+    assert!(c.step(1003, Input::Registry(Arc::new(registry))).actions.is_empty(), "told once");
     let at = |fence| LogReport {
         shard,
         fence,
@@ -336,7 +337,7 @@ fn snapshots_come_when_something_changed_and_once_a_second() {
 #[test]
 fn a_node_takes_its_role_only_after_its_start_is_recorded() {
     let mut registry = cluster(3, 1);
-    let has_role = |out: &Outputs| out.orders.iter().any(|order| matches!(order, Order::Role { .. }));
+    let has_role = |out: &Outputs| out.actions.iter().any(|action| matches!(action, Action::Role { .. }));
     for n in [1, 4] {
         let (address, zone, incarnation) = (record(n, "a").address, record(n, "a").zone, Incarnation(2));
         let no_failover = false;
@@ -386,13 +387,13 @@ fn a_master_that_starts_again_during_an_election_does_not_lead_before_it_ends() 
     };
     let now = Arc::new(registry.clone());
     let mut c = Cluster::new(node_id(1), myself, Settings::default(), now, 1);
-    let is_fenced = |out: &Outputs| out.orders.iter().any(|order| matches!(order, Order::Fence { .. }));
+    let is_fenced = |out: &Outputs| out.actions.iter().any(|action| matches!(action, Action::Fence { .. }));
     let leads = |out: &Outputs| {
-        let epoch_led = |order: &Order| match order {
-            Order::Role { epoch, role: Role::Master, .. } => Some(*epoch),
+        let epoch_led = |action: &Action| match action {
+            Action::Role { epoch, role: Role::Master, .. } => Some(*epoch),
             _ => None,
         };
-        out.orders.iter().find_map(epoch_led)
+        out.actions.iter().find_map(epoch_led)
     };
     let out = c.step(1000, Input::Tick);
     assert!(is_fenced(&out) && leads(&out).is_none());
@@ -412,14 +413,14 @@ fn a_replica_that_does_not_know_of_its_promotion_gets_no_lease_when_it_has_been_
     let mut registry = cluster(3, 2);
     let (shard, before) = (shard_id(1), registry.clone());
     let grants = |registry: &Registry, asking: &Registry, n: u8| {
-        let register = &asking.shards[&shard];
+        let shard_config = &asking.shards[&shard];
         let header = Header {
             cluster: asking.cluster,
             sender: node_id(n),
             incarnation: Incarnation(1),
             registry_version: asking.version,
-            epoch: register.epoch,
-            is_master: register.master == node_id(n),
+            epoch: shard_config.epoch,
+            is_master: shard_config.master == node_id(n),
             ..Header::default()
         };
         crate::election::lease::may_grant(registry, &header)

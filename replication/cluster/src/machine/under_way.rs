@@ -6,7 +6,7 @@ use holdfast_ids::NodeId;
 
 use crate::interface::GroupPart;
 use crate::interface::actions::Job;
-use crate::interface::requests::{AskError, Ticket};
+use crate::interface::requests::{AdminError, Ticket};
 use crate::registry::change::Change;
 
 /// Who leaves what.
@@ -42,7 +42,7 @@ pub enum Stage {
     /// The outcome of the removal.
     Removing,
     /// Whether this node was forgotten and does not know it yet. If not, the reset ends with this error.
-    AskingWhetherForgotten(AskError),
+    AskingWhetherForgotten(AdminError),
     /// That this node has founded a cluster of its own.
     StartingAgain,
 }
@@ -57,7 +57,7 @@ pub struct Departure {
     pub stage: Stage,
     /// The work of the driver that it waits for.
     pub job: Option<Job>,
-    /// The change by which this node is reset, as the register was before the checks.
+    /// The change by which this node is reset, as the shard config was before the checks.
     pub removal: Option<Change>,
     /// That change was proposed, and may still be made.
     pub is_undecided: bool,

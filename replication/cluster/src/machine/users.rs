@@ -8,7 +8,7 @@ use super::{Cluster, detector};
 use crate::gossip::failure_detector::Detector;
 use crate::gossip::pings::ReportScope;
 use crate::interface::Outputs;
-use crate::interface::requests::AskError;
+use crate::interface::requests::AdminError;
 use crate::registry::Registry;
 use crate::registry::change::Outcome;
 
@@ -33,7 +33,8 @@ impl Cluster {
 
     /// This node is in another cluster now.
     pub(super) fn fail_users_waits(&mut self, out: &mut Outputs) {
-        out.answers.extend(self.users_waits.drain(..).map(|wait| (wait.ticket, Err(AskError::StartedAgain))));
+        out.answers
+            .extend(self.users_waits.drain(..).map(|wait| (wait.ticket, Err(AdminError::StartedAgain))));
     }
 
     /// Runs at the end of each step.
@@ -49,7 +50,7 @@ impl Cluster {
             if wait.is_over(&self.users_lease, &detector, &self.table) {
                 out.answers.push((wait.ticket, Ok(Outcome::Done)));
             } else if wait.is_given_up(&detector) {
-                out.answers.push((wait.ticket, Err(AskError::UsersNotConfirmed)));
+                out.answers.push((wait.ticket, Err(AdminError::UsersNotConfirmed)));
             } else {
                 due.extend(wait.due_pings(now_ms, &self.table));
                 out.wake_at_ms = out.wake_at_ms.min(wait.ask_at_ms);

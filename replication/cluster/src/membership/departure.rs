@@ -7,22 +7,22 @@ use holdfast_ids::NodeId;
 use crate::gossip::message::LogReport;
 use crate::registry::Registry;
 use crate::registry::change::Change;
-use crate::registry::shard_config::ShardRegister;
+use crate::registry::shard_config::ShardConfig;
 
-/// The register of a replica's shard, if the replica has a copy that counts: the shard has slots, and the
+/// The shard config of a replica's shard, if the replica has a copy that counts: the shard has slots, and the
 /// replica is in sync.
-pub fn register_of_copy(registry: &Registry, node: NodeId) -> Option<&ShardRegister> {
-    let (shard, register) = registry.shard_of(node)?;
+pub fn shard_config_of_copy(registry: &Registry, node: NodeId) -> Option<&ShardConfig> {
+    let (shard, shard_config) = registry.shard_of(node)?;
     let counts =
-        register.master != node && register.in_sync.contains(&node) && registry.slots.owns_any(shard);
-    counts.then_some(register)
+        shard_config.master != node && shard_config.in_sync.contains(&node) && registry.slots.owns_any(shard);
+    counts.then_some(shard_config)
 }
 
 /// Whether a member has reported under the shard's present epoch that it has all data. When a master starts
 /// again, a new epoch begins. Its log may have lost its end in the restart. Then it does not lead, and an
 /// election finds the member that has more.
-pub fn has_everything(reported: Option<LogReport>, register: &ShardRegister) -> bool {
-    reported.is_some_and(|at| at.whole && at.trusted && at.fence >= register.epoch)
+pub fn has_everything(reported: Option<LogReport>, shard_config: &ShardConfig) -> bool {
+    reported.is_some_and(|at| at.whole && at.trusted && at.fence >= shard_config.epoch)
 }
 
 /// Whether `node` is a replica in the in-sync set. Only its master may have it dropped: if the master is
@@ -30,13 +30,15 @@ pub fn has_everything(reported: Option<LogReport>, register: &ShardRegister) -> 
 pub fn is_replica_in_sync(registry: &Registry, node: NodeId) -> bool {
     registry
         .shard_of(node)
-        .is_some_and(|(_, register)| register.master != node && register.in_sync.contains(&node))
+        .is_some_and(|(_, shard_config)| shard_config.master != node && shard_config.in_sync.contains(&node))
 }
 
-/// The change with which a node leaves its cluster now. It is void once the shard's register has changed.
+/// The change with which a node leaves its cluster now. It is void once the shard's shard config has changed.
 pub fn removal(registry: &Registry, node: NodeId) -> Change {
     match registry.shard_of(node) {
-        Some((shard, register)) => Change::LeaveCluster { node, shard, expected: register.expected() },
+        Some((shard, shard_config)) => {
+            Change::LeaveCluster { node, shard, expected: shard_config.expected() }
+        }
         None => Change::ResetNode { node },
     }
 }
@@ -45,7 +47,7 @@ pub fn removal(registry: &Registry, node: NodeId) -> Change {
 pub fn can_be_made(change: &Change, registry: &Registry) -> bool {
     match change {
         Change::LeaveCluster { shard, expected, .. } => {
-            registry.shards.get(shard).is_some_and(|register| register.expected() == *expected)
+            registry.shards.get(shard).is_some_and(|shard_config| shard_config.expected() == *expected)
         }
         _ => true,
     }
@@ -69,28 +71,28 @@ mod tests {
             Change::AddNode { node: record(2, "a"), epoch: Epoch(2), claims: Vec::new() },
         );
         apply_ok(&mut registry, Change::Replicate { node: replica, master, node_is_empty: true });
-        assert_eq!(register_of_copy(&registry, replica), None, "it is not in sync yet");
-        let (shard, register) = registry.shard_of(master).unwrap();
-        let (expected, from) = (register.expected(), register.in_sync.clone());
+        assert_eq!(shard_config_of_copy(&registry, replica), None, "it is not in sync yet");
+        let (shard, shard_config) = registry.shard_of(master).unwrap();
+        let (expected, from) = (shard_config.expected(), shard_config.in_sync.clone());
         apply_ok(&mut registry, Change::SetInSync { shard, expected, from, to: [master, replica].into() });
-        assert_eq!(register_of_copy(&registry, replica), None, "no slots, no keys");
+        assert_eq!(shard_config_of_copy(&registry, replica), None, "no slots, no keys");
         apply_ok(&mut registry, Change::AssignSlots { node: master, slots: [slots(0, 9)].into() });
-        assert!(register_of_copy(&registry, replica).is_some());
-        assert_eq!(register_of_copy(&registry, master), None, "a master with keys does not leave anyway");
+        assert!(shard_config_of_copy(&registry, replica).is_some());
+        assert_eq!(shard_config_of_copy(&registry, master), None, "a master with keys does not leave anyway");
     }
 
     #[test]
     fn a_master_that_has_started_again_counts_as_another_copy_only_once_it_leads() {
-        let mut register = ShardRegister::new(node_id(1), Epoch(4));
-        register.replicas.insert(node_id(2));
+        let mut shard_config = ShardConfig::new(node_id(1), Epoch(4));
+        shard_config.replicas.insert(node_id(2));
         let report = |fence, trusted| {
             Some(LogReport { fence: Epoch(fence), whole: true, trusted, ..LogReport::default() })
         };
-        assert!(has_everything(report(4, true), &register));
-        assert!(!has_everything(None, &register), "nothing is known of it");
-        assert!(register.begin_epoch_after_restart(node_id(1), Epoch(5)));
-        assert!(!has_everything(report(4, true), &register), "it said that before it started again");
-        assert!(!has_everything(report(5, false), &register), "its log may have lost its end");
-        assert!(has_everything(report(5, true), &register));
+        assert!(has_everything(report(4, true), &shard_config));
+        assert!(!has_everything(None, &shard_config), "nothing is known of it");
+        assert!(shard_config.begin_epoch_after_restart(node_id(1), Epoch(5)));
+        assert!(!has_everything(report(4, true), &shard_config), "it said that before it started again");
+        assert!(!has_everything(report(5, false), &shard_config), "its log may have lost its end");
+        assert!(has_everything(report(5, true), &shard_config));
     }
 }

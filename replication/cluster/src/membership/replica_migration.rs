@@ -7,7 +7,7 @@ use core::cmp::Reverse;
 use holdfast_ids::NodeId;
 
 use crate::registry::Registry;
-use crate::registry::shard_config::ShardRegister;
+use crate::registry::shard_config::ShardConfig;
 
 /// How long a master must have been without a replica. A replica that only starts again is back by then.
 pub const WITHOUT_REPLICA_MS: u64 = 10_000;
@@ -39,37 +39,37 @@ pub fn new_master_for(
     registry: &Registry,
     me: NodeId,
     is_alive: impl Fn(NodeId) -> bool,
-    is_up_to_date: impl Fn(&ShardRegister, NodeId) -> bool,
+    is_up_to_date: impl Fn(&ShardConfig, NodeId) -> bool,
     barrier: usize,
 ) -> Option<NodeId> {
-    let quiet = || registry.shards.iter().filter(|(_, register)| register.pending.is_none());
-    let lacks_replica = |register: &ShardRegister| {
-        is_alive(register.master) && !register.replicas.iter().any(|replica| is_alive(*replica))
+    let quiet = || registry.shards.iter().filter(|(_, shard_config)| shard_config.pending.is_none());
+    let lacks_replica = |shard_config: &ShardConfig| {
+        is_alive(shard_config.master) && !shard_config.replicas.iter().any(|replica| is_alive(*replica))
     };
-    let without_replica =
-        quiet().filter(|(shard, register)| registry.slots.owns_any(**shard) && lacks_replica(register));
-    let to = without_replica.map(|(_, register)| register.master).min()?;
-    let spare = |register: &ShardRegister| {
-        register
+    let without_replica = quiet()
+        .filter(|(shard, shard_config)| registry.slots.owns_any(**shard) && lacks_replica(shard_config));
+    let to = without_replica.map(|(_, shard_config)| shard_config.master).min()?;
+    let spare = |shard_config: &ShardConfig| {
+        shard_config
             .replicas
             .iter()
             .copied()
-            .filter(|replica| is_up_to_date(register, *replica))
+            .filter(|replica| is_up_to_date(shard_config, *replica))
             .collect::<alloc::vec::Vec<_>>()
     };
     let zone = |node: NodeId| registry.nodes.get(&node).map(|record| &record.zone);
-    let may_go = quiet().flat_map(|(_, register)| {
-        let spares = spare(register);
+    let may_go = quiet().flat_map(|(_, shard_config)| {
+        let spares = spare(shard_config);
         let count = spares.len();
         let can_be_spared = spares.into_iter().filter(move |_| count > barrier);
-        can_be_spared.map(move |replica| (replica, register, count))
+        can_be_spared.map(move |replica| (replica, shard_config, count))
     });
     // No machine should hold two copies of a shard while another has room: neither here nor there.
-    let goes = may_go.min_by_key(|&(replica, register, count)| {
+    let goes = may_go.min_by_key(|&(replica, shard_config, count)| {
         let mut others =
-            register.replicas.iter().chain([&register.master]).filter(|other| **other != replica);
+            shard_config.replicas.iter().chain([&shard_config.master]).filter(|other| **other != replica);
         let is_second_copy = others.any(|other| zone(*other) == zone(replica));
-        (zone(replica) == zone(to), !is_second_copy, Reverse(count), register.master, replica)
+        (zone(replica) == zone(to), !is_second_copy, Reverse(count), shard_config.master, replica)
     });
     let goes = goes.map(|(replica, ..)| replica);
     (goes == Some(me)).then_some(to)
@@ -130,7 +130,7 @@ mod tests {
         assert!((1..=6).all(|me| to(&registry, me, 1).is_none()), "every master has one");
         let registry = with_a_spare();
         // Only one of the two replicas has what its master acknowledged.
-        let is_up_to_date = |_: &ShardRegister, node| node == node_id(4);
+        let is_up_to_date = |_: &ShardConfig, node| node == node_id(4);
         let goes = |me| new_master_for(&registry, node_id(me), |_| true, is_up_to_date, 1);
         assert!((1..=6).all(|me| goes(me).is_none()));
         let dead = |node| node != node_id(3);

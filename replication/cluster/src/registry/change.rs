@@ -79,7 +79,7 @@ pub struct NodeRecord {
     pub no_failover: bool,
 }
 
-/// What a proposer has seen of a shard's register. A compare-and-set applies only while all of it still
+/// What a proposer has seen of a shard's shard config. A compare-and-set applies only while all of it still
 /// holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Expected {
@@ -89,7 +89,7 @@ pub struct Expected {
     pub master: NodeId,
     /// The epoch of the election or handover under way, if any.
     pub pending: Option<Epoch>,
-    /// The register's generation ([`crate::ShardRegister::generation`]).
+    /// The shard config's generation ([`crate::ShardConfig::generation`]).
     pub generation: u64,
 }
 
@@ -128,15 +128,15 @@ pub enum Change {
         /// The node that leaves; it holds no keys.
         node: NodeId,
     },
-    /// CLUSTER RESET: as [`Self::ResetNode`], but only while the register of the node's shard is as it was
-    /// when the node had closed its slots. So the node can tell when this can have no effect any more, and
-    /// does not acknowledge writes before that.
+    /// CLUSTER RESET: as [`Self::ResetNode`], but only while the shard config of the node's shard is as it
+    /// was when the node had closed its slots. So the node can tell when this can have no effect any more,
+    /// and does not acknowledge writes before that.
     LeaveCluster {
         /// The node that leaves; it holds no keys, or it is a replica.
         node: NodeId,
         /// Its shard.
         shard: ShardId,
-        /// The shard's register when the node had closed its slots.
+        /// The shard's shard config when the node had closed its slots.
         expected: Expected,
     },
     /// A node reports its address, zone, flags and incarnation, after a start or a change of its
@@ -168,19 +168,19 @@ pub enum Change {
         slots: Vec<SlotRange>,
     },
     /// Slots go from a source shard to a target shard that has all of their data. Applies only while both
-    /// shards' registers are as they were when their masters agreed. So a master that started again or was
-    /// replaced voids the move: only the former process knew that it had closed the slots, or that it had
+    /// shards' shard configs are as they were when their masters agreed. So a master that started again or
+    /// was replaced voids the move: only the former process knew that it had closed the slots, or that it had
     /// their data.
     MoveSlots {
         /// The slots; all of them move or none.
         slots: Vec<SlotRange>,
         /// The source shard, which owns them.
         from: ShardId,
-        /// The source shard's register when its master had closed the slots.
+        /// The source shard's shard config when its master had closed the slots.
         source: Expected,
         /// The target shard.
         to: ShardId,
-        /// The target shard's register when its master had all of the data.
+        /// The target shard's shard config when its master had all of the data.
         target: Expected,
     },
     /// CLUSTER FLUSHSLOTS: unassigns all slots of a shard.
@@ -202,7 +202,7 @@ pub enum Change {
     BeginElection {
         /// The shard.
         shard: ShardId,
-        /// The register as the proposer saw it.
+        /// The shard config as the proposer saw it.
         expected: Expected,
         /// The only node that may win (CLUSTER FAILOVER FORCE); `None`: any member.
         candidate: Option<NodeId>,
@@ -211,7 +211,7 @@ pub enum Change {
     Promote {
         /// The shard.
         shard: ShardId,
-        /// The register as the proposer saw it; `pending` names the epoch that becomes the shard's.
+        /// The shard config as the proposer saw it; `pending` names the epoch that becomes the shard's.
         expected: Expected,
         /// The new master.
         master: NodeId,
@@ -220,7 +220,7 @@ pub enum Change {
     BeginHandover {
         /// The shard.
         shard: ShardId,
-        /// The register as the proposer saw it.
+        /// The shard config as the proposer saw it.
         expected: Expected,
         /// The replica that takes over.
         to: NodeId,
@@ -229,7 +229,7 @@ pub enum Change {
     AbortHandover {
         /// The shard.
         shard: ShardId,
-        /// The register as the proposer saw it; `pending` names the handover.
+        /// The shard config as the proposer saw it; `pending` names the handover.
         expected: Expected,
     },
     /// Replaces the in-sync set by a smaller or larger one, or by the same one, which voids earlier proposals
@@ -237,7 +237,7 @@ pub enum Change {
     SetInSync {
         /// The shard.
         shard: ShardId,
-        /// The register as the proposer saw it.
+        /// The shard config as the proposer saw it.
         expected: Expected,
         /// The set as the proposer saw it.
         from: BTreeSet<NodeId>,
@@ -276,7 +276,7 @@ pub enum Change {
     SetWriteAck {
         /// The shard.
         shard: ShardId,
-        /// The register as the proposer saw it.
+        /// The shard config as the proposer saw it.
         expected: Expected,
         /// The master's `write-ack`.
         write_ack: WriteAck,
@@ -286,7 +286,7 @@ pub enum Change {
     AcceptLoss {
         /// The shard.
         shard: ShardId,
-        /// The register as the proposer saw it.
+        /// The shard config as the proposer saw it.
         expected: Expected,
         /// The only node that may win.
         node: NodeId,
@@ -295,7 +295,7 @@ pub enum Change {
     SetUncleanFailover {
         /// The shard.
         shard: ShardId,
-        /// The register as the proposer saw it.
+        /// The shard config as the proposer saw it.
         expected: Expected,
         /// Whether a member outside the in-sync set may be promoted when no member of the set can be reached.
         allowed: bool,
@@ -306,7 +306,7 @@ pub enum Change {
     PromoteUnclean {
         /// The shard.
         shard: ShardId,
-        /// The register as the proposer saw it; `pending` names the epoch that becomes the shard's.
+        /// The shard config as the proposer saw it; `pending` names the epoch that becomes the shard's.
         expected: Expected,
         /// The new master.
         master: NodeId,
@@ -411,11 +411,11 @@ pub enum Refusal {
         /// The recorded incarnation.
         recorded: Incarnation,
     },
-    /// The register has changed since the proposer read it.
-    RegisterChanged {
+    /// The shard config has changed since the proposer read it.
+    ShardConfigChanged {
         /// The shard.
         shard: ShardId,
-        /// What the register has now.
+        /// What the shard config has now.
         now: Expected,
     },
     /// An election or handover is under way in the shard.
@@ -523,7 +523,7 @@ impl fmt::Display for Refusal {
             Self::StaleIncarnation { recorded } => {
                 write!(f, "Another start of this node is known (incarnation {recorded}), and this one does not follow it")
             }
-            Self::RegisterChanged { shard, now } => {
+            Self::ShardConfigChanged { shard, now } => {
                 write!(f, "Shard {shard} has moved on to epoch {} under {}", now.epoch, now.master)
             }
             Self::ElectionUnderWay(shard) => {

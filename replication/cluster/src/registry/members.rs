@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use holdfast_ids::{ClusterId, Epoch, NodeId, ShardId, SlotRange};
 
 use super::change::{Change, Expected, NodeRecord, Outcome, Refusal};
-use super::shard_config::ShardRegister;
+use super::shard_config::ShardConfig;
 use super::start_claim::StartClaim;
 use super::{FIRST_RULES, Registry};
 
@@ -32,9 +32,9 @@ impl Registry {
         epoch: Epoch,
         claims: &[SlotRange],
     ) -> Result<Outcome, Refusal> {
-        if let Some((_, register)) = self.shard_of(node.id) {
+        if let Some((_, shard_config)) = self.shard_of(node.id) {
             // The node was admitted before and the answer got lost. Admitting it again changes nothing.
-            return Ok(Outcome::Joined { epoch: register.epoch, dropped: Vec::new() });
+            return Ok(Outcome::Joined { epoch: shard_config.epoch, dropped: Vec::new() });
         }
         if self.shards.contains_key(&node.shard) {
             return Err(Refusal::ShardIdTaken(node.shard));
@@ -62,7 +62,7 @@ impl Registry {
 
     /// Adds a shard whose only member is `of`.
     fn add_shard(&mut self, of: &NodeRecord, epoch: Epoch) {
-        self.shards.insert(of.shard, ShardRegister::new(of.id, epoch));
+        self.shards.insert(of.shard, ShardConfig::new(of.id, epoch));
     }
 
     pub(super) fn forget(&mut self, node: NodeId, by: NodeId) -> Result<Outcome, Refusal> {
@@ -73,7 +73,9 @@ impl Registry {
             return Ok(Outcome::Unchanged);
         }
         self.record(node)?;
-        if !self.is_master(by) && self.shard_of(by).is_some_and(|(_, register)| register.master == node) {
+        if !self.is_master(by)
+            && self.shard_of(by).is_some_and(|(_, shard_config)| shard_config.master == node)
+        {
             return Err(Refusal::ForgetMyMaster);
         }
         if self.serves_slots(node) {
@@ -104,8 +106,8 @@ impl Registry {
         expected: &Expected,
     ) -> Result<Outcome, Refusal> {
         if self.nodes.contains_key(&node) {
-            // If the node had left this shard since, the register would have changed.
-            self.register(shard, expected)?;
+            // If the node had left this shard since, the shard config would have changed.
+            self.shard_config(shard, expected)?;
         }
         self.reset(node)
     }
@@ -130,12 +132,12 @@ impl Registry {
     fn leave_shard(&mut self, node: NodeId) {
         let epoch = self.current_epoch.next();
         let Some(shard) = self.nodes.get(&node).map(|record| record.shard) else { return };
-        let Some(register) = self.shards.get_mut(&shard) else { return };
-        if !register.remove(node, epoch) {
+        let Some(shard_config) = self.shards.get_mut(&shard) else { return };
+        if !shard_config.remove(node, epoch) {
             self.shards.remove(&shard);
             let slots: Vec<_> = self.slots.of_shard(shard).collect();
             self.set_by_hand(&slots, None);
-        } else if register.epoch == epoch {
+        } else if shard_config.epoch == epoch {
             self.current_epoch = epoch;
         }
     }
@@ -173,12 +175,12 @@ impl Registry {
     fn begin_epoch_after_restart(&mut self, node: NodeId) {
         let epoch = self.current_epoch.next();
         let Some(shard) = self.nodes.get(&node).map(|record| record.shard) else { return };
-        let Some(register) = self.shards.get_mut(&shard) else { return };
-        if register.begin_epoch_after_restart(node, epoch) {
+        let Some(shard_config) = self.shards.get_mut(&shard) else { return };
+        if shard_config.begin_epoch_after_restart(node, epoch) {
             self.current_epoch = epoch;
         } else {
             // Proposals that rely on what the node's previous start reported are void.
-            register.begin_generation();
+            shard_config.begin_generation();
         }
     }
 
@@ -203,13 +205,13 @@ impl Registry {
             return Ok(Outcome::Unchanged);
         }
         for shard in [from, to] {
-            if self.shards.get(&shard).is_some_and(|register| register.pending.is_some()) {
+            if self.shards.get(&shard).is_some_and(|shard_config| shard_config.pending.is_some()) {
                 return Err(Refusal::ElectionUnderWay(shard));
             }
         }
         self.leave_shard(node);
-        if let Some(register) = self.shards.get_mut(&to) {
-            register.replicas.insert(node);
+        if let Some(shard_config) = self.shards.get_mut(&to) {
+            shard_config.replicas.insert(node);
         }
         if let Some(record) = self.nodes.get_mut(&node) {
             record.shard = to;

@@ -1,4 +1,4 @@
-//! The metadata state machine: the members, the owners of slots, every shard's register, and the voters.
+//! The metadata state machine: the members, the owners of slots, every shard's shard config, and the voters.
 //! `apply` is deterministic and uses no clock, so that all nodes that applied the same changes hold equal
 //! registries. It alone decides whether a change takes effect; openraft only puts the changes in one order.
 
@@ -36,7 +36,7 @@ use holdfast_ids::{ClusterId, Epoch, NodeId, ShardId};
 
 use change::{Change, Expected, NodeRecord, Outcome, Refusal};
 use durations::ClusterDurations;
-use shard_config::ShardRegister;
+use shard_config::ShardConfig;
 use slot_table::SlotTable;
 use stored_users::StoredUsers;
 
@@ -56,8 +56,8 @@ pub struct Registry {
     pub version: u64,
     /// The members.
     pub nodes: BTreeMap<NodeId, NodeRecord>,
-    /// The shards' registers.
-    pub shards: BTreeMap<ShardId, ShardRegister>,
+    /// The shards' shard configs.
+    pub shards: BTreeMap<ShardId, ShardConfig>,
     /// Which shard owns which slots.
     pub slots: SlotTable,
     /// The metadata group's voters.
@@ -85,11 +85,11 @@ pub struct Registry {
     /// The members of the metadata group that do not vote. All nodes outside the group are fed by its
     /// members. `None`: every node is a member of the group.
     pub standbys: Option<BTreeSet<NodeId>>,
-    /// The users and their rights.
+    /// The users and their permissions.
     pub users: StoredUsers,
 }
 
-/// A shard, and its register as a proposer has seen it.
+/// A shard, and its shard config as a proposer has seen it.
 struct ShardState<'a> {
     shard: ShardId,
     expected: &'a Expected,
@@ -101,21 +101,21 @@ impl Registry {
         self.cluster != ClusterId::default()
     }
 
-    /// The register of the shard `node` belongs to.
-    pub fn shard_of(&self, node: NodeId) -> Option<(ShardId, &ShardRegister)> {
+    /// The shard config of the shard `node` belongs to.
+    pub fn shard_of(&self, node: NodeId) -> Option<(ShardId, &ShardConfig)> {
         let shard = self.nodes.get(&node)?.shard;
         Some((shard, self.shards.get(&shard)?))
     }
 
     /// Whether `node` is its shard's master.
     pub fn is_master(&self, node: NodeId) -> bool {
-        self.shard_of(node).is_some_and(|(_, register)| register.master == node)
+        self.shard_of(node).is_some_and(|(_, shard_config)| shard_config.master == node)
     }
 
     /// Whether `node` is the master of a shard that owns slots.
     pub fn serves_slots(&self, node: NodeId) -> bool {
         self.shard_of(node)
-            .is_some_and(|(shard, register)| register.master == node && self.slots.owns_any(shard))
+            .is_some_and(|(shard, shard_config)| shard_config.master == node && self.slots.owns_any(shard))
     }
 
     /// Whether `node` is to be a member of the metadata group. All other nodes get the registry from members
@@ -179,47 +179,49 @@ impl Registry {
             }
             Change::BeginElection { shard, expected, candidate } => {
                 let epoch = self.current_epoch.next();
-                self.with_election(*shard, expected, |register| register.begin_election(epoch, *candidate))?;
+                self.with_election(*shard, expected, |shard_config| {
+                    shard_config.begin_election(epoch, *candidate)
+                })?;
                 self.current_epoch = epoch;
                 Ok(Outcome::Epoch(epoch))
             }
             Change::BeginHandover { shard, expected, to } => {
                 let epoch = self.current_epoch.next();
-                self.register(*shard, expected)?.begin_handover(*shard, epoch, *to)?;
+                self.shard_config(*shard, expected)?.begin_handover(*shard, epoch, *to)?;
                 self.current_epoch = epoch;
                 Ok(Outcome::Epoch(epoch))
             }
             Change::AbortHandover { shard, expected } => {
-                self.register(*shard, expected)?.abort_handover(*shard)?;
+                self.shard_config(*shard, expected)?.abort_handover(*shard)?;
                 Ok(Outcome::Done)
             }
             Change::Promote { shard, expected, master } => {
-                let register = self.register(*shard, expected)?;
-                register.promote(*shard, *master)?;
-                Ok(Outcome::Epoch(register.epoch))
+                let shard_config = self.shard_config(*shard, expected)?;
+                shard_config.promote(*shard, *master)?;
+                Ok(Outcome::Epoch(shard_config.epoch))
             }
             Change::PromoteUnclean { shard, expected, master } => {
-                let register = self.register(*shard, expected)?;
-                register.promote_unclean(*shard, *master)?;
-                Ok(Outcome::Epoch(register.epoch))
+                let shard_config = self.shard_config(*shard, expected)?;
+                shard_config.promote_unclean(*shard, *master)?;
+                Ok(Outcome::Epoch(shard_config.epoch))
             }
             Change::AcceptLoss { shard, expected, node } => {
                 let epoch = self.current_epoch.next();
-                self.with_election(*shard, expected, |register| register.accept_loss(epoch, *node))?;
+                self.with_election(*shard, expected, |shard_config| shard_config.accept_loss(epoch, *node))?;
                 self.current_epoch = epoch;
                 Ok(Outcome::Epoch(epoch))
             }
             Change::SetWriteAck { shard, expected, write_ack } => {
-                self.register(*shard, expected)?.set_write_ack(*shard, *write_ack)?;
+                self.shard_config(*shard, expected)?.set_write_ack(*shard, *write_ack)?;
                 Ok(Outcome::Done)
             }
             Change::SetUncleanFailover { shard, expected, allowed } => {
-                let register = self.register(*shard, expected)?;
-                let was = core::mem::replace(&mut register.unclean_failover, *allowed);
+                let shard_config = self.shard_config(*shard, expected)?;
+                let was = core::mem::replace(&mut shard_config.unclean_failover, *allowed);
                 Ok(if was == *allowed { Outcome::Unchanged } else { Outcome::Done })
             }
             Change::SetInSync { shard, expected, from, to } => {
-                self.register(*shard, expected)?.set_in_sync(*shard, from, to.clone())?;
+                self.shard_config(*shard, expected)?.set_in_sync(*shard, from, to.clone())?;
                 Ok(Outcome::Done)
             }
             Change::SetVoters { from, to } => self.set_voters(from, to),
@@ -247,10 +249,10 @@ impl Registry {
         Ok(Outcome::Done)
     }
 
-    fn register(&mut self, shard: ShardId, expected: &Expected) -> Result<&mut ShardRegister, Refusal> {
-        let register = self.shards.get_mut(&shard).ok_or(Refusal::UnknownShard(shard))?;
-        register.check_expected(shard, *expected)?;
-        Ok(register)
+    fn shard_config(&mut self, shard: ShardId, expected: &Expected) -> Result<&mut ShardConfig, Refusal> {
+        let shard_config = self.shards.get_mut(&shard).ok_or(Refusal::UnknownShard(shard))?;
+        shard_config.check_expected(shard, *expected)?;
+        Ok(shard_config)
     }
 
     fn record(&self, node: NodeId) -> Result<&NodeRecord, Refusal> {
@@ -262,15 +264,15 @@ impl Registry {
         &mut self,
         shard: ShardId,
         expected: &Expected,
-        begin: impl FnOnce(&mut ShardRegister) -> Result<(), Refusal>,
+        begin: impl FnOnce(&mut ShardConfig) -> Result<(), Refusal>,
     ) -> Result<(), Refusal> {
-        let in_sync = self.register(shard, expected)?.in_sync.clone();
+        let in_sync = self.shard_config(shard, expected)?.in_sync.clone();
         let starts = in_sync.iter().filter_map(|id| Some((*id, self.nodes.get(id)?.incarnation))).collect();
-        let register = self.register(shard, expected)?;
-        let is_first = !register.is_electing();
-        begin(register)?;
+        let shard_config = self.shard_config(shard, expected)?;
+        let is_first = !shard_config.is_electing();
+        begin(shard_config)?;
         if is_first {
-            register.incarnations = starts;
+            shard_config.incarnations = starts;
         }
         Ok(())
     }
@@ -280,12 +282,12 @@ impl Registry {
         if self.nodes.len() > 1 {
             return Err(Refusal::ConfigEpochNotAlone);
         }
-        let register = self.shards.get_mut(&shard).ok_or(Refusal::UnknownShard(shard))?;
-        if register.epoch != Epoch::ZERO {
+        let shard_config = self.shards.get_mut(&shard).ok_or(Refusal::UnknownShard(shard))?;
+        if shard_config.epoch != Epoch::ZERO {
             return Err(Refusal::ConfigEpochSet);
         }
-        register.epoch = epoch;
-        register.begin_generation();
+        shard_config.epoch = epoch;
+        shard_config.begin_generation();
         self.current_epoch = self.current_epoch.max(epoch);
         Ok(Outcome::Epoch(epoch))
     }
@@ -294,15 +296,15 @@ impl Registry {
         let shard = self.record(node)?.shard;
         let highest = self.shards.values().map(|r| r.epoch).max().unwrap_or_default();
         let epoch = self.current_epoch.next();
-        let register = self.shards.get_mut(&shard).ok_or(Refusal::UnknownShard(shard))?;
-        if register.epoch != Epoch::ZERO && register.epoch == highest {
+        let shard_config = self.shards.get_mut(&shard).ok_or(Refusal::UnknownShard(shard))?;
+        if shard_config.epoch != Epoch::ZERO && shard_config.epoch == highest {
             return Ok(Outcome::Unchanged);
         }
-        if register.pending.is_some() {
+        if shard_config.pending.is_some() {
             return Err(Refusal::ElectionUnderWay(shard));
         }
-        register.epoch = epoch;
-        register.begin_generation();
+        shard_config.epoch = epoch;
+        shard_config.begin_generation();
         self.current_epoch = epoch;
         Ok(Outcome::Epoch(epoch))
     }

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 
 use holdfast_ids::{ClusterId, Epoch, NodeId, ShardId, SlotRange};
 
-use super::shard_config::ShardRegister;
+use super::shard_config::ShardConfig;
 use super::voters::desired_standbys;
 use crate::registry::Registry;
 
@@ -91,14 +91,14 @@ pub fn recover(known: &Registry, me: NodeId, kept: &BTreeSet<NodeId>, cluster: C
     registry.forgotten = known.nodes.keys().copied().filter(|node| !kept.contains(node)).collect();
     let mut epoch = Epoch(known.current_epoch.0 + EPOCH_LEAP);
     let mut shards = Vec::new();
-    for (&shard, register) in &known.shards {
-        let left: BTreeSet<NodeId> = register.members().filter(|member| kept.contains(member)).collect();
+    for (&shard, shard_config) in &known.shards {
+        let left: BTreeSet<NodeId> = shard_config.members().filter(|member| kept.contains(member)).collect();
         let slots: Vec<SlotRange> = known.slots.of_shard(shard).collect();
-        let outcome = outcome_of(register, &left, me);
+        let outcome = outcome_of(shard_config, &left, me);
         match master_after(outcome) {
             Some(master) => {
                 epoch = epoch.next();
-                registry.shards.insert(shard, register_after(register, master, &left, epoch));
+                registry.shards.insert(shard, shard_config_after(shard_config, master, &left, epoch));
             }
             None => registry.slots.set(&slots, None),
         }
@@ -119,13 +119,13 @@ fn master_after(outcome: ShardOutcome) -> Option<NodeId> {
     }
 }
 
-fn outcome_of(register: &ShardRegister, left: &BTreeSet<NodeId>, me: NodeId) -> ShardOutcome {
-    let from = register.master;
+fn outcome_of(shard_config: &ShardConfig, left: &BTreeSet<NodeId>, me: NodeId) -> ShardOutcome {
+    let from = shard_config.master;
     if left.contains(&from) {
         return ShardOutcome::Stays { master: from };
     }
     let pick = |of: &BTreeSet<NodeId>| if of.contains(&me) { Some(me) } else { of.first().copied() };
-    let in_sync: BTreeSet<NodeId> = left.intersection(&register.in_sync).copied().collect();
+    let in_sync: BTreeSet<NodeId> = left.intersection(&shard_config.in_sync).copied().collect();
     match (pick(&in_sync), pick(left)) {
         (Some(by), _) => ShardOutcome::TakenOver { from, by },
         (None, Some(by)) => ShardOutcome::TakenOverOutOfSync { from, by },
@@ -133,27 +133,27 @@ fn outcome_of(register: &ShardRegister, left: &BTreeSet<NodeId>, me: NodeId) -> 
     }
 }
 
-/// The shard's new register. An election or handover under way is cancelled: the new epoch is above the one
-/// reserved for it.
-fn register_after(
-    register: &ShardRegister,
+/// The shard's new shard config. An election or handover under way is cancelled: the new epoch is above the
+/// one reserved for it.
+fn shard_config_after(
+    shard_config: &ShardConfig,
     master: NodeId,
     left: &BTreeSet<NodeId>,
     epoch: Epoch,
-) -> ShardRegister {
-    let mut in_sync: BTreeSet<NodeId> = left.intersection(&register.in_sync).copied().collect();
+) -> ShardConfig {
+    let mut in_sync: BTreeSet<NodeId> = left.intersection(&shard_config.in_sync).copied().collect();
     in_sync.insert(master);
-    ShardRegister {
+    ShardConfig {
         epoch,
         master,
         replicas: left.iter().copied().filter(|node| *node != master).collect(),
         incarnations: BTreeMap::new(),
         in_sync,
         pending: None,
-        write_ack: register.write_ack,
-        unclean_failover: register.unclean_failover,
-        unclean_epoch: register.unclean_epoch,
-        generation: register.generation,
+        write_ack: shard_config.write_ack,
+        unclean_failover: shard_config.unclean_failover,
+        unclean_epoch: shard_config.unclean_epoch,
+        generation: shard_config.generation,
         // The lost voters may have decided later moves.
         moved: Vec::new(),
     }
@@ -176,8 +176,8 @@ mod tests {
     /// Masters 1 to 3 with the replicas 4 to 6, all in sync.
     fn known() -> Registry {
         let mut registry = cluster(3, 1);
-        for register in registry.shards.values_mut() {
-            register.in_sync = register.members().collect();
+        for shard_config in registry.shards.values_mut() {
+            shard_config.in_sync = shard_config.members().collect();
         }
         registry
     }
@@ -203,11 +203,12 @@ mod tests {
         let expected = known.shards[&shard_id(1)].expected();
         apply_ok(&mut known, Change::BeginElection { shard: shard_id(1), expected, candidate: None });
         let Recovered { registry, .. } = recover(&known, node_id(1), &kept(&[1, 2, 4, 6]), NEW);
-        let epochs: BTreeSet<Epoch> = registry.shards.values().map(|register| register.epoch).collect();
+        let epochs: BTreeSet<Epoch> =
+            registry.shards.values().map(|shard_config| shard_config.epoch).collect();
         assert_eq!(epochs.len(), 3);
         assert!(epochs.iter().all(|epoch| epoch.0 > known.current_epoch.0 + EPOCH_LEAP));
         assert_eq!(registry.current_epoch, *epochs.last().unwrap());
-        assert!(registry.shards.values().all(|register| register.pending.is_none()));
+        assert!(registry.shards.values().all(|shard_config| shard_config.pending.is_none()));
     }
 
     #[test]

@@ -28,7 +28,7 @@ impl Registry {
     /// # Errors
     /// When it may not.
     pub fn check_own_part(&self, node: NodeId, address: &NodeAddress) -> Result<(), Refusal> {
-        let Some((shard, register)) = self.shard_of(node) else { return Ok(()) };
+        let Some((shard, shard_config)) = self.shard_of(node) else { return Ok(()) };
         let slots_fit = match self.slots.assigned() {
             0 => true,
             count => count == usize::from(SLOT_COUNT) && address.replica_set.is_some(),
@@ -36,7 +36,7 @@ impl Registry {
         if self.nodes.len() > 1 || !slots_fit {
             self.check_same_set(address)?;
         }
-        if address.is_witness() && (self.slots.owns_any(shard) || register.members().count() > 1) {
+        if address.is_witness() && (self.slots.owns_any(shard) || shard_config.members().count() > 1) {
             return Err(Refusal::WitnessWithData);
         }
         Ok(())

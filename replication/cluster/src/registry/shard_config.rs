@@ -1,5 +1,5 @@
-//! A shard's register: epoch, master, replicas, in-sync set, incarnations, and the election or handover under
-//! way. It changes by compare-and-set only; this file has the rules for that and the refusals. It knows
+//! A shard's shard config: epoch, master, replicas, in-sync set, incarnations, and the election or handover
+//! under way. It changes by compare-and-set only; this file has the rules for that and the refusals. It knows
 //! neither addresses nor which slots the shard owns.
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -42,7 +42,7 @@ impl Pending {
 
 /// The metadata group's record of one shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ShardRegister {
+pub struct ShardConfig {
     /// Grows with every change of master, and when a master with replicas starts again; never decreases.
     pub epoch: Epoch,
     /// The node that leads the shard.
@@ -73,8 +73,8 @@ pub struct ShardRegister {
     pub moved: Vec<SlotRange>,
 }
 
-impl ShardRegister {
-    /// The register of a shard whose only member is `master`.
+impl ShardConfig {
+    /// The shard config of a shard whose only member is `master`.
     pub fn new(master: NodeId, epoch: Epoch) -> Self {
         Self {
             epoch,
@@ -91,7 +91,7 @@ impl ShardRegister {
         }
     }
 
-    /// Voids every earlier proposal about this register.
+    /// Voids every earlier proposal about this shard config.
     pub fn begin_generation(&mut self) {
         self.generation += 1;
     }
@@ -137,11 +137,11 @@ impl ShardRegister {
         self.incarnations.get(&node).copied().filter(|_| self.is_electing())
     }
 
-    /// The comparison of every compare-and-set: refuses the change when the register differs from what the
-    /// proposer saw.
+    /// The comparison of every compare-and-set: refuses the change when the shard config differs from what
+    /// the proposer saw.
     pub fn check_expected(&self, shard: ShardId, expected: Expected) -> Result<(), Refusal> {
         let now = self.expected();
-        if now == expected { Ok(()) } else { Err(Refusal::RegisterChanged { shard, now }) }
+        if now == expected { Ok(()) } else { Err(Refusal::ShardConfigChanged { shard, now }) }
     }
 
     /// Begins an election at `epoch`, which fences the present epoch. It replaces a handover or an older
@@ -213,14 +213,14 @@ impl ShardRegister {
                 self.begin_generation();
                 Ok(())
             }
-            _ => Err(Refusal::RegisterChanged { shard, now: self.expected() }),
+            _ => Err(Refusal::ShardConfigChanged { shard, now: self.expected() }),
         }
     }
 
     /// Makes `winner` the master, which ends the election or handover under way. The old master may win an
     /// election when it is back.
     pub fn promote(&mut self, shard: ShardId, winner: NodeId) -> Result<(), Refusal> {
-        let moved = Refusal::RegisterChanged { shard, now: self.expected() };
+        let moved = Refusal::ShardConfigChanged { shard, now: self.expected() };
         let Some(pending) = self.pending else { return Err(moved) };
         let only = match pending {
             Pending::Election { candidate, .. } => candidate,

@@ -23,14 +23,15 @@ impl Registry {
         self.shards
             .get(&shard)
             .into_iter()
-            .flat_map(|register| &register.moved)
+            .flat_map(|shard_config| &shard_config.moved)
             .flat_map(|range| range.slots())
     }
 
     /// Whether the slot has left the shard by a move, so that another shard has got its keys.
     pub fn has_moved_out(&self, shard: ShardId, slot: SlotId) -> bool {
         let has_it = |range: &SlotRange| (range.first..=range.last).contains(&slot);
-        let has_moved = self.shards.get(&shard).is_some_and(|register| register.moved.iter().any(has_it));
+        let has_moved =
+            self.shards.get(&shard).is_some_and(|shard_config| shard_config.moved.iter().any(has_it));
         has_moved && self.slots.owner(slot).is_some_and(|owner| owner != shard)
     }
 
@@ -38,8 +39,8 @@ impl Registry {
     /// from now on.
     pub(super) fn set_by_hand(&mut self, slots: &[SlotRange], owner: Option<ShardId>) {
         self.slots.set(slots, owner);
-        for register in self.shards.values_mut().filter(|register| !register.moved.is_empty()) {
-            register.moved = SlotRange::fold(&each(&register.moved) - &each(slots));
+        for shard_config in self.shards.values_mut().filter(|shard_config| !shard_config.moved.is_empty()) {
+            shard_config.moved = SlotRange::fold(&each(&shard_config.moved) - &each(slots));
         }
     }
 
@@ -73,7 +74,7 @@ impl Registry {
     ) -> Result<Outcome, Refusal> {
         let (from, to) = (source.shard, target.shard);
         for ShardState { shard, expected } in [source, target] {
-            if self.register(shard, expected)?.pending.is_some() {
+            if self.shard_config(shard, expected)?.pending.is_some() {
                 return Err(Refusal::ElectionUnderWay(shard));
             }
         }
@@ -83,8 +84,8 @@ impl Registry {
         }
         self.slots.set(slots, Some(to));
         for shard in [from, to].into_iter().filter(|_| from != to) {
-            if let Some(register) = self.shards.get_mut(&shard) {
-                register.moved = SlotRange::fold(&each(&register.moved) | &each(slots));
+            if let Some(shard_config) = self.shards.get_mut(&shard) {
+                shard_config.moved = SlotRange::fold(&each(&shard_config.moved) | &each(slots));
             }
         }
         Ok(if from == to || slots.is_empty() { Outcome::Unchanged } else { Outcome::Done })

@@ -64,10 +64,10 @@ fn redis_cli_create_ends_in_three_masters_with_distinct_epochs_and_three_replica
     let mut first = lone_nodes.remove(0);
     for (i, joining) in lone_nodes.iter().enumerate() {
         let n = i as u8 + 2;
-        let (shard, register) = joining.shard_of(node_id(n)).unwrap();
+        let (shard, shard_config) = joining.shard_of(node_id(n)).unwrap();
         let claims = joining.slots.of_shard(shard).collect();
         let joined =
-            apply_ok(&mut first, Change::AddNode { node: record(n, "a"), epoch: register.epoch, claims });
+            apply_ok(&mut first, Change::AddNode { node: record(n, "a"), epoch: shard_config.epoch, claims });
         assert_eq!(joined, Outcome::Joined { epoch: Epoch(u64::from(n)), dropped: Vec::new() });
     }
     for n in 4..=6 {
@@ -80,9 +80,9 @@ fn redis_cli_create_ends_in_three_masters_with_distinct_epochs_and_three_replica
     assert_eq!(first.slots.assigned(), 16384);
     assert_eq!(first.shards.len(), 3);
     for n in 1..=3 {
-        let register = &first.shards[&shard_id(n)];
-        assert_eq!(register.epoch, Epoch(u64::from(n)));
-        assert_eq!(register.replicas, BTreeSet::from([node_id(n + 3)]));
+        let shard_config = &first.shards[&shard_id(n)];
+        assert_eq!(shard_config.epoch, Epoch(u64::from(n)));
+        assert_eq!(shard_config.replicas, BTreeSet::from([node_id(n + 3)]));
     }
     assert_eq!(first.current_epoch, Epoch(6));
 }
@@ -172,9 +172,9 @@ fn a_master_that_leaves_is_replaced_by_its_replica_at_a_new_epoch() {
     let mut r = cluster(3, 1);
     let before = r.shards[&shard_id(1)].epoch;
     apply_ok(&mut r, Change::ResetNode { node: node_id(1) });
-    let register = &r.shards[&shard_id(1)];
-    assert_eq!(register.master, node_id(4));
-    assert!(register.epoch > before);
+    let shard_config = &r.shards[&shard_id(1)];
+    assert_eq!(shard_config.master, node_id(4));
+    assert!(shard_config.epoch > before);
     assert!(r.slots.owns_any(shard_id(1)));
     apply_ok(&mut r, Change::ResetNode { node: node_id(4) });
     assert!(!r.shards.contains_key(&shard_id(1)));
@@ -184,12 +184,12 @@ fn a_master_that_leaves_is_replaced_by_its_replica_at_a_new_epoch() {
 
 /// The change with which `node` leaves now.
 fn leave(r: &Registry, node: NodeId) -> Change {
-    let (shard, register) = r.shard_of(node).unwrap();
-    Change::LeaveCluster { node, shard, expected: register.expected() }
+    let (shard, shard_config) = r.shard_of(node).unwrap();
+    Change::LeaveCluster { node, shard, expected: shard_config.expected() }
 }
 
 #[test]
-fn a_node_leaves_only_while_the_register_of_its_shard_is_as_it_was() {
+fn a_node_leaves_only_while_the_shard_config_of_its_shard_is_as_it_was() {
     let before = cluster(3, 1);
     let (master, replica) = (node_id(1), node_id(4));
     for node in [master, replica] {
@@ -216,7 +216,7 @@ fn a_node_leaves_only_while_the_register_of_its_shard_is_as_it_was() {
         apply_ok(&mut r, change);
         assert!(refusal(&mut r, leave(&before, master)).contains("moved on"));
     }
-    // The node has left, and is back in a shard of its own whose register looks like that of the old one.
+    // The node has left, and is back in a shard of its own whose shard config looks like that of the old one.
     let mut r = lone(9, "a");
     apply_ok(&mut r, Change::AddNode { node: record(1, "a"), epoch: Epoch::ZERO, claims: Vec::new() });
     let late = leave(&r, master);
@@ -258,10 +258,10 @@ fn an_election_has_one_winner_at_a_new_highest_epoch() {
         "a stranger to the shard never leads it"
     );
     apply_ok(&mut r, Change::Promote { shard, expected, master: node_id(4) });
-    let register = &r.shards[&shard];
-    assert_eq!((register.master, register.epoch), (node_id(4), highest.next()));
-    assert_eq!(register.replicas, BTreeSet::from([node_id(1)]), "the old master is a replica");
-    assert!(!register.in_sync.contains(&node_id(1)));
+    let shard_config = &r.shards[&shard];
+    assert_eq!((shard_config.master, shard_config.epoch), (node_id(4), highest.next()));
+    assert_eq!(shard_config.replicas, BTreeSet::from([node_id(1)]), "the old master is a replica");
+    assert!(!shard_config.in_sync.contains(&node_id(1)));
     assert!(refusal(&mut r, Change::Promote { shard, expected, master: node_id(1) }).contains("moved on"));
     check_invariants(&r);
 }
@@ -310,9 +310,9 @@ fn an_unclean_promotion_is_refused_where_the_shard_does_not_allow_it_and_leaves_
     apply_ok(&mut r, Change::BeginElection { shard, expected, candidate: None });
     let change = promote(&r);
     apply_ok(&mut r, change);
-    let register = &r.shards[&shard];
-    assert_eq!((register.master, register.unclean_epoch), (node_id(3), register.epoch));
-    assert_eq!(register.in_sync, BTreeSet::from([node_id(3)]), "node 2 is out of sync now");
+    let shard_config = &r.shards[&shard];
+    assert_eq!((shard_config.master, shard_config.unclean_epoch), (node_id(3), shard_config.epoch));
+    assert_eq!(shard_config.in_sync, BTreeSet::from([node_id(3)]), "node 2 is out of sync now");
     check_invariants(&r);
 }
 
@@ -330,9 +330,9 @@ fn a_handover_and_its_abort_cannot_both_win() {
         let (first, second) = if abort_first { (abort, promote) } else { (promote, abort) };
         apply_ok(&mut r, first);
         refusal(&mut r, second);
-        let register = &r.shards[&shard];
-        assert_eq!(register.master, if abort_first { node_id(1) } else { node_id(4) });
-        assert!(register.in_sync.contains(&node_id(1)), "the old master stays in sync");
+        let shard_config = &r.shards[&shard];
+        assert_eq!(shard_config.master, if abort_first { node_id(1) } else { node_id(4) });
+        assert!(shard_config.in_sync.contains(&node_id(1)), "the old master stays in sync");
         check_invariants(&r);
     }
 }
@@ -539,7 +539,7 @@ pub(crate) fn random_changes(seed: u64, count: u32, mut show: impl FnMut(u32, &R
                 Change::SetStandbys { from: registry.standbys.clone(), to }
             }
             17 => {
-                let own = registry.shard_of(node).map(|(own, register)| (own, register.expected()));
+                let own = registry.shard_of(node).map(|(own, shard_config)| (own, shard_config.expected()));
                 let (shard, expected) = own.unwrap_or((shard, expected));
                 Change::LeaveCluster { node, shard, expected }
             }

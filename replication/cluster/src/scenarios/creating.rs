@@ -17,7 +17,7 @@ fn redis_cli_create_forms_one_cluster() {
         }
         w.run(50);
         for n in 2..=6 {
-            w.command(n, asked(Ask::Meet(target(1))));
+            w.command(n, asked(AdminRequest::Meet(target(1))));
         }
         let took = w.run_until(3000, |w| (1..=6).all(|n| w.view(n).nodes.len() == 6));
         assert!(took.is_some_and(|ms| ms < 1500), "{took:?}");
@@ -28,7 +28,7 @@ fn redis_cli_create_forms_one_cluster() {
         assert!(w.run_until(5000, World::all_ok).is_some());
         let epochs: BTreeSet<u64> = w.registry(1).shards.values().map(|s| s.epoch.0).collect();
         assert_eq!(epochs, BTreeSet::from([1, 2, 3]));
-        assert_eq!(w.view(5).figures.slots_ok, 16384);
+        assert_eq!(w.view(5).stats.slots_ok, 16384);
         // More nodes become voters now. No node stops serving meanwhile.
         let mut five_ms = None;
         for _ in 0..5000 + TIMEOUT_MS {
@@ -51,7 +51,7 @@ fn one_node_may_meet_all_others() {
         let mut w = World::lone(6, seed, |_| "a");
         w.run(500);
         for n in 2..=6 {
-            w.command(1, asked(Ask::Meet(target(n))));
+            w.command(1, asked(AdminRequest::Meet(target(n))));
         }
         let one_cluster = |w: &World| (1..=6).all(|n| w.view(n).nodes.len() == 6);
         assert!(w.run_until(10_000, one_cluster).is_some(), "seed {seed}");
@@ -65,8 +65,8 @@ fn two_lone_nodes_that_meet_each_other_end_in_one_cluster() {
     for seed in 0..20 {
         let mut w = World::lone(2, seed, |_| "a");
         w.run(400 + seed);
-        w.command(1, asked(Ask::Meet(target(2))));
-        w.command(2, asked(Ask::Meet(target(1))));
+        w.command(1, asked(AdminRequest::Meet(target(2))));
+        w.command(2, asked(AdminRequest::Meet(target(1))));
         assert!(w.run_until(5000, |w| (1..=2).all(|n| w.view(n).nodes.len() == 2)).is_some());
         assert_eq!(w.registry(1).cluster, w.registry(2).cluster);
     }
@@ -76,10 +76,10 @@ fn two_lone_nodes_that_meet_each_other_end_in_one_cluster() {
 fn two_clusters_with_more_than_one_node_or_data_are_not_merged() {
     let mut w = World::lone(4, 1, |_| "a");
     w.run(500);
-    w.command(2, asked(Ask::Meet(target(1))));
-    w.command(4, asked(Ask::Meet(target(3))));
+    w.command(2, asked(AdminRequest::Meet(target(1))));
+    w.command(4, asked(AdminRequest::Meet(target(3))));
     w.run(2000);
-    w.command(1, asked(Ask::Meet(target(3))));
+    w.command(1, asked(AdminRequest::Meet(target(3))));
     w.run(2000);
     let refused = |e: &Event| matches!(e, Event::MeetFailed { refusal: Some(Refusal::MergeRefused), .. });
     assert!(w.first(refused).is_some());
@@ -90,13 +90,13 @@ fn two_clusters_with_more_than_one_node_or_data_are_not_merged() {
     for n in 1..=2 {
         w.command(n, Input::HoldsKeys(true));
     }
-    w.command(1, asked(Ask::Meet(target(2))));
-    w.command(3, asked(Ask::Meet(target(2))));
+    w.command(1, asked(AdminRequest::Meet(target(2))));
+    w.command(3, asked(AdminRequest::Meet(target(2))));
     w.run(2000);
     assert_ne!(w.registry(1).cluster, w.registry(2).cluster, "both hold keys");
     assert_eq!(w.registry(3).cluster, w.registry(2).cluster, "the empty one joins");
     w.command(1, Input::HoldsKeys(false));
-    w.command(2, asked(Ask::Meet(target(1))));
+    w.command(2, asked(AdminRequest::Meet(target(1))));
     w.run(2000);
     assert_eq!(w.registry(1).cluster, w.registry(2).cluster, "the larger cluster asks the lone node to join");
 }
@@ -106,7 +106,7 @@ fn a_meeting_with_a_silent_node_is_given_up() {
     let mut w = World::lone(2, 1, |_| "a");
     w.run(500);
     w.kill(2);
-    w.command(1, asked(Ask::Meet(target(2))));
+    w.command(1, asked(AdminRequest::Meet(target(2))));
     w.run(51_000);
     assert!(w.first(|e| matches!(e, Event::MeetFailed { refusal: None, .. })).is_some());
 }
@@ -116,8 +116,8 @@ fn a_meeting_with_a_closed_port_fails_at_once_and_the_next_one_begins() {
     let mut w = World::lone(3, 1, |_| "a");
     w.run(500);
     w.kill(2);
-    w.command(1, asked(Ask::Meet(target(2))));
-    w.command(1, asked(Ask::Meet(target(3))));
+    w.command(1, asked(AdminRequest::Meet(target(2))));
+    w.command(1, asked(AdminRequest::Meet(target(3))));
     w.run(600);
     assert!(w.core(1).is_meeting(&target(2)), "its machine may be starting");
     w.kill_process(2);

@@ -18,28 +18,28 @@ fn all_in_sync() -> World {
 }
 
 /// Asks node `n`, and lets time pass until it answers.
-fn answer(w: &mut World, n: u8, ask: Ask) -> Result<(), AskError> {
+fn answer(w: &mut World, n: u8, request: AdminRequest) -> Result<(), AdminError> {
     w.answers.clear();
-    w.command(n, asked(ask));
+    w.command(n, asked(request));
     w.run_until(4 * TIMEOUT_MS, |w| !w.answers.is_empty()).expect("an answer");
     w.answers.remove(0)
 }
 
-fn forget(node: u8, by: u8) -> Ask {
-    Ask::Change(Change::ForgetNode { node: node_id(node), by: node_id(by) })
+fn forget(node: u8, by: u8) -> AdminRequest {
+    AdminRequest::Change(Change::ForgetNode { node: node_id(node), by: node_id(by) })
 }
 
-const RESET: Ask = Ask::Reset { hard: false };
+const RESET: AdminRequest = AdminRequest::Reset { hard: false };
 
 fn slots_were_opened(w: &World) -> bool {
-    w.has_ordered(|order| *order == Order::OpenSlots)
+    w.has_action(|action| *action == Action::OpenSlots)
 }
 
 #[test]
 fn a_replica_is_forgotten_or_reset_while_its_master_answers_and_then_is_a_cluster_of_its_own() {
-    for (n, ask) in [(2, forget(4, 2)), (4, RESET)] {
+    for (n, request) in [(2, forget(4, 2)), (4, RESET)] {
         let mut w = all_in_sync();
-        assert_eq!(answer(&mut w, n, ask), Ok(()));
+        assert_eq!(answer(&mut w, n, request), Ok(()));
         w.run(1000);
         assert_eq!((w.view(1).nodes.len(), w.view(4).nodes.len()), (5, 1));
     }
@@ -48,15 +48,15 @@ fn a_replica_is_forgotten_or_reset_while_its_master_answers_and_then_is_a_cluste
 #[test]
 fn the_last_living_copy_does_not_leave_even_before_anybody_suspects_its_master() {
     let replicate =
-        Ask::Change(Change::Replicate { node: node_id(4), master: node_id(2), node_is_empty: true });
-    let last_copy = AskError::LastCopy(node_id(4));
-    for (n, ask, why) in
-        [(2, forget(4, 2), &last_copy), (4, RESET, &last_copy), (4, replicate, &AskError::StillInSync)]
+        AdminRequest::Change(Change::Replicate { node: node_id(4), master: node_id(2), node_is_empty: true });
+    let last_copy = AdminError::LastCopy(node_id(4));
+    for (n, request, why) in
+        [(2, forget(4, 2), &last_copy), (4, RESET, &last_copy), (4, replicate, &AdminError::StillInSync)]
     {
         let mut w = all_in_sync();
         w.kill(1);
-        assert_eq!(answer(&mut w, n, ask.clone()).as_ref(), Err(why));
-        assert_eq!(slots_were_opened(&w), ask == RESET);
+        assert_eq!(answer(&mut w, n, request.clone()).as_ref(), Err(why));
+        assert_eq!(slots_were_opened(&w), request == RESET);
         assert!(w.run_until(3 * TIMEOUT_MS, |w| w.serving(slot_of_master_1()) == [4]).is_some());
     }
 }
@@ -64,17 +64,18 @@ fn the_last_living_copy_does_not_leave_even_before_anybody_suspects_its_master()
 #[test]
 fn a_replica_out_of_sync_joins_no_other_shard_while_its_master_does_not_answer() {
     let mut w = three_and_three(1);
-    let replicate =
-        |n| Ask::Change(Change::Replicate { node: node_id(n), master: node_id(3), node_is_empty: true });
+    let replicate = |n| {
+        AdminRequest::Change(Change::Replicate { node: node_id(n), master: node_id(3), node_is_empty: true })
+    };
     assert_eq!(answer(&mut w, 5, replicate(5)), Ok(()));
     w.kill(1);
-    assert_eq!(answer(&mut w, 4, replicate(4)), Err(AskError::MasterDoesNotAnswer));
+    assert_eq!(answer(&mut w, 4, replicate(4)), Err(AdminError::MasterDoesNotAnswer));
 }
 
 #[test]
 fn the_old_master_can_be_forgotten_right_after_a_handover() {
     let mut w = all_in_sync();
-    w.command(4, asked(Ask::Failover(Failover::Graceful)));
+    w.command(4, asked(AdminRequest::Failover(Failover::Graceful)));
     w.run_until(TIMEOUT_MS, |w| w.view(2).registry.is_master(node_id(4))).expect("a handover");
     assert_eq!(answer(&mut w, 2, forget(1, 2)), Ok(()));
 }
@@ -99,8 +100,8 @@ fn a_master_with_keys_and_a_node_whose_slots_move_are_not_reset() {
     let mut w = all_in_sync();
     w.nodes.get_mut(&node_id(1)).unwrap().contents.hold_keys = true;
     w.nodes.get_mut(&node_id(5)).unwrap().contents.are_moving = true;
-    assert_eq!(answer(&mut w, 1, RESET), Err(AskError::ResetWithKeys));
-    assert_eq!(answer(&mut w, 5, RESET), Err(AskError::ResetWhileSlotsMove));
+    assert_eq!(answer(&mut w, 1, RESET), Err(AdminError::ResetWithKeys));
+    assert_eq!(answer(&mut w, 5, RESET), Err(AdminError::ResetWhileSlotsMove));
     assert!(slots_were_opened(&w) && w.registry(1).nodes.len() == 6 && w.write(1));
 }
 
@@ -111,9 +112,9 @@ fn reset_with_unknown_outcome() -> (World, Change) {
     w.command(1, asked(RESET));
     w.run(500);
     let change = crate::membership::departure::removal(w.registry(1), node_id(1));
-    assert!(
-        w.has_ordered(|order| matches!(order, Order::Do(_, Work::Propose(proposed)) if *proposed == change))
-    );
+    assert!(w.has_action(
+        |action| matches!(action, Action::Do(_, Work::Propose(proposed)) if *proposed == change)
+    ));
     (w, change)
 }
 
@@ -124,11 +125,11 @@ fn slots_stay_closed_until_no_proposal_can_remove_the_node_any_more() {
     w.run(3 * TIMEOUT_MS);
     assert!(w.answers.is_empty() && !slots_were_opened(&w), "the next leader may have the change in its log");
     assert!(w.serving(slot_of_master_1()).is_empty(), "its successor would not wait for its lease");
-    assert_eq!(answer(&mut w, 1, Ask::Reset { hard: true }), Err(AskError::ResetUnderWay));
+    assert_eq!(answer(&mut w, 1, AdminRequest::Reset { hard: true }), Err(AdminError::ResetUnderWay));
     w.propose(1, voiding_change(w.registry(1), shard_id(1)).unwrap());
     assert!(matches!(w.propose(1, first), Outcome::Refused(_)));
     w.run(500);
-    assert_eq!(w.answers, [Err(AskError::NotMade(ProposalError::NoLeader))]);
+    assert_eq!(w.answers, [Err(AdminError::NotMade(ProposalError::NoLeader))]);
     assert!(slots_were_opened(&w) && w.write(1));
 }
 
@@ -144,7 +145,7 @@ fn a_node_has_left_when_a_later_leader_commits_the_change() {
 fn the_only_voter_leaves_only_when_the_other_node_votes() {
     let mut w = World::with(cluster(2, 0), 1);
     assert_eq!(w.registry(2).voters, BTreeSet::from([node_id(1)]));
-    let needed = AskError::VoteNeeded { of: node_id(1), silent: Vec::new() };
+    let needed = AdminError::VoteNeeded { of: node_id(1), silent: Vec::new() };
     assert_eq!(answer(&mut w, 1, RESET), Err(needed), "there is no connection to the other one");
     w.link_all();
     assert_eq!(answer(&mut w, 1, RESET), Ok(()));
@@ -187,7 +188,7 @@ fn a_replica_without_data_of_its_shard_has_left_when_a_later_leader_commits_the_
 #[test]
 fn a_node_that_stops_is_answered_when_another_one_has_its_vote() {
     let mut w = three_machines(1);
-    assert_eq!(answer(&mut w, 2, Ask::PassVoteOn), Ok(()));
+    assert_eq!(answer(&mut w, 2, AdminRequest::PassVoteOn), Ok(()));
     assert!(!w.registry(1).voters.contains(&node_id(2)) && w.has_group_followed(1));
     w.command(2, Input::CanVote(true));
     w.run(3000);
@@ -197,9 +198,9 @@ fn a_node_that_stops_is_answered_when_another_one_has_its_vote() {
 #[test]
 fn a_master_without_a_steady_lease_drops_no_replica() {
     let mut w = all_in_sync();
-    let register = w.registry(1).shards[&shard_id(1)].clone();
+    let shard_config = w.registry(1).shards[&shard_id(1)].clone();
     let why_dropped = [(node_id(4), in_sync::OutOfSyncReason::Silent)].into();
-    let (from, to, generation) = (register.in_sync, [node_id(1)].into(), register.generation);
+    let (from, to, generation) = (shard_config.in_sync, [node_id(1)].into(), shard_config.generation);
     let plan = Input::InSyncPlan(in_sync::keeper::InSyncChange {
         write_ack: None,
         from,

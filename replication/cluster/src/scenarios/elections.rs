@@ -209,7 +209,7 @@ fn a_master_whose_messages_get_lost_stops_serving() {
 fn nodes_can_meet_by_another_name_of_their_address() {
     let mut w = World::lone(3, 1, |_| "a");
     w.run(500);
-    let by_name = |n| asked(Ask::Meet(Target { ip: "localhost".to_string(), ..target(n) }));
+    let by_name = |n| asked(AdminRequest::Meet(Target { ip: "localhost".to_string(), ..target(n) }));
     w.command(2, by_name(1));
     w.run(1000);
     w.command(1, by_name(3));
@@ -339,8 +339,12 @@ fn an_election_that_has_no_winner_yet_ends_when_one_appears() {
     assert!(w.registry(2).shards[&shard_id(1)].pending.is_some());
     w.start(1);
     w.run(300);
-    let register = &w.registry(2).shards[&shard_id(1)];
-    assert_eq!((register.master, register.pending), (node_id(1), None), "the old master, at a new epoch");
+    let shard_config = &w.registry(2).shards[&shard_id(1)];
+    assert_eq!(
+        (shard_config.master, shard_config.pending),
+        (node_id(1), None),
+        "the old master, at a new epoch"
+    );
     assert!(w.run_until(200, World::all_ok).is_some(), "the new master counts as healthy");
     assert!(w.write(1));
 }
@@ -398,7 +402,7 @@ fn a_master_that_does_not_know_of_its_election_loses_its_lease_and_is_replaced()
     let mut w = three_and_three(3);
     assert_ne!(w.leader(2), 2);
     w.without_registries.insert(node_id(2));
-    w.command(5, asked(Ask::Failover(Failover::Force)));
+    w.command(5, asked(AdminRequest::Failover(Failover::Force)));
     let took = w.run_until(TIMEOUT_MS * 3 / 2, |w| w.serving(slots(6000, 6000)) == [5]).expect("a successor");
     assert!(took > 700, "{took} ms: the old master had a lease");
     w.run(2 * TIMEOUT_MS);

@@ -106,9 +106,9 @@ fn with_unclean_failover_a_replica_that_is_out_of_sync_takes_over() {
     let winner = w.master_of(1, 2);
     assert_ne!(winner, 1);
     assert_eq!(w.serving(slot_of_master_1()), [winner]);
-    let register = w.registry(2).shards[&shard_id(1)].clone();
-    assert_eq!(register.in_sync, BTreeSet::from([node_id(winner)]));
-    assert_eq!(register.unclean_epoch, register.epoch);
+    let shard_config = w.registry(2).shards[&shard_id(1)].clone();
+    assert_eq!(shard_config.in_sync, BTreeSet::from([node_id(winner)]));
+    assert_eq!(shard_config.unclean_epoch, shard_config.epoch);
     let is_reported = |event: &Event| match event {
         Event::UncleanPromotion { master, in_sync, .. } => {
             *master == node_id(winner) && in_sync.iter().map(|(node, _)| *node).eq([node_id(1)])
@@ -153,11 +153,11 @@ fn when_the_only_member_in_sync_is_lost_an_operator_lets_another_one_lead() {
     let mut w = kill_only_in_sync_member(false);
     let accept_loss = |w: &mut World, n| {
         w.answers.clear();
-        w.command(n, asked(Ask::Failover(Failover::AcceptLoss { only_asks: false })));
+        w.command(n, asked(AdminRequest::Failover(Failover::AcceptLoss { only_asks: false })));
         w.answers.remove(0)
     };
     assert!(
-        matches!(accept_loss(&mut w, 2), Err(AskError::Refused(Refusal::NothingToAccept))),
+        matches!(accept_loss(&mut w, 2), Err(AdminError::Refused(Refusal::NothingToAccept))),
         "it leads another shard"
     );
     let replica = node_number(*w.registry(2).shards[&shard_id(1)].replicas.first().unwrap());
@@ -176,9 +176,9 @@ fn no_loss_is_accepted_while_a_member_in_sync_may_be_alive() {
     w.kill(1);
     w.run(100);
     w.answers.clear();
-    w.command(7, asked(Ask::Failover(Failover::AcceptLoss { only_asks: false })));
+    w.command(7, asked(AdminRequest::Failover(Failover::AcceptLoss { only_asks: false })));
     assert!(
-        matches!(&w.answers[0], Err(AskError::Refused(Refusal::LossNotNeeded { members })) if members.len() == 2)
+        matches!(&w.answers[0], Err(AdminError::Refused(Refusal::LossNotNeeded { members })) if members.len() == 2)
     );
     w.run(3 * TIMEOUT_MS);
     assert_eq!(w.master_of(1, 2), 4);

@@ -47,8 +47,8 @@ fn after_random_faults_the_cluster_recovers() {
                 4 => w.freeze(a, false),
                 5 => w.cut_one_way(a, b, a != b),
                 6 => w.partition(&[a], &[b], false),
-                7 => w.command(a, asked(Ask::Failover(Failover::Graceful))),
-                _ => w.command(a, asked(Ask::Failover(Failover::Force))),
+                7 => w.command(a, asked(AdminRequest::Failover(Failover::Graceful))),
+                _ => w.command(a, asked(AdminRequest::Failover(Failover::Force))),
             }
             for n in 1..=6 {
                 w.write(n);

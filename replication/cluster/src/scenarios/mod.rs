@@ -1,5 +1,5 @@
-//! Scenes: whole clusters of cores in a simulated world (`world/mod.rs`). Each scene shows one thing that
-//! must hold.
+//! Scenarios: whole clusters of cores in a simulated world (`world/mod.rs`). Each scenario shows one thing
+//! that must hold.
 
 use std::collections::BTreeSet;
 use std::string::ToString;

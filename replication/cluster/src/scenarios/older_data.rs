@@ -96,7 +96,7 @@ fn an_older_directory_of_a_master_without_replicas_leads_only_when_an_operator_a
             w.run(1);
             assert!(!w.write(master), "master {master} lacks acknowledged writes: {:?}", w.events);
         }
-        w.command(master, asked(Ask::Failover(Failover::AcceptLoss { only_asks: false })));
+        w.command(master, asked(AdminRequest::Failover(Failover::AcceptLoss { only_asks: false })));
         let leads = w.run_until(TIMEOUT_MS, |w| w.serving(slot) == [master]);
         assert!(leads.is_some(), "{:?} {:?}", w.answers, w.events);
         w.run(2 * TIMEOUT_MS);

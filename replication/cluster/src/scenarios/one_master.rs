@@ -53,7 +53,7 @@ fn count_successions_under_faults(changing: Changing) -> u64 {
                 2 => w.freeze(master, true),
                 3 => {
                     let replica = if master == 1 { 4 } else { 1 };
-                    w.command(replica, asked(Ask::Failover(Failover::Force)));
+                    w.command(replica, asked(AdminRequest::Failover(Failover::Force)));
                     if rng.below(2) == 0 {
                         w.without_registries.insert(node_id(master));
                     }

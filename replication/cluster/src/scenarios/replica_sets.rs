@@ -154,7 +154,7 @@ fn a_meeting_of_nodes_with_different_replica_sets_fails_at_once_and_names_both()
             w.command(n, Input::OwnRecord(own));
         }
         w.run(500);
-        w.command(1, asked(Ask::Meet(target(2))));
+        w.command(1, asked(AdminRequest::Meet(target(2))));
         w.run(200);
         let named = |name: &'static str| Some(name).filter(|name| !name.is_empty());
         let refusal = Some(other_set(named(asks), named(is_asked)));
@@ -182,7 +182,7 @@ fn with_the_vote_of_a_witness_the_replica_takes_over_and_nothing_is_balanced_tow
         }
         w.run(30_000);
         assert_eq!(w.registry(1).voters.len(), 3);
-        assert!(!w.has_ordered(|order| matches!(order, Order::MoveSlots { .. })));
+        assert!(!w.has_action(|action| matches!(action, Action::MoveSlots { .. })));
         let moves = |e: &Event| matches!(e, Event::MigrateReplica { .. } | Event::RebalanceHandover { .. });
         assert_eq!(w.first(moves), None);
         w.kill(1);

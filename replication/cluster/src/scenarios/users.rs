@@ -11,7 +11,7 @@ fn begin_change(w: &mut World, n: u8) -> Option<u64> {
     let change = users.change_to(&UserRules::from([("app".to_string(), version.to_string())]));
     assert_eq!(w.try_propose(n, Change::SetUsers(change))?, Outcome::Done);
     w.answers.clear();
-    w.command(n, asked(Ask::AwaitUsers { version }));
+    w.command(n, asked(AdminRequest::AwaitUsers { version }));
     Some(version)
 }
 
@@ -84,7 +84,7 @@ fn a_node_that_is_cut_off_after_its_own_change_answers_with_an_error() {
     begin_change(&mut w, 6);
     w.partition(&[6], &[1, 2, 3, 4, 5], true);
     w.run(4 * TIMEOUT_MS);
-    assert_eq!(w.answers, [Err(AskError::UsersNotConfirmed)]);
+    assert_eq!(w.answers, [Err(AdminError::UsersNotConfirmed)]);
 }
 
 #[test]

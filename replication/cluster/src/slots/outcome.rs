@@ -19,8 +19,8 @@ pub enum MoveOutcome {
 }
 
 /// The outcome of moving `slots` to the shard `to`, for the master of either shard. `own` is the master's own
-/// shard and the state of that shard's register when the master agreed to the move. A register never returns
-/// to an earlier state. So once it has changed, a proposal that names the earlier state is void.
+/// shard and the state of that shard's shard config when the master agreed to the move. A shard config never
+/// returns to an earlier state. So once it has changed, a proposal that names the earlier state is void.
 pub fn move_outcome(
     registry: &Registry,
     slots: &[SlotRange],
@@ -32,7 +32,7 @@ pub fn move_outcome(
     }
     let (shard, expected) = own;
     match registry.shards.get(shard) {
-        Some(register) if register.expected() == *expected => MoveOutcome::Open,
+        Some(shard_config) if shard_config.expected() == *expected => MoveOutcome::Open,
         _ => MoveOutcome::Void,
     }
 }
@@ -40,9 +40,9 @@ pub fn move_outcome(
 /// A change that voids every earlier proposal about the shard and changes nothing else. `None` during an
 /// election or handover, which voids them as well.
 pub fn voiding_change(registry: &Registry, shard: ShardId) -> Option<Change> {
-    let register = registry.shards.get(&shard).filter(|register| register.pending.is_none())?;
-    let in_sync = register.in_sync.clone();
-    Some(Change::SetInSync { shard, expected: register.expected(), from: in_sync.clone(), to: in_sync })
+    let shard_config = registry.shards.get(&shard).filter(|shard_config| shard_config.pending.is_none())?;
+    let in_sync = shard_config.in_sync.clone();
+    Some(Change::SetInSync { shard, expected: shard_config.expected(), from: in_sync.clone(), to: in_sync })
 }
 
 #[cfg(test)]
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_move_while_both_registers_are_unchanged() {
+    fn slots_move_while_both_shard_configs_are_unchanged() {
         let before = cluster(3, 1);
         let mut registry = before.clone();
         assert_eq!(outcomes(&registry, &before), [MoveOutcome::Open; 2]);
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn every_change_of_a_register_voids_the_move() {
+    fn every_change_of_a_shard_config_voids_the_move() {
         let before = cluster(3, 1);
         let change = proposal(&before);
         for shard in [1, 2] {

@@ -24,10 +24,10 @@ pub fn plan(masters: &[(&[u16], f64)]) -> Vec<Move> {
         masters.iter().map(|(_, weight)| (total as f64 * weight / weights) as usize).collect();
     // Slots that are left over by rounding go to masters with more than their share, so that these slots need
     // not move.
-    let mut order: Vec<usize> = (0..masters.len()).filter(|&index| masters[index].1 > 0.0).collect();
-    order.sort_by_key(|&index| Reverse(masters[index].0.len().saturating_sub(shares[index])));
+    let mut action: Vec<usize> = (0..masters.len()).filter(|&index| masters[index].1 > 0.0).collect();
+    action.sort_by_key(|&index| Reverse(masters[index].0.len().saturating_sub(shares[index])));
     let left = total - shares.iter().sum::<usize>();
-    order.iter().cycle().take(left).for_each(|&index| shares[index] += 1);
+    action.iter().cycle().take(left).for_each(|&index| shares[index] += 1);
     let mut moves: Vec<Move> = Vec::new();
     let mut missing_slots: Vec<(usize, usize)> = (0..masters.len())
         .map(|index| (index, shares[index].saturating_sub(masters[index].0.len())))

@@ -6,7 +6,7 @@ use std::vec::Vec;
 use holdfast_ids::{ClusterId, Epoch, Incarnation, NodeId, ShardId, SlotId, SlotRange, Zone};
 
 use crate::interface::Input;
-use crate::interface::requests::{Ask, Ticket};
+use crate::interface::requests::{AdminRequest, Ticket};
 use crate::registry::Registry;
 use crate::registry::change::{Change, NodeAddress, NodeRecord, Outcome};
 
@@ -100,8 +100,8 @@ pub fn node_number(id: NodeId) -> u8 {
 }
 
 /// A client asks for this.
-pub fn asked(ask: Ask) -> Input {
-    Input::Asked(Ticket(0), ask)
+pub fn asked(request: AdminRequest) -> Input {
+    Input::Asked(Ticket(0), request)
 }
 
 /// A simulated cluster of cores.

@@ -1,5 +1,5 @@
-//! A model of in-sync replication, checked exhaustively: one shard, its register in the metadata group, and
-//! every order of events within limits. The model calls the rules of holdfast-cluster themselves. No
+//! A model of in-sync replication, checked exhaustively: one shard, its shard config in the metadata group,
+//! and every order of events within limits. The model calls the rules of holdfast-cluster themselves. No
 //! acknowledged write may be lost, and when any protection is switched off, one must be lost.
 //! docs/safety-tests.md has the results so far.
 //!
@@ -79,10 +79,14 @@ fn show(state: &State, members: u8) -> String {
         let lead = node.lead.map_or(String::new(), |lead| format!(" leads {}", lead.epoch));
         format!("{n}: {}({}){lead}{}", join(disk), join(cache), if node.trusted { "" } else { " doubtful" })
     };
-    let register = &state.register;
+    let shard_config = &state.shard_config;
     let nodes: Vec<String> = (0..members).map(node).collect();
-    let (master, epoch, in_sync) = (register.master, register.epoch, register.in_sync);
-    format!("master {master} of {epoch}, in sync {in_sync:03b}, {:?}; {}", register.pending, nodes.join(", "))
+    let (master, epoch, in_sync) = (shard_config.master, shard_config.epoch, shard_config.in_sync);
+    format!(
+        "master {master} of {epoch}, in sync {in_sync:03b}, {:?}; {}",
+        shard_config.pending,
+        nodes.join(", ")
+    )
 }
 
 /// The same, and `write-ack` changes twice at run time.

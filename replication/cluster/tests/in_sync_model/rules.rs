@@ -1,4 +1,4 @@
-//! Calls the rules of holdfast-cluster with the model's state: the register's transitions, the master's
+//! Calls the rules of holdfast-cluster with the model's state: the shard config's transitions, the master's
 //! keeper of the in-sync set, and the decision of an election.
 
 use std::collections::BTreeSet;
@@ -7,19 +7,19 @@ use holdfast_cluster::election::may_begin::may_begin_epoch;
 use holdfast_cluster::election::promotion::{Decision, Election, MemberState, Rules};
 use holdfast_cluster::gossip::message::LogReport;
 use holdfast_cluster::in_sync::keeper::{CommitTerms, InSyncKeeper};
-use holdfast_cluster::in_sync::{Ack, Follower, SetChange, WriteAck};
-use holdfast_cluster::registry::shard_config::{self, ShardRegister};
+use holdfast_cluster::in_sync::{Ack, ReplicaState, SetChange, WriteAck};
+use holdfast_cluster::registry::shard_config::{self, ShardConfig};
 use holdfast_cluster::{Expected, Health, Refusal};
 use holdfast_ids::{CommitLimit, Epoch, LogPoint, Lsn, NodeId, ShardId};
 
 use crate::state::{
-    MEMBERS_MAX, MasterState, Node, Pending, Proposal, Register, ReportedPositions, Set, State, bit,
+    MEMBERS_MAX, MasterState, ModelConfig, Node, Pending, Proposal, ReportedPositions, Set, State, bit,
 };
 
 /// The id of the modelled shard.
 pub const SHARD: ShardId = ShardId([9; 20]);
-/// The generation of the register now, and the one that a proposer has seen when the register has changed
-/// since.
+/// The generation of the shard config now, and the one that a proposer has seen when the shard config has
+/// changed since.
 const NOW: u64 = 1;
 const BEFORE: u64 = 0;
 const LAG_MAX_MS: u64 = 1000;
@@ -41,9 +41,9 @@ fn set(ids: &BTreeSet<NodeId>) -> Set {
     ids.iter().map(|id| bit(id.0[0])).sum()
 }
 
-impl Register {
-    fn real_register(&self, members: u8, allows_unclean: bool) -> ShardRegister {
-        let mut real = ShardRegister::new(id(self.master), Epoch(self.epoch.into()));
+impl ModelConfig {
+    fn real_shard_config(&self, members: u8, allows_unclean: bool) -> ShardConfig {
+        let mut real = ShardConfig::new(id(self.master), Epoch(self.epoch.into()));
         real.replicas = ids((bit(members) - 1) & !bit(self.master));
         real.in_sync = ids(self.in_sync);
         real.generation = NOW;
@@ -64,7 +64,7 @@ impl Register {
         real
     }
 
-    fn follow(&mut self, real: &ShardRegister) {
+    fn follow(&mut self, real: &ShardConfig) {
         self.epoch = real.epoch.0 as u8;
         self.master = real.master.0[0];
         self.in_sync = set(&real.in_sync);
@@ -83,7 +83,7 @@ impl Register {
 }
 
 impl Proposal {
-    /// The register as the proposer saw it.
+    /// The shard config as the proposer saw it.
     pub fn expected(&self) -> Expected {
         let (epoch, master, pending) = self.seen;
         Expected {
@@ -95,19 +95,19 @@ impl Proposal {
     }
 }
 
-/// Applies a transition to the register. Returns whether its generation moved; `None` when the transition was
-/// refused.
-pub fn change_register(
+/// Applies a transition to the shard config. Returns whether its generation moved; `None` when the transition
+/// was refused.
+pub fn change_shard_config(
     state: &mut State,
     (members, allows_unclean): (u8, bool),
-    change: impl FnOnce(&mut ShardRegister) -> Result<(), Refusal>,
+    change: impl FnOnce(&mut ShardConfig) -> Result<(), Refusal>,
 ) -> Option<bool> {
-    let mut real = state.register.real_register(members, allows_unclean);
+    let mut real = state.shard_config.real_shard_config(members, allows_unclean);
     change(&mut real).ok()?;
-    state.register.follow(&real);
-    state.register.newest = state.register.newest.max(real.epoch.0 as u8);
+    state.shard_config.follow(&real);
+    state.shard_config.newest = state.shard_config.newest.max(real.epoch.0 as u8);
     if let Some(pending) = real.pending {
-        state.register.newest = state.register.newest.max(pending.epoch().0 as u8);
+        state.shard_config.newest = state.shard_config.newest.max(pending.epoch().0 as u8);
     }
     Some(real.generation != NOW)
 }
@@ -132,18 +132,18 @@ impl MasterState {
         self.acknowledged = keeper.acknowledged_lsn.0 as u8;
     }
 
-    /// Begins this master's epoch, whose first record ends the log at `end`, and reads the register.
-    pub fn begin(&mut self, end: u8, register: &Register) {
+    /// Begins this master's epoch, whose first record ends the log at `end`, and reads the shard config.
+    pub fn begin(&mut self, end: u8, shard_config: &ModelConfig) {
         let mut keeper = self.keeper();
         keeper.begin_epoch(Lsn(end.into()));
         self.keep(&keeper);
-        self.read_register(register);
+        self.read_shard_config(shard_config);
     }
 
-    /// Reads the register as it is now.
-    pub fn read_register(&mut self, register: &Register) {
+    /// Reads the shard config as it is now.
+    pub fn read_shard_config(&mut self, shard_config: &ModelConfig) {
         let mut keeper = self.keeper();
-        keeper.follow(&ids(register.in_sync), write_ack(register.is_local), NOW);
+        keeper.follow(&ids(shard_config.in_sync), write_ack(shard_config.is_local), NOW);
         self.keep(&keeper);
     }
 
@@ -165,27 +165,27 @@ impl MasterState {
         others.0.min(own.into()) as u8
     }
 
-    fn follower(&self, member: u8, lag_ms: u64, is_steady: bool) -> Follower {
+    fn replica(&self, member: u8, lag_ms: u64, is_steady: bool) -> ReplicaState {
         let acked_lsn = Lsn(self.acked[usize::from(member)].into());
-        Follower { node: id(member), lag_ms, is_steady, acked_lsn }
+        ReplicaState { node: id(member), lag_ms, is_steady, acked_lsn }
     }
 
     /// The change that this master plans when `late` lags and `ready` streams steadily.
     pub fn plan(&mut self, late: Option<u8>, ready: Option<u8>, is_local: bool) -> Option<SetChange> {
-        let late = late.map(|member| self.follower(member, LAG_MAX_MS + 1, false));
-        let ready = ready.map(|member| self.follower(member, 0, true));
-        let followers: Vec<Follower> = late.into_iter().chain(ready).collect();
+        let late = late.map(|member| self.replica(member, LAG_MAX_MS + 1, false));
+        let ready = ready.map(|member| self.replica(member, 0, true));
+        let replicas: Vec<ReplicaState> = late.into_iter().chain(ready).collect();
         let mut keeper = self.keeper();
-        let change = if is_local { keeper.plan_local() } else { keeper.plan(&followers, LAG_MAX_MS) };
+        let change = if is_local { keeper.plan_local() } else { keeper.plan(&replicas, LAG_MAX_MS) };
         self.keep(&keeper);
         change
     }
 
     /// Whether this master may ask for the change now. `disk` is how much of its log is on its disk.
     pub fn may_ask(&self, change: &SetChange, disk: u8) -> bool {
-        let followers: Vec<Follower> =
-            (0..MEMBERS_MAX as u8).map(|member| self.follower(member, 0, true)).collect();
-        self.keeper().may_ask(change, &followers, Lsn(disk.into()))
+        let replicas: Vec<ReplicaState> =
+            (0..MEMBERS_MAX as u8).map(|member| self.replica(member, 0, true)).collect();
+        self.keeper().may_ask(change, &replicas, Lsn(disk.into()))
     }
 }
 
@@ -206,13 +206,13 @@ pub fn decide(
     allows_unclean: bool,
     flip: bool,
 ) -> Option<Decision> {
-    let Pending::Election { epoch, candidate } = state.register.pending else { return None };
+    let Pending::Election { epoch, candidate } = state.shard_config.pending else { return None };
     let rename = |node: NodeId| if flip { id(members - 1 - node.0[0]) } else { node };
     let rename_all = |nodes: &BTreeSet<NodeId>| nodes.iter().copied().map(rename).collect();
-    let mut register = state.register.real_register(members, allows_unclean);
-    register.master = rename(register.master);
-    register.replicas = rename_all(&register.replicas);
-    register.in_sync = rename_all(&register.in_sync);
+    let mut shard_config = state.shard_config.real_shard_config(members, allows_unclean);
+    shard_config.master = rename(shard_config.master);
+    shard_config.replicas = rename_all(&shard_config.replicas);
+    shard_config.in_sync = rename_all(&shard_config.in_sync);
     let member_state = |member: u8| {
         let reported = state.nodes[usize::from(member)].reported;
         MemberState {
@@ -226,8 +226,14 @@ pub fn decide(
     let member_states: Vec<MemberState> = (0..members).map(member_state).collect();
     let epoch = Epoch(epoch.into());
     let candidate = candidate.map(|node| rename(id(node)));
-    let election =
-        Election { shard: SHARD, register: &register, epoch, candidate, watched_ms: 60_000, lease_expired };
+    let election = Election {
+        shard: SHARD,
+        shard_config: &shard_config,
+        epoch,
+        candidate,
+        watched_ms: 60_000,
+        lease_expired,
+    };
     let rules = Rules { timeout_ms: 15_000, validity_factor: 10 };
     Some(match election.decide(&rules, &member_states) {
         Decision::Promote(winner) => Decision::Promote(rename(winner)),
@@ -236,11 +242,12 @@ pub fn decide(
     })
 }
 
-/// Whether the register's master, which is this node, may begin its epoch without an election.
-pub fn may_begin(register: &Register, members: u8, node: &Node) -> bool {
+/// Whether the shard config's master, which is this node, may begin its epoch without an election.
+pub fn may_begin(shard_config: &ModelConfig, members: u8, node: &Node) -> bool {
     let Node { log, disk, trusted, whole, .. } = *node;
     let own = ReportedPositions { epoch: log.epoch(), len: log.len(), disk, trusted, whole, is_old: false };
-    may_begin_epoch(SHARD, &register.real_register(members, false), &positions(&own, node.fence)).is_ok()
+    may_begin_epoch(SHARD, &shard_config.real_shard_config(members, false), &positions(&own, node.fence))
+        .is_ok()
 }
 
 fn positions(reported: &ReportedPositions, fence: u8) -> LogReport {

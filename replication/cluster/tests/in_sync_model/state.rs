@@ -92,7 +92,7 @@ pub struct Node {
     pub is_local: bool,
     /// It refuses records of older epochs.
     pub fence: u8,
-    /// The register knows of its present start.
+    /// The shard config knows of its present start.
     pub recorded: bool,
     /// The shard's epoch when that start was recorded. The member follows no master of an older epoch.
     pub known_epoch: u8,
@@ -117,11 +117,11 @@ pub struct MasterState {
     pub held: u8,
     /// From here on the state of its `InSyncKeeper`: first the in-sync set.
     pub in_sync: Set,
-    /// The register has not changed since this master last read it.
+    /// The shard config has not changed since this master last read it.
     pub is_current: bool,
     pub joining: Set,
     pub may_be_alone: bool,
-    /// The register's `write_ack` is `local`, as this master last read it.
+    /// The shard config's `write_ack` is `local`, as this master last read it.
     pub is_local: bool,
     pub may_be_local: bool,
     pub acknowledged: u8,
@@ -141,7 +141,7 @@ pub struct ReportedPositions {
     pub is_old: bool,
 }
 
-/// The election or handover under way in the register.
+/// The election or handover under way in the shard config.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub enum Pending {
     #[default]
@@ -156,9 +156,9 @@ pub enum Pending {
     },
 }
 
-/// The shard's register.
+/// The shard's shard config.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
-pub struct Register {
+pub struct ModelConfig {
     pub epoch: u8,
     /// The newest epoch that was handed out.
     pub newest: u8,
@@ -183,10 +183,10 @@ pub enum Change {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Proposal {
     pub change: Change,
-    /// The register as the proposer saw it: epoch, master, and the epoch of the election or handover under
-    /// way.
+    /// The shard config as the proposer saw it: epoch, master, and the epoch of the election or handover
+    /// under way.
     pub seen: (u8, u8, Option<u8>),
-    /// The register has not changed since.
+    /// The shard config has not changed since.
     pub is_current: bool,
 }
 
@@ -212,7 +212,7 @@ pub struct Budget {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct State {
     pub nodes: [Node; MEMBERS_MAX],
-    pub register: Register,
+    pub shard_config: ModelConfig,
     pub proposals: [Option<Proposal>; PROPOSALS_MAX],
     /// The longest log of which clients were told.
     pub acked: Log,
@@ -242,7 +242,7 @@ impl State {
             acknowledged: 1,
             ..MasterState::default()
         });
-        state.register = Register { epoch: 1, newest: 1, in_sync: all, ..Register::default() };
+        state.shard_config = ModelConfig { epoch: 1, newest: 1, in_sync: all, ..ModelConfig::default() };
         state
     }
 
@@ -252,13 +252,13 @@ impl State {
 
     /// Sends a proposal; `None` when too many are under way, or this one is already.
     pub fn propose(&mut self, change: Change) -> Option<()> {
-        let register = self.register;
-        let pending = match register.pending {
+        let shard_config = self.shard_config;
+        let pending = match shard_config.pending {
             Pending::Nothing => None,
             Pending::Election { epoch, .. } | Pending::Handover { epoch, .. } => Some(epoch),
         };
         let proposal =
-            Proposal { change, seen: (register.epoch, register.master, pending), is_current: true };
+            Proposal { change, seen: (shard_config.epoch, shard_config.master, pending), is_current: true };
         if self.proposals.contains(&Some(proposal)) {
             return None;
         }
@@ -290,9 +290,9 @@ impl State {
                 }
             }
         }
-        new.register.master = place(new.register.master);
-        new.register.in_sync = places(new.register.in_sync);
-        match &mut new.register.pending {
+        new.shard_config.master = place(new.shard_config.master);
+        new.shard_config.in_sync = places(new.shard_config.in_sync);
+        match &mut new.shard_config.pending {
             Pending::Election { candidate: Some(node), .. } | Pending::Handover { to: node, .. } => {
                 *node = place(*node);
             }

@@ -6,7 +6,7 @@ use holdfast_cluster::election::promotion::Decision;
 use holdfast_cluster::in_sync::{SetChange, WriteAck};
 use holdfast_ids::Epoch;
 
-use crate::rules::{SHARD, change_register, decide, id, may_begin, new_set};
+use crate::rules::{SHARD, change_shard_config, decide, id, may_begin, new_set};
 use crate::state::{Budget, Change, Log, MasterState, Node, Pending, ReportedPositions, Set, State, bit};
 
 /// What keeps acknowledged writes safe. When one protection is switched off, a write must get lost.
@@ -20,9 +20,9 @@ pub enum Protection {
     DistrustEmptied,
     /// After a handover only the old and the new master are in sync.
     HandoverSet,
-    /// A proposal is void when the register has changed since, even if the same set has come back.
+    /// A proposal is void when the shard config has changed since, even if the same set has come back.
     Generation,
-    /// Writes wait for a replica that the master has asked to add, until the register has changed.
+    /// Writes wait for a replica that the master has asked to add, until the shard config has changed.
     WaitForProposed,
     /// A master becomes the only member of the set only when everything it has acknowledged is on its disk.
     LoneMasterDurable,
@@ -40,9 +40,10 @@ pub enum Protection {
     ShrinkCommitted,
     /// The master asks for the same set again when writes wait for a replica that may never be added.
     Confirm,
-    /// A master acknowledges under `write-ack in-sync` only while the register says so.
+    /// A master acknowledges under `write-ack in-sync` only while the shard config says so.
     WriteAckRecorded,
-    /// A master that has asked to have `local` recorded counts that as done until the register has changed.
+    /// A master that has asked to have `local` recorded counts that as done until the shard config has
+    /// changed.
     LocalMayBeRecorded,
 }
 
@@ -105,15 +106,15 @@ pub enum Step {
     },
     /// The metadata group applies or refuses a proposal.
     Apply(u8),
-    /// A master reads the register as it is now.
-    ReadRegister(u8),
-    /// A member begins the epoch for which the register names it master.
+    /// A master reads the shard config as it is now.
+    ReadShardConfig(u8),
+    /// A member begins the epoch for which the shard config names it master.
     BeginEpoch(u8),
     LeaseEnds(u8),
     /// `kill -9` and a new start. The page cache survives.
     Restart(u8),
     PowerCut(u8),
-    /// The register records a new start.
+    /// The shard config records a new start.
     RecordStart(u8),
     /// A member throws its data away to copy it anew.
     DropData(u8),
@@ -141,7 +142,7 @@ impl Model {
     pub fn start(&self) -> State {
         let mut state = State::new(self.members, self.budget);
         if self.is_stalled {
-            state.register.in_sync = bit(0);
+            state.shard_config.in_sync = bit(0);
             let lead = state.nodes[0].lead.as_mut();
             lead.into_iter().for_each(|lead| (lead.in_sync, lead.joining) = (bit(0), bit(1)));
         }
@@ -163,7 +164,7 @@ impl Model {
             steps.extend([
                 Write(0),
                 Fsync(0),
-                ReadRegister(0),
+                ReadShardConfig(0),
                 CheckReplicas { master: 0, late: None, ready: None },
             ]);
             return steps;
@@ -174,7 +175,7 @@ impl Model {
             steps.extend([
                 Write(n),
                 Fsync(n),
-                ReadRegister(n),
+                ReadShardConfig(n),
                 BeginEpoch(n),
                 LeaseEnds(n),
                 Restart(n),
@@ -249,7 +250,7 @@ impl Model {
             (lead.answered, lead.acknowledged) = (committed, lead.acknowledged.max(committed));
         }
         // Under `write-ack local` clients are told of writes that a failover may lose.
-        if lead.epoch >= state.register.unclean_epoch && !state.nodes[usize::from(n)].is_local {
+        if lead.epoch >= state.shard_config.unclean_epoch && !state.nodes[usize::from(n)].is_local {
             self.note_acknowledged(state, n, committed);
         }
     }
@@ -263,7 +264,7 @@ impl Model {
         }
     }
 
-    /// The register has changed, which voids earlier proposals.
+    /// The shard config has changed, which voids earlier proposals.
     fn void_proposals(&self, state: &mut State) {
         state.nodes.iter_mut().filter_map(|node| node.lead.as_mut()).for_each(|lead| lead.is_current = false);
         if !self.is_off(Protection::Generation) {
@@ -274,12 +275,12 @@ impl Model {
     fn change(
         &self,
         state: &mut State,
-        change: impl FnOnce(&mut holdfast_cluster::ShardRegister) -> Result<(), holdfast_cluster::Refusal>,
+        change: impl FnOnce(&mut holdfast_cluster::ShardConfig) -> Result<(), holdfast_cluster::Refusal>,
     ) -> Option<()> {
-        if change_register(state, (self.members, self.allows_unclean), change)? {
+        if change_shard_config(state, (self.members, self.allows_unclean), change)? {
             self.void_proposals(state);
         }
-        if !matches!(state.register.pending, Pending::Election { .. }) {
+        if !matches!(state.shard_config.pending, Pending::Election { .. }) {
             state.nodes.iter_mut().for_each(|node| node.reported = None);
         }
         Some(())
@@ -287,8 +288,8 @@ impl Model {
 
     /// The next epoch; `None` beyond the limit of the search.
     fn new_epoch(&self, state: &State) -> Option<Epoch> {
-        need(state.register.newest < self.epochs)?;
-        Some(Epoch(u64::from(state.register.newest) + 1))
+        need(state.shard_config.newest < self.epochs)?;
+        Some(Epoch(u64::from(state.shard_config.newest) + 1))
     }
 
     /// Whether a copy may be lost now. A shard survives the loss of one copy at a time, so it has to be well
@@ -298,10 +299,10 @@ impl Model {
             let node = &state.nodes[usize::from(n)];
             node.trusted && node.whole && node.log.starts_with(&state.acked)
         };
-        let register = &state.register;
-        let is_alone = register.in_sync == bit(register.master);
-        let is_durable = state.nodes[usize::from(register.master)].disk >= state.acked.len();
-        let mut in_sync = (0..self.members).filter(|n| register.in_sync & bit(*n) != 0);
+        let shard_config = &state.shard_config;
+        let is_alone = shard_config.in_sync == bit(shard_config.master);
+        let is_durable = state.nodes[usize::from(shard_config.master)].disk >= state.acked.len();
+        let mut in_sync = (0..self.members).filter(|n| shard_config.in_sync & bit(*n) != 0);
         let is_first = state.left.losses == self.budget.losses;
         state.left.losses > 0 && (is_first || (in_sync.all(has_all) && (!is_alone || is_durable)))
     }
@@ -346,14 +347,14 @@ impl Model {
             }
             Step::CheckReplicas { master, late, ready } => self.check_replicas(s, master, late, ready),
             Step::Apply(place) => self.apply(s, place),
-            Step::ReadRegister(n) => self.read_register(s, n),
+            Step::ReadShardConfig(n) => self.read_shard_config(s, n),
             Step::BeginEpoch(n) => self.begin_epoch(s, n),
             Step::LeaseEnds(n) => {
-                let register = s.register;
+                let shard_config = s.shard_config;
                 let lead = s.node(n).lead.as_mut().filter(|lead| lead.has_lease)?;
-                let is_granted = register.master == n
-                    && register.epoch == lead.epoch
-                    && !matches!(register.pending, Pending::Election { .. });
+                let is_granted = shard_config.master == n
+                    && shard_config.epoch == lead.epoch
+                    && !matches!(shard_config.pending, Pending::Election { .. });
                 need(!is_granted)?;
                 lead.has_lease = false;
                 Some(())
@@ -389,8 +390,8 @@ impl Model {
             }
             Step::BeginElection(candidate) => {
                 let epoch = self.new_epoch(s)?;
-                need(!matches!(s.register.pending, Pending::Election { .. }))?;
-                self.change(s, |register| register.begin_election(epoch, candidate.map(id)))
+                need(!matches!(s.shard_config.pending, Pending::Election { .. }))?;
+                self.change(s, |shard_config| shard_config.begin_election(epoch, candidate.map(id)))
             }
             Step::Report(n) => self.report(s, n),
             Step::Decide { flip } => self.decide(s, flip),
@@ -398,27 +399,27 @@ impl Model {
                 let epoch = self.new_epoch(s)?;
                 need(s.left.handovers > 0)?;
                 s.left.handovers -= 1;
-                self.change(s, |register| register.begin_handover(SHARD, epoch, id(to)))
+                self.change(s, |shard_config| shard_config.begin_handover(SHARD, epoch, id(to)))
             }
             Step::SuccessorIsReady => {
-                let Pending::Handover { epoch, to } = s.register.pending else { return None };
-                let master = s.nodes[usize::from(s.register.master)];
+                let Pending::Handover { epoch, to } = s.shard_config.pending else { return None };
+                let master = s.nodes[usize::from(s.shard_config.master)];
                 let successor = s.nodes[usize::from(to)];
                 need(master.lead?.held == epoch && successor.whole && successor.log == master.log)?;
                 s.propose(Change::Promote { winner: to, is_unclean: false })
             }
-            Step::AbortHandover => self.change(s, |register| register.abort_handover(SHARD)),
+            Step::AbortHandover => self.change(s, |shard_config| shard_config.abort_handover(SHARD)),
             Step::SwitchWriteAck(n) => {
                 need(s.left.switches > 0)?;
                 s.left.switches -= 1;
-                let register = s.register;
+                let shard_config = s.shard_config;
                 let node = s.node(n);
                 node.is_local = !node.is_local;
                 // What was told under `local` is promised from the moment at which it is committed under
                 // `in-sync`.
                 node.lead.iter_mut().for_each(|lead| lead.answered = 0);
-                let leads =
-                    register.master == n && node.lead.is_some_and(|lead| lead.epoch == register.epoch);
+                let leads = shard_config.master == n
+                    && node.lead.is_some_and(|lead| lead.epoch == shard_config.epoch);
                 if leads && node.is_local {
                     s.acked = Log::default();
                 }
@@ -459,7 +460,7 @@ impl Model {
     fn check_replicas(&self, s: &mut State, n: u8, late: Option<u8>, ready: Option<u8>) -> Option<()> {
         let node = s.nodes[usize::from(n)];
         let mut lead = node.lead?;
-        need(lead.is_current && s.register.pending == Pending::Nothing && s.left.proposals > 0)?;
+        need(lead.is_current && s.shard_config.pending == Pending::Nothing && s.left.proposals > 0)?;
         need(ready.is_none_or(|ready| lead.linked & bit(ready) != 0))?;
         if self.is_off(Protection::AddedIsComplete) {
             lead.acknowledged = self.committed(s, n, &lead);
@@ -499,33 +500,32 @@ impl Model {
         s.proposals.sort_unstable();
         let mut lost = None;
         // A refusal is a valid outcome, too.
-        let _outcome = self.change(s, |register| {
-            register.check_expected(SHARD, proposal.expected())?;
+        let _outcome = self.change(s, |shard_config| {
+            shard_config.check_expected(SHARD, proposal.expected())?;
             match proposal.change {
                 Change::SetInSync { from, to } => {
                     let real = |set: Set| (0..self.members).filter(|n| set & bit(*n) != 0).map(id).collect();
-                    register.set_in_sync(SHARD, &real(from), real(to))
+                    shard_config.set_in_sync(SHARD, &real(from), real(to))
                 }
-                Change::SetWriteAck { is_local } => {
-                    register.set_write_ack(SHARD, if is_local { WriteAck::Local } else { WriteAck::InSync })
-                }
+                Change::SetWriteAck { is_local } => shard_config
+                    .set_write_ack(SHARD, if is_local { WriteAck::Local } else { WriteAck::InSync }),
                 Change::Promote { winner, is_unclean: false } => {
-                    let before = (register.pending, register.in_sync.clone());
-                    register.promote(SHARD, id(winner))?;
+                    let before = (shard_config.pending, shard_config.in_sync.clone());
+                    shard_config.promote(SHARD, id(winner))?;
                     if self.is_off(Protection::HandoverSet)
                         && matches!(before.0, Some(holdfast_cluster::Pending::Handover { .. }))
                     {
-                        register.in_sync.extend(before.1);
+                        shard_config.in_sync.extend(before.1);
                     }
                     Ok(())
                 }
                 Change::Promote { winner, is_unclean: true } => {
                     lost = Some(winner);
-                    register.promote_unclean(SHARD, id(winner))
+                    shard_config.promote_unclean(SHARD, id(winner))
                 }
             }
         });
-        if let Some(winner) = lost.filter(|winner| s.register.master == *winner) {
+        if let Some(winner) = lost.filter(|winner| s.shard_config.master == *winner) {
             // An unclean promotion may lose the writes that the winner lacks.
             let common = s.acked.common(&s.nodes[usize::from(winner)].log);
             s.acked.truncate(common);
@@ -533,17 +533,17 @@ impl Model {
         Some(())
     }
 
-    fn read_register(&self, s: &mut State, n: u8) -> Option<()> {
-        let register = s.register;
+    fn read_shard_config(&self, s: &mut State, n: u8) -> Option<()> {
+        let shard_config = s.shard_config;
         let node = s.node(n);
         let mut lead = node.lead?;
-        if register.master == n && register.epoch == lead.epoch {
-            lead.held = match register.pending {
+        if shard_config.master == n && shard_config.epoch == lead.epoch {
+            lead.held = match shard_config.pending {
                 Pending::Nothing => 0,
                 Pending::Handover { epoch, .. } => epoch,
                 Pending::Election { .. } => return None,
             };
-            lead.read_register(&register);
+            lead.read_shard_config(&shard_config);
             if lead.held != 0 {
                 // It answers its held writes as soon as the successor leads, which has all of them.
                 lead.acknowledged = node.log.len();
@@ -553,26 +553,26 @@ impl Model {
             node.lead = Some(lead);
             return Some(());
         }
-        if lead.held == register.epoch {
+        if lead.held == shard_config.epoch {
             // The successor has everything, so the held writes are answered.
             let end = node.log.len();
             self.note_acknowledged(s, n, end);
         }
         let node = s.node(n);
-        (node.lead, node.fence) = (None, node.fence.max(register.epoch));
+        (node.lead, node.fence) = (None, node.fence.max(shard_config.epoch));
         Some(())
     }
 
     fn begin_epoch(&self, s: &mut State, n: u8) -> Option<()> {
-        let register = s.register;
+        let shard_config = s.shard_config;
         let node = s.node(n);
-        need(register.master == n && !matches!(register.pending, Pending::Election { .. }))?;
-        need(node.recorded && node.lead.is_none() && node.log.epoch() < register.epoch)?;
-        need(may_begin(&register, self.members, node) || self.is_off(Protection::AskedFirst))?;
-        node.log.push(register.epoch, 0);
-        (node.trusted, node.whole, node.fence) = (true, true, register.epoch);
-        let mut lead = MasterState { epoch: register.epoch, has_lease: true, ..MasterState::default() };
-        lead.begin(node.log.len(), &register);
+        need(shard_config.master == n && !matches!(shard_config.pending, Pending::Election { .. }))?;
+        need(node.recorded && node.lead.is_none() && node.log.epoch() < shard_config.epoch)?;
+        need(may_begin(&shard_config, self.members, node) || self.is_off(Protection::AskedFirst))?;
+        node.log.push(shard_config.epoch, 0);
+        (node.trusted, node.whole, node.fence) = (true, true, shard_config.epoch);
+        let mut lead = MasterState { epoch: shard_config.epoch, has_lease: true, ..MasterState::default() };
+        lead.begin(node.log.len(), &shard_config);
         node.lead = Some(lead);
         if node.is_local {
             // From here on its shard promises nothing.
@@ -584,17 +584,18 @@ impl Model {
 
     fn record_start(&self, s: &mut State, n: u8) -> Option<()> {
         need(!s.node(n).recorded)?;
-        let is_electing = matches!(s.register.pending, Pending::Election { .. });
-        let begins_epoch = s.register.master == n && !is_electing;
-        let epoch = if begins_epoch { self.new_epoch(s)? } else { Epoch(u64::from(s.register.newest) + 1) };
+        let is_electing = matches!(s.shard_config.pending, Pending::Election { .. });
+        let begins_epoch = s.shard_config.master == n && !is_electing;
+        let epoch =
+            if begins_epoch { self.new_epoch(s)? } else { Epoch(u64::from(s.shard_config.newest) + 1) };
         let proposals = s.proposals;
-        self.change(s, |register| {
-            if !register.begin_epoch_after_restart(id(n), epoch) {
-                register.begin_generation();
+        self.change(s, |shard_config| {
+            if !shard_config.begin_epoch_after_restart(id(n), epoch) {
+                shard_config.begin_generation();
             }
             Ok(())
         })?;
-        let epoch = s.register.epoch;
+        let epoch = s.shard_config.epoch;
         let node = s.node(n);
         (node.recorded, node.known_epoch) = (true, epoch);
         if self.is_off(Protection::RestartVoidsPromotion) {
@@ -606,7 +607,7 @@ impl Model {
     }
 
     fn report(&self, s: &mut State, n: u8) -> Option<()> {
-        let Pending::Election { epoch, .. } = s.register.pending else { return None };
+        let Pending::Election { epoch, .. } = s.shard_config.pending else { return None };
         let node = s.node(n);
         let reported = ReportedPositions {
             epoch: node.log.epoch(),
@@ -626,7 +627,7 @@ impl Model {
     }
 
     fn decide(&self, s: &mut State, flip: bool) -> Option<()> {
-        let old_master = s.nodes[usize::from(s.register.master)];
+        let old_master = s.nodes[usize::from(s.shard_config.master)];
         let lease_expired =
             !old_master.lead.is_some_and(|lead| lead.has_lease) || self.is_off(Protection::Lease);
         match decide(s, self.members, lease_expired, self.allows_unclean, flip)? {
@@ -639,7 +640,7 @@ impl Model {
             Decision::Reopen => {
                 let epoch = self.new_epoch(s)?;
                 s.nodes.iter_mut().for_each(|node| node.reported = None);
-                self.change(s, |register| register.begin_election(epoch, None))
+                self.change(s, |shard_config| shard_config.begin_election(epoch, None))
             }
             Decision::Wait => None,
         }

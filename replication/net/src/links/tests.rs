@@ -213,7 +213,7 @@ async fn gossip_with_a_forged_sender_is_dropped_and_its_connection_closed() {
 async fn connections_that_are_not_for_gossip_are_handed_to_the_driver() {
     let mut two = node(2, "s").await;
     let one = Identity::new(NodeId([1; 20]), "s");
-    for wanted in [FrameKind::Metadata, FrameKind::LogStream, FrameKind::SlotTransfer] {
+    for wanted in [FrameKind::Metadata, FrameKind::LogStream, FrameKind::SlotMigration] {
         let (mut near, _) = connect::connect(&one, two.address, wanted, Some(two.id)).await.unwrap();
         let Some(ConnectionEvent::Connected { kind, mut connection, .. }) = two.next_event().await else {
             panic!("no connection")

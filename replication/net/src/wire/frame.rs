@@ -40,7 +40,7 @@ pub enum FrameKind {
     /// A shard's log, or a full copy of its data.
     LogStream,
     /// Slots that move to another shard.
-    SlotTransfer,
+    SlotMigration,
     /// Messages that clients publish for clients of other nodes.
     Messages,
     /// Commands that one node's server asks another's to run, and their replies: each frame has requests in
@@ -48,7 +48,7 @@ pub enum FrameKind {
     Commands,
     /// What a node says of itself, for the page of another one: each frame of the node that dials is a
     /// question, and is answered by the text of INFO and CLUSTER INFO.
-    Figures,
+    NodeStats,
     /// The connections of clients that a member of a replica set forwards to the master.
     Clients,
 }
@@ -59,10 +59,10 @@ impl FrameKind {
         Self::Gossip,
         Self::Metadata,
         Self::LogStream,
-        Self::SlotTransfer,
+        Self::SlotMigration,
         Self::Messages,
         Self::Commands,
-        Self::Figures,
+        Self::NodeStats,
         Self::Clients,
     ];
 
@@ -73,16 +73,16 @@ impl FrameKind {
             Self::Gossip => 2,
             Self::Metadata => 3,
             Self::LogStream => 4,
-            Self::SlotTransfer => 5,
+            Self::SlotMigration => 5,
             Self::Messages => 6,
             Self::Commands => 7,
-            Self::Figures => 8,
+            Self::NodeStats => 8,
             Self::Clients => 9,
         }
     }
 
     /// The kind with this number.
-    pub fn of_number(number: u8) -> Option<Self> {
+    pub fn from_number(number: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.number() == number)
     }
 
@@ -90,9 +90,11 @@ impl FrameKind {
     pub const fn body_max(self) -> usize {
         match self {
             Self::Hello => 1 << 10,
-            Self::Gossip | Self::Figures => 1 << 20,
+            Self::Gossip | Self::NodeStats => 1 << 20,
             Self::Metadata => 64 << 20,
-            Self::LogStream | Self::SlotTransfer | Self::Messages | Self::Commands | Self::Clients => 1 << 30,
+            Self::LogStream | Self::SlotMigration | Self::Messages | Self::Commands | Self::Clients => {
+                1 << 30
+            }
         }
     }
 }

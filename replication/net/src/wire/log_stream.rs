@@ -57,7 +57,7 @@ pub enum Message<'a> {
         #[serde(borrow, with = "serde_bytes")]
         bytes: Cow<'a, [u8]>,
     },
-    /// Up to here the replica's log is the same as the master's. The replica sets the rest aside.
+    /// Up to here the replica's log is the same as the master's. The replica quarantines the rest.
     CutTo {
         /// The master's epoch.
         epoch: u64,

@@ -9,7 +9,7 @@ use holdfast_cluster::RegistryDelta;
 use holdfast_cluster::in_sync::WriteAck;
 use holdfast_cluster::registry::change::{Change, Expected, NodeAddress, NodeRecord};
 use holdfast_cluster::registry::durations::{ClusterDurations, Durations};
-use holdfast_cluster::registry::shard_config::{Pending, ShardRegister};
+use holdfast_cluster::registry::shard_config::{Pending, ShardConfig};
 use holdfast_cluster::registry::slot_table::SlotTable;
 use holdfast_cluster::registry::stored_users::{StoredUsers, UserRules, UsersChange};
 use holdfast_cluster::registry::{NEWEST_RULES, Registry};
@@ -297,8 +297,8 @@ enum PendingDef {
 }
 
 #[derive(Serialize, Deserialize)]
-#[serde(remote = "ShardRegister")]
-struct ShardRegisterDef {
+#[serde(remote = "ShardConfig")]
+struct ShardConfigDef {
     #[serde(with = "super::pack")]
     epoch: Epoch,
     #[serde(with = "super::pack")]
@@ -330,7 +330,7 @@ struct RegistryDef {
     #[serde(with = "super::pack")]
     nodes: BTreeMap<NodeId, NodeRecord>,
     #[serde(with = "super::pack")]
-    shards: BTreeMap<ShardId, ShardRegister>,
+    shards: BTreeMap<ShardId, ShardConfig>,
     #[serde(with = "super::pack")]
     slots: SlotTable,
     #[serde(with = "super::pack")]
@@ -361,7 +361,7 @@ pack_as! {
     Pending => PendingDef,
     Durations => DurationsDef,
     ClusterDurations => ClusterDurationsDef,
-    ShardRegister => ShardRegisterDef,
+    ShardConfig => ShardConfigDef,
     Registry => RegistryDef,
 }
 

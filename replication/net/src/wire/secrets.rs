@@ -5,8 +5,8 @@
 //!
 //! * The member key (`member_key.rs`). It does not depend on the users, so members stay in touch whatever
 //!   happens to these, also a member that was down meanwhile.
-//! * The password with which a client gets all rights, for nodes that are to join. Such a node is told the
-//!   member key. A node that may have missed a change of the users accepts no password.
+//! * The password with which a client gets all permissions, for nodes that are to join. Such a node is told
+//!   the member key. A node that may have missed a change of the users accepts no password.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Debug};

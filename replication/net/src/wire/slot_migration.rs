@@ -69,7 +69,8 @@ pub enum Message<'a> {
         records: Vec<Record<'a>>,
     },
     /// Asks the target to answer when everything sent so far is committed there.
-    Mark {
+    #[serde(rename = "Mark")]
+    Barrier {
         /// Number of the mark.
         number: u64,
     },
@@ -173,7 +174,7 @@ mod tests {
             Message::Records {
                 records: vec![Record { slot: 3, sequence: u64::MAX, body: vec![1, 2].into() }],
             },
-            Message::Mark { number: 4 },
+            Message::Barrier { number: 4 },
             Message::Near { number: 5, tokens: vec![(3, 7)] },
             Message::Taken { number: 4 },
             Message::Last { number: 1, tokens: vec![(3, i64::MAX), (4, 0)] },

@@ -50,9 +50,9 @@ pub struct Figures {
     /// A node joins.
     pub join: Cost,
     /// The same change if every node were a member of the group.
-    pub change_without_feed: Cost,
+    pub change_without_sync: Cost,
     /// The same joining node then.
-    pub join_without_feed: Cost,
+    pub join_without_sync: Cost,
 }
 
 /// Measures a cluster of `count` nodes.
@@ -65,13 +65,13 @@ pub fn measure_changes(count: usize, timeout_ms: u64, seed: u64) -> Figures {
     let in_group = registry.nodes.keys().filter(|node| registry.is_in_group(**node)).count();
     let (change, join) = changes_alone(&records, &registry, timeout_ms, seed);
     let all = Registry { standbys: None, ..registry.clone() };
-    let (change_without_feed, join_without_feed) = changes_alone(&records, &all, timeout_ms, seed);
+    let (change_without_sync, join_without_sync) = changes_alone(&records, &all, timeout_ms, seed);
     let mut world = World::with_group(&records, &registry, timeout_ms, seed);
     // Every node hears from the others, and the masters get their leases.
     world.run(timeout_ms / 2);
     let idle = idle(&mut world, timeout_ms / 2);
     let failover = failover(&mut world, &records);
-    Figures { nodes: count, in_group, idle, change, failover, join, change_without_feed, join_without_feed }
+    Figures { nodes: count, in_group, idle, change, failover, join, change_without_sync, join_without_sync }
 }
 
 /// A change and a joining node, without gossip: it would not matter, because no message is lost.
@@ -128,10 +128,10 @@ fn failover(world: &mut World, records: &[NodeRecord]) -> Cost {
     world.end_process(master);
     let is_replaced =
         |world: &World| world.group().all_know(|state| state.registry.shards[&shard].master != id);
-    let patience_ms = 10 * world.timeout_ms;
+    let timeout_ms = 10 * world.timeout_ms;
     while !is_replaced(world) {
         world.run(1);
-        assert!(world.now_ms - began_ms < patience_ms, "no replica takes over");
+        assert!(world.now_ms - began_ms < timeout_ms, "no replica takes over");
     }
     Cost { sent: world.group().take_sent(), ms: world.now_ms - began_ms }
 }

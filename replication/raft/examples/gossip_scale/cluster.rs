@@ -87,9 +87,9 @@ pub fn serving_registry(records: &[NodeRecord], node_timeout_ms: u64) -> Registr
         done(Change::AssignSlots { node: master.id, slots });
     }
     // Only a replica in sync may take over.
-    for (shard, register) in registry.shards.clone() {
+    for (shard, shard_config) in registry.shards.clone() {
         let (expected, from, to) =
-            (register.expected(), register.in_sync.clone(), register.members().collect());
+            (shard_config.expected(), shard_config.in_sync.clone(), shard_config.members().collect());
         registry.apply(&Change::SetInSync { shard, expected, from, to });
     }
     while !registry.former_voters.is_empty() {

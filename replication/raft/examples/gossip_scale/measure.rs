@@ -54,7 +54,7 @@ pub struct Plan {
 /// When a failure is not detected, or a repaired cluster does not recover, within ten node timeouts.
 pub fn measure(count: usize, plan: Plan) -> Figures {
     let mut world = World::new(count, plan.timeout_ms, plan.seed);
-    let patience_ms = 10 * plan.timeout_ms;
+    let timeout_ms = 10 * plan.timeout_ms;
     world.run(plan.timeout_ms);
     world.count_from_now();
     world.run(plan.timeout_ms / 2);
@@ -77,7 +77,7 @@ pub fn measure(count: usize, plan: Plan) -> Figures {
         world.kill(node);
         dead.push(Victim { node, killed_ms: world.now_ms, majority_ms: None, all_ms: None });
     }
-    let until_ms = world.now_ms + patience_ms;
+    let until_ms = world.now_ms + timeout_ms;
     while dead.iter().any(|victim| victim.all_ms.is_none()) {
         assert!(world.now_ms < until_ms, "everybody learns of every failure");
         world.run(10);
@@ -86,17 +86,17 @@ pub fn measure(count: usize, plan: Plan) -> Figures {
     let dying = world.counted();
 
     dead.iter().for_each(|victim| world.start(victim.node));
-    world.run_until(patience_ms, |w| w.nodes_with_wrong_suspicions() == 0).expect("the killed come back");
+    world.run_until(timeout_ms, |w| w.nodes_with_wrong_suspicions() == 0).expect("the killed come back");
     let cut = world.cut_off(34);
     world.count_from_now();
-    let cut_known_ms = world.run_until(patience_ms, World::all_know_cut_failed).expect("the cut is noticed");
+    let cut_known_ms = world.run_until(timeout_ms, World::all_know_cut_failed).expect("the cut is noticed");
     let cut_detection = world.counted();
     world.count_from_now();
     world.run(plan.timeout_ms / 2);
     let lasting_cut = world.counted();
     world.repair_cut();
     let healed_ms = world
-        .run_until(patience_ms, |w| w.nodes_with_wrong_suspicions() == 0)
+        .run_until(timeout_ms, |w| w.nodes_with_wrong_suspicions() == 0)
         .expect("the cluster is whole after the repair of the cut");
     let times = |of: fn(&Victim) -> Option<u64>| dead.iter().filter_map(of).collect();
     Figures {

@@ -58,7 +58,7 @@ impl Past {
             store.begin_with(group, self.snapshot.clone(), vote).await?;
         } else {
             store.begin(group).await?;
-            store.save_fed(&self.registry, self.snapshot.meta.last_log_id).await?;
+            store.save_synced(&self.registry, self.snapshot.meta.last_log_id).await?;
         }
         Ok(())
     }

@@ -105,8 +105,8 @@ pub fn changes(nodes: &[usize], timeout_ms: u64, seed: u64, figures: &[changes::
     row("a change", &|f| cost(f.change));
     row("a failover, from the end of the master's process", &|f| cost(f.failover));
     row("a new node", &|f| cost(f.join));
-    row("a change, if all nodes were in the group", &|f| cost(f.change_without_feed));
-    row("a new node, if all nodes were in the group", &|f| cost(f.join_without_feed));
+    row("a change, if all nodes were in the group", &|f| cost(f.change_without_sync));
+    row("a new node, if all nodes were in the group", &|f| cost(f.join_without_sync));
     text + CHANGES_FOOT
 }
 

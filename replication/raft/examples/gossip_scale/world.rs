@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use holdfast_cluster::gossip::random::Random;
 use holdfast_cluster::{
-    Cluster, Destination, Event, Input, LogReport, Message, MessageKind, NodeRecord, Order, OwnRecord,
+    Action, Cluster, Destination, Event, Input, LogReport, Message, MessageKind, NodeRecord, OwnRecord,
     Registry, Send, Settings,
 };
 use holdfast_ids::{Epoch, LogPoint, Lsn, NodeId, Zone};
@@ -344,8 +344,8 @@ impl World {
         for event in out.events {
             self.note_event(node, &event);
         }
-        for order in out.orders {
-            self.carry_out(node, &order);
+        for action in out.actions {
+            self.carry_out(node, &action);
         }
         if let Some(group) = &self.group {
             out.propose.into_iter().for_each(|change| group.propose(node, change));
@@ -356,8 +356,8 @@ impl World {
     }
 
     /// Carries out the orders of an election.
-    fn carry_out(&mut self, node: usize, order: &Order) {
-        let (Order::Fence { epoch, .. } | Order::Role { epoch, .. }) = order else { return };
+    fn carry_out(&mut self, node: usize, action: &Action) {
+        let (Action::Fence { epoch, .. } | Action::Role { epoch, .. }) = action else { return };
         if self.group.is_some() {
             let positions = &mut self.nodes[node].positions;
             positions.fence = positions.fence.max(*epoch);

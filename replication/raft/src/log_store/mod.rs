@@ -52,7 +52,7 @@ const SEGMENT_BYTES: u64 = 1 << 20;
 /// Pause between two attempts to write on a full disk, ms.
 const NO_SPACE_PAUSE_MS: u64 = 200;
 /// After this many differences a fed registry is written as a whole again, and the log before it is released.
-const FED_STEPS_MAX: usize = 1000;
+const SYNCED_STEPS_MAX: usize = 1000;
 /// At most this many entries are read at once.
 const ENTRIES_AT_ONCE: u64 = 64;
 
@@ -94,7 +94,7 @@ pub struct Group {
 
 /// The registry that this node was fed.
 #[derive(Clone, Debug)]
-pub struct FedRegistry {
+pub struct SyncedRegistry {
     /// The registry. In a node that has joined a cluster and does not know it yet, it is not founded and has
     /// only nodes that can be asked.
     pub registry: Arc<Registry>,
@@ -119,18 +119,19 @@ enum Record {
         purged: Option<LogId<u64>>,
         committed: Option<LogId<u64>>,
     },
-    Fed(Box<FedRecord>),
+    #[serde(rename = "Fed")]
+    Synced(Box<SyncedRecord>),
 }
 
 #[derive(Serialize, Deserialize)]
-struct FedRecord {
+struct SyncedRecord {
     /// The newest entry of the group's log that is in the registry.
     entry: Option<LogId<u64>>,
     #[serde(with = "holdfast_net::wire::pack")]
     delta: RegistryDelta,
 }
 
-impl FedRecord {
+impl SyncedRecord {
     fn whole(registry: &Registry, entry: Option<LogId<u64>>) -> Box<Self> {
         Box::new(Self { entry, delta: RegistryDelta::whole(registry) })
     }
@@ -147,7 +148,7 @@ struct State {
     snapshot: Option<StoredSnapshot>,
     entries: BTreeMap<u64, Entry>,
     /// `None` as soon as Raft has brought as much.
-    fed: Option<FedRegistry>,
+    synced: Option<SyncedRegistry>,
     /// Whether the founding of the registry is among the entries, or in the snapshot.
     is_founded: bool,
 }
@@ -170,35 +171,35 @@ impl State {
                 self.purged = Some(upto);
             }
             Record::Snapshot(snapshot) => {
-                self.drop_fed(snapshot.meta.last_log_id);
+                self.drop_synced(snapshot.meta.last_log_id);
                 self.snapshot = Some(snapshot);
                 self.is_founded = true;
             }
             Record::Committed(committed) => {
-                self.drop_fed(committed);
+                self.drop_synced(committed);
                 self.committed = committed;
             }
-            Record::Fed(fed) => self.feed(*fed),
+            Record::Synced(synced) => self.apply_synced(*synced),
             Record::State { group, vote, purged, committed } => {
                 *self = Self { group, vote, purged, committed, ..Self::default() };
             }
         }
     }
 
-    fn feed(&mut self, FedRecord { entry, delta }: FedRecord) {
-        let (known, steps) = match self.fed.as_ref().filter(|_| delta.since > 0) {
-            Some(fed) => (fed.registry.clone(), fed.steps + 1),
+    fn apply_synced(&mut self, SyncedRecord { entry, delta }: SyncedRecord) {
+        let (known, steps) = match self.synced.as_ref().filter(|_| delta.since > 0) {
+            Some(synced) => (synced.registry.clone(), synced.steps + 1),
             None => (Arc::default(), 0),
         };
         if let Some(registry) = delta.apply_to(&known) {
-            self.fed = Some(FedRegistry { registry: Arc::new(registry), entry, steps });
+            self.synced = Some(SyncedRegistry { registry: Arc::new(registry), entry, steps });
         }
     }
 
     /// Drops what was fed once Raft has brought everything up to this entry, unless something newer was fed.
-    fn drop_fed(&mut self, upto: Option<LogId<u64>>) {
-        if upto.is_some() && self.fed.as_ref().is_some_and(|fed| fed.entry <= upto) {
-            self.fed = None;
+    fn drop_synced(&mut self, upto: Option<LogId<u64>>) {
+        if upto.is_some() && self.synced.as_ref().is_some_and(|synced| synced.entry <= upto) {
+            self.synced = None;
         }
     }
 
@@ -322,7 +323,7 @@ impl LogStore {
             if record.header.kind == RecordKind::Metadata {
                 let written_ms = record.header.wall_clock_ms;
                 let record = body::decode(record.body)?;
-                if matches!(record, Record::Entry(_) | Record::Snapshot(_) | Record::Fed(_)) {
+                if matches!(record, Record::Entry(_) | Record::Snapshot(_) | Record::Synced(_)) {
                     newest_entry_ms = written_ms;
                 }
                 state.apply(record);
@@ -365,8 +366,8 @@ impl LogStore {
     }
 
     /// What this node was fed, if Raft has not brought as much.
-    pub fn fed(&self) -> Option<FedRegistry> {
-        self.inner.state.lock().fed.clone()
+    pub fn synced(&self) -> Option<SyncedRegistry> {
+        self.inner.state.lock().synced.clone()
     }
 
     /// Begins the log of another group, durably. Everything before is void. Clones of this store made earlier
@@ -389,7 +390,8 @@ impl LogStore {
         let mut records = vec![Record::Begin(group)];
         if !seeds.is_empty() {
             let nodes = seeds.iter().map(|node| (node.id, node.clone())).collect();
-            records.push(Record::Fed(FedRecord::whole(&Registry { nodes, ..Registry::default() }, None)));
+            records
+                .push(Record::Synced(SyncedRecord::whole(&Registry { nodes, ..Registry::default() }, None)));
         }
         self.write_locked(records, true).await?;
         *begun += 1;
@@ -457,13 +459,13 @@ impl LogStore {
     ///
     /// # Errors
     /// When it cannot be written.
-    pub async fn save_fed(&self, registry: &Arc<Registry>, entry: Option<LogId<u64>>) -> io::Result<()> {
+    pub async fn save_synced(&self, registry: &Arc<Registry>, entry: Option<LogId<u64>>) -> io::Result<()> {
         let writing = self.wait_for_turn().await?;
-        let (before, steps) = self.fed().map(|fed| (fed.registry, fed.steps)).unwrap_or_default();
+        let (before, steps) = self.synced().map(|synced| (synced.registry, synced.steps)).unwrap_or_default();
         let delta = RegistryDelta::between(&before, registry);
-        self.write_locked(vec![Record::Fed(Box::new(FedRecord { entry, delta }))], false).await?;
+        self.write_locked(vec![Record::Synced(Box::new(SyncedRecord { entry, delta }))], false).await?;
         drop(writing);
-        if steps >= FED_STEPS_MAX { self.rewrite().await } else { Ok(()) }
+        if steps >= SYNCED_STEPS_MAX { self.rewrite().await } else { Ok(()) }
     }
 
     /// Notes no commit before that of the entry with this index, so that no start goes by a registry of the
@@ -565,12 +567,14 @@ impl LogStore {
         let from = self.inner.log.end().lsn;
         let records = {
             let state = self.inner.state.lock();
-            let State { group, vote, purged, committed, ref snapshot, ref entries, ref fed, .. } = *state;
+            let State { group, vote, purged, committed, ref snapshot, ref entries, ref synced, .. } = *state;
             let whole = Record::State { group, vote, purged, committed };
             let snapshot = snapshot.clone().map(Record::Snapshot);
             let entries = entries.values().cloned().map(Record::Entry);
-            let fed = fed.as_ref().map(|fed| Record::Fed(FedRecord::whole(&fed.registry, fed.entry)));
-            std::iter::once(whole).chain(snapshot).chain(entries).chain(fed).collect()
+            let synced = synced
+                .as_ref()
+                .map(|synced| Record::Synced(SyncedRecord::whole(&synced.registry, synced.entry)));
+            std::iter::once(whole).chain(snapshot).chain(entries).chain(synced).collect()
         };
         self.write_locked(records, true).await?;
         self.inner.log.release_below(from).map(drop)

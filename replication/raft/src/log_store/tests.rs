@@ -208,7 +208,7 @@ fn the_error_for_a_damaged_log_says_what_to_do() {
 }
 
 #[tokio::test]
-async fn a_fed_registry_survives_restarts_until_raft_has_brought_as_much() {
+async fn a_synced_registry_survives_restarts_until_raft_has_brought_as_much() {
     let temp = tempfile::tempdir().unwrap();
     let mut store = open(temp.path());
     store.begin(Group { cluster: GROUP.cluster, founder: false }).await.unwrap();
@@ -218,22 +218,22 @@ async fn a_fed_registry_survives_restarts_until_raft_has_brought_as_much() {
     let join = |n| holdfast_cluster::Change::AddNode { node: seed(n).1, epoch: Epoch::ZERO, claims: vec![] };
     registry.apply(&join(2));
     // So many that the log is written as a whole again in between.
-    for round in 0..FED_STEPS_MAX as u64 + 20 {
+    for round in 0..SYNCED_STEPS_MAX as u64 + 20 {
         let node = if round % 2 == 0 { one } else { two };
         registry.apply(&holdfast_cluster::Change::BumpEpoch { node });
-        store.save_fed(&Arc::new(registry.clone()), Some(log_id(1, round))).await.unwrap();
+        store.save_synced(&Arc::new(registry.clone()), Some(log_id(1, round))).await.unwrap();
     }
-    assert!(store.fed().unwrap().steps < 100);
+    assert!(store.synced().unwrap().steps < 100);
     drop(store);
     let mut store = open(temp.path());
-    let fed = store.fed().unwrap();
-    assert_eq!((&*fed.registry, fed.entry), (&registry, Some(log_id(1, FED_STEPS_MAX as u64 + 19))));
+    let synced = store.synced().unwrap();
+    assert_eq!((&*synced.registry, synced.entry), (&registry, Some(log_id(1, SYNCED_STEPS_MAX as u64 + 19))));
     assert!(store.newest_entry_ms() > 0);
     store.save_committed(Some(log_id(1, 7))).await.unwrap();
-    assert!(store.fed().is_some(), "Raft is behind");
-    store.save_committed(Some(log_id(2, FED_STEPS_MAX as u64 + 19))).await.unwrap();
+    assert!(store.synced().is_some(), "Raft is behind");
+    store.save_committed(Some(log_id(2, SYNCED_STEPS_MAX as u64 + 19))).await.unwrap();
     drop(store);
-    assert!(open(temp.path()).fed().is_none());
+    assert!(open(temp.path()).synced().is_none());
 }
 
 #[tokio::test]
@@ -244,11 +244,11 @@ async fn a_node_that_joins_a_cluster_keeps_the_addresses_that_it_can_ask_until_r
     store.begin_knowing(Group { cluster: GROUP.cluster, founder: false }, &seeds).await.unwrap();
     drop(store);
     let mut store = open(temp.path());
-    let kept: Option<Vec<_>> = store.fed().map(|fed| fed.registry.nodes.values().cloned().collect());
+    let kept: Option<Vec<_>> = store.synced().map(|synced| synced.registry.nodes.values().cloned().collect());
     assert_eq!(kept, Some(seeds));
     store.save_committed(Some(log_id(1, 1))).await.unwrap();
     drop(store);
-    assert!(open(temp.path()).fed().is_none());
+    assert!(open(temp.path()).synced().is_none());
 }
 
 fn seed(n: u8) -> (NodeId, NodeRecord) {

@@ -190,7 +190,8 @@ pub enum Answer {
     News(Box<News>),
     /// To [`Question::News`]: every node of this cluster is a member of the metadata group and gets the
     /// registry from its leader. A node that is behind is told all the same.
-    NotFed,
+    #[serde(rename = "NotFed")]
+    NoSync,
 }
 
 #[cfg(test)]

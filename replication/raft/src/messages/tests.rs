@@ -194,8 +194,8 @@ fn full_registry() -> Registry {
     registry.apply(&Change::AssignSlots { node: id(1), slots: vec![slots(0, 5), slots(7, 9)] });
     registry.apply(&Change::Replicate { node: id(2), master: id(1), node_is_empty: true });
     registry.apply(&Change::ForgetNode { node: id(4), by: id(1) });
-    let (&shard, register) = registry.shards.iter().next().unwrap();
-    let expected = register.expected();
+    let (&shard, shard_config) = registry.shards.iter().next().unwrap();
+    let expected = shard_config.expected();
     registry.apply(&Change::BeginElection { shard, expected, candidate: Some(id(2)) });
     assert!(registry.shards[&shard].pending.is_some() && !registry.forgotten.is_empty());
     let nodes: Vec<NodeId> = registry.nodes.keys().copied().collect();

@@ -11,8 +11,8 @@ use holdfast_net::platform;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::schedule::{FedNode, Next, Situation};
-use super::source::Feeder;
+use super::schedule::{Next, Situation, SyncSchedule};
+use super::source::SyncSource;
 use crate::elections::LeaderWatch;
 use crate::log_store::LogStore;
 use crate::messages::sync::{Having, News};
@@ -29,31 +29,31 @@ type Asking = Pin<Box<dyn Future<Output = (MemberClient, Result<Answer, RequestE
 
 /// What the feed shares with the rest of this run.
 #[derive(Clone)]
-pub struct Feed {
+pub struct SyncClient {
     publisher: Publisher,
-    feeder: Arc<Mutex<Feeder>>,
+    sync_source: Arc<Mutex<SyncSource>>,
     newer_registry: watch::Sender<Option<Heard>>,
 }
 
-impl Feed {
+impl SyncClient {
     /// For a new run. Begins with the registry that this node was fed before, if its log has one.
     pub fn begin(publisher: Publisher, store: &LogStore, clients: &MemberClients) -> Self {
-        if let Some(fed) = store.fed() {
-            if fed.registry.is_founded() {
-                let state = GroupState { registry: fed.registry, ..GroupState::default() };
-                publisher.set_fed(Decided { state, entry: fed.entry });
+        if let Some(synced) = store.synced() {
+            if synced.registry.is_founded() {
+                let state = GroupState { registry: synced.registry, ..GroupState::default() };
+                publisher.set_synced(Decided { state, entry: synced.entry });
             } else {
                 // The node joined the cluster and was stopped before it had the registry. It knows whom to
                 // ask.
-                clients.book.learn(fed.registry.nodes.values());
+                clients.book.learn(synced.registry.nodes.values());
             }
         }
-        Self { publisher, feeder: Arc::default(), newer_registry: watch::Sender::new(None) }
+        Self { publisher, sync_source: Arc::default(), newer_registry: watch::Sender::new(None) }
     }
 
     /// Whether another node tells this one what the group decides.
-    pub fn is_fed(&self) -> bool {
-        self.publisher.is_fed()
+    pub fn uses_sync(&self) -> bool {
+        self.publisher.uses_sync()
     }
 
     /// Notes the version of another node's registry.
@@ -66,12 +66,12 @@ impl Feed {
     /// The answer to a node that has this; `None` while nothing is new for it. `leader` is the leader of
     /// which this node has heard lately.
     pub fn news_for(&self, having: &Having, leader: Option<NodeId>) -> Option<News> {
-        self.feeder.lock().news_for(having, &self.newest(leader))
+        self.sync_source.lock().news_for(having, &self.newest(leader))
     }
 
     /// The answer when nothing was new for a while.
     pub fn no_news(&self, leader: Option<NodeId>) -> News {
-        self.feeder.lock().no_news(&self.newest(leader))
+        self.sync_source.lock().no_news(&self.newest(leader))
     }
 
     fn newest(&self, leader: Option<NodeId>) -> Decided {
@@ -82,27 +82,35 @@ impl Feed {
 }
 
 /// Asks for news whenever this node needs them.
-pub async fn follow(feed: Feed, clients: MemberClients, leader_watch: LeaderWatch, settings: Settings) {
+pub async fn follow(
+    sync_client: SyncClient,
+    clients: MemberClients,
+    leader_watch: LeaderWatch,
+    settings: Settings,
+) {
     let me = clients.identity.node;
-    let mut node = FedNode::new(me, settings, raft_id(me));
-    let mut state = feed.publisher.watch();
-    let mut newer_registry = feed.newer_registry.subscribe();
+    let mut node = SyncSchedule::new(me, settings, raft_id(me));
+    let mut state = sync_client.publisher.watch();
+    let mut newer_registry = sync_client.newer_registry.subscribe();
     let mut asking: Option<(NodeId, Asking)> = None;
     let mut idle: Option<(NodeId, MemberClient)> = None;
-    let mut was_fed = false;
+    let mut used_sync = false;
     loop {
         state.borrow_and_update();
-        let newest = feed.publisher.newest();
+        let newest = sync_client.publisher.newest();
         let seeds = if newest.state.registry.is_founded() { Vec::new() } else { clients.book.nodes() };
-        let situation =
-            Situation { newest: &newest, version_of_raft: feed.publisher.version_of_raft(), seeds: &seeds };
+        let situation = Situation {
+            newest: &newest,
+            version_of_raft: sync_client.publisher.version_of_raft(),
+            seeds: &seeds,
+        };
         let wait_ms = match node.next(platform::now_ms(), &situation) {
             Next::Ask(target) => {
                 let question = Question::News(node.having(&newest.state.registry));
                 let known = idle.take().filter(|(node, _)| *node == target);
                 let mut client =
                     known.map_or_else(|| clients.client_for(&RaftMember::new(target)), |(_, client)| client);
-                let within = Duration::from_millis(settings.feed_limit_ms());
+                let within = Duration::from_millis(settings.sync_timeout_ms());
                 let ask = async move {
                     let answer = client.ask(question, within).await;
                     (client, answer)
@@ -144,41 +152,41 @@ pub async fn follow(feed: Feed, clients: MemberClients, leader_watch: LeaderWatc
                 if let Some(leader) = news.leader {
                     leader_watch.note_message(Some(raft_id(leader)));
                 }
-                if let Some(decided) = node.on_news(target, &feed.publisher.newest(), *news) {
-                    feed.publisher.set_fed(decided);
+                if let Some(decided) = node.on_news(target, &sync_client.publisher.newest(), *news) {
+                    sync_client.publisher.set_synced(decided);
                 }
                 if node.times_wrong() > times_wrong {
                     tracing::error!(
-                        feeder = %target,
+                        sync_source = %target,
                         "this node's registry differs from its feeder's of the same version: it takes the whole registry anew"
                     );
                 }
             }
-            Ok(Answer::NotFed) => node.on_refusal(platform::now_ms()),
+            Ok(Answer::NoSync) => node.on_refusal(platform::now_ms()),
             Ok(_) => node.on_failure(platform::now_ms()),
             Err(error) => {
                 tracing::debug!(%error, %target, "a member of the metadata group did not tell this node what is new");
                 node.on_failure(platform::now_ms());
             }
         }
-        let is_fed = feed.publisher.is_fed();
-        if is_fed && !was_fed {
-            tracing::info!(feeder = %target, "another node tells this one what the metadata group decides");
+        let uses_sync = sync_client.publisher.uses_sync();
+        if uses_sync && !used_sync {
+            tracing::info!(sync_source = %target, "another node tells this one what the metadata group decides");
         }
-        was_fed = is_fed;
+        used_sync = uses_sync;
     }
 }
 
 /// Keeps on disk what this node was fed, as a place to start from, and for `holdfast cluster recover`.
-pub async fn keep(feed: Feed, store: LogStore) {
-    let mut state = feed.publisher.watch();
-    let mut kept = store.fed().map(|fed| fed.registry).unwrap_or_default();
+pub async fn keep(sync_client: SyncClient, store: LogStore) {
+    let mut state = sync_client.publisher.watch();
+    let mut kept = store.synced().map(|synced| synced.registry).unwrap_or_default();
     loop {
         state.borrow_and_update();
-        let Decided { state: GroupState { registry, .. }, entry } = feed.publisher.newest();
-        if feed.publisher.is_fed() && !Arc::ptr_eq(&registry, &kept) {
-            if let Err(error) = store.save_fed(&registry, entry).await {
-                if !feed.publisher.has_ended() {
+        let Decided { state: GroupState { registry, .. }, entry } = sync_client.publisher.newest();
+        if sync_client.publisher.uses_sync() && !Arc::ptr_eq(&registry, &kept) {
+            if let Err(error) = store.save_synced(&registry, entry).await {
+                if !sync_client.publisher.has_ended() {
                     tracing::error!(%error, "this node cannot keep the cluster's registry on its disk any more");
                 }
                 return;

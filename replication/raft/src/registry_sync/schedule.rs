@@ -69,14 +69,14 @@ struct Asked {
 }
 
 /// One node's part as a receiver of news.
-pub struct FedNode {
+pub struct SyncSchedule {
     me: NodeId,
     settings: Settings,
     random: Random,
     started_ms: Option<u64>,
     asked: Option<Asked>,
     /// The node that answered last, if it is a member of the group.
-    feeder: Option<NodeId>,
+    sync_source: Option<NodeId>,
     /// The node that failed to answer last, or too late.
     avoided: Option<NodeId>,
     ahead: Option<Ahead>,
@@ -91,7 +91,7 @@ pub struct FedNode {
     times_wrong: u64,
 }
 
-impl FedNode {
+impl SyncSchedule {
     /// For the node `me`. `seed` is for random numbers.
     pub fn new(me: NodeId, settings: Settings, seed: u64) -> Self {
         Self {
@@ -100,7 +100,7 @@ impl FedNode {
             random: Random::new(seed),
             started_ms: None,
             asked: None,
-            feeder: None,
+            sync_source: None,
             avoided: None,
             ahead: None,
             not_before_ms: 0,
@@ -128,7 +128,7 @@ impl FedNode {
         self.raft_has_stopped = *has_stopped;
         self.ahead = self.ahead.filter(|ahead| ahead.version > registry.version);
         let is_due = |at_ms: u64| if now_ms >= at_ms { Ok(()) } else { Err(at_ms - now_ms) };
-        let needs_feed = if !registry.is_founded() {
+        let needs_sync = if !registry.is_founded() {
             // A small cluster's leader sends the registry through Raft by itself.
             let is_large = situation.seeds.len() > GROUP_MEMBERS_MAX;
             if is_large { Ok(()) } else { is_due(started_ms + BEHIND_MS) }
@@ -136,16 +136,16 @@ impl FedNode {
             Ok(())
         } else {
             // The group may have removed this node while it was away.
-            let patience_ms = self.patience_ms();
-            self.ahead.map_or(Err(IDLE_MS), |ahead| is_due(ahead.since_ms + patience_ms))
+            let timeout_ms = self.timeout_ms();
+            self.ahead.map_or(Err(IDLE_MS), |ahead| is_due(ahead.since_ms + timeout_ms))
         };
-        if let Err(ms) = needs_feed {
-            (self.asked, self.feeder) = (None, None);
+        if let Err(ms) = needs_sync {
+            (self.asked, self.sync_source) = (None, None);
             return Next::Rest { ms };
         }
         let late = self.ahead.filter(|ahead| now_ms >= ahead.since_ms + BEHIND_MS);
         if let Some(asked) = self.asked {
-            let give_up_ms = asked.at_ms + self.settings.feed_limit_ms();
+            let give_up_ms = asked.at_ms + self.settings.sync_timeout_ms();
             if now_ms < give_up_ms && (late.is_none() || asked.has_news) {
                 let behind_ms = self.ahead.map_or(give_up_ms, |ahead| ahead.since_ms + BEHIND_MS);
                 let until_ms = if asked.has_news { give_up_ms } else { give_up_ms.min(behind_ms) };
@@ -157,7 +157,7 @@ impl FedNode {
         }
         let late = late.filter(|ahead| Some(ahead.node) != self.avoided);
         let Some(node) =
-            late.map(|ahead| ahead.node).or(self.feeder).or_else(|| self.choose(situation, *leader))
+            late.map(|ahead| ahead.node).or(self.sync_source).or_else(|| self.choose(situation, *leader))
         else {
             return Next::Rest { ms: BEHIND_MS };
         };
@@ -197,7 +197,7 @@ impl FedNode {
             (self.told.version, self.told.digest) = (registry.version, wanted);
             (now.state.registry, now.entry) = (Arc::new(registry), entry);
         }
-        self.feeder = now.state.registry.is_in_group(node).then_some(node);
+        self.sync_source = now.state.registry.is_in_group(node).then_some(node);
         self.avoided = None;
         if leader.is_some() {
             (self.told.leader, self.told.voting) = (leader, voting.clone());
@@ -218,17 +218,17 @@ impl FedNode {
     /// Notes that the asked node feeds no other node, because the leader sends the registry to all through
     /// Raft.
     pub fn on_refusal(&mut self, now_ms: u64) {
-        (self.asked, self.feeder, self.ahead) = (None, None, None);
-        self.not_before_ms = now_ms + self.patience_ms();
+        (self.asked, self.sync_source, self.ahead) = (None, None, None);
+        self.not_before_ms = now_ms + self.timeout_ms();
     }
 
     /// How long Raft gets to bring what other nodes have already.
-    fn patience_ms(&self) -> u64 {
-        if self.raft_has_stopped { BEHIND_MS } else { self.settings.patience_ms() }
+    fn timeout_ms(&self) -> u64 {
+        if self.raft_has_stopped { BEHIND_MS } else { self.settings.timeout_ms() }
     }
 
     fn give_up(&mut self, asked: Asked) {
-        (self.asked, self.feeder, self.avoided) = (None, None, Some(asked.node));
+        (self.asked, self.sync_source, self.avoided) = (None, None, Some(asked.node));
         if self.ahead.is_some_and(|ahead| ahead.node == asked.node) {
             self.ahead = None; // Gossip shows it again, perhaps with another node.
         }

@@ -12,13 +12,13 @@ use crate::publisher::{Decided, GroupState};
 
 /// Remembers in which version each record of the registry changed.
 #[derive(Default)]
-pub struct Feeder {
+pub struct SyncSource {
     history: RegistryHistory,
     /// Digest of the newest registry in the history.
     digest: u64,
 }
 
-impl Feeder {
+impl SyncSource {
     /// What is new for a node that has this; `None` while nothing is.
     pub fn news_for(&mut self, having: &Having, newest: &Decided) -> Option<News> {
         let GroupState { registry, leader, voting, .. } = &newest.state;

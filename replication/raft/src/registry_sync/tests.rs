@@ -10,8 +10,8 @@ use holdfast_cluster::{Change, Durations, NodeAddress, NodeRecord, Outcome, Regi
 use holdfast_ids::{ClusterId, Epoch, Incarnation, NodeId, ShardId, SlotId, SlotRange, Zone};
 use openraft::{CommittedLeaderId, LogId};
 
-use super::schedule::{FedNode, Next, Situation};
-use super::source::Feeder;
+use super::schedule::{Next, Situation, SyncSchedule};
+use super::source::SyncSource;
 use crate::messages::sync::{Having, News};
 use crate::publisher::{Decided, GroupState};
 use crate::settings::Settings;
@@ -68,8 +68,8 @@ struct Node {
     /// It does not know the question.
     is_older: bool,
     decided: Decided,
-    fed: FedNode,
-    feeder: Feeder,
+    synced: SyncSchedule,
+    sync_source: SyncSource,
     /// Nodes that wait for news, with what they have and until when they wait.
     waiting: Vec<(usize, Having, u64)>,
 }
@@ -113,8 +113,8 @@ impl World {
             is_up: true,
             is_older: false,
             decided: Decided::default(),
-            fed: FedNode::new(id(at), Settings::new(NODE_TIMEOUT_MS), seed * 100 + at as u64),
-            feeder: Feeder::default(),
+            synced: SyncSchedule::new(id(at), Settings::new(NODE_TIMEOUT_MS), seed * 100 + at as u64),
+            sync_source: SyncSource::default(),
             waiting: Vec::new(),
         };
         let mut world = Self {
@@ -252,7 +252,7 @@ impl World {
             Parcel::Decided(decided) => node.decided = decided,
             Parcel::Question(_) if is_older => self.send(to, from, || Parcel::Failure),
             Parcel::Question(having) => {
-                let pause_ms = Settings::new(NODE_TIMEOUT_MS).feed_pause_ms();
+                let pause_ms = Settings::new(NODE_TIMEOUT_MS).sync_pause_ms();
                 node.waiting.retain(|(asker, ..)| *asker != from);
                 node.waiting.push((from, having, now_ms + pause_ms));
             }
@@ -261,16 +261,16 @@ impl World {
                     delta.changed.shards.pop_first();
                 }
                 let before = node.decided.state.registry.version;
-                if let Some(decided) = node.fed.on_news(id(from), &node.decided, *news) {
+                if let Some(decided) = node.synced.on_news(id(from), &node.decided, *news) {
                     node.decided = decided;
                 }
                 let registry = &node.decided.state.registry;
                 assert!(registry.version >= before, "no node falls back");
                 assert_eq!(**registry, *self.past[&registry.version], "equal versions, equal contents");
             }
-            Parcel::Failure => node.fed.on_failure(now_ms),
+            Parcel::Failure => node.synced.on_failure(now_ms),
             Parcel::Gossip(version) if version > node.decided.state.registry.version => {
-                node.fed.on_gossip(now_ms, id(from), version);
+                node.synced.on_gossip(now_ms, id(from), version);
             }
             Parcel::Gossip(_) => {}
         }
@@ -279,9 +279,9 @@ impl World {
     fn answer_waiting(&mut self, at: usize) {
         for (asker, having, until_ms) in std::mem::take(&mut self.nodes[at].waiting) {
             let node = &mut self.nodes[at];
-            let news = node.feeder.news_for(&having, &node.decided);
+            let news = node.sync_source.news_for(&having, &node.decided);
             let is_over = self.now_ms >= until_ms;
-            match news.or_else(|| is_over.then(|| node.feeder.no_news(&node.decided))) {
+            match news.or_else(|| is_over.then(|| node.sync_source.no_news(&node.decided))) {
                 Some(news) => self.send(at, asker, || Parcel::News(Box::new(news.clone()))),
                 None => node.waiting.push((asker, having, until_ms)),
             }
@@ -295,8 +295,8 @@ impl World {
             return;
         }
         let situation = Situation { newest: &node.decided, version_of_raft: 0, seeds: &[] };
-        if let Next::Ask(target) = node.fed.next(self.now_ms, &situation) {
-            let having = node.fed.having(&node.decided.state.registry);
+        if let Next::Ask(target) = node.synced.next(self.now_ms, &situation) {
+            let having = node.synced.having(&node.decided.state.registry);
             let target = (0..NODES).find(|other| id(*other) == target).expect("a node of this world");
             self.questions += 1;
             self.send(at, target, || Parcel::Question(having.clone()));
@@ -331,16 +331,16 @@ fn every_change_and_every_new_leader_reaches_all_nodes_at_once_without_gossip() 
         let took_ms = world.run_until_equal(1000);
         assert!(took_ms <= 4 * DELAY_MS_MAX as u64, "{took_ms} ms in round {round}");
     }
-    let fed = NODES - MEMBERS;
-    assert!(world.questions <= 60 * fed, "{} questions for 50 changes", world.questions);
+    let synced = NODES - MEMBERS;
+    assert!(world.questions <= 60 * synced, "{} questions for 50 changes", world.questions);
     // While nothing changes, each node asks once in a pause.
     world.questions = 0;
-    world.run(10 * Settings::new(NODE_TIMEOUT_MS).feed_pause_ms());
-    assert!((8 * fed..=10 * fed).contains(&world.questions), "{} questions", world.questions);
+    world.run(10 * Settings::new(NODE_TIMEOUT_MS).sync_pause_ms());
+    assert!((8 * synced..=10 * synced).contains(&world.questions), "{} questions", world.questions);
 }
 
 #[test]
-fn nodes_that_stay_behind_change_their_feeder() {
+fn nodes_that_stay_behind_change_their_source() {
     let mut world = World::new(2);
     // Two silent members and one that refuses connections: most nodes have to change.
     [1, 3, 4].into_iter().for_each(|member| world.stop(member));
@@ -408,7 +408,7 @@ fn a_delta_that_lacks_a_change_is_noticed_and_everything_is_taken_anew() {
             world.run_until_equal(1000);
         }
         let noticed = if leaves_out { 20 } else { 0 };
-        assert!(world.nodes[MEMBERS..].iter().all(|node| node.fed.times_wrong() == noticed));
+        assert!(world.nodes[MEMBERS..].iter().all(|node| node.synced.times_wrong() == noticed));
     }
 }
 
@@ -420,7 +420,7 @@ fn a_node_that_starts_with_a_wrong_registry_of_the_newest_version_gets_the_right
     wrong.shards.pop_first();
     let node = &mut world.nodes[NODES - 1];
     node.decided.state.registry = Arc::new(wrong);
-    node.fed = FedNode::new(id(NODES - 1), Settings::new(NODE_TIMEOUT_MS), 1);
+    node.synced = SyncSchedule::new(id(NODES - 1), Settings::new(NODE_TIMEOUT_MS), 1);
     world.run_until_equal(1000);
     assert_eq!(world.nodes[NODES - 1].decided.state.registry, right);
 }

@@ -25,7 +25,7 @@ mod outside;
 const CLUSTER: ClusterId = ClusterId([7; 20]);
 const NODE_TIMEOUT_MS: u64 = 1500;
 /// Longer than anything here may take, even on a busy machine.
-const PATIENCE_MS: u64 = 20_000;
+const TIMEOUT_MS: u64 = 20_000;
 
 fn id(number: u8) -> NodeId {
     NodeId([number; 20])
@@ -40,7 +40,7 @@ fn voters(numbers: impl IntoIterator<Item = u8>) -> BTreeSet<NodeId> {
 }
 
 async fn wait_until<F: Future<Output = bool>>(what: &str, mut is_so: impl FnMut() -> F) {
-    let give_up_ms = platform::now_ms() + PATIENCE_MS;
+    let give_up_ms = platform::now_ms() + TIMEOUT_MS;
     while !is_so().await {
         assert!(platform::now_ms() < give_up_ms, "waited in vain until {what}");
         platform::sleep_ms(10).await;
@@ -65,7 +65,7 @@ struct Node {
 impl Home {
     async fn open(self) -> Node {
         // Aborted tasks release the port only when they are polled again.
-        let give_up_ms = platform::now_ms() + PATIENCE_MS;
+        let give_up_ms = platform::now_ms() + TIMEOUT_MS;
         let listener = loop {
             match TcpListener::bind(self.address).await {
                 Ok(listener) => break listener,

@@ -18,7 +18,7 @@ async fn set_voters(node: &Node, to: BTreeSet<NodeId>) {
 }
 
 fn is_outside(node: &Node) -> bool {
-    node.group.run().unwrap().feed.is_fed()
+    node.group.run().unwrap().sync_client.uses_sync()
 }
 
 /// Three voters, a standby, and one node outside the group.
@@ -70,7 +70,7 @@ async fn a_node_outside_the_group_follows_the_next_leader() {
 }
 
 #[tokio::test(flavor = "current_thread")]
-async fn a_fed_node_becomes_a_voter_and_a_voter_a_fed_node_and_neither_falls_back() {
+async fn a_synced_node_becomes_a_voter_and_a_voter_a_synced_node_and_neither_falls_back() {
     let nodes = group_with_one_outside().await;
     nodes[4].bump().await.unwrap();
     let watched = [0, 4].map(|at: usize| nodes[at].group.watch());
@@ -150,8 +150,8 @@ async fn the_survivor_outside_the_group_knows_enough_to_recover_the_cluster() {
     let path = nodes[4].home.directory.path().to_owned();
     let five = nodes.remove(4);
     wait_until("it is on disk", async || {
-        let kept = five.group.run().unwrap().store.fed();
-        kept.is_some_and(|fed| fed.registry == before)
+        let kept = five.group.run().unwrap().store.synced();
+        kept.is_some_and(|synced| synced.registry == before)
     })
     .await;
     let home = five.stop().await;

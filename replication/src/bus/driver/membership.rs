@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use super::Driver;
 use super::member_key::make_key;
 use crate::bus::config::StartError;
-use crate::stream::role::RoleOrder;
+use crate::stream::role::RoleAction;
 
 /// Bytes of an id.
 const ID_BYTES: usize = 20;
@@ -32,17 +32,17 @@ impl Driver {
 
     /// Starts again as an empty node alone in a new cluster, with a new shard, and with a new id if `hard`.
     pub(super) async fn start_again(&mut self, hard: bool) -> Input {
-        match self.set_data_aside(hard).await {
+        match self.quarantine_data(hard).await {
             Ok(()) => self.found_own_cluster().await,
             Err(error) => not_founded(&error),
         }
     }
 
-    async fn set_data_aside(&mut self, hard: bool) -> Result<(), StartError> {
+    async fn quarantine_data(&mut self, hard: bool) -> Result<(), StartError> {
         let node = if hard { NodeId(random()?) } else { self.me.identity().node };
         let shard = ShardId(random()?);
         let (done, is_done) = oneshot::channel();
-        self.stream.orders.send(RoleOrder::Reset { node, shard, done }).map_err(|_| ended())?;
+        self.stream.actions.send(RoleAction::Reset { node, shard, done }).map_err(|_| ended())?;
         is_done.await.map_err(|_| ended())?.map_err(io::Error::other)?;
         self.me.set_node(node);
         self.links.keep_only(|_| false);

@@ -35,7 +35,7 @@ use super::services::Services;
 use crate::repair::source::members_to_ask;
 use crate::requests::{Askers, Request, RequestReceiver};
 use crate::status::Status;
-use crate::stream::role::{RoleDone, RoleOrder};
+use crate::stream::role::{RoleAction, RoleDone};
 use crate::stream::shard_stream::ShardStream;
 
 /// Opens the node's part in its cluster, and connects all parts.
@@ -43,7 +43,7 @@ mod open;
 /// Requests of the server and of other nodes' moves of slots.
 mod on_request;
 /// Carries out the core's orders.
-mod orders;
+mod actions;
 /// Finds members that are not where the registry has them.
 mod addresses;
 /// What this node does when it is not taken for the node whose directory it has.
@@ -122,7 +122,7 @@ fn as_the_core_sees(registry: Arc<Registry>) -> Arc<Registry> {
         return registry;
     }
     let mut registry = Registry::clone(&registry);
-    registry.shards.values_mut().for_each(|register| register.write_ack = WriteAck::Local);
+    registry.shards.values_mut().for_each(|shard_config| shard_config.write_ack = WriteAck::Local);
     Arc::new(registry)
 }
 
@@ -155,7 +155,7 @@ impl Driver {
 
     async fn stop(&mut self) {
         let (done, is_done) = oneshot::channel();
-        if self.stream.orders.send(RoleOrder::Stop { done }).is_ok() {
+        if self.stream.actions.send(RoleAction::Stop { done }).is_ok() {
             is_done.await.ok();
         }
         self.group.stop().await;
@@ -265,13 +265,13 @@ impl Driver {
                 self.services.receive_messages(*connection);
             }
             ConnectionEvent::Connected {
-                kind: FrameKind::Commands | FrameKind::Figures | FrameKind::Clients,
+                kind: FrameKind::Commands | FrameKind::NodeStats | FrameKind::Clients,
                 connection,
                 ..
             } => {
                 (self.services.accept_server)(*connection);
             }
-            ConnectionEvent::Connected { kind: FrameKind::SlotTransfer, connection, .. } => {
+            ConnectionEvent::Connected { kind: FrameKind::SlotMigration, connection, .. } => {
                 self.services.receive_slots(*connection);
             }
             ConnectionEvent::Connected { kind, connection, from } => {
@@ -326,13 +326,13 @@ impl Driver {
         self.note_recorded_start(registry);
         self.links.keep_only(|node| registry.nodes.contains_key(&node));
         let me = self.me.identity().node;
-        if let Some((_, register)) = registry.shard_of(me) {
-            if register.master != me {
+        if let Some((_, shard_config)) = registry.shard_of(me) {
+            if shard_config.master != me {
                 self.stream.replicas.lose_mastership();
             }
-            let others = register.members().filter(|member| *member != me).collect();
-            self.stream.replicas.set_members(others, register);
-            self.stream.byte_source.set_others(members_to_ask(register, me));
+            let others = shard_config.members().filter(|member| *member != me).collect();
+            self.stream.replicas.set_members(others, shard_config);
+            self.stream.byte_source.set_others(members_to_ask(shard_config, me));
         }
     }
 
@@ -371,7 +371,7 @@ impl Driver {
         let Outputs {
             view,
             events,
-            orders,
+            actions,
             propose,
             reconnect,
             found,
@@ -400,8 +400,8 @@ impl Driver {
             }
             self.status.note_event(event);
         }
-        for order in orders {
-            results.extend(self.carry_out(order).await);
+        for action in actions {
+            results.extend(self.carry_out(action).await);
         }
         for change in propose {
             self.propose_for_core(change);

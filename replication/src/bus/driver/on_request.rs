@@ -20,8 +20,8 @@ impl Driver {
                 return self.services.move_slots(request, Some(answer));
             }
             Request::MoveSlots { request, is_waited_for: false } => self.services.move_slots(request, None),
-            Request::OrderSlot(request) => return self.services.order_slot(request, answer),
-            Request::WithdrawOrders(slots) => return self.services.withdraw_orders(slots, answer),
+            Request::QueueSlot(request) => return self.services.queue_slot(request, answer),
+            Request::WithdrawQueued(slots) => return self.services.withdraw_queued(slots, answer),
             Request::CancelMoves => self.services.cancel_moves(),
             Request::Settings(settings) => {
                 self.config.settings = settings;

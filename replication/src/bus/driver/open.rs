@@ -92,7 +92,7 @@ impl Driver {
             book: book.clone(),
             status: status.clone(),
             timeout_ms: node_timeout_ms,
-            disk_patience_ms: node_timeout_ms,
+            disk_timeout_ms: node_timeout_ms,
             data_port: config.announced.address.port,
         };
         let (stream, done) =

@@ -14,7 +14,7 @@ use holdfast_net::wire::start_book::own_start;
 use super::Driver;
 use super::membership::ended;
 use crate::bus::config::StartError;
-use crate::stream::role::RoleOrder;
+use crate::stream::role::RoleAction;
 
 impl Driver {
     /// Notes in the data directory that the cluster has recorded this start. A later start shows by it that
@@ -40,7 +40,8 @@ impl Driver {
     /// `registry` must have recorded this start, so that no other start can acknowledge a write any more.
     fn use_data_if_newest(&mut self, registry: &Registry) {
         let (me, starts) = (self.me.identity().node, std::mem::take(&mut self.starts_of_data));
-        let last = registry.shard_of(me).and_then(|(_, register)| register.last_acknowledging_start(me));
+        let last =
+            registry.shard_of(me).and_then(|(_, shard_config)| shard_config.last_acknowledging_start(me));
         if !last.is_some_and(|last| starts.contains(&last)) {
             return;
         }
@@ -125,7 +126,7 @@ impl Driver {
         let Some(cluster) = self.group.cluster() else { return Ok(()) };
         // If this process has led until now, it stops.
         let (shard, epoch) = (self.store.shard_id(), self.stream.member.fence());
-        self.stream.orders.send(RoleOrder::Fence { shard, epoch }).map_err(|_| ended())?;
+        self.stream.actions.send(RoleAction::Fence { shard, epoch }).map_err(|_| ended())?;
         if self.store.is_complete() {
             let claim = own_start(&self.store.directory().identity());
             self.starts_of_data = [claim.follows, vec![claim.incarnation]].concat();

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, TcpListener};
 
 use holdfast_cluster::interface::Settings;
 use holdfast_cluster::registry::change::NodeAddress;
-use holdfast_cluster::{Ask, SlotContents};
+use holdfast_cluster::{AdminRequest, SlotContents};
 use holdfast_ids::{ClusterId, ShardId, SlotId, Zone};
 use holdfast_net::wire::secrets::Secrets;
 use holdfast_raft::log_store::{Group, LogStore};
@@ -100,7 +100,7 @@ async fn a_node_that_is_being_reset_answers_no_reads_as_master() {
     driver.tick().await;
     assert!(driver.status.lease_until_ms() > platform::now_ms());
     let (answer, _answered) = oneshot::channel();
-    driver.on_request(Request::Core(Ask::Reset { hard: false }), answer).await;
+    driver.on_request(Request::Core(AdminRequest::Reset { hard: false }), answer).await;
     assert_eq!(driver.status.lease_until_ms(), 0);
     driver.tick().await;
     assert_eq!(driver.status.lease_until_ms(), 0);
@@ -168,15 +168,15 @@ fn closed_slots_show_a_move_and_the_keys_of_a_slot_that_has_just_arrived() {
     const KEY: &[u8] = b"key";
     let directory = tempfile::tempdir().unwrap();
     let (store, slot) =
-        (Store::open(directory.path(), StoreConfig::default()).unwrap().0, SlotId::of_key(KEY));
-    assert_eq!(orders::contents(&store), SlotContents::default());
+        (Store::open(directory.path(), StoreConfig::default()).unwrap().0, SlotId::from_key(KEY));
+    assert_eq!(actions::contents(&store), SlotContents::default());
     IncomingSlots::begin(&store, ShardId([2; 20]), &[slot], &|_| true).unwrap().open(&store);
     let mut scratch = Scratch::default();
     let mut data = store.lock(&[slot], 1, &mut scratch);
     data.mutate(&Mutation::SetInteger { key: KEY.into(), value: 1 });
     data.commit().unwrap();
     store.slots().close_to_commands();
-    assert_eq!(orders::contents(&store), SlotContents { hold_keys: true, are_moving: false });
+    assert_eq!(actions::contents(&store), SlotContents { hold_keys: true, are_moving: false });
     store.slots().set_move_state(slot, MoveState::ArrivedUndecided);
-    assert!(orders::contents(&store).are_moving);
+    assert!(actions::contents(&store).are_moving);
 }

@@ -14,7 +14,7 @@ use holdfast_net::platform;
 use holdfast_raft::GroupState;
 use holdfast_storage::log::AppendError;
 use holdfast_storage::migration::missed::{LackingSlots, finish_missed_moves};
-use holdfast_storage::migration::{SlotOwner, TransferError, finish_old_moves};
+use holdfast_storage::migration::{MigrationError, SlotOwner, finish_old_moves};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
@@ -30,11 +30,11 @@ const LOOK_AGAIN_MS: u64 = 1;
 pub(super) const PAUSE_MS: u64 = 50;
 /// Waits at most this long for something that should happen soon. The other side waits for an answer for a
 /// node timeout.
-pub(super) const PATIENCE_MS: u64 = 3000;
+pub(super) const TIMEOUT_MS: u64 = 3000;
 /// Pause between two checks while nothing has changed.
 const IDLE_MS: u64 = 60_000;
-/// Pause after old keys could not be set aside, because each try writes them all.
-const SET_ASIDE_AGAIN_MS: u64 = 10_000;
+/// Pause after old keys could not be quarantined, because each try writes them all.
+const QUARANTINE_RETRY_MS: u64 = 10_000;
 
 /// For this time a decision of the metadata group shows that it works.
 const JUST_DECIDED_MS: u64 = 1000;
@@ -84,16 +84,16 @@ impl MoveContext {
         self.group_state.borrow().registry.clone()
     }
 
-    /// This node's shard with its register. `None` if this node does not lead it in this mastership, or an
-    /// election or handover is under way.
+    /// This node's shard with its shard config. `None` if this node does not lead it in this mastership, or
+    /// an election or handover is under way.
     pub fn led_shard(&self, mastership: Mastership) -> Option<(ShardId, Expected)> {
         let registry = self.registry();
-        let (shard, register) = registry.shard_of(self.me.identity().node)?;
+        let (shard, shard_config) = registry.shard_of(self.me.identity().node)?;
         let is_so = *self.mastership.borrow() == Some(mastership)
-            && mastership == Mastership { shard, epoch: register.epoch }
-            && register.master == self.me.identity().node
-            && register.pending.is_none();
-        is_so.then(|| (shard, register.expected()))
+            && mastership == Mastership { shard, epoch: shard_config.epoch }
+            && shard_config.master == self.me.identity().node
+            && shard_config.pending.is_none();
+        is_so.then(|| (shard, shard_config.expected()))
     }
 
     /// A node as people read it: its address, or its id if the address is not known.
@@ -106,7 +106,8 @@ impl MoveContext {
     pub async fn propose(&self, change: Change) -> Result<Outcome, RequestFailure> {
         *self.last_decision.lock() = None;
         let (asked_ms, leader) = (platform::now_ms(), self.group_state.borrow().leader);
-        let outcome = self.requests.send(Request::Core(holdfast_cluster::Ask::Change(change))).await?;
+        let outcome =
+            self.requests.send(Request::Core(holdfast_cluster::AdminRequest::Change(change))).await?;
         *self.last_decision.lock() = Some(Decision { asked_ms, answered_ms: platform::now_ms(), leader });
         Ok(outcome)
     }
@@ -153,7 +154,7 @@ impl MoveContext {
     }
 
     /// Whether the slots have moved to the shard `to`. Waits until no proposal can change the answer any
-    /// more. `own` is this node's shard with its register at the time when this node agreed to the move.
+    /// more. `own` is this node's shard with its shard config at the time when this node agreed to the move.
     pub async fn have_moved(&self, slots: &[SlotRange], to: ShardId, own: &(ShardId, Expected)) -> bool {
         loop {
             let registry = self.registry();
@@ -220,11 +221,11 @@ impl MoveContext {
 
     /// Ends the moves that were interrupted, and those that an unclean failover has taken out of the log.
     /// Returns the number of slots that the former have left empty.
-    fn finish_moves(&self) -> Result<usize, TransferError> {
+    fn finish_moves(&self) -> Result<usize, MigrationError> {
         let (store, registry) = (&self.member.store, self.registry());
         let (emptied, shard) = (finish_old_moves(store, &|slot| self.owner_of(slot))?, store.shard_id());
         let unclean_epoch =
-            registry.shards.get(&shard).map_or(Epoch::ZERO, |register| register.unclean_epoch);
+            registry.shards.get(&shard).map_or(Epoch::ZERO, |shard_config| shard_config.unclean_epoch);
         if unclean_epoch > Epoch::ZERO {
             let lost = LackingSlots::among(store, &registry.moved_in(shard)).not_received;
             if unclean_epoch == store.log().epoch() && !lost.is_empty() {
@@ -240,7 +241,7 @@ impl MoveContext {
                 tracing::warn!(
                     slots = SlotRange::list(slots),
                     file = %file.display(),
-                    "these slots have moved to other shards while this node was out of sync: its old keys of them are set aside"
+                    "these slots have moved to other shards while this node was out of sync: its old keys of them are quarantined"
                 );
             }
         }
@@ -271,9 +272,9 @@ impl MoveContext {
                             );
                         }
                     }
-                    Ok(Err(error @ TransferError::SetAside(_))) => {
+                    Ok(Err(error @ MigrationError::Quarantine(_))) => {
                         tracing::error!(%error, "these slots cannot move back here until there is space");
-                        platform::sleep_ms(SET_ASIDE_AGAIN_MS).await;
+                        platform::sleep_ms(QUARANTINE_RETRY_MS).await;
                     }
                     Ok(Err(error)) => {
                         tracing::debug!(%error, "keys of slots that have moved are dropped later")

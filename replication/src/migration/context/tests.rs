@@ -55,7 +55,7 @@ fn state(registry: &Arc<Registry>) -> GroupState {
 }
 
 /// What a node has for moves of slots. The test plays the driver and the metadata group.
-pub(crate) struct Scene {
+pub(crate) struct Fixture {
     pub(crate) context: MoveContext,
     /// What is asked of the driver.
     pub(crate) requested: RequestReceiver,
@@ -65,7 +65,7 @@ pub(crate) struct Scene {
     _directory: tempfile::TempDir,
 }
 
-impl Scene {
+impl Fixture {
     /// For the node with this number, which knows this registry and leads nothing yet.
     pub(crate) fn of(me: u8, registry: &Arc<Registry>) -> Self {
         let directory = tempfile::tempdir().unwrap();
@@ -111,23 +111,23 @@ async fn answer_all(requests: &mut RequestReceiver, with: &Result<Outcome, Reque
 #[tokio::test(flavor = "current_thread")]
 async fn only_a_decided_proposal_under_the_same_leader_shows_that_the_group_works() {
     let registry = Arc::new(two_masters());
-    let mut scene = Scene::of(1, &registry);
-    assert!(!scene.context.has_just_decided(u64::MAX));
+    let mut fixture = Fixture::of(1, &registry);
+    assert!(!fixture.context.has_just_decided(u64::MAX));
     let unknown = Err(RequestFailure::OutcomeUnknown("ERR no leader".into()));
     for answer in [Ok(Outcome::Done), unknown, Ok(Outcome::Done)] {
         tokio::select! {
-            _ = scene.context.group_decides(60_000) => {}
-            () = answer_all(&mut scene.requested, &answer) => panic!("the queue has ended"),
+            _ = fixture.context.group_decides(60_000) => {}
+            () = answer_all(&mut fixture.requested, &answer) => panic!("the queue has ended"),
         }
-        assert_eq!(scene.context.has_just_decided(u64::MAX), answer.is_ok());
+        assert_eq!(fixture.context.has_just_decided(u64::MAX), answer.is_ok());
     }
-    scene.decisions.send_modify(|state| state.leader = Some(node(2)));
-    assert!(!scene.context.has_just_decided(u64::MAX));
+    fixture.decisions.send_modify(|state| state.leader = Some(node(2)));
+    assert!(!fixture.context.has_just_decided(u64::MAX));
 }
 
 async fn slots_are_given_away_when_the_registry_says_so(answered: Result<Outcome, RequestFailure>) {
     let before = Arc::new(two_masters());
-    let mut scene = Scene::of(1, &before);
+    let mut fixture = Fixture::of(1, &before);
     let [own, target] = [1, 2].map(|n| before.shards[&shard(n)].expected());
     let (slots, own) = (slots(), (shard(1), own));
     let change =
@@ -136,16 +136,16 @@ async fn slots_are_given_away_when_the_registry_says_so(answered: Result<Outcome
     assert_eq!(after.apply(&change), Outcome::Done);
     let after = Arc::new(after);
 
-    let mut giving = pin!(scene.context.give_slots(change, &slots, shard(2), &own));
+    let mut giving = pin!(fixture.context.give_slots(change, &slots, shard(2), &own));
     tokio::select! {
         given = &mut giving => panic!("{given:?}: this node would serve slots that another one has"),
-        () = answer_all(&mut scene.requested, &answered) => panic!("the queue has ended"),
+        () = answer_all(&mut fixture.requested, &answered) => panic!("the queue has ended"),
         () = platform::sleep_ms(4 * PAUSE_MS) => {}
     }
-    scene.publish(&after);
+    fixture.publish(&after);
     tokio::select! {
         given = &mut giving => assert_eq!(given, Ok(())),
-        () = answer_all(&mut scene.requested, &answered) => panic!("the queue has ended"),
+        () = answer_all(&mut fixture.requested, &answered) => panic!("the queue has ended"),
         () = platform::sleep_ms(10_000) => panic!("the slots have moved"),
     }
 }

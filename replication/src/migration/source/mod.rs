@@ -17,12 +17,12 @@ use holdfast_net::wire::slot_migration::{Message, Record};
 use holdfast_storage::checkpoint::image_format::{ChunkHeader, Compression, ImageBuilder};
 use holdfast_storage::log::format::decode_record;
 use holdfast_storage::log::{Log, ReadError, RecordKind};
-use holdfast_storage::migration::{OutgoingSlots, TransferError};
+use holdfast_storage::migration::{MigrationError, OutgoingSlots};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::context::{MoveContext, PATIENCE_MS, PAUSE_MS};
+use super::context::{MoveContext, PAUSE_MS, TIMEOUT_MS};
 use crate::requests::RequestFailure;
-use crate::status::moves::{MoveName, MoveRequest, MoveStage, SlotMove};
+use crate::status::moves::{Migration, MigrationName, MigrationStage, MoveRequest};
 use crate::stream::sender::Mastership;
 
 /// Slots with about this many bytes of memory are moved together. The log since the beginning of their copy
@@ -87,7 +87,7 @@ impl MoveQueue {
     /// the slots have moved, or why they have not.
     pub fn add(&self, request: MoveRequest) -> impl Future<Output = Result<(), RequestFailure>> + use<> {
         let from = self.context.me.identity().node;
-        self.context.status.moves.add(SlotMove::new(
+        self.context.status.moves.add(Migration::new(
             request.name,
             true,
             request.slots.clone(),
@@ -123,7 +123,7 @@ pub enum SourceError {
     Peer(PeerError),
     /// This node's slots cannot be moved now, or its log cannot be written.
     #[error(transparent)]
-    Transfer(#[from] TransferError),
+    Migration(#[from] MigrationError),
     /// This node's log cannot be read.
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -161,7 +161,7 @@ struct OutgoingMove<'a> {
     to: (NodeId, ShardId),
     reader: BusReader,
     writer: BusWriter,
-    marks: u64,
+    barriers: u64,
     /// The shortest time in which the target has answered a mark: the round trips, and its replicas' answers.
     fastest_ms: Option<u64>,
 }
@@ -174,9 +174,9 @@ impl MoveSource {
             let MoveRequest { name, slots, to } = request;
             let result = self.carry_out(name, &slots, to, cancelled_before).await;
             let (stage, text) = match &result {
-                Ok(()) => (MoveStage::Success, String::new()),
-                Err(SourceError::Cancelled) => (MoveStage::Cancelled, String::new()),
-                Err(error) => (MoveStage::Failed, error.to_string()),
+                Ok(()) => (MigrationStage::Success, String::new()),
+                Err(SourceError::Cancelled) => (MigrationStage::Cancelled, String::new()),
+                Err(error) => (MigrationStage::Failed, error.to_string()),
             };
             match &result {
                 Ok(()) => {
@@ -202,7 +202,7 @@ impl MoveSource {
 
     async fn carry_out(
         &mut self,
-        name: MoveName,
+        name: MigrationName,
         slots: &[SlotRange],
         to: NodeId,
         cancelled_before: u64,
@@ -242,7 +242,7 @@ impl MoveSource {
 
     async fn move_part(
         &self,
-        name: MoveName,
+        name: MigrationName,
         slots: &[SlotId],
         to: NodeId,
         cancellations: watch::Receiver<u64>,
@@ -251,7 +251,7 @@ impl MoveSource {
         let ranges = SlotRange::fold(slots.iter().copied());
         let mastership = (*context.mastership.borrow()).ok_or(SourceError::NotMaster)?;
         let registry = context.registry();
-        let target = registry.shard_of(to).filter(|(_, register)| register.master == to);
+        let target = registry.shard_of(to).filter(|(_, shard_config)| shard_config.master == to);
         let shard = target.map(|(shard, _)| shard).ok_or(SourceError::NoMaster(to))?;
         if shard == mastership.shard {
             return Ok(());
@@ -261,9 +261,9 @@ impl MoveSource {
             return Err(SourceError::NotMine(other));
         }
         let address = context.book.bus_of(to).ok_or(SourceError::NoMaster(to))?;
-        context.status.moves.set_stage(name, MoveStage::Connecting, "");
+        context.status.moves.set_stage(name, MigrationStage::Connecting, "");
         let identity = context.me.identity();
-        let connected = connect(&identity, address, FrameKind::SlotTransfer, Some(to)).await?;
+        let connected = connect(&identity, address, FrameKind::SlotMigration, Some(to)).await?;
         let BusConnection { reader, writer, .. } = connected.0;
         let (ranges, to) = (&ranges[..], (to, shard));
         let mut outgoing = OutgoingMove {
@@ -274,7 +274,7 @@ impl MoveSource {
             to,
             reader,
             writer,
-            marks: 0,
+            barriers: 0,
             fastest_ms: None,
         };
         let store = &context.member.store;
@@ -301,7 +301,11 @@ impl MoveSource {
 
 impl OutgoingMove<'_> {
     /// Marks the slots as moving, copies them, hands them over, and drops them here.
-    async fn run(&mut self, name: MoveName, cancellations: watch::Receiver<u64>) -> Result<(), SourceError> {
+    async fn run(
+        &mut self,
+        name: MigrationName,
+        cancellations: watch::Receiver<u64>,
+    ) -> Result<(), SourceError> {
         let (departure, noted_lsn) = self.begin().await?;
         let departure = Arc::new(departure);
         let result = self.copy_and_hand_over(name, &departure, noted_lsn, cancellations).await;
@@ -316,7 +320,7 @@ impl OutgoingMove<'_> {
         loop {
             let (store, slots, to) = (self.context.member.store.clone(), self.slots.to_vec(), self.to.1);
             match platform::spawn_blocking(move || OutgoingSlots::begin(&store, to, slots)).await? {
-                Err(TransferError::Busy(_)) if platform::now_ms().saturating_sub(began_ms) < PATIENCE_MS => {
+                Err(MigrationError::Busy(_)) if platform::now_ms().saturating_sub(began_ms) < TIMEOUT_MS => {
                     platform::sleep_ms(PAUSE_MS).await;
                 }
                 begun => return Ok(begun?),
@@ -328,7 +332,7 @@ impl OutgoingMove<'_> {
     /// commands are routed by it.
     async fn copy_and_hand_over(
         &mut self,
-        name: MoveName,
+        name: MigrationName,
         departure: &Arc<OutgoingSlots>,
         noted_lsn: Lsn,
         cancellations: watch::Receiver<u64>,
@@ -338,12 +342,12 @@ impl OutgoingMove<'_> {
         if !self.context.wait_until_committed(noted_lsn, self.mastership).await {
             return Err(SourceError::NotMaster);
         }
-        self.context.sync_log().await.map_err(TransferError::from)?;
+        self.context.sync_log().await.map_err(MigrationError::from)?;
         let start_lsn = self.context.member.store.log().end().lsn;
         let _kept = self.context.replicas.keep_log_from(start_lsn);
-        self.context.status.moves.set_stage(name, MoveStage::Copying, "");
+        self.context.status.moves.set_stage(name, MigrationStage::Copying, "");
         self.send_images(&cancellations).await?;
-        self.context.status.moves.set_stage(name, MoveStage::CatchingUp, "");
+        self.context.status.moves.set_stage(name, MigrationStage::CatchingUp, "");
         let mut at = self.catch_up(start_lsn, &cancellations).await?;
         let mut fastest_sync_ms = u64::MAX;
         for closing in 1.. {
@@ -351,7 +355,7 @@ impl OutgoingMove<'_> {
             let (asked, store) = (departure.clone(), self.context.member.store.clone());
             let tokens = by_number(platform::spawn_blocking(move || asked.tokens(&store)).await?);
             fastest_sync_ms =
-                fastest_sync_ms.min(self.send_mark(|number| Message::Near { number, tokens }).await?);
+                fastest_sync_ms.min(self.send_barrier(|number| Message::Near { number, tokens }).await?);
             // One slow sync may be an exception.
             let answer_ms = if closing == 1 { self.fastest_ms.unwrap_or(0) } else { fastest_sync_ms };
             // The target waits for two node timeouts.
@@ -362,7 +366,7 @@ impl OutgoingMove<'_> {
                 || self.context.group_decides(DECISION_MS * closing + slow_ms).await;
             at = self.catch_up(at, &cancellations).await?;
             let handed_over = if group_decides {
-                self.context.status.moves.set_stage(name, MoveStage::HandingOver, "");
+                self.context.status.moves.set_stage(name, MigrationStage::HandingOver, "");
                 let (closing_departure, store) = (departure.clone(), self.context.member.store.clone());
                 match platform::spawn_blocking(move || closing_departure.close(&store)).await? {
                     Ok((end, tokens)) => self.hand_over(&mut at, end, tokens, closing, &cancellations).await,
@@ -377,7 +381,7 @@ impl OutgoingMove<'_> {
                 error,
                 SourceError::Peer(PeerError::Silent(_))
                     | SourceError::NotHandedOver(_)
-                    | SourceError::Transfer(TransferError::InUse(_))
+                    | SourceError::Migration(MigrationError::InUse(_))
             );
             let registry = self.context.registry();
             if let Some(&other) =
@@ -413,7 +417,7 @@ impl OutgoingMove<'_> {
                 self.check_may_continue(cancellations)?;
                 let mut rest: &[u8] = &piece;
                 while !rest.is_empty() {
-                    let header = ChunkHeader::decode(rest).map_err(TransferError::from)?;
+                    let header = ChunkHeader::decode(rest).map_err(MigrationError::from)?;
                     let (chunk, after) = rest.split_at(header.chunk_length() as usize);
                     self.send(&Message::Image { chunk: chunk.into() }).await?;
                     rest = after;
@@ -437,7 +441,7 @@ impl OutgoingMove<'_> {
         for _ in 0..ROUNDS_MAX {
             self.check_may_continue(cancellations)?;
             at = self.send_records(at, log.positions().written_lsn()).await?;
-            let took_ms = self.send_mark(|number| Message::Mark { number }).await?;
+            let took_ms = self.send_barrier(|number| Message::Barrier { number }).await?;
             // A round that is much faster than all before it shows that the target is still catching up.
             let is_usual = self.fastest_ms.is_some_and(|ms| (ms / 2..=2 * ms + NEAR_MS).contains(&took_ms));
             self.fastest_ms = Some(self.fastest_ms.map_or(took_ms, |ms| ms.min(took_ms)));
@@ -461,7 +465,8 @@ impl OutgoingMove<'_> {
         closing: u64,
         cancellations: &watch::Receiver<u64>,
     ) -> Result<(), SourceError> {
-        // The register as it is now. Since this mastership began, no other node can have changed the slots.
+        // The shard config as it is now. Since this mastership began, no other node can have changed the
+        // slots.
         let own = self.context.led_shard(self.mastership).ok_or(SourceError::NotMaster)?;
         let rest = async {
             if !sabotage::is_on(Switch::SlotsMovedTooEarly) {
@@ -491,7 +496,7 @@ impl OutgoingMove<'_> {
         given.map_err(|failure| SourceError::NotHandedOver(failure.to_string()))
     }
 
-    /// Waits until the target has everything. Returns how its shard's register was then.
+    /// Waits until the target has everything. Returns how its shard's shard config was then.
     async fn wait_until_ready(&mut self, closing: u64) -> Result<Expected, SourceError> {
         loop {
             match Message::decode(&self.receive().await?)? {
@@ -505,13 +510,16 @@ impl OutgoingMove<'_> {
 
     /// Sends a mark, and waits until everything before it is committed at the target, or on its disk. Returns
     /// how long that took, ms.
-    async fn send_mark(&mut self, message: impl FnOnce(u64) -> Message<'static>) -> Result<u64, SourceError> {
+    async fn send_barrier(
+        &mut self,
+        message: impl FnOnce(u64) -> Message<'static>,
+    ) -> Result<u64, SourceError> {
         let began_ms = platform::now_ms();
-        self.marks += 1;
-        self.send(&message(self.marks)).await?;
+        self.barriers += 1;
+        self.send(&message(self.barriers)).await?;
         loop {
             match Message::decode(&self.receive().await?)? {
-                Message::Taken { number } if number == self.marks => {
+                Message::Taken { number } if number == self.barriers => {
                     return Ok(platform::now_ms().saturating_sub(began_ms));
                 }
                 Message::Ready { .. } | Message::Waiting => {}

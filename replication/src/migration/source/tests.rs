@@ -5,25 +5,25 @@ use holdfast_net::wire::hello::{self, Identity};
 use holdfast_storage::mutation::Mutation;
 use holdfast_storage::slots::{MoveState, Scratch};
 
-use super::super::context::tests::{Scene, node, shard, slots, two_masters};
+use super::super::context::tests::{Fixture, node, shard, slots, two_masters};
 use super::*;
 use crate::stream::replicas::ReplicationRole;
 
 #[tokio::test(flavor = "current_thread")]
 async fn keys_are_deleted_also_when_their_slot_has_moved_on_to_a_third_shard() {
     const KEY: &[u8] = b"key";
-    let slot = SlotId::of_key(KEY);
+    let slot = SlotId::from_key(KEY);
     for (owner, keys_left) in [(2, 0), (3, 0), (1, 1)] {
         let mut registry = two_masters();
         registry.slots.set(&[SlotRange { first: slot, last: slot }], Some(shard(owner)));
-        let scene = Scene::of(1, &Arc::new(registry));
-        let store = &scene.context.member.store;
+        let fixture = Fixture::of(1, &Arc::new(registry));
+        let store = &fixture.context.member.store;
         let mut scratch = Scratch::default();
         let mut data = store.lock(&[slot], 1, &mut scratch);
         data.mutate(&Mutation::SetInteger { key: KEY.into(), value: 1 });
         data.commit().unwrap();
         let departure = OutgoingSlots::begin(store, shard(2), vec![slot]).unwrap().0;
-        end(&scene.context, Arc::new(departure), shard(1), true).await.unwrap();
+        end(&fixture.context, Arc::new(departure), shard(1), true).await.unwrap();
         assert_eq!(store.slots().key_count(), keys_left, "shard {owner} has the slot");
     }
 }
@@ -35,7 +35,7 @@ async fn take_all(listener: TcpListener, round_trip_ms: u64) {
     let BusConnection { mut reader, mut writer, .. } = accepted.unwrap();
     while let Ok(Some(body)) = reader.next().await {
         let number = match Message::decode(&body).unwrap() {
-            Message::Mark { number } | Message::Near { number, .. } => number,
+            Message::Barrier { number } | Message::Near { number, .. } => number,
             _ => continue,
         };
         platform::sleep_ms(round_trip_ms).await;
@@ -46,41 +46,41 @@ async fn take_all(listener: TcpListener, round_trip_ms: u64) {
 
 /// A move of `slots()` from node 1 to a target that answers after this time.
 async fn move_of<'a>(
-    scene: &'a Scene,
+    fixture: &'a Fixture,
     ranges: &'a [SlotRange],
     slots: &'a [SlotId],
     round_trip_ms: u64,
 ) -> OutgoingMove<'a> {
-    let context = &scene.context;
+    let context = &fixture.context;
     let mastership = Mastership { shard: shard(1), epoch: context.registry().shards[&shard(1)].epoch };
-    scene.mastership.send_replace(Some(mastership));
+    fixture.mastership.send_replace(Some(mastership));
     context.replicas.set_role(ReplicationRole::Master(node(1)));
 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     platform::spawn(take_all(listener, round_trip_ms));
-    let connected = connect(&context.me.identity(), address, FrameKind::SlotTransfer, Some(node(2))).await;
+    let connected = connect(&context.me.identity(), address, FrameKind::SlotMigration, Some(node(2))).await;
     let BusConnection { reader, writer, .. } = connected.unwrap().0;
     let to = (node(2), shard(2));
-    OutgoingMove { context, mastership, ranges, slots, to, reader, writer, marks: 0, fastest_ms: None }
+    OutgoingMove { context, mastership, ranges, slots, to, reader, writer, barriers: 0, fastest_ms: None }
 }
 
 #[tokio::test(flavor = "current_thread")]
 async fn a_distant_target_has_caught_up_after_a_few_round_trips() {
-    let scene = Scene::of(1, &Arc::new(two_masters()));
-    let mut outgoing = move_of(&scene, &[], &[], 3 * NEAR_MS).await;
+    let fixture = Fixture::of(1, &Arc::new(two_masters()));
+    let mut outgoing = move_of(&fixture, &[], &[], 3 * NEAR_MS).await;
     let (_cancel, cancellations) = watch::channel(0);
-    outgoing.catch_up(scene.context.member.store.log().end().lsn, &cancellations).await.unwrap();
-    assert!(outgoing.marks < 30, "{} round trips", outgoing.marks);
+    outgoing.catch_up(fixture.context.member.store.log().end().lsn, &cancellations).await.unwrap();
+    assert!(outgoing.barriers < 30, "{} round trips", outgoing.barriers);
 }
 
 /// The group has no leader, or the path to it is cut.
 #[tokio::test(flavor = "current_thread")]
 async fn slots_are_not_closed_while_the_metadata_group_does_not_answer() {
-    let (scene, ranges) = (Scene::of(1, &Arc::new(two_masters())), slots());
-    let context = &scene.context;
+    let (fixture, ranges) = (Fixture::of(1, &Arc::new(two_masters())), slots());
+    let context = &fixture.context;
     let ids: Vec<SlotId> = ranges.iter().flat_map(|range| range.slots()).collect();
-    let mut outgoing = move_of(&scene, &ranges, &ids, 0).await;
+    let mut outgoing = move_of(&fixture, &ranges, &ids, 0).await;
     let (_cancel, cancellations) = watch::channel(0);
     let watching = async {
         let state = || context.member.store.slots().with(ids[0], |slot| slot.move_state());
@@ -93,5 +93,5 @@ async fn slots_are_not_closed_while_the_metadata_group_does_not_answer() {
         moved = outgoing.run([1; 20], cancellations) => panic!("{moved:?}"),
         () = watching => {}
     }
-    assert!(outgoing.marks > 2, "it was about to close them");
+    assert!(outgoing.barriers > 2, "it was about to close them");
 }

@@ -14,13 +14,13 @@ use holdfast_net::links::peer_error::{PeerError, SilenceLimit, next_body};
 use holdfast_net::platform;
 use holdfast_net::platform::sabotage::{self, Switch};
 use holdfast_net::wire::slot_migration::Message;
-use holdfast_storage::migration::{IncomingSlots, TransferError};
+use holdfast_storage::migration::{IncomingSlots, MigrationError};
 use holdfast_storage::store::Store;
 use tokio::sync::watch;
 
-use super::context::{MoveContext, PATIENCE_MS};
+use super::context::{MoveContext, TIMEOUT_MS};
 use crate::requests::{Request, RequestFailure};
-use crate::status::moves::{MoveName, MoveRequest, MoveStage, SlotMove};
+use crate::status::moves::{Migration, MigrationName, MigrationStage, MoveRequest};
 use crate::stream::sender::Mastership;
 
 /// At most this many bytes of this shard's log may be uncommitted while slots arrive, so that clients' writes
@@ -52,7 +52,7 @@ enum TargetError {
     #[error("its maxmemory leaves {left} bytes, and the keys take about {bytes}")]
     NoMemory { bytes: u64, left: u64 },
     #[error(transparent)]
-    Transfer(#[from] TransferError),
+    Migration(#[from] MigrationError),
     #[error("a task failed: {0}")]
     Task(#[from] tokio::task::JoinError),
 }
@@ -62,7 +62,7 @@ holdfast_net::from_peer_errors!(TargetError);
 /// What a message asks for after it was written to the log.
 enum AfterWrite {
     Nothing,
-    Mark {
+    Barrier {
         number: u64,
         durable: bool,
     },
@@ -78,8 +78,8 @@ struct IncomingMove<'a> {
     slots: &'a [SlotRange],
     /// `None` while another thread works with it.
     arrival: Option<IncomingSlots>,
-    /// Set when this node has told the source that it has everything: its shard, with the register at that
-    /// moment.
+    /// Set when this node has told the source that it has everything: its shard, with the shard config at
+    /// that moment.
     agreed: Option<(ShardId, Expected)>,
     /// Until when clients wait here; `None` while they are sent to the source.
     held_until_ms: Option<u64>,
@@ -140,7 +140,7 @@ async fn serve_orders(
             return Err(invalid("it is not an order").into());
         };
         let slot = SlotId::new(slot).ok_or(invalid(NO_SLOT))?;
-        move_for_node(context, Request::OrderSlot(SlotRequest { slot, to, position }), writer).await?;
+        move_for_node(context, Request::QueueSlot(SlotRequest { slot, to, position }), writer).await?;
         let Ok(next) = next_body(reader, context.node_timeout_ms).await else { return Ok(()) };
         body = next;
     }
@@ -171,7 +171,7 @@ async fn move_for_node(
 async fn receive_slots(
     context: &MoveContext,
     source: NodeId,
-    name: MoveName,
+    name: MigrationName,
     to: ShardId,
     slots: Vec<SlotRange>,
     reader: &mut BusReader,
@@ -179,7 +179,7 @@ async fn receive_slots(
 ) -> Result<(), TargetError> {
     let mastership = wait_for_mastership(context, to).await.ok_or(TargetError::NotMaster)?;
     let registry = context.registry();
-    let theirs = registry.shard_of(source).filter(|(_, register)| register.master == source);
+    let theirs = registry.shard_of(source).filter(|(_, shard_config)| shard_config.master == source);
     let theirs = theirs.ok_or(invalid("it leads no shard"))?.0;
     let ids: Vec<SlotId> = slots.iter().flat_map(|range| range.slots()).collect();
     if ids.is_empty() {
@@ -188,8 +188,8 @@ async fn receive_slots(
     // Before the move is listed as one that has begun: from then on only `cancellations` tells that a client
     // has cancelled it.
     let cancellations = context.cancellations.subscribe();
-    let mut begun = SlotMove::new(name, false, slots.clone(), source, context.me.identity().node);
-    begun.stage = MoveStage::Copying;
+    let mut begun = Migration::new(name, false, slots.clone(), source, context.me.identity().node);
+    begun.stage = MigrationStage::Copying;
     if !context.status.moves.add_arrival(begun) {
         return Err(TargetError::Cancelled);
     }
@@ -212,9 +212,9 @@ async fn receive_slots(
         Err(error) => Err(error.into()),
     };
     let (stage, text) = match &result {
-        Ok(()) => (MoveStage::Success, String::new()),
-        Err(TargetError::Cancelled) => (MoveStage::Cancelled, String::new()),
-        Err(error) => (MoveStage::Failed, error.to_string()),
+        Ok(()) => (MigrationStage::Success, String::new()),
+        Err(TargetError::Cancelled) => (MigrationStage::Cancelled, String::new()),
+        Err(error) => (MigrationStage::Failed, error.to_string()),
     };
     context.status.moves.set_stage(name, stage, &text);
     // Has the received data dropped if the slots stay where they were.
@@ -229,7 +229,7 @@ async fn wait_for_mastership(context: &MoveContext, shard: ShardId) -> Option<Ma
     loop {
         let mastership = (*context.mastership.borrow()).filter(|mastership| mastership.shard == shard);
         let mastership = mastership.filter(|mastership| context.led_shard(*mastership).is_some());
-        if mastership.is_some() || platform::now_ms().saturating_sub(began_ms) >= PATIENCE_MS {
+        if mastership.is_some() || platform::now_ms().saturating_sub(began_ms) >= TIMEOUT_MS {
             return mastership;
         }
         platform::sleep_ms(20).await;
@@ -243,7 +243,7 @@ async fn begin(
     context: &MoveContext,
     from: ShardId,
     ids: &[SlotId],
-) -> Result<Result<IncomingSlots, TransferError>, TargetError> {
+) -> Result<Result<IncomingSlots, MigrationError>, TargetError> {
     let began_ms = platform::now_ms();
     loop {
         let (store, ids) = (context.member.store.clone(), ids.to_vec());
@@ -253,7 +253,7 @@ async fn begin(
             IncomingSlots::begin(&store, from, &ids, &is_theirs)
         };
         match platform::spawn_blocking(work).await? {
-            Err(TransferError::Busy(_)) if platform::now_ms().saturating_sub(began_ms) < PATIENCE_MS => {
+            Err(MigrationError::Busy(_)) if platform::now_ms().saturating_sub(began_ms) < TIMEOUT_MS => {
                 platform::sleep_ms(20).await;
             }
             begun => return Ok(begun),
@@ -306,11 +306,11 @@ impl IncomingMove<'_> {
                 }
                 // The source may wait for a mark that has thousands of images before it.
                 AfterWrite::Nothing => writer.send(&Message::Waiting.encode()?).await?,
-                AfterWrite::Mark { number, durable } => {
+                AfterWrite::Barrier { number, durable } => {
                     let end = self.end_of_log();
                     self.wait_for_commit(end).await?;
                     if durable && !sabotage::is_on(Switch::ReleasedBeforeSettled) {
-                        self.context.sync_log().await.map_err(TransferError::from)?;
+                        self.context.sync_log().await.map_err(MigrationError::from)?;
                     }
                     writer.send(&Message::Taken { number }.encode()?).await?;
                 }
@@ -443,10 +443,10 @@ fn write_message(
             AfterWrite::Nothing
         }
         Message::Cancelled => return Err(TargetError::Cancelled),
-        Message::Mark { number } => AfterWrite::Mark { number, durable: false },
+        Message::Barrier { number } => AfterWrite::Barrier { number, durable: false },
         Message::Near { number, tokens } => {
             arrival.nearly_complete(store, &by_slot(tokens)?)?;
-            AfterWrite::Mark { number, durable: true }
+            AfterWrite::Barrier { number, durable: true }
         }
         Message::Last { number, tokens } => {
             return Ok(AfterWrite::Complete(number, arrival.complete(store, &by_slot(tokens)?)?));
@@ -454,7 +454,7 @@ fn write_message(
         _ => return Err(invalid("it belongs to no move of slots to this node").into()),
     };
     let end = store.log().end().lsn;
-    store.log().write_up_to(end).map_err(TransferError::from)?;
+    store.log().write_up_to(end).map_err(MigrationError::from)?;
     Ok(then)
 }
 

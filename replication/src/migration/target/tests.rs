@@ -8,7 +8,7 @@ use holdfast_net::wire::hello::{self, Identity};
 use holdfast_storage::mutation::{Expiry, Mutation};
 use holdfast_storage::slots::Scratch;
 
-use super::super::context::tests::{Scene, node, shard, slots, two_masters};
+use super::super::context::tests::{Fixture, node, shard, slots, two_masters};
 use super::*;
 use crate::stream::replicas::ReplicationRole;
 
@@ -17,10 +17,10 @@ fn ids() -> Vec<SlotId> {
 }
 
 /// Slots that begin to move to node 2.
-async fn incoming<'a>(scene: &'a Scene, registry: &Registry, slots: &'a [SlotRange]) -> IncomingMove<'a> {
-    let (context, epoch) = (&scene.context, registry.shards[&shard(2)].epoch);
+async fn incoming<'a>(fixture: &'a Fixture, registry: &Registry, slots: &'a [SlotRange]) -> IncomingMove<'a> {
+    let (context, epoch) = (&fixture.context, registry.shards[&shard(2)].epoch);
     let mastership = Mastership { shard: shard(2), epoch };
-    scene.mastership.send_replace(Some(mastership));
+    fixture.mastership.send_replace(Some(mastership));
     IncomingMove {
         context,
         mastership,
@@ -37,9 +37,9 @@ async fn incoming<'a>(scene: &'a Scene, registry: &Registry, slots: &'a [SlotRan
 async fn slots_that_this_shard_has_by_now_are_not_taken_from_a_late_offer() {
     let mut registry = two_masters();
     registry.slots.set(&slots(), Some(shard(2)));
-    let scene = Scene::of(2, &Arc::new(registry));
-    let begun = begin(&scene.context, shard(1), &ids()).await.unwrap();
-    assert!(matches!(begun, Err(TransferError::NotTheirs(_))), "their keys would be deleted");
+    let fixture = Fixture::of(2, &Arc::new(registry));
+    let begun = begin(&fixture.context, shard(1), &ids()).await.unwrap();
+    assert!(matches!(begun, Err(MigrationError::NotTheirs(_))), "their keys would be deleted");
 }
 
 /// The source may learn the decision earlier. If both masters sent clients to each other, the clients would
@@ -47,9 +47,9 @@ async fn slots_that_this_shard_has_by_now_are_not_taken_from_a_late_offer() {
 #[tokio::test(flavor = "current_thread")]
 async fn clients_wait_here_for_the_decision_once_the_source_knows_that_everything_has_arrived() {
     let registry = Arc::new(two_masters());
-    let (scene, slots) = (Scene::of(2, &registry), slots());
-    let context = &scene.context;
-    let mut incoming = incoming(&scene, &registry, &slots).await;
+    let (fixture, slots) = (Fixture::of(2, &registry), slots());
+    let context = &fixture.context;
+    let mut incoming = incoming(&fixture, &registry, &slots).await;
     context.replicas.set_role(ReplicationRole::Master(node(2)));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -69,7 +69,7 @@ async fn clients_wait_here_for_the_decision_once_the_source_knows_that_everythin
     };
     let target = async {
         let connected =
-            connect(&context.me.identity(), address, FrameKind::SlotTransfer, Some(node(1))).await;
+            connect(&context.me.identity(), address, FrameKind::SlotMigration, Some(node(1))).await;
         let BusConnection { mut reader, mut writer, .. } = connected.unwrap().0;
         incoming.run(&mut reader, &mut writer).await
     };
@@ -83,11 +83,11 @@ async fn clients_wait_here_for_the_decision_once_the_source_knows_that_everythin
 #[tokio::test(flavor = "current_thread")]
 async fn clients_wait_here_only_for_a_moment_while_nothing_is_committed_or_decided() {
     let registry = Arc::new(two_masters());
-    let (scene, slots) = (Scene::of(2, &registry), slots());
-    let (context, store) = (&scene.context, scene.context.member.store.clone());
-    let mut incoming = incoming(&scene, &registry, &slots).await;
+    let (fixture, slots) = (Fixture::of(2, &registry), slots());
+    let (context, store) = (&fixture.context, fixture.context.member.store.clone());
+    let mut incoming = incoming(&fixture, &registry, &slots).await;
     let (mut scratch, value) = (Scratch::default(), vec![7_u8; 2 * UNCOMMITTED_BYTES_MAX as usize]);
-    let mut set = store.lock(&[SlotId::of_key(b"key")], 1, &mut scratch);
+    let mut set = store.lock(&[SlotId::from_key(b"key")], 1, &mut scratch);
     let (key, value) = (b"key".as_slice().into(), value.as_slice().into());
     set.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear });
     set.commit().unwrap();

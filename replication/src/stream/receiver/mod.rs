@@ -49,8 +49,8 @@ pub struct FollowTarget {
     pub epoch: Epoch,
 }
 
-/// State that every follower of this node uses.
-pub struct FollowerContext {
+/// State that every replica of this node uses.
+pub struct ReceiverContext {
     /// This node.
     pub me: SharedIdentity,
     /// This node as a member of its shard.
@@ -67,7 +67,7 @@ pub struct FollowerContext {
     durable: Arc<Notify>,
 }
 
-impl FollowerContext {
+impl ReceiverContext {
     /// For this node's data.
     pub fn new(
         me: SharedIdentity,
@@ -108,14 +108,14 @@ enum FollowError {
 holdfast_net::from_peer_errors!(FollowError);
 
 /// Follows one master until stopped.
-pub struct Follower {
+pub struct LogReceiver {
     stop: watch::Sender<bool>,
     task: JoinHandle<()>,
 }
 
-impl Follower {
+impl LogReceiver {
     /// Begins to follow.
-    pub fn start(context: Arc<FollowerContext>, target: FollowTarget) -> Self {
+    pub fn start(context: Arc<ReceiverContext>, target: FollowTarget) -> Self {
         let (stop, stopped) = watch::channel(false);
         let task = FollowTask {
             context,
@@ -149,7 +149,7 @@ fn pause_before_copy_ms(failed_copies: u32) -> u64 {
 }
 
 struct FollowTask {
-    context: Arc<FollowerContext>,
+    context: Arc<ReceiverContext>,
     target: FollowTarget,
     stopped: watch::Receiver<bool>,
     copy: Option<CopyIn>,
@@ -163,7 +163,7 @@ struct FollowTask {
     failed_copies: u32,
 }
 
-/// The follower was told to stop.
+/// The replica was told to stop.
 struct Stopped;
 
 /// Work on another thread, which applies received records.
@@ -355,7 +355,7 @@ impl FollowTask {
                 data_port: self.context.data_port,
             };
         }
-        // Outdated data are set aside as a whole, so no master has less than this node.
+        // Outdated data are quarantined as a whole, so no master has less than this node.
         let is_outdated = store.directory().identity().outdated;
         let end = if is_outdated { LogPoint::default() } else { self.context.member.written() };
         // With damaged images only a full copy helps, and this `first_lsn` makes the master send one. It
@@ -588,13 +588,13 @@ impl FollowTask {
                     end_lsn = end.lsn.0,
                     end_epoch = end.epoch.0,
                     kept = %kept.display(),
-                    "this node's log differs from the shard's log: its tail was set aside"
+                    "this node's log differs from the shard's log: its tail was quarantined"
                 );
                 Ok(())
             }
             Err(RebuildError::Imaged { .. }) => {
                 self.copy = None;
-                self.replace_data(Store::set_aside_given_up_data).await??;
+                self.replace_data(Store::quarantine_given_up_data).await??;
                 Err(FollowError::CannotTruncate(lsn))
             }
             Err(RebuildError::Append(error)) => Err(FollowError::Append(error)),

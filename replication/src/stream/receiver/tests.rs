@@ -1,4 +1,4 @@
-//! State of the follower that no message shows.
+//! State of the replica that no message shows.
 
 use holdfast_cluster::gossip::view::View;
 use holdfast_cluster::registry::Registry;
@@ -16,7 +16,7 @@ async fn an_error_about_data_that_were_replaced_does_not_count_for_the_new_data(
     let me = SharedIdentity::new(Identity::new(id, "secret"));
     let member = ShardMember::new(store, 1, u64::MAX);
     let status = Status::new(Arc::new(View::initial(id, &Arc::new(Registry::default()))));
-    let context = FollowerContext::new(me, member, status, AddressBook::default(), 1000, 1);
+    let context = ReceiverContext::new(me, member, status, AddressBook::default(), 1000, 1);
     let target = FollowTarget { master: NodeId([2; 20]), shard, epoch: Epoch(1) };
     let (_stop, stopped) = watch::channel(false);
     let mut task = FollowTask {
@@ -58,7 +58,7 @@ fn a_copy_sets_images_aside_that_hold_changes_which_the_shard_has_given_up() {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path(), StoreConfig::default()).unwrap().0;
         let mut scratch = holdfast_storage::slots::Scratch::default();
-        let mut locked = store.lock(&[SlotId::of_key(b"key")], 1, &mut scratch);
+        let mut locked = store.lock(&[SlotId::from_key(b"key")], 1, &mut scratch);
         locked.mutate(&holdfast_storage::mutation::Mutation::SetInteger { key: b"key"[..].into(), value: 1 });
         locked.commit().unwrap();
         let end = store.log().end().lsn;

@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering;
 
 use holdfast_cluster::in_sync::keeper::{CommitTerms, InSyncChange, InSyncKeeper};
 use holdfast_cluster::in_sync::steadiness::{Drops, ReplicaFacts};
-use holdfast_cluster::in_sync::{Ack, Follower, OutOfSyncReason, SetChange, WriteAck};
-use holdfast_cluster::registry::shard_config::ShardRegister;
+use holdfast_cluster::in_sync::{Ack, OutOfSyncReason, ReplicaState, SetChange, WriteAck};
+use holdfast_cluster::registry::shard_config::ShardConfig;
 use holdfast_ids::{CommitLimit, Lsn, NodeId};
 use holdfast_net::links::address_book::AddressBook;
 use holdfast_net::platform;
@@ -183,10 +183,10 @@ impl Replicas {
         self.update(&mut state);
     }
 
-    /// Takes over the shard's register. Log is kept for the other members of the shard, even while they are
-    /// away.
-    pub fn set_members(&self, members: BTreeSet<NodeId>, register: &ShardRegister) {
-        let ShardRegister { in_sync, write_ack, generation, .. } = register;
+    /// Takes over the shard's shard config. Log is kept for the other members of the shard, even while they
+    /// are away.
+    pub fn set_members(&self, members: BTreeSet<NodeId>, shard_config: &ShardConfig) {
+        let ShardConfig { in_sync, write_ack, generation, .. } = shard_config;
         let mut state = self.state.lock();
         state.replicas.retain(|node, _| members.contains(node));
         let dropped: Vec<NodeId> = state.keeper.in_sync.difference(in_sync).copied().collect();
@@ -249,8 +249,8 @@ impl Replicas {
 
     /// The change of the in-sync set to ask the metadata group for now, if any. Writes wait for a replica
     /// that is to be added from here on, until [`Replicas::set_members`] brings a newer generation of the
-    /// register. A replica that has been away for `away_ms_max` is dropped even if it owes nothing. Under
-    /// `write-ack local` the set is not kept, and the register is to say so.
+    /// shard config. A replica that has been away for `away_ms_max` is dropped even if it owes nothing. Under
+    /// `write-ack local` the set is not kept, and the shard config is to say so.
     pub fn plan_in_sync_change(&self, lag_max_ms: u64, away_ms_max: u64) -> Option<InSyncChange> {
         let mut state = self.state.lock();
         if !matches!(state.role, ReplicationRole::Master(_)) {
@@ -263,15 +263,15 @@ impl Replicas {
         self.update(&mut state);
         let facts =
             state.members.iter().filter_map(|node| Some(self.facts(*node, state.replicas.get(node)?)));
-        let followers: Vec<Follower> =
+        let replicas: Vec<ReplicaState> =
             facts.map(|facts| state.drops.judge(&facts, lag_max_ms, away_ms_max)).collect();
         let positions = self.store.log().positions();
         state.keeper.note_acknowledged(positions.committed_lsn());
-        let change = state.keeper.plan(&followers, lag_max_ms);
+        let change = state.keeper.plan(&replicas, lag_max_ms);
         // From here on writes are acknowledged by the rule that the plan needs, and everything acknowledged
         // until now is known.
         self.update(&mut state);
-        let may_ask = |change: &SetChange| state.keeper.may_ask(change, &followers, positions.durable_lsn());
+        let may_ask = |change: &SetChange| state.keeper.may_ask(change, &replicas, positions.durable_lsn());
         let wanted = state.keeper.proposal(change.filter(may_ask)?);
         let InSyncChange { from, to, generation, .. } = &wanted;
         if to.len() < from.len() {

@@ -1,7 +1,7 @@
 //! Which writes a master acknowledges while its in-sync set changes, and which changes it asks the metadata
 //! group for. The test plays the replicas.
 
-use holdfast_cluster::registry::shard_config::ShardRegister;
+use holdfast_cluster::registry::shard_config::ShardConfig;
 use holdfast_ids::SlotSequence;
 use holdfast_storage::slots::Slot;
 
@@ -19,17 +19,17 @@ fn progress_at(written: Lsn) -> ReplicaProgress {
     ReplicaProgress { written, durable: Lsn::ZERO, applied: written }
 }
 
-/// The register of the shard that node 1 leads.
-fn register(in_sync: &[u8], generation: u64) -> ShardRegister {
-    let register = ShardRegister::new(NodeId([1; 20]), Epoch(1));
-    ShardRegister { in_sync: ids(in_sync), generation, ..register }
+/// The shard config of the shard that node 1 leads.
+fn shard_config(in_sync: &[u8], generation: u64) -> ShardConfig {
+    let shard_config = ShardConfig::new(NodeId([1; 20]), Epoch(1));
+    ShardConfig { in_sync: ids(in_sync), generation, ..shard_config }
 }
 
 /// Node 1 as master of epoch 1 with `write-ack in-sync`.
 async fn master_of(replicas: &[u8], in_sync: &[u8]) -> Node {
     let mut master = node(1, 1 << 30).await;
     master.replicas.set_write_ack(WriteAck::InSync);
-    master.replicas.set_members(ids(replicas), &register(in_sync, 1));
+    master.replicas.set_members(ids(replicas), &shard_config(in_sync, 1));
     master.leads(1).await;
     master
 }
@@ -55,7 +55,7 @@ impl Node {
 
     async fn closes_for_reset(&self) {
         let (done, are_closed) = tokio::sync::oneshot::channel();
-        self.orders.send(RoleOrder::CloseSlots { done }).unwrap();
+        self.actions.send(RoleAction::CloseSlots { done }).unwrap();
         are_closed.await.unwrap();
     }
 }
@@ -99,14 +99,14 @@ async fn acknowledgements_before_the_replica_truncated_its_log_are_ignored() {
 }
 
 #[tokio::test(flavor = "current_thread")]
-async fn after_a_change_to_in_sync_nothing_is_acknowledged_before_the_register_says_so() {
+async fn after_a_change_to_in_sync_nothing_is_acknowledged_before_the_shard_config_says_so() {
     let (master, _replica) = master_and_replica().await;
     let wanted = || master.replicas.plan_in_sync_change(60_000, 60_000).map(|wanted| wanted.write_ack);
     wait_until("the replica has everything", || master.committed() == master.end()).await;
     master.replicas.set_write_ack(WriteAck::Local);
     assert_eq!(wanted(), Some(Some(WriteAck::Local)), "any member may lead from then on");
-    let register = |write_ack, generation| ShardRegister { write_ack, ..register(&[1, 2], generation) };
-    master.replicas.set_members(ids(&[2]), &register(WriteAck::Local, 2));
+    let shard_config = |write_ack, generation| ShardConfig { write_ack, ..shard_config(&[1, 2], generation) };
+    master.replicas.set_members(ids(&[2]), &shard_config(WriteAck::Local, 2));
     assert_eq!(wanted(), None);
     master.replicas.set_write_ack(WriteAck::InSync);
     let before = master.committed();
@@ -114,7 +114,7 @@ async fn after_a_change_to_in_sync_nothing_is_acknowledged_before_the_register_s
     platform::sleep_ms(STEADY_MS).await;
     assert!(master.committed() <= before, "an election could still promote a member without it");
     assert_eq!(wanted(), Some(Some(WriteAck::InSync)));
-    master.replicas.set_members(ids(&[2]), &register(WriteAck::InSync, 3));
+    master.replicas.set_members(ids(&[2]), &shard_config(WriteAck::InSync, 3));
     wait_until("it is acknowledged", || master.committed() == master.end()).await;
 }
 
@@ -151,7 +151,7 @@ async fn a_write_does_not_wait_for_ever_for_a_replica_that_died_while_joining_th
         .plan_in_sync_change(LAG_MAX_MS, 60_000)
         .expect("the same set again, so that it is known");
     assert_eq!((wanted.from, wanted.to), (ids(&[1]), ids(&[1])));
-    master.replicas.set_members(ids(&[2]), &register(&[1], 2));
+    master.replicas.set_members(ids(&[2]), &shard_config(&[1], 2));
     wait_until("the write is on the disk", || master.committed() == master.end()).await;
 }
 
@@ -188,7 +188,7 @@ async fn a_replica_that_dropped_its_data_is_untrusted_until_it_has_all_of_them_a
     replica.catches_up_with(&master).await;
     let is_trusted = |replica: &Node| replica.member.positions(platform::now_ms()).trusted;
     wait_until("it has everything", || is_trusted(&replica)).await;
-    replica.run_order(RoleOrder::Fence { shard: SHARD, epoch: Epoch(2) }).await;
+    replica.run_action(RoleAction::Fence { shard: SHARD, epoch: Epoch(2) }).await;
     replica.store.restart_as_empty_member(replica.id, SHARD, Lsn::ZERO, Vec::new()).unwrap();
     // As it is when the master's log is sent from its beginning.
     replica.store.mark_complete().unwrap();
@@ -206,7 +206,7 @@ async fn a_member_that_an_election_fences_syncs_its_log_at_once() {
     for epoch in [1, 3, 5, 7] {
         member.leads(epoch).await;
         member.fill(0..10);
-        member.run_order(RoleOrder::Fence { shard: SHARD, epoch: Epoch(epoch + 1) }).await;
+        member.run_action(RoleAction::Fence { shard: SHARD, epoch: Epoch(epoch + 1) }).await;
         wait_until("its log is synced", || member.durable() == member.end()).await;
     }
     // Without an election the log is synced a second after the last sync.
@@ -235,7 +235,7 @@ async fn writes_held_for_a_handover_count_as_acknowledged() {
     let mut master = master_of(&[2], &[1, 2]).await;
     master.fill(0..10);
     assert!(master.replicas.acknowledged_lsn() < master.end(), "2 has nothing yet");
-    master.run_order(RoleOrder::Pause { epoch: Epoch(2) }).await;
+    master.run_action(RoleAction::Pause { epoch: Epoch(2) }).await;
     assert_eq!(master.replicas.acknowledged_lsn(), master.end());
 }
 
@@ -243,19 +243,19 @@ async fn writes_held_for_a_handover_count_as_acknowledged() {
 async fn a_failed_reset_opens_no_slots_during_a_handover_or_an_election() {
     let mut master = node(1, 1 << 30).await;
     master.leads(1).await;
-    master.run_order(RoleOrder::Pause { epoch: Epoch(2) }).await;
+    master.run_action(RoleAction::Pause { epoch: Epoch(2) }).await;
     let store = master.store.clone();
     let is_open = || store.slots().are_open_to_commands();
-    master.orders.send(RoleOrder::Reopen).unwrap();
+    master.actions.send(RoleAction::Reopen).unwrap();
     platform::sleep_ms(100).await;
     assert!(!is_open(), "another node may lead already");
-    master.orders.send(RoleOrder::Resume).unwrap();
+    master.actions.send(RoleAction::Resume).unwrap();
     wait_until("the handover is over", is_open).await;
     store.slots().close_to_commands();
-    master.orders.send(RoleOrder::Reopen).unwrap();
+    master.actions.send(RoleAction::Reopen).unwrap();
     wait_until("the slots open again", is_open).await;
-    master.run_order(RoleOrder::Fence { shard: SHARD, epoch: Epoch(3) }).await;
-    master.orders.send(RoleOrder::Reopen).unwrap();
+    master.run_action(RoleAction::Fence { shard: SHARD, epoch: Epoch(3) }).await;
+    master.actions.send(RoleAction::Reopen).unwrap();
     platform::sleep_ms(100).await;
     assert!(!is_open(), "an election is under way");
 }
@@ -264,15 +264,15 @@ async fn a_failed_reset_opens_no_slots_during_a_handover_or_an_election() {
 async fn slots_stay_closed_during_a_reset_when_a_handover_ends_and_in_a_new_role() {
     let mut master = node(1, 1 << 30).await;
     master.leads(1).await;
-    master.run_order(RoleOrder::Pause { epoch: Epoch(2) }).await;
+    master.run_action(RoleAction::Pause { epoch: Epoch(2) }).await;
     let store = master.store.clone();
     let is_open = || store.slots().are_open_to_commands();
     master.closes_for_reset().await;
-    master.orders.send(RoleOrder::Resume).unwrap();
+    master.actions.send(RoleAction::Resume).unwrap();
     // Orders are carried out one after the other.
     master.leads(3).await;
     assert!(!is_open(), "the reset would throw away what is written now");
-    master.orders.send(RoleOrder::Reopen).unwrap();
+    master.actions.send(RoleAction::Reopen).unwrap();
     wait_until("the reset has failed", is_open).await;
 }
 
@@ -280,9 +280,9 @@ async fn slots_stay_closed_during_a_reset_when_a_handover_ends_and_in_a_new_role
 async fn a_reset_ends_a_handover_that_was_under_way() {
     let mut master = node(1, 1 << 30).await;
     master.leads(1).await;
-    master.run_order(RoleOrder::Pause { epoch: Epoch(2) }).await;
+    master.run_action(RoleAction::Pause { epoch: Epoch(2) }).await;
     let (done, is_done) = tokio::sync::oneshot::channel();
-    master.orders.send(RoleOrder::Reset { node: master.id, shard: SHARD, done }).unwrap();
+    master.actions.send(RoleAction::Reset { node: master.id, shard: SHARD, done }).unwrap();
     is_done.await.unwrap().unwrap();
     assert!(!master.holds_writes.load(Ordering::Relaxed), "clients would wait for the end of the handover");
     master.leads(1).await;
@@ -290,7 +290,7 @@ async fn a_reset_ends_a_handover_that_was_under_way() {
     let is_open = || store.slots().are_open_to_commands();
     assert!(is_open());
     master.closes_for_reset().await;
-    master.orders.send(RoleOrder::Reopen).unwrap();
+    master.actions.send(RoleAction::Reopen).unwrap();
     wait_until("the second reset has failed", is_open).await;
 }
 
@@ -302,7 +302,7 @@ async fn a_reset_does_not_wait_for_a_checkpoint_that_waits_for_former_members() 
     let checkpoint = tokio::task::spawn_blocking(move || store.checkpoint());
     platform::sleep_ms(100).await;
     let (done, is_done) = tokio::sync::oneshot::channel();
-    master.orders.send(RoleOrder::Reset { node: master.id, shard: SHARD, done }).unwrap();
+    master.actions.send(RoleAction::Reset { node: master.id, shard: SHARD, done }).unwrap();
     let reset = platform::within_ms(5000, is_done).await;
     assert!(matches!(reset, Some(Ok(Ok(())))), "{reset:?}");
     assert!(checkpoint.await.unwrap().is_err(), "its images would be of data that are gone");
@@ -313,7 +313,7 @@ async fn a_reset_does_not_wait_for_a_checkpoint_that_waits_for_former_members() 
 async fn writes_are_acknowledged_while_a_client_of_an_in_sync_replica_reads_for_long() {
     let (master, replica) = master_and_replica().await;
     let mut scratch = Scratch::default();
-    let read = replica.store.lock(&[SlotId::of_key(b"key1")], 1, &mut scratch);
+    let read = replica.store.lock(&[SlotId::from_key(b"key1")], 1, &mut scratch);
     for value in ["new", "newer"] {
         master.set("key1", value);
         wait_until("the write is acknowledged", || master.committed() == master.end()).await;
@@ -331,7 +331,7 @@ async fn writes_are_acknowledged_while_a_client_of_an_in_sync_replica_reads_for_
 #[tokio::test(flavor = "current_thread")]
 async fn what_a_replica_still_receives_while_it_becomes_master_is_applied_before_it_leads() {
     let (master, mut replica) = master_and_replica().await;
-    replica.run_order(RoleOrder::Fence { shard: SHARD, epoch: Epoch(2) }).await;
+    replica.run_action(RoleAction::Fence { shard: SHARD, epoch: Epoch(2) }).await;
     master.set("key1", "new");
     let (at, mut records) = (replica.end(), Vec::new());
     master.store.log().read_chunk(at, 1 << 20, &mut records).unwrap();
@@ -347,11 +347,11 @@ async fn what_a_replica_still_receives_while_it_becomes_master_is_applied_before
         })
     });
     begins.recv().unwrap();
-    replica.orders.send(RoleOrder::Role { shard: SHARD, epoch: Epoch(3), role: Role::Master }).unwrap();
-    // By then the follower has ended, and the fence waits for that thread.
+    replica.actions.send(RoleAction::Role { shard: SHARD, epoch: Epoch(3), role: Role::Master }).unwrap();
+    // By then the replica has ended, and the fence waits for that thread.
     platform::sleep_ms(200).await;
     let mut scratch = Scratch::default();
-    let read = replica.store.lock(&[SlotId::of_key(b"key1")], 1, &mut scratch);
+    let read = replica.store.lock(&[SlotId::from_key(b"key1")], 1, &mut scratch);
     go_on.send(()).unwrap();
     work.join().unwrap().unwrap().unwrap();
     drop(read);
@@ -363,14 +363,14 @@ async fn what_a_replica_still_receives_while_it_becomes_master_is_applied_before
 async fn a_replica_that_could_not_apply_a_record_leads_with_all_of_its_log() {
     let (master, mut replica) = master_and_replica().await;
     let mut scratch = Scratch::default();
-    let read = replica.store.lock(&[SlotId::of_key(b"key1")], 1, &mut scratch);
+    let read = replica.store.lock(&[SlotId::from_key(b"key1")], 1, &mut scratch);
     master.set("key1", "new");
     master.set("key2", "new");
     wait_until("the replica's log has both", || replica.end() == master.end()).await;
     // The slot of the second key loses its data, so that the record does not fit.
     let lose = |slot: &mut Slot| slot.begin_load(SlotSequence::ZERO, Lsn::ZERO);
-    replica.store.slots().with(SlotId::of_key(b"key2"), lose);
-    replica.orders.send(RoleOrder::Role { shard: SHARD, epoch: Epoch(2), role: Role::Master }).unwrap();
+    replica.store.slots().with(SlotId::from_key(b"key2"), lose);
+    replica.actions.send(RoleAction::Role { shard: SHARD, epoch: Epoch(2), role: Role::Master }).unwrap();
     let is_following = || replica.member.positions(platform::now_ms()).stream_down_ms == 0;
     wait_until("it has stopped following", || !is_following()).await;
     drop(read);

@@ -14,7 +14,7 @@ use holdfast_cluster::gossip::view::View;
 use holdfast_cluster::interface::actions::Role;
 use holdfast_cluster::registry::Registry;
 use holdfast_cluster::registry::change::{NodeAddress, NodeRecord};
-use holdfast_cluster::registry::shard_config::ShardRegister;
+use holdfast_cluster::registry::shard_config::ShardConfig;
 use holdfast_ids::{DatabaseId, Epoch, Incarnation, Lsn, NodeId, ShardId, SlotId, Zone};
 use holdfast_net::links::address_book::AddressBook;
 use holdfast_net::links::connect::{BusConnection, connect};
@@ -32,7 +32,7 @@ use tokio::sync::mpsc;
 
 use super::member::ShardMember;
 use super::replicas::{ReplicaProgress, Replicas, ReplicationRole};
-use super::role::{RoleDone, RoleOrder};
+use super::role::{RoleAction, RoleDone};
 use super::shard_stream::{ShardStream, StreamConfig};
 use crate::repair::source::LogByteSource;
 use crate::status::Status;
@@ -62,7 +62,7 @@ struct Node {
     book: AddressBook,
     replicas: Arc<Replicas>,
     byte_source: Arc<LogByteSource>,
-    orders: mpsc::UnboundedSender<RoleOrder>,
+    actions: mpsc::UnboundedSender<RoleAction>,
     done: mpsc::UnboundedReceiver<RoleDone>,
     /// Clients' writes are held for a handover.
     holds_writes: Arc<AtomicBool>,
@@ -86,7 +86,7 @@ async fn node(number: u8, retain_bytes: u64) -> Node {
         book: book.clone(),
         status: status.clone(),
         timeout_ms: NODE_TIMEOUT_MS,
-        disk_patience_ms: u64::MAX,
+        disk_timeout_ms: u64::MAX,
         data_port: 1,
     };
     let holds_writes = Arc::new(AtomicBool::default());
@@ -115,7 +115,7 @@ async fn node(number: u8, retain_bytes: u64) -> Node {
         member: stream.member,
         replicas: stream.replicas,
         byte_source: stream.byte_source,
-        orders: stream.orders,
+        actions: stream.actions,
         done,
         holds_writes,
         _links: links,
@@ -124,25 +124,25 @@ async fn node(number: u8, retain_bytes: u64) -> Node {
 }
 
 impl Node {
-    async fn run_order(&mut self, order: RoleOrder) {
-        self.orders.send(order).unwrap();
+    async fn run_action(&mut self, action: RoleAction) {
+        self.actions.send(action).unwrap();
         platform::within_ms(5000, self.done.recv()).await.expect("the order is carried out").unwrap();
     }
 
     async fn leads(&mut self, epoch: u64) {
-        self.run_order(RoleOrder::Role { shard: SHARD, epoch: Epoch(epoch), role: Role::Master }).await;
+        self.run_action(RoleAction::Role { shard: SHARD, epoch: Epoch(epoch), role: Role::Master }).await;
     }
 
     async fn follows(&mut self, master: &Node, epoch: u64) {
         self.book.learn([&master.record, &self.record]);
         master.book.learn([&master.record, &self.record]);
         let role = Role::Replica { master: master.id };
-        self.run_order(RoleOrder::Role { shard: SHARD, epoch: Epoch(epoch), role }).await;
+        self.run_action(RoleAction::Role { shard: SHARD, epoch: Epoch(epoch), role }).await;
     }
 
     fn set(&self, key: &str, value: &str) {
         let mut scratch = Scratch::default();
-        let mut slots = self.store.lock(&[SlotId::of_key(key.as_bytes())], 1, &mut scratch);
+        let mut slots = self.store.lock(&[SlotId::from_key(key.as_bytes())], 1, &mut scratch);
         assert!(slots.may_change(), "this node is not the master");
         let (key, value) = (key.as_bytes().into(), value.as_bytes().into());
         slots.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear });
@@ -247,13 +247,13 @@ async fn a_record_that_takes_longer_than_the_node_timeout_to_send_arrives() {
 async fn a_replica_that_was_away_shortly_gets_only_the_missing_part_of_the_log() {
     let (mut master, mut replica) = (node(1, 1 << 30).await, node(2, 1 << 30).await);
     master.leads(1).await;
-    let register = ShardRegister::new(master.id, Epoch(1));
-    master.replicas.set_members([replica.id].into(), &ShardRegister { generation: 1, ..register });
+    let shard_config = ShardConfig::new(master.id, Epoch(1));
+    master.replicas.set_members([replica.id].into(), &ShardConfig { generation: 1, ..shard_config });
     master.fill(0..100);
     replica.follows(&master, 1).await;
     replica.catches_up_with(&master).await;
     let first = replica.store.log().first_lsn();
-    replica.run_order(RoleOrder::Fence { shard: SHARD, epoch: Epoch(2) }).await;
+    replica.run_action(RoleAction::Fence { shard: SHARD, epoch: Epoch(2) }).await;
     master.fill(100..2000);
     master.store.checkpoint().unwrap();
     replica.follows(&master, 2).await;
@@ -276,7 +276,7 @@ async fn a_replica_that_was_away_too_long_gets_a_full_copy_during_writes() {
     }
     replica.catches_up_with(&master).await;
     assert!(replica.store.log().first_lsn() > Lsn::ZERO);
-    drop(replica.orders);
+    drop(replica.actions);
 }
 
 #[tokio::test(flavor = "current_thread")]
@@ -323,11 +323,12 @@ async fn the_tail_of_a_deposed_masters_log_is_truncated_and_kept() {
     old.set("lost", "tail");
     old.follows(&new, 2).await;
     old.catches_up_with(&new).await;
-    assert_eq!(old.store.set_aside_count().unwrap(), 1);
+    assert_eq!(old.store.quarantine_count().unwrap(), 1);
     assert!(
-        old.store
-            .slots()
-            .with(SlotId::of_key(b"lost"), |slot| slot.keyspace(DatabaseId::ZERO).get(b"lost", 1).is_none())
+        old.store.slots().with(SlotId::from_key(b"lost"), |slot| slot
+            .keyspace(DatabaseId::ZERO)
+            .get(b"lost", 1)
+            .is_none())
     );
 }
 
@@ -338,7 +339,7 @@ async fn a_fenced_replica_and_a_master_of_an_older_epoch_refuse_each_other() {
     master.fill(0..10);
     replica.follows(&master, 1).await;
     replica.catches_up_with(&master).await;
-    replica.run_order(RoleOrder::Fence { shard: SHARD, epoch: Epoch(2) }).await;
+    replica.run_action(RoleAction::Fence { shard: SHARD, epoch: Epoch(2) }).await;
     let end = replica.end();
     master.fill(10..20);
     platform::sleep_ms(300).await;
@@ -449,9 +450,9 @@ async fn a_waiting_write_keeps_the_stricter_rule_after_write_ack_local() {
     let members = BTreeSet::from([master.id, replica]);
     master.replicas.set_role(ReplicationRole::Master(master.id));
     master.replicas.set_write_ack(WriteAck::InSync);
-    let register = ShardRegister::new(master.id, Epoch(1));
-    let register = ShardRegister { in_sync: members, generation: 1, ..register };
-    master.replicas.set_members(BTreeSet::from([replica]), &register);
+    let shard_config = ShardConfig::new(master.id, Epoch(1));
+    let shard_config = ShardConfig { in_sync: members, generation: 1, ..shard_config };
+    master.replicas.set_members(BTreeSet::from([replica]), &shard_config);
     let progress_at = |written| ReplicaProgress { written, durable: Lsn::ZERO, applied: written };
     let connection = master.replicas.begin_streaming(replica, Lsn::ZERO);
     let committed = || master.store.log().positions().committed_lsn();

@@ -98,7 +98,7 @@ async fn log_bytes_of_another_shard_or_beyond_the_common_point_are_refused() {
     let (mut master, replica) = pair().await;
     let same = replica.end();
     // From here on the master's log has another history.
-    drop(replica.orders);
+    drop(replica.actions);
     master.leads(2).await;
     master.fill(0..100);
     let of = |shard, from| answer(&master.store, None, replica_question(&replica.store, shard, from));
@@ -211,7 +211,7 @@ async fn a_replaced_master_gives_up_a_damaged_end_of_its_log_that_no_member_has(
     new.follows(&old, 1).await;
     new.catches_up_with(&old).await;
     let same = old.end();
-    new.run_order(RoleOrder::Fence { shard: SHARD, epoch: Epoch(2) }).await;
+    new.run_action(RoleAction::Fence { shard: SHARD, epoch: Epoch(2) }).await;
     old.fill(50..100);
     // So that bad bytes there are damage, and no torn tail.
     old.store.log().sync().unwrap();
@@ -230,7 +230,9 @@ async fn a_replaced_master_gives_up_a_damaged_end_of_its_log_that_no_member_has(
     assert!((same..=damaged).contains(&store.log().end().lsn));
     assert!(!store.directory().is_log_complete(), "it must not lead before it has followed the new master");
     let has = |key: &[u8]| {
-        store.slots().with(SlotId::of_key(key), |slot| slot.keyspace(DatabaseId::ZERO).get(key, 1).is_some())
+        store
+            .slots()
+            .with(SlotId::from_key(key), |slot| slot.keyspace(DatabaseId::ZERO).get(key, 1).is_some())
     };
     assert!(has(b"key0") && has(b"key49") && !has(b"key99"));
 }

@@ -20,7 +20,7 @@ pub struct GeoPosition {
 
 impl GeoPosition {
     /// The position for a score: the middle of the smallest cell.
-    pub fn of_score(score: f64) -> Self {
+    pub fn from_score(score: f64) -> Self {
         let bits = score_bits(score);
         let cell = Cell { column: every_second(bits >> 1), row: every_second(bits), steps: SCORE_STEPS };
         let Area { west, east, south, north } = cell.area();
@@ -161,7 +161,7 @@ mod tests {
                 longitude: (rng.f64() * 2.0 - 1.0) * LONGITUDE_MAX,
                 latitude: (rng.f64() * 2.0 - 1.0) * LATITUDE_MAX,
             };
-            let found = GeoPosition::of_score(position.score());
+            let found = GeoPosition::from_score(position.score());
             assert!((found.longitude - position.longitude).abs() < 3e-6, "{position:?} {found:?}");
             assert!((found.latitude - position.latitude).abs() < 2e-6, "{position:?} {found:?}");
             assert_eq!(found.score(), position.score());

@@ -37,7 +37,7 @@ pub fn geoadd(context: &mut DataContext<'_, '_>) -> CommandResult {
 
 /// The position of a member.
 pub fn position_of(set: &SortedSet, member: &[u8]) -> Option<GeoPosition> {
-    set.score(member).map(GeoPosition::of_score)
+    set.score(member).map(GeoPosition::from_score)
 }
 
 /// GEOPOS key [member …]

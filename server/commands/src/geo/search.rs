@@ -97,7 +97,8 @@ fn check_work(set: &SortedSet, shape: &Shape) -> CommandResult {
     const COMPARISONS_MAX: usize = 1 << 30;
     let Form::Polygon(polygon) = &shape.form else { return Ok(()) };
     let most = COMPARISONS_MAX / polygon.vertex_count();
-    let mut near = candidates(set, shape).filter(|(_, score)| polygon.is_near(GeoPosition::of_score(*score)));
+    let mut near =
+        candidates(set, shape).filter(|(_, score)| polygon.is_near(GeoPosition::from_score(*score)));
     if set.len() > most && near.nth(most).is_some() {
         let text = format!(
             "ERR more than {most} members are near this polygon: use fewer vertices, or a smaller area"
@@ -111,7 +112,7 @@ fn check_work(set: &SortedSet, shape: &Shape) -> CommandResult {
 fn find<'s>(set: &'s SortedSet, shape: &Shape, query: &GeoQuery<'_>) -> Vec<Found<'s>> {
     let enough = query.count.filter(|_| query.any).unwrap_or(usize::MAX);
     let found = candidates(set, shape).filter_map(|(member, score)| {
-        let position = GeoPosition::of_score(score);
+        let position = GeoPosition::from_score(score);
         shape.distance_to(position).map(|distance_m| Found { member, score, position, distance_m, number: 0 })
     });
     let numbered = found.take(enough).enumerate().map(|(number, found)| Found { number, ..found });

@@ -62,9 +62,9 @@ fn around_fields<'r, 'a>(
     first: usize,
     width: usize,
 ) -> CommandResult<(Words<'r, 'a>, Words<'r, 'a>)> {
-    let words = arguments.get(first..).unwrap_or_default();
-    let index = words.iter().position(|word| is(word, "FIELDS")).ok_or(CommandError::Syntax)?;
-    let (before, [_fields, count, fields @ ..]) = words.split_at(index) else {
+    let args = arguments.get(first..).unwrap_or_default();
+    let index = args.iter().position(|word| is(word, "FIELDS")).ok_or(CommandError::Syntax)?;
+    let (before, [_fields, count, fields @ ..]) = args.split_at(index) else {
         return Err(CommandError::Syntax);
     };
     let count = integer(count).ok().and_then(|count| usize::try_from(count).ok()).filter(|&count| count > 0);
@@ -227,8 +227,8 @@ pub fn hgetdel(context: &mut DataContext<'_, '_>) -> CommandResult {
 pub fn hgetex(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];
-    let (words, fields) = around_fields(arguments, 2, 1)?;
-    let options = SetOptions::parse(words, AllowedOptions::GetEx)?;
+    let (args, fields) = around_fields(arguments, 2, 1)?;
+    let options = SetOptions::parse(args, AllowedOptions::GetEx)?;
     let at_ms = options.time.map(|time| time.at_ms_or_now(data.now_ms(), "hgetex")).transpose()?;
     let hash = data.hash(key)?;
     // If the new expiry time has passed, the first mention of a field deletes it.
@@ -262,15 +262,15 @@ pub fn hgetex(context: &mut DataContext<'_, '_>) -> CommandResult {
 pub fn hsetex(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];
-    let (words, pairs) = around_fields(arguments, 2, 2)?;
+    let (args, pairs) = around_fields(arguments, 2, 2)?;
     let (mut options, mut only_new, mut only_existing) = (SetOptions::default(), false, false);
-    let mut words = words.iter().copied();
-    while let Some(word) = words.next() {
+    let mut args = args.iter().copied();
+    while let Some(word) = args.next() {
         if is(word, "FNX") && !only_existing {
             only_new = true;
         } else if is(word, "FXX") && !only_new {
             only_existing = true;
-        } else if !options.take(word, &mut words, AllowedOptions::MsetEx) {
+        } else if !options.take(word, &mut args, AllowedOptions::MsetEx) {
             return Err(CommandError::Syntax);
         }
     }

@@ -63,9 +63,9 @@ impl Condition {
     ///
     /// # Errors
     /// When there is another word, or when the words exclude each other.
-    pub fn parse(words: &[&[u8]]) -> CommandResult<Self> {
+    pub fn parse(args: &[&[u8]]) -> CommandResult<Self> {
         let mut this = Self::default();
-        for word in words {
+        for word in args {
             let flag = if is(word, "NX") {
                 &mut this.none_before
             } else if is(word, "XX") {

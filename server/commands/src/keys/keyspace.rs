@@ -127,7 +127,7 @@ fn random_key(data: &LockedSlots<'_>, rng: &mut fastrand::Rng) -> Option<Box<[u8
 /// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
 pub fn scan(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let position = ScanPosition::of_cursor(cursor(arguments[1])?);
+    let position = ScanPosition::from_cursor(cursor(arguments[1])?);
     let scan = ScanOptions::parse(arguments, 2, Scanned::Keys)?;
     let now_ms = data.now_ms();
     reply_page(reply, |page| {
@@ -155,7 +155,7 @@ impl ScanPosition {
 
     /// The slot is in the lowest bits, so that a scan of few keys has short cursors. As in Redis, a cursor
     /// that no scan has returned still leads to some position.
-    fn of_cursor(cursor: u64) -> Self {
+    fn from_cursor(cursor: u64) -> Self {
         Self { slot: (cursor % u64::from(SLOT_COUNT)) as u16, inner: cursor >> Self::SLOT_BITS }
     }
 
@@ -208,9 +208,9 @@ mod tests {
         ] {
             let cursor = position.cursor();
             assert!(cursor > 0 && cursor < 1 << 53);
-            assert_eq!(ScanPosition::of_cursor(cursor), position);
+            assert_eq!(ScanPosition::from_cursor(cursor), position);
         }
-        assert_eq!(ScanPosition::of_cursor(0), ScanPosition { slot: 0, inner: 0 });
+        assert_eq!(ScanPosition::from_cursor(0), ScanPosition { slot: 0, inner: 0 });
         assert_eq!(ScanPosition { slot: SLOT_COUNT, inner: 0 }.cursor(), 0);
     }
 }

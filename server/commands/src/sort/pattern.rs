@@ -79,7 +79,7 @@ pub fn may_read_other_keys(arguments: Arguments<'_>) -> bool {
 /// When the command's first slots were not locked with `Slots::lock_for_script`; see [`may_read_other_keys`].
 pub fn hold_slots(data: &mut LockedSlots<'_>, patterns: &[Pattern<'_>], elements: &[Vec<u8>]) {
     let keys = patterns.iter().flat_map(|pattern| elements.iter().filter_map(|element| pattern.key(element)));
-    let mut slots: Vec<SlotId> = keys.map(|key| SlotId::of_key(&key)).collect();
+    let mut slots: Vec<SlotId> = keys.map(|key| SlotId::from_key(&key)).collect();
     slots.sort_unstable();
     slots.dedup();
     for slot in slots {

@@ -76,7 +76,8 @@ impl<'a> SortQuery<'a> {
 
 /// In a cluster a pattern may only name keys in the slot of the sorted key. Others may be on other nodes.
 fn check_slot(context: &DataContext<'_, '_>, option: &str, pattern: &[u8]) -> CommandResult {
-    if !context.databases.in_cluster || glob::only_slot(pattern) == Some(SlotId::of_key(context.arguments[1]))
+    if !context.databases.in_cluster
+        || glob::only_slot(pattern) == Some(SlotId::from_key(context.arguments[1]))
     {
         return Ok(());
     }

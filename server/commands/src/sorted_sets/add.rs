@@ -38,8 +38,8 @@ pub struct AddOptions {
 impl AddOptions {
     /// Parses the words in front of the first score. Returns their number. As in Redis, ZINCRBY is parsed in
     /// the same way.
-    pub fn parse(&mut self, words: &[&[u8]]) -> usize {
-        for (index, word) in words.iter().enumerate() {
+    pub fn parse(&mut self, args: &[&[u8]]) -> usize {
+        for (index, word) in args.iter().enumerate() {
             // In most requests the first word is already the first score.
             if !word.first().is_some_and(u8::is_ascii_alphabetic) {
                 return index;
@@ -55,7 +55,7 @@ impl AddOptions {
             };
             *option = true;
         }
-        words.len()
+        args.len()
     }
 
     fn check(&self, pairs: usize) -> CommandResult {

@@ -153,20 +153,20 @@ pub struct RangeQuery<'a> {
 }
 
 impl<'a> RangeQuery<'a> {
-    /// Parses the arguments. `words` begins with the key.
+    /// Parses the arguments. `args` begins with the key.
     ///
     /// # Errors
     /// Redis's error texts.
-    pub fn parse(words: &[&'a [u8]], variant: RangeVariant) -> CommandResult<Self> {
+    pub fn parse(args: &[&'a [u8]], variant: RangeVariant) -> CommandResult<Self> {
         let RangeVariant { mut order, mut reverse, store } = variant;
         let (mut with_scores, mut offset, mut limit) = (false, 0, -1);
         let mut next = 3;
-        while next < words.len() {
-            let option = words[next].to_ascii_lowercase();
+        while next < args.len() {
+            let option = args[next].to_ascii_lowercase();
             match option.as_slice() {
                 b"withscores" if !store => with_scores = true,
-                b"limit" if words.len() - next > 2 => {
-                    (offset, limit) = (integer(words[next + 1])?, integer(words[next + 2])?);
+                b"limit" if args.len() - next > 2 => {
+                    (offset, limit) = (integer(args[next + 1])?, integer(args[next + 2])?);
                     next += 2;
                 }
                 b"rev" if reverse.is_none() => reverse = Some(true),
@@ -189,9 +189,9 @@ impl<'a> RangeQuery<'a> {
             ));
         }
         // In reverse order, the highest end of a range of scores or members comes first.
-        let (min, max) = if reverse { (words[2], words[1]) } else { (words[1], words[2]) };
+        let (min, max) = if reverse { (args[2], args[1]) } else { (args[1], args[2]) };
         let interval = match order {
-            Order::Rank => Interval::Rank { start: integer(words[1])?, stop: integer(words[2])? },
+            Order::Rank => Interval::Rank { start: integer(args[1])?, stop: integer(args[2])? },
             Order::Score => Interval::Score(ScoreRange::parse(min, max)?),
             Order::Lex => Interval::Lex(LexRange::parse(min, max)?),
         };

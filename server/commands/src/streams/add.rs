@@ -136,7 +136,7 @@ impl<'a> TrimArguments<'a> {
 pub fn xadd(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let TrimArguments { trim, sender, must_exist, id_at } =
-        TrimArguments::parse(arguments, true, data.is_being_filled())?;
+        TrimArguments::parse(arguments, true, data.is_import_target())?;
     let fields = arguments.get(id_at + 1..).unwrap_or_default();
     if fields.is_empty() || fields.len() % 2 == 1 {
         return Err(CommandError::wrong_arity(arguments));
@@ -193,7 +193,7 @@ pub fn xadd(context: &mut DataContext<'_, '_>) -> CommandResult {
 /// XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]
 pub fn xtrim(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let trim = TrimArguments::parse(arguments, false, data.is_being_filled())?.trim;
+    let trim = TrimArguments::parse(arguments, false, data.is_import_target())?.trim;
     let trimmed = trim.map_or(Ok(0), |trim| trim.apply(data, arguments[1]))?;
     reply.count(trimmed as usize);
     Ok(())

@@ -49,10 +49,10 @@ const MISSING: i64 = -1;
 
 /// Parses `[KEEPREF|DELREF|ACKED] IDS numids id [id …]`, in any order. The IDs are not read yet: as in Redis,
 /// they may be anything if the stream or the group is missing.
-fn parse(mut words: Arguments<'_>) -> CommandResult<(References, Arguments<'_>)> {
+fn parse(mut args: Arguments<'_>) -> CommandResult<(References, Arguments<'_>)> {
     let (mut references, mut ids) = (None, None);
-    while let Some((word, rest)) = words.split_first() {
-        words = rest;
+    while let Some((word, rest)) = args.split_first() {
+        args = rest;
         if is(word, "IDS") {
             let (count, rest) = rest.split_first().ok_or(CommandError::Syntax)?;
             let count = at_least(count, 1, "ERR Number of IDs must be a positive integer")?;
@@ -60,7 +60,7 @@ fn parse(mut words: Arguments<'_>) -> CommandResult<(References, Arguments<'_>)>
             let text = "ERR The `numids` parameter must match the number of arguments";
             let (named, rest) = named.ok_or(CommandError::Text(text.into()))?;
             ids = Some(named);
-            words = rest;
+            args = rest;
             continue;
         }
         let chosen = References::of(word).ok_or(CommandError::Syntax)?;
@@ -71,8 +71,8 @@ fn parse(mut words: Arguments<'_>) -> CommandResult<(References, Arguments<'_>)>
     Ok((references.unwrap_or(References::Keep), ids.ok_or(CommandError::Syntax)?))
 }
 
-fn read_ids(words: Arguments<'_>) -> CommandResult<Vec<StreamId>> {
-    words.iter().map(|text| id(text, 0)).collect()
+fn read_ids(args: Arguments<'_>) -> CommandResult<Vec<StreamId>> {
+    args.iter().map(|text| id(text, 0)).collect()
 }
 
 fn reply_all_missing(reply: &mut ReplyWriter<'_>, ids: Arguments<'_>) {

@@ -174,8 +174,8 @@ fn read_from(
 /// When a client begins to wait, replaces `$` by the stream's last ID at that moment, so that the client gets
 /// every entry after it.
 fn fix_arguments(data: &LockedSlots<'_>, arguments: &mut [Box<[u8]>]) {
-    let words: Vec<&[u8]> = arguments.iter().map(|word| &**word).collect();
-    let Ok(Request { keys, .. }) = Request::parse(&words, false) else { return };
+    let args: Vec<&[u8]> = arguments.iter().map(|word| &**word).collect();
+    let Ok(Request { keys, .. }) = Request::parse(&args, false) else { return };
     let last_id = |key: &&[u8]| {
         let stream = data.stream(key).ok().flatten();
         stream.map_or(StreamId::MIN, |stream| stream.counters().last_id).to_string().into_bytes()

@@ -43,7 +43,7 @@ fn text(text: &'static str) -> CommandError {
 }
 
 impl Request {
-    fn parse(mode: &[u8], mut words: &[&[u8]]) -> CommandResult<Self> {
+    fn parse(mode: &[u8], mut args: &[&[u8]]) -> CommandResult<Self> {
         let mut deliveries = match () {
             () if is(mode, "SILENT") => Deliveries::OneLess,
             () if is(mode, "FAIL") => Deliveries::Same,
@@ -52,7 +52,7 @@ impl Request {
         };
         let (mut ids, mut forces) = (None, false);
         loop {
-            words = match words {
+            args = match args {
                 [] => break,
                 [option, count, rest @ ..] if is(option, "IDS") => {
                     let count = at_least(count, 1, "ERR numids must be a positive integer")?;

@@ -116,12 +116,12 @@ struct Limits<N> {
 }
 
 impl<'a> IncrexArguments<'a> {
-    fn parse(words: &[&'a [u8]]) -> CommandResult<Self> {
+    fn parse(args: &[&'a [u8]]) -> CommandResult<Self> {
         let mut parsed = Self::default();
-        let mut words = words.iter().copied();
-        while let Some(word) = words.next() {
+        let mut args = args.iter().copied();
+        while let Some(word) = args.next() {
             let is = |name| is(word, name);
-            let mut value = || words.next().ok_or(CommandError::Syntax);
+            let mut value = || args.next().ok_or(CommandError::Syntax);
             let has_expiry = parsed.options.time.is_some() || parsed.options.persist;
             if is("BYINT") && parsed.increment.is_none() {
                 parsed.increment = Some(Increment::Integer(read("Increment", value()?)?));
@@ -139,7 +139,7 @@ impl<'a> IncrexArguments<'a> {
                 parsed.saturates = true;
             } else if is("ENX") && !parsed.only_first_expiry {
                 parsed.only_first_expiry = true;
-            } else if has_expiry || !parsed.options.take(word, &mut words, AllowedOptions::GetEx) {
+            } else if has_expiry || !parsed.options.take(word, &mut args, AllowedOptions::GetEx) {
                 return Err(CommandError::Syntax);
             }
             if parsed.only_first_expiry && parsed.options.persist {

@@ -19,16 +19,16 @@ struct LcsOptions {
 }
 
 impl LcsOptions {
-    fn parse(words: &[&[u8]]) -> CommandResult<Self> {
+    fn parse(args: &[&[u8]]) -> CommandResult<Self> {
         let mut options = Self::default();
-        let mut words = words.iter().copied();
-        while let Some(word) = words.next() {
+        let mut args = args.iter().copied();
+        while let Some(word) = args.next() {
             match word.to_ascii_lowercase().as_slice() {
                 b"len" => options.length = true,
                 b"idx" => options.indexes = true,
                 b"withmatchlen" => options.with_match_length = true,
                 b"minmatchlen" => {
-                    let number = words.next().ok_or(CommandError::Syntax)?;
+                    let number = args.next().ok_or(CommandError::Syntax)?;
                     options.match_length_min = integer(number)?.max(0).unsigned_abs();
                 }
                 _ => return Err(CommandError::Syntax),

@@ -145,11 +145,11 @@ impl<'a> SetOptions<'a> {
     /// # Errors
     /// A syntax error for a word that the command does not accept, for words that exclude each other, and for
     /// a time without a number.
-    pub fn parse(words: &[&'a [u8]], allowed: AllowedOptions) -> CommandResult<Self> {
+    pub fn parse(args: &[&'a [u8]], allowed: AllowedOptions) -> CommandResult<Self> {
         let mut options = Self::default();
-        let mut words = words.iter().copied();
-        while let Some(word) = words.next() {
-            if !options.take(word, &mut words, allowed) {
+        let mut args = args.iter().copied();
+        while let Some(word) = args.next() {
+            if !options.take(word, &mut args, allowed) {
                 return Err(CommandError::Syntax);
             }
         }

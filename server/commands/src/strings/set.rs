@@ -151,10 +151,10 @@ pub fn msetex(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let count = at_least(arguments[1], 1, "ERR invalid numkeys value")?;
     let pairs_end = usize::try_from(count).ok().and_then(|count| count.checked_mul(2)?.checked_add(2));
-    let Some((pairs, words)) = pairs_end.and_then(|end| arguments.split_at_checked(end)) else {
+    let Some((pairs, args)) = pairs_end.and_then(|end| arguments.split_at_checked(end)) else {
         return Err(CommandError::Text("ERR wrong number of key-value pairs".into()));
     };
-    let options = SetOptions::parse(words, AllowedOptions::MsetEx)?;
+    let options = SetOptions::parse(args, AllowedOptions::MsetEx)?;
     let expiry = expiry_after(&options, data, "msetex")?;
     let pairs = pairs[2..].chunks_exact(2);
     let fits = |pair: &[&[u8]]| match data.get(pair[0]) {

@@ -7,7 +7,7 @@ use holdfast_protocol::resp::Protocol;
 use holdfast_storage::platform::clock;
 use holdfast_test_support::command_generator::CommandGenerator;
 use holdfast_test_support::normalize::{normalized, unit_of_time_ms};
-use holdfast_test_support::redis::{RedisClient, RedisServer, words};
+use holdfast_test_support::redis::{RedisClient, RedisServer, args};
 use holdfast_test_support::reply::Reply;
 
 use super::CommandTester;
@@ -17,7 +17,7 @@ const APART_MS: i64 = 1000;
 
 /// Compares the replies to a script with one command per line.
 pub fn compare_script(script: &str) {
-    let commands: Vec<_> = script.lines().map(words).filter(|words| !words.is_empty()).collect();
+    let commands: Vec<_> = script.lines().map(args).filter(|args| !args.is_empty()).collect();
     in_both_protocols(|mut pair| commands.iter().for_each(|command| pair.compare(command)));
 }
 
@@ -34,13 +34,13 @@ fn compare_sequence(templates: &[&str], dumps: &[&str], seed: u64, count: usize)
         for number in 1..=count {
             pair.compare(&generator.command(templates));
             if number % 100 == 0 {
-                dumps.iter().for_each(|dump| pair.compare(&words(dump)));
+                dumps.iter().for_each(|dump| pair.compare(&args(dump)));
             }
         }
         // After a restart, the state comes from the log alone.
         let Pair { tester, redis, history } = pair;
         let mut pair = Pair { tester: tester.restarted(), redis, history };
-        dumps.iter().for_each(|dump| pair.compare(&words(dump)));
+        dumps.iter().for_each(|dump| pair.compare(&args(dump)));
     });
 }
 
@@ -53,10 +53,10 @@ pub fn compare_exchanged(templates: &[&str], dumps: &[&str], seed: u64, rounds: 
             // A collection that has grown and shrunk may be stored in another encoding than one that was
             // restored.
             let commands = (0..100).map(|_| generator.command(templates));
-            let commands = commands.filter(|words| !words[0].eq_ignore_ascii_case(b"OBJECT"));
-            commands.for_each(|words| pair.compare(&words));
+            let commands = commands.filter(|args| !args[0].eq_ignore_ascii_case(b"OBJECT"));
+            commands.for_each(|args| pair.compare(&args));
             pair.exchange();
-            dumps.iter().for_each(|dump| pair.compare(&words(dump)));
+            dumps.iter().for_each(|dump| pair.compare(&args(dump)));
         }
     });
 }
@@ -88,7 +88,7 @@ struct Pair {
 impl Pair {
     /// Restores each server's values on the other one.
     fn exchange(&mut self) {
-        let mut keys = self.tester.call(&words("KEYS *"));
+        let mut keys = self.tester.call(&args("KEYS *"));
         for key in keys.elements().expect("an array of keys") {
             let key = key.to_short_text().into_bytes();
             let dump = [b"DUMP".to_vec(), key.clone()];
@@ -105,14 +105,14 @@ impl Pair {
         }
     }
 
-    fn compare(&mut self, words: &[Vec<u8>]) {
+    fn compare(&mut self, args: &[Vec<u8>]) {
         const SHOWN: usize = 30;
-        let line = words.iter().map(|word| format!("\"{}\" ", word.escape_ascii())).collect();
+        let line = args.iter().map(|word| format!("\"{}\" ", word.escape_ascii())).collect();
         self.history.push(line);
         self.tester.now_ms = clock::wall_clock_ms();
-        let ours = normalized(words, self.tester.call(words));
-        let theirs = normalized(words, self.redis.call(words));
-        let is_same = match (unit_of_time_ms(words), &ours, &theirs) {
+        let ours = normalized(args, self.tester.call(args));
+        let theirs = normalized(args, self.redis.call(args));
+        let is_same = match (unit_of_time_ms(args), &ours, &theirs) {
             (Some(unit_ms), Reply::Integer(ours @ 0..), Reply::Integer(theirs @ 0..)) => {
                 (ours - theirs).abs().saturating_mul(unit_ms) <= APART_MS
             }

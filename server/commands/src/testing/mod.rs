@@ -17,7 +17,7 @@ pub use compare::{compare_exchanged, compare_random, compare_script};
 use holdfast_protocol::command_table::keys::key_indexes;
 use holdfast_protocol::command_table::{CommandError, CommandId, resolve};
 use holdfast_protocol::resp::{Protocol, ReplyWriter};
-use holdfast_test_support::redis::words;
+use holdfast_test_support::redis::args;
 use holdfast_test_support::reply::Reply;
 
 use crate::blocking::BlockingCommand;
@@ -146,7 +146,7 @@ impl CommandTester {
 
     /// Runs a command, given as words between spaces. `''` is an empty word.
     pub fn run(&mut self, command: &str) -> Reply {
-        self.call(&words(command))
+        self.call(&args(command))
     }
 
     /// Runs one command per line and checks its reply. The expected reply follows `=>`, in the form of
@@ -159,28 +159,28 @@ impl CommandTester {
     }
 
     /// Runs a command and returns its reply.
-    pub fn call(&mut self, words: &[Vec<u8>]) -> Reply {
-        let bytes = self.encoded(words);
+    pub fn call(&mut self, args: &[Vec<u8>]) -> Reply {
+        let bytes = self.encoded(args);
         let (reply, length) = Reply::decode(&bytes).expect("a whole reply");
         assert_eq!(length, bytes.len(), "one command has one reply");
         reply
     }
 
     /// Runs a command and returns its reply as a client gets it.
-    pub fn encoded(&mut self, words: &[Vec<u8>]) -> Vec<u8> {
+    pub fn encoded(&mut self, args: &[Vec<u8>]) -> Vec<u8> {
         let mut output = Vec::new();
-        if let Err(error) = self.execute(words, &mut output) {
+        if let Err(error) = self.execute(args, &mut output) {
             output.clear();
             ReplyWriter::new(&mut output, self.protocol).error(&error);
         }
         output
     }
 
-    fn execute(&mut self, words: &[Vec<u8>], output: &mut Vec<u8>) -> Result<(), CommandError> {
-        let arguments: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+    fn execute(&mut self, args: &[Vec<u8>], output: &mut Vec<u8>) -> Result<(), CommandError> {
+        let arguments: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         let (id, _) = resolve(&arguments)?;
         let mut ids: Vec<_> =
-            key_indexes(id, &arguments).map(|index| SlotId::of_key(arguments[index])).collect();
+            key_indexes(id, &arguments).map(|index| SlotId::from_key(arguments[index])).collect();
         if let Handler::AllSlots(_) = handler(id) {
             ids = SlotId::all().collect();
         }
@@ -212,9 +212,9 @@ impl CommandTester {
 
     /// Runs commands under the locks of all slots, as EXEC does, and returns their replies.
     pub fn transaction(&mut self, commands: &[&str]) -> Vec<Reply> {
-        let commands: Vec<_> = commands.iter().map(|command| words(command)).collect();
+        let commands: Vec<_> = commands.iter().map(|command| args(command)).collect();
         let commands: Vec<Vec<&[u8]>> =
-            commands.iter().map(|words| words.iter().map(Vec::as_slice).collect()).collect();
+            commands.iter().map(|args| args.iter().map(Vec::as_slice).collect()).collect();
         let mut output = Vec::new();
         let ids: Vec<_> = SlotId::all().collect();
         self.gate_lsn = {

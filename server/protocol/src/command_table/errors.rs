@@ -310,7 +310,7 @@ mod tests {
 
     #[test]
     fn redirections_name_slot_and_address() {
-        let slot = SlotId::of_key(b"foo");
+        let slot = SlotId::from_key(b"foo");
         let moved = CommandError::Moved { slot, address: "127.0.0.1:7001".to_owned() };
         assert_eq!(moved.to_string(), "MOVED 12182 127.0.0.1:7001");
     }

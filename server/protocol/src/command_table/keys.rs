@@ -285,9 +285,9 @@ fn set_flags(arguments: Arguments<'_>) -> &'static [KeyFlag] {
 
 /// Whether a BITFIELD has no other subcommands than GET and OVERFLOW.
 pub fn bitfield_only_reads(arguments: Arguments<'_>) -> bool {
-    let mut words = arguments.get(2..).unwrap_or_default();
+    let mut args = arguments.get(2..).unwrap_or_default();
     loop {
-        words = match words {
+        args = match args {
             [] => return true,
             [name, _, _, rest @ ..] if name.eq_ignore_ascii_case(b"get") => rest,
             [name, _, rest @ ..] if name.eq_ignore_ascii_case(b"overflow") => rest,
@@ -300,13 +300,13 @@ pub fn bitfield_only_reads(arguments: Arguments<'_>) -> bool {
 mod tests {
     use super::*;
 
-    fn words(text: &str) -> Vec<&[u8]> {
+    fn args(text: &str) -> Vec<&[u8]> {
         text.split(' ').map(str::as_bytes).collect()
     }
 
     fn found(text: &str) -> Vec<usize> {
-        let words = words(text);
-        key_indexes(CommandId::lookup(words[0]).unwrap(), &words).collect()
+        let args = args(text);
+        key_indexes(CommandId::lookup(args[0]).unwrap(), &args).collect()
     }
 
     #[test]
@@ -315,10 +315,10 @@ mod tests {
     }
 
     fn getkeys(text: &str) -> String {
-        let words = words(text);
-        match of_command(&words) {
+        let args = args(text);
+        match of_command(&args) {
             Ok(uses) => {
-                uses.iter().map(|key| String::from_utf8_lossy(words[key.index])).collect::<Vec<_>>().join(" ")
+                uses.iter().map(|key| String::from_utf8_lossy(args[key.index])).collect::<Vec<_>>().join(" ")
             }
             Err(error) => error.to_string(),
         }
@@ -373,8 +373,8 @@ mod tests {
         for id in CommandId::all().filter(has_flag) {
             let arity = id.spec().arity;
             let more = if arity < 0 { 3 } else { 0 };
-            let words = vec![&b"1"[..]; arity.unsigned_abs() as usize + more];
-            assert_eq!(key_indexes(id, &words).collect::<Vec<_>>(), [1], "{id:?}");
+            let args = vec![&b"1"[..]; arity.unsigned_abs() as usize + more];
+            assert_eq!(key_indexes(id, &args).collect::<Vec<_>>(), [1], "{id:?}");
         }
         assert!([CommandId::Get, CommandId::Set, CommandId::Zadd].iter().all(has_flag));
         assert!(![CommandId::Del, CommandId::Rename, CommandId::Sort, CommandId::Ping].iter().any(has_flag));
@@ -425,8 +425,8 @@ mod tests {
     #[test]
     fn the_flags_of_a_key_follow_the_options() {
         let names = |text| {
-            let words = words(text);
-            of_command(&words).unwrap()[0].flags.iter().map(|flag| flag.name()).collect::<Vec<_>>()
+            let args = args(text);
+            of_command(&args).unwrap()[0].flags.iter().map(|flag| flag.name()).collect::<Vec<_>>()
         };
         assert_eq!(names("set k v"), ["OW", "update"]);
         assert_eq!(names("set k v get"), ["RW", "access", "update"]);

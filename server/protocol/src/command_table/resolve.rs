@@ -68,10 +68,10 @@ mod tests {
 
     #[test]
     fn resolving_answers_with_redis_words() {
-        let words =
+        let args =
             |text: &'static str| -> Vec<&'static [u8]> { text.split(' ').map(str::as_bytes).collect() };
         let mut last = LastName::default();
-        let mut answer = |text: &'static str| match last.resolve(&words(text)) {
+        let mut answer = |text: &'static str| match last.resolve(&args(text)) {
             Ok((_, spec)) => spec.name.to_owned(),
             Err(error) => error.to_string(),
         };

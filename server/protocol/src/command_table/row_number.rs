@@ -28,7 +28,7 @@ impl RowNumber {
 
     /// The row of the command itself.
     #[inline]
-    pub fn of_command(id: CommandId) -> Self {
+    pub fn for_command(id: CommandId) -> Self {
         Self(FIRST[id as usize])
     }
 

@@ -7,14 +7,14 @@ use holdfast_storage::number::parse_i64;
 const DEPTH_MAX: usize = 8;
 
 /// Appends a request to `out`.
-pub fn write_request<W: AsRef<[u8]>>(out: &mut Vec<u8>, words: &[W]) {
+pub fn write_request<W: AsRef<[u8]>>(out: &mut Vec<u8>, args: &[W]) {
     let header = |out: &mut Vec<u8>, kind: u8, length: usize| {
         out.push(kind);
         out.extend_from_slice(itoa::Buffer::new().format(length).as_bytes());
         out.extend_from_slice(b"\r\n");
     };
-    header(out, b'*', words.len());
-    for word in words {
+    header(out, b'*', args.len());
+    for word in args {
         let word = word.as_ref();
         header(out, b'$', word.len());
         out.extend_from_slice(word);
@@ -86,9 +86,9 @@ mod tests {
         write_request(&mut bytes, &[&b"GET"[..], b"", b"\r\n"]);
         write_request(&mut bytes, &["PING"]);
         let (mut parser, mut at) = (RequestParser::default(), 0);
-        for words in [&[&b"GET"[..], b"", b"\r\n"][..], &[b"PING"]] {
+        for args in [&[&b"GET"[..], b"", b"\r\n"][..], &[b"PING"]] {
             let request = parser.next(&bytes, &mut at, &Limits::default()).unwrap().unwrap();
-            assert_eq!(request.arguments(), words);
+            assert_eq!(request.arguments(), args);
             at += request.length();
         }
         assert_eq!(at, bytes.len());

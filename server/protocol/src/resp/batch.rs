@@ -15,7 +15,7 @@ const WORDS: usize = 64;
 /// Complete requests, one after the other. Their words are slices of the read buffer.
 #[derive(Debug, Default)]
 pub struct Batch<'b> {
-    words: SmallVec<[&'b [u8]; WORDS]>,
+    args: SmallVec<[&'b [u8]; WORDS]>,
     requests: [RequestEnd; BATCH_MAX],
     /// How many of `requests` there are.
     count: usize,
@@ -34,16 +34,16 @@ impl<'b> Batch<'b> {
     /// Replaces the content by the requests at the front of `bytes`. The batch stays empty when the first
     /// request is incomplete or has an unusual form.
     pub(super) fn fill(&mut self, bytes: &'b [u8], limits: &Limits) {
-        self.words.clear();
+        self.args.clear();
         (self.count, self.next, self.next_word) = (0, 0, 0);
         let mut rest = bytes;
-        while self.count < BATCH_MAX && self.words.len() < WORDS {
-            let words = self.words.len();
+        while self.count < BATCH_MAX && self.args.len() < WORDS {
+            let args = self.args.len();
             let Some(length) = self.take(rest, limits) else {
-                self.words.truncate(words);
+                self.args.truncate(args);
                 return;
             };
-            self.requests[self.count] = RequestEnd { words_end: self.words.len(), length };
+            self.requests[self.count] = RequestEnd { words_end: self.args.len(), length };
             self.count += 1;
             rest = &rest[length..];
         }
@@ -62,7 +62,7 @@ impl<'b> Batch<'b> {
             if length > limits.bulk_max || rest.len() < start + length + 2 {
                 return None;
             }
-            self.words.push(&rest[start..start + length]);
+            self.args.push(&rest[start..start + length]);
             at += start + length + 2;
         }
         Some(at)
@@ -76,18 +76,18 @@ impl<'b> Batch<'b> {
     /// Takes the next request: its arguments, and its length in bytes.
     pub fn next_request(&mut self) -> Option<(Arguments<'_>, usize)> {
         let &RequestEnd { words_end, length } = self.requests[..self.count].get(self.next)?;
-        let words = &self.words[self.next_word..words_end];
+        let args = &self.args[self.next_word..words_end];
         (self.next, self.next_word) = (self.next + 1, words_end);
-        Some((words, length))
+        Some((args, length))
     }
 
     /// The arguments of all requests, including those already taken.
     pub fn all(&self) -> impl ExactSizeIterator<Item = &[&'b [u8]]> {
         let mut first = 0;
         self.requests[..self.count].iter().map(move |request| {
-            let words = &self.words[first..request.words_end];
+            let args = &self.args[first..request.words_end];
             first = request.words_end;
-            words
+            args
         })
     }
 }

@@ -47,8 +47,8 @@ pub fn set_user(context: &NodeContext<'_, '_, '_>, name: &[u8], rules: Arguments
     let edit = move |all: &mut UserRules| {
         let has_all_channels = config.new_users_have_all_channels();
         let user = match all.get(&name) {
-            Some(text) => User::of_text(&name, text).map_err(error)?,
-            None if name == DEFAULT => User::of_password(&config.requirepass),
+            Some(text) => User::from_text(&name, text).map_err(error)?,
+            None if name == DEFAULT => User::from_password(&config.requirepass),
             None => User::new(&name, has_all_channels),
         };
         let rules: Vec<&[u8]> = rules.iter().map(Vec::as_slice).collect();

@@ -48,9 +48,9 @@ pub fn acl(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         (b"genpass", bits @ ([] | [_])) => {
             reply.bulk(new_password(bits.first().map_or(Ok(256), |bits| integer(bits))?)?.as_bytes())
         }
-        (b"dryrun", [name, words @ ..]) => {
+        (b"dryrun", [name, args @ ..]) => {
             let user = table.get(name).ok_or_else(|| error(format!("User '{}' not found", shown(name))))?;
-            let subject = subject_of(words, context.session.database())?;
+            let subject = subject_of(args, context.session.database())?;
             match user.check(&subject) {
                 Ok(()) => reply.ok(),
                 Err(denial) => reply.bulk(permission::explain(&user.name, &subject, denial).as_bytes()),
@@ -82,12 +82,12 @@ fn texts<T: AsRef<str>>(reply: &mut ReplyWriter<'_>, texts: impl IntoIterator<It
     texts.iter().for_each(|text| reply.bulk(text.as_ref().as_bytes()));
 }
 
-fn subject_of(words: Arguments<'_>, database: holdfast_ids::DatabaseId) -> CommandResult<Subject<'_>> {
-    let is_known = |id: &CommandId| words.len() < 2 || id.spec_for(words).subcommands.is_empty();
-    if CommandId::lookup(words[0]).filter(is_known).is_none() {
-        return Err(error(format!("Command '{}' not found", shown(words[0]))));
+fn subject_of(args: Arguments<'_>, database: holdfast_ids::DatabaseId) -> CommandResult<Subject<'_>> {
+    let is_known = |id: &CommandId| args.len() < 2 || id.spec_for(args).subcommands.is_empty();
+    if CommandId::lookup(args[0]).filter(is_known).is_none() {
+        return Err(error(format!("Command '{}' not found", shown(args[0]))));
     }
-    resolve(words).map(|(id, spec)| Subject { id, spec, words, database })
+    resolve(args).map(|(id, spec)| Subject { id, spec, args, database })
 }
 
 fn write_user(reply: &mut ReplyWriter<'_>, user: &User) {

@@ -16,7 +16,7 @@ fn play(client: &mut TestClient, dialogue: &str) {
     }
 }
 
-/// A client with all rights, and one that has logged in as `app` with these rules.
+/// A client with all permissions, and one that has logged in as `app` with these rules.
 fn admin_and_app(test: &TestNode, rules: &str) -> (TestClient, TestClient) {
     let (mut admin, mut app) = (test.client(), test.client());
     assert_eq!(admin.call(&format!("ACL SETUSER app reset on >secret {rules}")), "OK");
@@ -59,7 +59,7 @@ fn a_user_has_only_its_commands_keys_and_channels() {
 }
 
 #[test]
-fn no_command_leads_around_a_users_rights() {
+fn no_command_leads_around_a_users_permissions() {
     let test = TestNode::standalone();
     let (_, mut app) = admin_and_app(&test, "~a* +@all -del db=0,1");
     play(

@@ -156,9 +156,9 @@ fn check_given_up(
 fn bump_epoch(context: &NodeContext<'_, '_, '_>, handle: Handle, me: NodeId) -> CommandResult<Next> {
     let protocol = context.session.protocol;
     Ok(Next::ReplyLater(Box::pin(async move {
-        let before = handle.view().figures.my_epoch;
+        let before = handle.view().stats.my_epoch;
         let done = handle.propose(Change::BumpEpoch { node: me }).await;
-        let after = handle.view().figures.my_epoch;
+        let after = handle.view().stats.my_epoch;
         encoded(protocol, |reply| match done {
             Ok(_) if after > before => reply.simple(&format!("BUMPED {after}")),
             Ok(_) => reply.simple(&format!("STILL {after}")),
@@ -172,8 +172,8 @@ fn parse_node(word: &[u8]) -> CommandResult<NodeId> {
     text.parse().map_err(|_| CommandError::Text(format!("ERR Unknown node {text}").into()))
 }
 
-fn slots(words: &[&[u8]]) -> CommandResult<Vec<SlotRange>> {
-    let mut slots = words.iter().map(|word| slot_number(word)).collect::<CommandResult<Vec<SlotId>>>()?;
+fn slots(args: &[&[u8]]) -> CommandResult<Vec<SlotRange>> {
+    let mut slots = args.iter().map(|word| slot_number(word)).collect::<CommandResult<Vec<SlotId>>>()?;
     slots.sort_unstable();
     if let Some(pair) = slots.windows(2).find(|pair| pair[0] == pair[1]) {
         return Err(CommandError::Text(format!("ERR Slot {} specified multiple times", pair[0]).into()));
@@ -185,12 +185,12 @@ fn slots(words: &[&[u8]]) -> CommandResult<Vec<SlotRange>> {
 ///
 /// # Errors
 /// When a slot number is not valid or missing, a range is empty, or a slot is named twice.
-pub fn ranges(context: &NodeContext<'_, '_, '_>, words: &[&[u8]]) -> CommandResult<Vec<SlotRange>> {
-    if !words.len().is_multiple_of(2) {
+pub fn ranges(context: &NodeContext<'_, '_, '_>, args: &[&[u8]]) -> CommandResult<Vec<SlotRange>> {
+    if !args.len().is_multiple_of(2) {
         return Err(CommandError::wrong_arity(context.call.arguments));
     }
     let mut seen = Vec::new();
-    for pair in words.chunks_exact(2) {
+    for pair in args.chunks_exact(2) {
         let (first, last) = (slot_number(pair[0])?, slot_number(pair[1])?);
         if first > last {
             let text = format!("ERR start slot number {first} is greater than end slot number {last}");
@@ -225,7 +225,7 @@ fn reset(context: &NodeContext<'_, '_, '_>, handle: Handle, mode: Option<&[u8]>)
         Some(b"hard") => true,
         Some(_) => return Err(CommandError::Syntax),
     };
-    // A node that was just forgotten is no replica any more, and has its keys until they are set aside.
+    // A node that was just forgotten is no replica any more, and has its keys until they are quarantined.
     // `redis-cli --cluster del-node` sends its RESET at that moment.
     let view = handle.view();
     let is_master = view.myself().map_or(!view.registry.is_founded(), |me| me.replica_of.is_none());

@@ -51,7 +51,7 @@ pub fn run(
     let queue: Vec<Vec<Box<[u8]>>> = queue.iter().map(|command| command.arguments.clone()).collect();
     Box::pin(async move {
         // These commands use only the client's protocol.
-        let mut session = Session::new(info, Login::of_node());
+        let mut session = Session::new(info, Login::for_node());
         session.protocol = protocol;
         let mut all = Vec::new();
         ReplyWriter::new(&mut all, protocol).array(queue.len());
@@ -67,14 +67,14 @@ pub fn run(
 }
 
 fn begin(node: &Arc<Node>, session: &mut Session, arguments: &[Box<[u8]>], rng: &mut fastrand::Rng) -> Part {
-    let words: SmallVec<[&[u8]; 8]> = arguments.iter().map(|word| &**word).collect();
+    let args: SmallVec<[&[u8]; 8]> = arguments.iter().map(|word| &**word).collect();
     let (mut bytes, mut scratch) = (Vec::new(), Scratch::default());
     let mut data = node.store.lock(&[], platform::wall_clock_ms(), &mut scratch);
     let (protocol, databases) = (session.protocol, node.databases);
     let reply = ReplyWriter::new(&mut bytes, protocol);
-    let mut call = DataContext { arguments: &words, data: &mut data, reply, rng, databases };
+    let mut call = DataContext { arguments: &args, data: &mut data, reply, rng, databases };
     let mut result = cluster(&mut NodeContext { call: &mut call, node, session, in_transaction: true });
-    if let Some(command) = AuditedCommand::of(CommandId::Cluster.spec_for(&words), &words, &session.info) {
+    if let Some(command) = AuditedCommand::of(CommandId::Cluster.spec_for(&args), &args, &session.info) {
         result = log_outcome(command, result);
     }
     match result {

@@ -46,7 +46,7 @@ pub fn cluster(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         (b"slot-stats", _) => slot_stats::slot_stats(context, &view)?,
         (b"myid", []) => reply.bulk(view.routes.me.to_string().as_bytes()),
         (b"myshardid", []) => reply.bulk(show::my_shard(&view).as_bytes()),
-        (b"keyslot", [key]) => reply.integer(i64::from(holdfast_ids::SlotId::of_key(key).number())),
+        (b"keyslot", [key]) => reply.integer(i64::from(holdfast_ids::SlotId::from_key(key).number())),
         (b"countkeysinslot", [slot]) => {
             let slot = slot_number(slot)?;
             let count = context.call.data.visit(slot, |keys| keys.len());

@@ -5,18 +5,18 @@ use std::sync::Arc;
 
 use holdfast_cluster::gossip::view::{Owner, View};
 use holdfast_cluster::registry::change::Change;
-use holdfast_cluster::slots::migration_queue::{OrderError, SlotRequest};
+use holdfast_cluster::slots::migration_queue::{QueueError, SlotRequest};
 use holdfast_commands::context::CommandResult;
 use holdfast_ids::{NodeId, SlotRange};
 use holdfast_protocol::command_table::arguments::{is, slot_number};
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::ReplyWriter;
-use holdfast_replication::{Handle, MoveName, MoveStage, SlotMove, new_move_name};
+use holdfast_replication::{Handle, Migration, MigrationName, MigrationStage, new_migration_name};
 
 use super::change::{Answer, answered, propose, ranges};
 use super::show::{known_node, nodes};
 use crate::admin::context::{Next, NodeContext, encoded};
-use crate::cluster::migration_states::{Mark, Marked};
+use crate::cluster::migration_states::{MigrationState, StateChange};
 use crate::node::Node;
 use crate::platform;
 
@@ -42,8 +42,8 @@ pub fn migrate_slots(
 ) -> CommandResult<Next> {
     let view = handle.view();
     let mut moves: Vec<(Vec<SlotRange>, NodeId)> = Vec::new();
-    let mut words = rest;
-    while let Some((first, after)) = words.split_first() {
+    let mut args = rest;
+    while let Some((first, after)) = args.split_first() {
         let end = after.iter().position(|word| word.eq_ignore_ascii_case(b"node"));
         // valkey-cli 9.1 sends this word with a NUL byte at its end.
         let first = first.strip_suffix(b"\0").unwrap_or(first);
@@ -71,11 +71,11 @@ pub fn migrate_slots(
             }
         }
         moves.push((slots, to));
-        words = &named[2..];
+        args = &named[2..];
     }
     let answer: Answer = Box::pin(async move {
         for (slots, to) in moves {
-            handle.move_slots(new_move_name(), slots, to).await?;
+            handle.move_slots(new_migration_name(), slots, to).await?;
         }
         Ok(())
     });
@@ -83,7 +83,7 @@ pub fn migrate_slots(
 }
 
 /// A move's name as clients see it, in hexadecimal digits.
-fn shown(name: MoveName) -> String {
+fn shown(name: MigrationName) -> String {
     name.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
@@ -95,10 +95,10 @@ pub fn migration(
     rest: &[&[u8]],
 ) -> CommandResult<Next> {
     let view = handle.view();
-    let is_over = |one: &SlotMove| one.stage.is_over();
+    let is_over = |one: &Migration| one.stage.is_over();
     match (rest[0].to_ascii_lowercase().as_slice(), &rest[1..]) {
-        (b"import", words @ [_, ..]) => {
-            let slots = ranges(context, words)?;
+        (b"import", args @ [_, ..]) => {
+            let slots = ranges(context, args)?;
             if view.myself().is_none_or(|me| me.replica_of.is_some()) {
                 return Err(refused("ERR slot migration not allowed on replica."));
             }
@@ -111,7 +111,7 @@ pub fn migration(
                 }
                 _ => return Err(refused("ERR slots belong to different source nodes, or to none")),
             }
-            let (name, me) = (new_move_name(), view.routes.me);
+            let (name, me) = (new_migration_name(), view.routes.me);
             let protocol = context.session.protocol;
             Ok(Next::ReplyLater(Box::pin(async move {
                 let begun = handle.move_slots(name, slots, me).await;
@@ -121,18 +121,18 @@ pub fn migration(
                 })
             })))
         }
-        (b"status", words) => {
+        (b"status", args) => {
             let moves = handle.moves();
-            let wanted = if words.is_empty() { moves.iter().collect() } else { named(words, moves.iter())? };
+            let wanted = if args.is_empty() { moves.iter().collect() } else { named(args, moves.iter())? };
             let reply = &mut context.call.reply;
             reply.array(wanted.len());
             wanted.into_iter().rev().for_each(|one| show_task(one, reply));
             Ok(Next::Reply)
         }
-        (b"cancel", words) => {
+        (b"cancel", args) => {
             let moves = handle.moves();
-            let under_way: Vec<&SlotMove> = moves.iter().filter(|one| !is_over(one)).collect();
-            let meant = named(words, under_way.iter().copied())?.len();
+            let under_way: Vec<&Migration> = moves.iter().filter(|one| !is_over(one)).collect();
+            let meant = named(args, under_way.iter().copied())?.len();
             if meant > 0 && meant < under_way.len() {
                 return Err(refused(
                     "ERR other moves are under way, and they can only be cancelled together: CANCEL ALL",
@@ -141,7 +141,7 @@ pub fn migration(
             let protocol = context.session.protocol;
             Ok(Next::ReplyLater(Box::pin(async move {
                 let ended = if meant > 0 { handle.cancel_moves().await } else { Ok(Vec::new()) };
-                let is_cancelled = |one: &&SlotMove| one.stage == MoveStage::Cancelled;
+                let is_cancelled = |one: &&Migration| one.stage == MigrationStage::Cancelled;
                 encoded(protocol, |reply| match ended {
                     Ok(ended) => reply.integer(ended.iter().filter(is_cancelled).count() as i64),
                     Err(text) => reply.error(&CommandError::Text(text.into())),
@@ -153,18 +153,21 @@ pub fn migration(
 }
 
 /// The moves that `ALL` or `ID id` names.
-fn named<'m>(words: &[&[u8]], moves: impl Iterator<Item = &'m SlotMove>) -> CommandResult<Vec<&'m SlotMove>> {
-    match words {
+fn named<'m>(
+    args: &[&[u8]],
+    moves: impl Iterator<Item = &'m Migration>,
+) -> CommandResult<Vec<&'m Migration>> {
+    match args {
         [all] if is(all, "ALL") => Ok(moves.collect()),
         [word, id] if is(word, "ID") => Ok(moves.filter(|one| shown(one.name).as_bytes() == *id).collect()),
         _ => Err(CommandError::Syntax),
     }
 }
 
-fn show_task(one: &SlotMove, reply: &mut ReplyWriter<'_>) {
+fn show_task(one: &Migration, reply: &mut ReplyWriter<'_>) {
     let slots: Vec<String> = one.slots.iter().map(ToString::to_string).collect();
     let state = match one.stage {
-        MoveStage::Success => "completed",
+        MigrationStage::Success => "completed",
         stage => stage.name(),
     };
     let (began, ended) = (one.created_at_ms, if one.stage.is_over() { one.updated_at_ms } else { 0 });
@@ -195,7 +198,7 @@ pub fn get_slot_migrations(handle: &Handle, reply: &mut ReplyWriter<'_>) {
     moves.iter().rev().for_each(|one| show(one, reply));
 }
 
-fn show(one: &SlotMove, reply: &mut ReplyWriter<'_>) {
+fn show(one: &Migration, reply: &mut ReplyWriter<'_>) {
     // valkey-cli finds its move by this text, in which a single slot is a range, too.
     let slots: Vec<String> =
         one.slots.iter().map(|range| format!("{}-{}", range.first, range.last)).collect();
@@ -232,13 +235,13 @@ fn show(one: &SlotMove, reply: &mut ReplyWriter<'_>) {
 /// move whose slots belong to the other master by then was too far.
 pub fn cancel_slot_migrations(context: &mut NodeContext<'_, '_, '_>, handle: Handle) -> CommandResult<Next> {
     if handle.moves().iter().all(|one| one.stage.is_over())
-        && handle.with_orders(|orders| orders.all().is_empty())
+        && handle.with_queue(|queue| queue.all().is_empty())
     {
         return Err(refused("ERR No migrations ongoing"));
     }
     let answer: Answer = Box::pin(async move {
         let mut ended = handle.cancel_moves().await?;
-        ended.retain(|one| one.stage == MoveStage::Success);
+        ended.retain(|one| one.stage == MigrationStage::Success);
         let moved = ended.iter().flat_map(|one| &one.slots).map(ToString::to_string);
         let moved: Vec<String> = moved.collect();
         match moved.is_empty() {
@@ -261,20 +264,20 @@ pub fn set_slot(
     }
     let slot = slot_number(rest[0])?;
     let is_mine = matches!(view.owner(slot), Owner::Me(_));
-    let marks = &context.node.slot_marks;
-    let mark = match (rest[1].to_ascii_lowercase().as_slice(), &rest[2..]) {
+    let migration_states = &context.node.migration_states;
+    let migration_state = match (rest[1].to_ascii_lowercase().as_slice(), &rest[2..]) {
         (b"migrating", [_]) if !is_mine => {
             return Err(refused(format!("ERR I'm not the owner of hash slot {slot}")));
         }
-        (b"migrating", [node]) => Mark::Migrating(known_master(&view, node)?),
+        (b"migrating", [node]) => MigrationState::Migrating(known_master(&view, node)?),
         (b"importing", [_]) if is_mine => {
             return Err(refused(format!("ERR I'm already the owner of hash slot {slot}")));
         }
-        (b"importing", [node]) => Mark::Importing(known_master(&view, node)?),
+        (b"importing", [node]) => MigrationState::Importing(known_master(&view, node)?),
         (b"stable", []) => {
-            marks.take(slot);
-            if handle.with_orders(|orders| orders.all().contains_key(&slot)) {
-                let withdrawn = async move { handle.withdraw_orders(|ordered| *ordered == slot).await };
+            migration_states.take(slot);
+            if handle.with_queue(|queue| queue.all().contains_key(&slot)) {
+                let withdrawn = async move { handle.withdraw_queued(|ordered| *ordered == slot).await };
                 return Ok(answered(context, Box::pin(withdrawn)));
             }
             context.call.reply.ok();
@@ -282,9 +285,17 @@ pub fn set_slot(
         }
         (b"node", [node]) => {
             let to = known_master(&view, node)?;
-            let position = match marks.take(slot) {
-                Some(Marked { mark: Mark::Migrating(target), position }) if target == to => position,
-                Some(Marked { mark: Mark::Importing(_), position }) if to == view.routes.me => position,
+            let position = match migration_states.take(slot) {
+                Some(StateChange { migration_state: MigrationState::Migrating(target), position })
+                    if target == to =>
+                {
+                    position
+                }
+                Some(StateChange { migration_state: MigrationState::Importing(_), position })
+                    if to == view.routes.me =>
+                {
+                    position
+                }
                 _ => 0,
             };
             let answer = assign_or_move(context.node, handle, SlotRequest { slot, to, position });
@@ -296,9 +307,9 @@ pub fn set_slot(
             ));
         }
     };
-    let marked = Marked::after(context.session.last_mark, mark);
-    context.session.last_mark = Some(marked);
-    marks.mark(slot, marked);
+    let marked = StateChange::after(context.session.last_state_change, migration_state);
+    context.session.last_state_change = Some(marked);
+    migration_states.migration_state(slot, marked);
     context.call.reply.ok();
     Ok(Next::Reply)
 }
@@ -315,14 +326,14 @@ pub fn assign_or_move(node: &Arc<Node>, handle: Handle, request: SlotRequest) ->
         Owner::Me(route) | Owner::MyMaster(route) | Owner::Other(route) => route,
     };
     if route.master == to {
-        let leaves = handle.with_orders(|orders| orders.all().contains_key(&slot)) && to == view.routes.me;
-        let result = if leaves { Err(OrderError::Elsewhere(slot).to_string()) } else { Ok(()) };
+        let leaves = handle.with_queue(|queue| queue.all().contains_key(&slot)) && to == view.routes.me;
+        let result = if leaves { Err(QueueError::Elsewhere(slot).to_string()) } else { Ok(()) };
         return Box::pin(std::future::ready(result));
     }
     let (node, from) = (node.clone(), route.shard);
     Box::pin(async move {
-        handle.order_slot(request).await?;
-        node.slot_marks.expect_move(slot, from, platform::monotonic_ms());
+        handle.queue_slot(request).await?;
+        node.migration_states.expect_move(slot, from, platform::monotonic_ms());
         Ok(())
     })
 }
@@ -331,7 +342,7 @@ pub fn assign_or_move(node: &Arc<Node>, handle: Handle, request: SlotRequest) ->
 /// begins right after a reshard finds all masters in agreement.
 pub fn nodes_after_moves(context: &mut NodeContext<'_, '_, '_>, handle: Handle) -> Next {
     const LOOK_AGAIN_MS: u64 = 2;
-    let mut expected = context.node.slot_marks.expected_moves(&handle.view(), platform::monotonic_ms());
+    let mut expected = context.node.migration_states.expected_moves(&handle.view(), platform::monotonic_ms());
     if expected.is_empty() || context.in_transaction {
         let text = nodes_text(context.node, &handle, context.call.data.now_ms());
         context.call.reply.verbatim(b"txt", text.as_bytes());
@@ -352,15 +363,16 @@ pub fn nodes_after_moves(context: &mut NodeContext<'_, '_, '_>, handle: Handle) 
 /// An ordered slot is shown as migrating, so that `redis-cli --cluster check` reports a move that fails.
 fn nodes_text(node: &Node, handle: &Handle, now_ms: u64) -> String {
     let view = handle.view();
-    node.slot_marks.remove_outdated(&view, platform::monotonic_ms());
-    let mut marks = node.slot_marks.all();
-    handle.with_orders(|orders| {
-        for (&slot, order) in orders.all() {
-            if let (Owner::Me(_), Some(target)) = (view.owner(slot), view.registry.shards.get(&order.to)) {
-                marks.insert(slot, Mark::Migrating(target.master));
+    node.migration_states.remove_outdated(&view, platform::monotonic_ms());
+    let mut migration_states = node.migration_states.all();
+    handle.with_queue(|queue| {
+        for (&slot, queued) in queue.all() {
+            if let (Owner::Me(_), Some(target)) = (view.owner(slot), view.registry.shards.get(&queued.to)) {
+                migration_states.insert(slot, MigrationState::Migrating(target.master));
             }
         }
     });
-    let marks: Vec<String> = marks.into_iter().map(|(slot, mark)| mark.as_shown(slot)).collect();
-    nodes(&view, now_ms, &marks)
+    let migration_states: Vec<String> =
+        migration_states.into_iter().map(|(slot, migration_state)| migration_state.as_shown(slot)).collect();
+    nodes(&view, now_ms, &migration_states)
 }

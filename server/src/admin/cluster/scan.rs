@@ -37,7 +37,7 @@ impl Position {
 
     /// `None` at the beginning of a scan. If the slot has moved, or its node was replaced or restarted, the
     /// position within the slot means nothing here, and the slot is scanned again.
-    fn of_cursor(cursor: &[u8]) -> CommandResult<Option<Self>> {
+    fn from_cursor(cursor: &[u8]) -> CommandResult<Option<Self>> {
         if cursor == FIRST_CURSOR.as_bytes() {
             return Ok(None);
         }
@@ -46,7 +46,7 @@ impl Position {
             Some((order, rest.split_once('-')?.1.parse::<u64>().ok()?))
         };
         let (order, inner) = fields().ok_or(CommandError::Text("ERR Invalid cursor".into()))?;
-        Ok(Some(Self { slot: SlotId::of_key(cursor), inner: if order == own_order() { inner } else { 0 } }))
+        Ok(Some(Self { slot: SlotId::from_key(cursor), inner: if order == own_order() { inner } else { 0 } }))
     }
 
     fn cursor(self) -> String {
@@ -68,17 +68,17 @@ struct Query<'a> {
 impl<'a> Query<'a> {
     fn parse(arguments: Arguments<'a>) -> CommandResult<Self> {
         let (mut options, mut named) = (ScanOptions::new(Scanned::Keys), None);
-        let mut words = OptionReader::after(arguments, 2);
-        while words.next_word().is_some() {
-            if words.is("SLOT") {
-                if named.replace(slot_number(words.value()?)?).is_some() {
+        let mut args = OptionReader::after(arguments, 2);
+        while args.next_word().is_some() {
+            if args.is("SLOT") {
+                if named.replace(slot_number(args.value()?)?).is_some() {
                     return Err(CommandError::Text("ERR SLOT option can only be specified once".into()));
                 }
-            } else if !options.take(&mut words)? {
-                return Err(words.refuse());
+            } else if !options.take(&mut args)? {
+                return Err(args.refuse());
             }
         }
-        let from = Position::of_cursor(arguments[1])?;
+        let from = Position::from_cursor(arguments[1])?;
         if from.zip(named).is_some_and(|(from, named)| from.slot != named) {
             return Err(CommandError::Text("ERR Cursor slot mismatch with SLOT argument".into()));
         }
@@ -148,10 +148,10 @@ mod tests {
     use crate::node::testing::{TestClient, TestNode};
 
     /// The next cursor, and the keys.
-    fn page(client: &mut TestClient, words: &str) -> (String, Vec<String>) {
-        let reply = client.call(&format!("CLUSTERSCAN {words}")).replace(['[', ']'], "");
-        let mut words = reply.split_whitespace().map(str::to_owned);
-        (words.next().expect("a cursor"), words.collect())
+    fn page(client: &mut TestClient, args: &str) -> (String, Vec<String>) {
+        let reply = client.call(&format!("CLUSTERSCAN {args}")).replace(['[', ']'], "");
+        let mut args = reply.split_whitespace().map(str::to_owned);
+        (args.next().expect("a cursor"), args.collect())
     }
 
     fn all_keys(client: &mut TestClient, options: &str) -> Vec<String> {
@@ -180,17 +180,17 @@ mod tests {
         assert_eq!((all.len(), all.iter().collect::<BTreeSet<_>>().len()), (121, 121));
         assert_eq!(all_keys(&mut client, "TYPE set"), ["set"]);
         assert_eq!(all_keys(&mut client, "MATCH *}119"), ["{t3}119"]);
-        let slot = SlotId::of_key(b"t1");
+        let slot = SlotId::from_key(b"t1");
         assert_eq!(all_keys(&mut client, &format!("SLOT {slot}")).len(), 30);
         assert_eq!(all_keys(&mut client, "MATCH {t1}*").len(), 30);
-        assert_eq!(SlotId::of_key(page(&mut client, "0 MATCH {t1}*").0.as_bytes()), slot);
-        for (words, reply) in [
+        assert_eq!(SlotId::from_key(page(&mut client, "0 MATCH {t1}*").0.as_bytes()), slot);
+        for (args, reply) in [
             ("0 MATCH {t1}* SLOT 1", "[0 []]"),
             ("1", "ERR Invalid cursor"),
             ("0-{a}-0 SLOT 1", "ERR Cursor slot mismatch with SLOT argument"),
             ("0 SLOT 1 SLOT 1", "ERR SLOT option can only be specified once"),
         ] {
-            assert_eq!(client.call(&format!("CLUSTERSCAN {words}")), reply);
+            assert_eq!(client.call(&format!("CLUSTERSCAN {args}")), reply);
         }
     }
 
@@ -211,10 +211,10 @@ mod tests {
         // The slots are 3300 and 15495.
         client.call("SET b v");
         client.call("SET a v");
-        assert_eq!(client.call(&format!("CLUSTER DELSLOTS 5000 {}", SlotId::of_key(b"0"))), "OK");
+        assert_eq!(client.call(&format!("CLUSTER DELSLOTS 5000 {}", SlotId::from_key(b"0"))), "OK");
         let (cursor, _) = page(&mut client, "0");
         let (cursor, keys) = page(&mut client, &cursor);
-        assert_eq!((SlotId::of_key(cursor.as_bytes()).number(), keys), (5000, vec!["b".to_owned()]));
+        assert_eq!((SlotId::from_key(cursor.as_bytes()).number(), keys), (5000, vec!["b".to_owned()]));
         assert_eq!(client.call(&format!("CLUSTERSCAN {cursor}")), "CLUSTERDOWN Hash slot not served");
     }
 }

@@ -18,29 +18,29 @@ use crate::config::{Config, EndpointType, WriteAck};
 
 /// CLUSTER INFO
 pub fn info(view: &View, handle: &Handle) -> String {
-    let (figures, voting) = (&view.figures, handle.voting());
+    let (stats, voting) = (&view.stats, handle.voting());
     let state = if view.routes.down.is_none() { "ok" } else { "fail" };
     let mut text = String::new();
     let mut field = |name: &str, value: &dyn std::fmt::Display| {
         write!(text, "{name}:{value}\r\n").expect("writing to a String cannot fail");
     };
     field("cluster_state", &state);
-    field("cluster_slots_assigned", &figures.slots_assigned);
-    field("cluster_slots_ok", &figures.slots_ok);
-    field("cluster_slots_pfail", &figures.slots_pfail);
-    field("cluster_slots_fail", &figures.slots_fail);
+    field("cluster_slots_assigned", &stats.slots_assigned);
+    field("cluster_slots_ok", &stats.slots_ok);
+    field("cluster_slots_pfail", &stats.slots_pfail);
+    field("cluster_slots_fail", &stats.slots_fail);
     field("cluster_known_nodes", &view.nodes.len());
-    field("cluster_size", &figures.size);
+    field("cluster_size", &stats.size);
     field("cluster_current_epoch", &view.registry.current_epoch);
-    field("cluster_my_epoch", &figures.my_epoch);
-    for (kind, count) in figures.sent.by_name() {
+    field("cluster_my_epoch", &stats.my_epoch);
+    for (kind, count) in stats.sent.by_name() {
         field(&format!("cluster_stats_messages_{kind}_sent"), &count);
     }
-    field("cluster_stats_messages_sent", &figures.sent.total());
-    for (kind, count) in figures.received.by_name() {
+    field("cluster_stats_messages_sent", &stats.sent.total());
+    for (kind, count) in stats.received.by_name() {
         field(&format!("cluster_stats_messages_{kind}_received"), &count);
     }
-    field("cluster_stats_messages_received", &figures.received.total());
+    field("cluster_stats_messages_received", &stats.received.total());
     field("total_cluster_links_buffer_limit_exceeded", &0);
     // Unlike Redis, holdfast tells why the cluster is down.
     if let Some(down) = view.routes.down {
@@ -81,12 +81,13 @@ fn addresses(view: &View, port_of: fn(&SetMember) -> u16) -> String {
 }
 
 /// CLUSTER NODES: `id ip:port@bus[,hostname] flags master ping-sent pong-recv config-epoch link-state slot …`
-/// `marks` describe the slots of this node that are marked as importing or migrating.
-pub fn nodes(view: &View, now_ms: u64, marks: &[String]) -> String {
+/// `migration_states` describe the slots of this node that are marked as importing or migrating.
+pub fn nodes(view: &View, now_ms: u64, migration_states: &[String]) -> String {
     let line = |node: &NodeView| {
-        let marks = if node.myself { marks } else { &[] };
-        let marks: String = marks.iter().map(|mark| format!(" {mark}")).collect();
-        format!("{}{marks}\n", node_line(view, node, now_ms))
+        let migration_states = if node.myself { migration_states } else { &[] };
+        let migration_states: String =
+            migration_states.iter().map(|migration_state| format!(" {migration_state}")).collect();
+        format!("{}{migration_states}\n", node_line(view, node, now_ms))
     };
     view.nodes.iter().map(line).collect()
 }
@@ -277,7 +278,7 @@ pub fn keys_in_slot(
         Ok(count) if count >= 0 => count as usize,
         _ => return Err(CommandError::Text("ERR Invalid number of keys".into())),
     };
-    if handle.with_orders(|orders| orders.all().contains_key(&slot) && !orders.is_failing()) {
+    if handle.with_queue(|queue| queue.all().contains_key(&slot) && !queue.is_failing()) {
         context.call.reply.array(0);
         return Ok(());
     }

@@ -39,7 +39,7 @@ pub fn slot_stats(context: &mut NodeContext<'_, '_, '_>, view: &View) -> Command
         [word, _, ..] if is(word, "ORDERBY") => (0..SLOT_COUNT, Some(order_of(arguments, names)?)),
         _ => return Err(CommandError::subcommand_syntax(arguments)),
     };
-    let figures_of = |slot| {
+    let stats_of = |slot| {
         let size = context.call.data.size_of(slot);
         let [nanoseconds, input, output] = match names.len() > 1 {
             true => {
@@ -51,24 +51,24 @@ pub fn slot_stats(context: &mut NodeContext<'_, '_, '_>, view: &View) -> Command
         (slot, [size.keys, size.memory_bytes, nanoseconds / 1000, input, output])
     };
     let slots = numbers.filter_map(SlotId::new).filter(|&slot| is_of_own_shard(view, slot));
-    let mut rows: Vec<_> = slots.map(figures_of).collect();
+    let mut rows: Vec<_> = slots.map(stats_of).collect();
     if let Some(Order { metric, limit, is_ascending }) = order {
         // The sort is stable: of slots with equal figures the lowest comes first.
         match is_ascending {
-            true => rows.sort_by_key(|(_, figures)| figures[metric]),
-            false => rows.sort_by_key(|(_, figures)| Reverse(figures[metric])),
+            true => rows.sort_by_key(|(_, stats)| stats[metric]),
+            false => rows.sort_by_key(|(_, stats)| Reverse(stats[metric])),
         }
         rows.truncate(limit);
     }
     let reply = &mut context.call.reply;
     reply.array(rows.len());
-    for (slot, figures) in rows {
+    for (slot, stats) in rows {
         reply.array(2);
         reply.count(slot.index());
         reply.map(names.len());
-        for (name, figure) in names.iter().zip(figures) {
+        for (name, stat) in names.iter().zip(stats) {
             reply.bulk(name.as_bytes());
-            reply.integer(figure as i64);
+            reply.integer(stat as i64);
         }
     }
     Ok(())

@@ -8,7 +8,7 @@ use crate::node::testing::TestNode;
 #[test]
 fn a_command_in_a_transaction_sees_what_those_before_it_have_changed() {
     let cluster = TestNode::cluster();
-    let peers = cluster.node.peers().expect("a cluster");
+    let peers = cluster.node.replication().expect("a cluster");
     let mut client = cluster.client();
     let me = client.call("CLUSTER MYID");
     client.call("MULTI");

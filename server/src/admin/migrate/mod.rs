@@ -32,7 +32,7 @@ use super::context::{Next, encoded};
 use crate::blocking::{self, Answer};
 use crate::client::key_events::Recorder;
 use crate::client::session::Session;
-use crate::cluster::migration_states::{Mark, Marked};
+use crate::cluster::migration_states::{MigrationState, StateChange};
 use crate::node::Node;
 use crate::platform;
 use target::{Address, Target};
@@ -147,7 +147,7 @@ pub fn command(
     let DataContext { arguments, data, reply, .. } = context;
     let request = MigrateRequest::parse(arguments)?;
     if !request.copies
-        && let Some(moved) = move_marked_slot(node, session, arguments)?
+        && let Some(moved) = move_migrating_slot(node, session, arguments)?
     {
         return Ok(moved);
     }
@@ -200,15 +200,17 @@ pub fn command(
 /// If the key's slot is marked as migrating to the target node (CLUSTER SETSLOT … MIGRATING), the whole slot
 /// moves, so that it is never in two places. `redis-cli --cluster reshard` then finds no more keys in it,
 /// even if the move is only ordered. `None`: the slot has no such mark.
-fn move_marked_slot(
+fn move_migrating_slot(
     node: &Arc<Node>,
     session: &Session,
     arguments: Arguments<'_>,
 ) -> CommandResult<Option<Next>> {
     let Some(cluster) = &node.cluster else { return Ok(None) };
     let Some(index) = keys::key_indexes(CommandId::Migrate, arguments).next() else { return Ok(None) };
-    let slot = SlotId::of_key(arguments[index]);
-    let Some(Marked { mark: Mark::Migrating(to), position }) = node.slot_marks.of(slot) else {
+    let slot = SlotId::from_key(arguments[index]);
+    let Some(StateChange { migration_state: MigrationState::Migrating(to), position }) =
+        node.migration_states.of(slot)
+    else {
         return Ok(None);
     };
     let view = cluster.view();
@@ -226,7 +228,7 @@ fn move_marked_slot(
     Ok(Some(Next::ok_later(session.protocol, async move {
         let done = moved.await;
         if done.is_ok() {
-            node.slot_marks.take(slot);
+            node.migration_states.take(slot);
         }
         done.map_err(|text| CommandError::Text(text.into()))
     })))
@@ -300,8 +302,8 @@ impl Migration {
         // A cluster node accepts RESTORE-ASKING for a slot that it does not serve yet.
         let name: &[u8] = if self.node.is_sharded() { b"RESTORE-ASKING" } else { b"RESTORE" };
         let (payload, ttl_ms) = (std::mem::take(&mut entry.payload), ttl_ms.to_string());
-        let words = [name, &entry.key, ttl_ms.as_bytes(), &payload, b"REPLACE"];
-        target.add(&words[..if self.request.replaces { 5 } else { 4 }]);
+        let args = [name, &entry.key, ttl_ms.as_bytes(), &payload, b"REPLACE"];
+        target.add(&args[..if self.request.replaces { 5 } else { 4 }]);
         true
     }
 
@@ -339,13 +341,13 @@ impl Migration {
     fn delete(&self, entry: &KeyToSend, scratch: &mut Scratch) -> Result<Option<Lsn>, AppendError> {
         let (node, now_ms) = (&self.node, platform::wall_clock_ms());
         let events = Recorder::new(&node.config.snapshot());
-        let mut data = node.store.lock(&[SlotId::of_key(&entry.key)], now_ms, scratch);
+        let mut data = node.store.lock(&[SlotId::from_key(&entry.key)], now_ms, scratch);
         data.select(self.database);
         if let Some(events) = &events {
             data.set_listener(events);
         }
         let era = data.era();
-        let slot = SlotId::of_key(&entry.key);
+        let slot = SlotId::from_key(&entry.key);
         if node.cluster.as_ref().is_some_and(|cluster| !matches!(cluster.view().owner(slot), Owner::Me(_))) {
             // The key has moved to another shard with its slot.
             return Ok(None);

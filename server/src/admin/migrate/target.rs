@@ -60,8 +60,8 @@ impl Target {
     }
 
     /// Adds a request to what [`Self::send`] sends.
-    pub fn add(&mut self, words: &[&[u8]]) {
-        write_request(&mut self.unsent, words);
+    pub fn add(&mut self, args: &[&[u8]]) {
+        write_request(&mut self.unsent, args);
     }
 
     /// Bytes that were added since the last [`Self::send`].
@@ -118,8 +118,8 @@ impl Target {
     ///
     /// # Errors
     /// IOERR when that fails or takes too long, or the server's own error.
-    pub async fn call(&mut self, words: &[&[u8]]) -> CommandResult {
-        self.add(words);
+    pub async fn call(&mut self, args: &[&[u8]]) -> CommandResult {
+        self.add(args);
         self.send().await?;
         self.reply().await?
     }

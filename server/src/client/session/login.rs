@@ -32,7 +32,7 @@ impl Proof {
 /// A client's user.
 #[derive(Clone)]
 pub struct Login {
-    /// The user, with its rights as of `version`. It is `default` until the client logs in.
+    /// The user, with its permissions as of `version`. It is `default` until the client logs in.
     pub user: Arc<User>,
     /// The version of the table that `user` is from.
     pub version: u64,
@@ -51,14 +51,14 @@ pub struct Login {
 }
 
 impl Login {
-    /// That of the node itself, or of another node: it has all rights.
-    pub fn of_node() -> Self {
-        static USER: LazyLock<Arc<User>> = LazyLock::new(|| Arc::new(User::of_password("")));
+    /// That of the node itself, or of another node: it has all permissions.
+    pub fn for_node() -> Self {
+        static USER: LazyLock<Arc<User>> = LazyLock::new(|| Arc::new(User::from_password("")));
         Self::of(USER.clone(), 0, true)
     }
 
     /// That of a client that has just connected. `is_sure`: this node lacks no newer users than it has now.
-    pub fn of_new_client(users: &Users, is_sure: bool) -> Self {
+    pub fn for_new_client(users: &Users, is_sure: bool) -> Self {
         let table = users.table();
         let is_open = table.default_user().is_open();
         Self {
@@ -68,7 +68,7 @@ impl Login {
     }
 
     fn of(user: Arc<User>, version: u64, is_authenticated: bool) -> Self {
-        let needs_no_check = is_authenticated && user.has_all_rights();
+        let needs_no_check = is_authenticated && user.has_all_permissions();
         Self {
             user,
             version,
@@ -102,7 +102,7 @@ impl Login {
     pub fn set_in_doubt(&mut self, is_in_doubt: bool) {
         if self.is_in_doubt != is_in_doubt {
             self.is_in_doubt = is_in_doubt;
-            self.needs_no_check = !is_in_doubt && self.is_authenticated && self.user.has_all_rights();
+            self.needs_no_check = !is_in_doubt && self.is_authenticated && self.user.has_all_permissions();
         }
     }
 }
@@ -120,7 +120,8 @@ impl Session {
         (self.login, self.writer) = (login, Grant::default());
     }
 
-    /// Takes the user's newest rights. `false`: the connection is to be closed, and gets no more messages.
+    /// Takes the user's newest permissions. `false`: the connection is to be closed, and gets no more
+    /// messages.
     #[inline]
     pub fn follow_users(&mut self, users: &Users) -> bool {
         if self.login.version != users.version() {
@@ -153,7 +154,7 @@ impl Session {
 
     fn may_go_on_as(&self, user: &User) -> bool {
         let id = CommandId::Monitor;
-        let monitor = Subject { id, spec: id.spec(), words: &[&b"monitor"[..]], database: self.database };
+        let monitor = Subject { id, spec: id.spec(), args: &[&b"monitor"[..]], database: self.database };
         let may_hear = |kind| {
             self.subscriptions
                 .of(kind)

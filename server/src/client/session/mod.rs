@@ -27,7 +27,7 @@ use super::pubsub::{Channels, SubscriptionKind};
 use super::tracking::{Caching, TrackingMode};
 use super::writer_numbers::Grant;
 use crate::archive::state::BackupObject;
-use crate::cluster::migration_states::Marked;
+use crate::cluster::migration_states::StateChange;
 use crate::psync::replicas::Wishes;
 use crate::stats::counters::Stats;
 
@@ -75,15 +75,15 @@ pub struct Transaction {
     pub queued_bytes: usize,
     /// A command was refused while queueing: EXEC answers EXECABORT, and nothing more is queued.
     pub failed: bool,
-    /// The database that the last queued SELECT names, if the client's rights are checked.
+    /// The database that the last queued SELECT names, if the client's permissions are checked.
     pub selected: Option<DatabaseId>,
 }
 
 impl QueuedCommand {
     /// Memory that a queued command takes, bytes.
     pub fn memory_bytes(arguments: Arguments<'_>) -> usize {
-        let words: usize = arguments.iter().map(|word| word.len() + size_of::<Box<[u8]>>()).sum();
-        size_of::<Self>() + words
+        let args: usize = arguments.iter().map(|word| word.len() + size_of::<Box<[u8]>>()).sum();
+        size_of::<Self>() + args
     }
 }
 
@@ -204,7 +204,7 @@ pub struct Session {
     /// What TIME has answered in the present script or transaction, µs.
     pub frozen_time_us: Option<u64>,
     /// The last mark that it has given a slot (CLUSTER SETSLOT).
-    pub last_mark: Option<Marked>,
+    pub last_state_change: Option<StateChange>,
     /// Its subscriptions.
     pub subscriptions: Subscriptions,
     /// For which keys the client is notified (CLIENT TRACKING); `None`: it has no cache.
@@ -223,7 +223,7 @@ pub struct Session {
     /// What MONITOR has shown of the present request.
     pub monitor_lines: MonitorLines,
     /// What the client has asked for with REPLCONF, PSYNC or SYNC.
-    pub follower: Wishes,
+    pub psync_replica: Wishes,
     /// The number by which its records name it.
     pub writer: Grant,
     /// The objects of the backup that it makes (HF.ARCHIVE BACKUP).
@@ -246,7 +246,7 @@ impl Session {
             queue_position: None,
             retry_deadline_ms: None,
             frozen_time_us: None,
-            last_mark: None,
+            last_state_change: None,
             subscriptions: Subscriptions::default(),
             tracking_mode: None,
             caching: Caching::Unset,
@@ -255,7 +255,7 @@ impl Session {
             shown_lsn: Lsn::ZERO,
             counted_error: None,
             monitor_lines: MonitorLines::default(),
-            follower: Wishes::default(),
+            psync_replica: Wishes::default(),
             writer: Grant::default(),
             backup: None,
         }

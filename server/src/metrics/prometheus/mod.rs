@@ -44,10 +44,10 @@ pub fn text(source: Source<'_>, is_ready: bool) -> Option<String> {
     all.gauge("holdfast_ready", "Whether /readyz says ok").set(&[], is_ready);
     all.gauge("holdfast_build_info", "The version").set(&[("version", env!("CARGO_PKG_VERSION"))], true);
     let (Source::Hanging(node) | Source::Node(node)) = source else { return all.encode() };
-    let (gives_figures, write_ack) = (matches!(source, Source::Node(_)), node.config.snapshot().write_ack);
+    let (gives_stats, write_ack) = (matches!(source, Source::Node(_)), node.config.snapshot().write_ack);
     all.gauge("holdfast_hangs", "Whether a thread of this node hangs, or its disk")
-        .set(&[], !gives_figures || node.cluster.as_ref().is_some_and(Handle::hangs));
-    if gives_figures {
+        .set(&[], !gives_stats || node.cluster.as_ref().is_some_and(Handle::hangs));
+    if gives_stats {
         let fields = parse_fields(&info::without_locks(node));
         table::add(&mut all, &fields);
         states(&mut all, node, &fields);
@@ -59,7 +59,7 @@ pub fn text(source: Source<'_>, is_ready: bool) -> Option<String> {
         table::add(&mut all, &parse_fields(&show::info(&view, cluster)));
         safety(&mut all, &view, write_ack);
         place(&mut all, &view, write_ack);
-        if gives_figures && view.myself().is_some_and(|me| me.replica_of.is_none()) {
+        if gives_stats && view.myself().is_some_and(|me| me.replica_of.is_none()) {
             replicas(&mut all, &view, cluster, write_ack);
         }
     }
@@ -76,17 +76,17 @@ fn states(all: &mut Families, node: &Node, fields: &Fields) {
     let states =
         [LogHealth::Good, LogHealth::NoSpace, LogHealth::Poisoned(String::new())].map(|state| state.name());
     all.gauge("holdfast_log_health", "Whether the log takes writes").one_of("state", &states, health.name());
-    let figures = state::figures(fields);
+    let stats = state::stats(fields);
     all.gauge(
         "holdfast_memory_evicts",
         "Whether keys are evicted when memory is full; else writes are refused",
     )
-    .set(&[], figures.evicts_keys);
-    if let Some(end) = figures.certificate_ends_at {
+    .set(&[], stats.evicts_keys);
+    if let Some(end) = stats.certificate_ends_at {
         all.gauge("holdfast_tls_certificate_end_timestamp_seconds", "When the certificate ends")
             .set(&[], end);
     }
-    let archive = figures.archive;
+    let archive = stats.archive;
     if !archive.url.is_empty() {
         all.gauge("holdfast_archive_state", "Whether the present moment can be restored").one_of(
             "state",
@@ -162,7 +162,7 @@ fn replication(all: &mut Families, node: &Node, fields: &Fields) {
         all.gauge("redis_master_link_up", "Whether this replica receives its master's log")
             .set(&master, text("master_link_status") == "up");
     }
-    for replica in node.peers().map(Handle::replicas).unwrap_or_default() {
+    for replica in node.replication().map(Handle::replicas).unwrap_or_default() {
         let (ip, port) = (replica.address.ip().to_string(), replica.address.port().to_string());
         let state = if replica.online { "online" } else { "wait_bgsave" };
         let labels = [("slave_ip", ip.as_str()), ("slave_port", &port), ("slave_state", state)];
@@ -199,7 +199,7 @@ fn safety(all: &mut Families, view: &View, write_ack: WriteAck) {
         .set(&[], view.cluster_is_up());
     // With `cluster-require-full-coverage no` an empty node that is alone says ok, too.
     all.gauge("holdfast_serves", "Whether this node says cluster_state:ok, in a cluster that has slots")
-        .set(&[], view.cluster_is_up() && view.figures.slots_assigned > 0);
+        .set(&[], view.cluster_is_up() && view.stats.slots_assigned > 0);
     all.gauge("holdfast_cluster_down", "Why this node serves nothing").one_of(
         "reason",
         &reasons,

@@ -85,7 +85,7 @@ const ROWS: &[(&str, &str, &str)] = &[
     ("log_fsyncs", "holdfast_log_fsyncs_total", "Fsyncs of the log"),
     ("log_last_fsync_us", "holdfast_log_last_fsync_seconds", "How long the last one took"),
     ("log_may_lack_writes", "holdfast_log_may_lack_writes", "Whether the log may be older than what was acknowledged"),
-    ("log_set_aside", "holdfast_log_set_aside_files", "Ends of the log that failovers have set aside"),
+    ("log_quarantined", "holdfast_log_quarantined_files", "Ends of the log that failovers have quarantined"),
     ("failed_checkpoints", "holdfast_failed_checkpoints", "Checkpoints that failed since the last good one"),
     ("scrub_damage_found", "holdfast_damage_found_total", "Damage that the scrub has found"),
     ("scrub_damage_unmended", "holdfast_damage_unrepaired", "Damage that could not be repaired"),

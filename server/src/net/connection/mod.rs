@@ -202,8 +202,8 @@ impl Connection {
                 Then::Read => {}
                 Then::Leave => return Box::pin(self.leave()).await,
                 Then::Close => {
-                    if self.session.follower.has_asked {
-                        Box::pin(self.feed()).await?;
+                    if self.session.psync_replica.has_asked {
+                        Box::pin(self.stream()).await?;
                     }
                     break;
                 }
@@ -213,7 +213,7 @@ impl Connection {
                 // More input is probably waiting. The worker's other clients go first.
                 bytes_run = 0;
                 tokio::task::yield_now().await;
-                if self.session.info.stay.is_recalled() {
+                if self.session.info.session_epoch.is_recalled() {
                     return Box::pin(self.leave()).await;
                 }
             }
@@ -243,7 +243,7 @@ impl Connection {
             }
             match session.info.wake.poll_received(context) {
                 Poll::Ready(()) => Poll::Ready(Ok(Event::Woken)),
-                Poll::Pending if session.info.stay.is_recalled() => Poll::Ready(Ok(Event::Recalled)),
+                Poll::Pending if session.info.session_epoch.is_recalled() => Poll::Ready(Ok(Event::Recalled)),
                 Poll::Pending => Poll::Pending,
             }
         })
@@ -334,7 +334,7 @@ impl Connection {
                         None => {
                             self.session.queue_position = Some(waiting.queue_position());
                             self.run_again(waiting.is_wanted);
-                            if self.session.info.stay.is_recalled() {
+                            if self.session.info.session_epoch.is_recalled() {
                                 return Ok(Then::Leave);
                             }
                         }

@@ -81,12 +81,12 @@ impl Connection {
     }
 }
 
-fn words<'a>(words: impl IntoIterator<Item = &'a Box<[u8]>>) -> Vec<ByteBuf> {
-    words.into_iter().map(|word| ByteBuf::from(word.to_vec())).collect()
+fn args<'a>(args: impl IntoIterator<Item = &'a Box<[u8]>>) -> Vec<ByteBuf> {
+    args.into_iter().map(|word| ByteBuf::from(word.to_vec())).collect()
 }
 
-fn boxed<C: FromIterator<Box<[u8]>>>(words: Vec<ByteBuf>) -> C {
-    words.into_iter().map(ByteBuf::into_boxed_slice).collect()
+fn boxed<C: FromIterator<Box<[u8]>>>(args: Vec<ByteBuf>) -> C {
+    args.into_iter().map(ByteBuf::into_boxed_slice).collect()
 }
 
 fn passwords_of(user: &User) -> Option<Vec<String>> {
@@ -105,7 +105,7 @@ fn describe(session: &Session) -> MovedSession {
     let library = info.library.lock().clone();
     let is_watching = !session.watching.keys.is_empty() || session.watching.flag.load(Acquire);
     MovedSession {
-        epoch: info.stay.epoch().unwrap_or_default().0,
+        epoch: info.session_epoch.epoch().unwrap_or_default().0,
         login: None,
         is_resp3: session.protocol == Protocol::Resp3,
         database: session.database().0,
@@ -115,15 +115,15 @@ fn describe(session: &Session) -> MovedSession {
         no_touch: session.no_touch,
         no_evict: info.no_evict.load(Relaxed),
         transaction: session.transaction.as_ref().map(|transaction| MovedTransaction {
-            queue: transaction.queue.iter().map(|command| words(&command.arguments)).collect(),
+            queue: transaction.queue.iter().map(|command| args(&command.arguments)).collect(),
             failed: transaction.failed,
             selected: transaction.selected.map(|database| database.0),
         }),
         has_watched: is_watching && !sabotage::is_on(Switch::WatchForgottenInMove),
-        subscriptions: SubscriptionKind::ALL.map(|kind| words(session.subscriptions.of(kind))),
+        subscriptions: SubscriptionKind::ALL.map(|kind| args(session.subscriptions.of(kind))),
         blocked: session.queue_position.as_ref().map(|position| MovedWait {
             left_ms: position.deadline_ms.map(|at_ms| at_ms.saturating_sub(platform::monotonic_ms())),
-            arguments: position.arguments.as_deref().map(words),
+            arguments: position.arguments.as_deref().map(args),
         }),
     }
 }
@@ -190,10 +190,10 @@ fn transaction_of(moved: MovedTransaction) -> Result<Transaction, &'static str> 
     let selected = moved.selected.map(DatabaseId);
     let mut transaction = Transaction { failed: moved.failed, selected, ..Transaction::default() };
     for command in moved.queue {
-        let words: Vec<&[u8]> = command.iter().map(|word| &word[..]).collect();
-        let resolved = words.first().and_then(|_| resolve(&words).ok());
+        let args: Vec<&[u8]> = command.iter().map(|word| &word[..]).collect();
+        let resolved = args.first().and_then(|_| resolve(&args).ok());
         let (id, _) = resolved.ok_or("this member does not know a queued command")?;
-        transaction.queued_bytes += QueuedCommand::memory_bytes(&words);
+        transaction.queued_bytes += QueuedCommand::memory_bytes(&args);
         transaction.queue.push(QueuedCommand { id, arguments: boxed(command) });
     }
     Ok(transaction)

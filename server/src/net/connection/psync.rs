@@ -18,23 +18,23 @@ use super::{Connection, Then, disconnected};
 use crate::acl::Subject;
 use crate::node::Node;
 use crate::platform;
-use crate::psync::replicas::{FOLLOWERS_MAX, Follower, Place};
-use crate::psync::{Feed, make_file, safe_lsn};
+use crate::psync::replicas::{PSYNC_REPLICAS_MAX, Place, PsyncReplica};
+use crate::psync::{PsyncStream, make_file, safe_lsn};
 
 /// Pause between two looks at a log that has nothing new.
 const IDLE_MS: u64 = 10;
-/// A follower's place is noted in the log after this time, or after this many bytes of the stream.
+/// A psync replica's place is noted in the log after this time, or after this many bytes of the stream.
 const NOTE_MS: u64 = 10_000;
 const NOTE_BYTES: u64 = 16 << 20;
-/// Most places that are remembered until the follower has come to them.
+/// Most places that are remembered until the psync replica has come to them.
 const SENT_MAX: usize = 4096;
 
 /// The state of a connection that feeds.
-struct Feeding<'c> {
+struct PsyncConnection<'c> {
     connection: &'c mut Connection,
     node: Arc<Node>,
-    follower: Follower,
-    /// Places that were sent, and to which the follower has not come yet.
+    psync_replica: PsyncReplica,
+    /// Places that were sent, and to which the psync replica has not come yet.
     sent: VecDeque<Place>,
     /// Nothing more is sent when the log is in another era.
     era: u64,
@@ -42,76 +42,84 @@ struct Feeding<'c> {
 
 impl Connection {
     /// Feeds the client until it leaves or its stream ends.
-    pub(super) async fn feed(&mut self) -> io::Result<()> {
+    pub(super) async fn stream(&mut self) -> io::Result<()> {
         let (node, client) = (self.worker.node.clone(), self.session.info.id);
-        let address = SocketAddr::new(self.session.info.address.ip(), self.session.follower.port);
+        let address = SocketAddr::new(self.session.info.address.ip(), self.session.psync_replica.port);
         let place = Place { offset: 0, lsn: node.store.log().positions().written_lsn() };
-        let follower =
-            Follower { address, id: None, place, is_online: false, heard_ms: platform::monotonic_ms() };
+        let psync_replica =
+            PsyncReplica { address, id: None, place, is_online: false, heard_ms: platform::monotonic_ms() };
         let era = node.store.log().positions().era();
-        let mut feeding =
-            Feeding { connection: self, node: node.clone(), follower, sent: VecDeque::new(), era };
-        if !node.followers.set(client, &feeding.follower) {
-            return feeding.refuse(&format!("this node has {FOLLOWERS_MAX} followers already")).await;
+        let mut psync = PsyncConnection {
+            connection: self,
+            node: node.clone(),
+            psync_replica,
+            sent: VecDeque::new(),
+            era,
+        };
+        if !node.psync_replicas.set(client, &psync.psync_replica) {
+            return psync.refuse(&format!("this node has {PSYNC_REPLICAS_MAX} psync replicas already")).await;
         }
-        let fed = feeding.run().await;
-        node.followers.remove(client);
+        let fed = psync.run().await;
+        node.psync_replicas.remove(client);
         if let Err(error) = &fed {
-            tracing::info!(follower = %address, why = %error, "a follower's connection has ended");
+            tracing::info!(psync_replica = %address, why = %error, "a psync replica's connection has ended");
         }
         fed
     }
 }
 
 /// Runs work that may wait for a slot or a disk on another thread.
-async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+async fn off_worker<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
     platform::spawn_blocking(work).await.map_err(|error| io::Error::other(error.to_string()))
 }
 
-impl Feeding<'_> {
+impl PsyncConnection<'_> {
     async fn run(&mut self) -> io::Result<()> {
-        let (node, follower) = (self.node.clone(), self.follower.address);
-        node.followers.keep_log(&node.store, node.config.snapshot().wal_retain_size);
-        let wanted = self.connection.session.follower.goes_on_at.clone();
+        let (node, psync_replica) = (self.node.clone(), self.psync_replica.address);
+        node.psync_replicas.keep_log(&node.store, node.config.snapshot().wal_retain_size);
+        let wanted = self.connection.session.psync_replica.goes_on_at.clone();
         if let Some((id, next @ 1..)) = wanted {
-            match self.keep_waiting(aside(move || Feed::resume(node, &id, next as u64 - 1))).await?? {
-                Ok(feed) => {
-                    tracing::info!(%follower, lsn = feed.place.lsn.0, "a follower goes on where it was");
-                    self.send(format!("+CONTINUE {}\r\n", feed.id).as_bytes()).await?;
-                    self.follower.is_online = true;
-                    return self.stream(feed).await;
+            match self
+                .keep_waiting(off_worker(move || PsyncStream::resume(node, &id, next as u64 - 1)))
+                .await??
+            {
+                Ok(stream) => {
+                    tracing::info!(%psync_replica, lsn = stream.place.lsn.0, "a psync replica goes on where it was");
+                    self.send(format!("+CONTINUE {}\r\n", stream.id).as_bytes()).await?;
+                    self.psync_replica.is_online = true;
+                    return self.stream(stream).await;
                 }
-                Err(why) => tracing::info!(%follower, %why, "a follower needs a new file"),
+                Err(why) => tracing::info!(%psync_replica, %why, "a psync replica needs a new file"),
             }
         }
         match self.send_file().await? {
-            Some(feed) => self.stream(feed).await,
+            Some(stream) => self.stream(stream).await,
             None => Ok(()),
         }
     }
 
-    /// A follower tries again after LOADING, whatever the rest says.
+    /// A psync replica tries again after LOADING, whatever the rest says.
     async fn refuse(&mut self, why: &str) -> io::Result<()> {
         self.send(format!("-LOADING There is no copy now: {why}\r\n").as_bytes()).await
     }
 
     /// Returns the stream that follows the file, if one is wanted.
-    async fn send_file(&mut self) -> io::Result<Option<Feed>> {
-        let (node, wishes) = (self.node.clone(), self.connection.session.follower.clone());
+    async fn send_file(&mut self) -> io::Result<Option<PsyncStream>> {
+        let (node, wishes) = (self.node.clone(), self.connection.session.psync_replica.clone());
         let (is_file_only, has_psync) = (wishes.is_file_only, wishes.goes_on_at.is_some());
-        let turn = self.keep_waiting(node.followers.making_file.clone().acquire_owned()).await?;
+        let turn = self.keep_waiting(node.psync_replicas.making_file.clone().acquire_owned()).await?;
         let waiting = Arc::new(());
         let is_waited_for = Arc::downgrade(&waiting);
-        let making = aside(move || {
+        let making = off_worker(move || {
             let _turn = turn;
             let (began_ms, (why, until_ms)) =
-                (platform::monotonic_ms(), node.followers.failure.lock().clone());
+                (platform::monotonic_ms(), node.psync_replicas.failure.lock().clone());
             if began_ms < until_ms {
                 return Err(why);
             }
             make_file(&*node, &wishes, || is_waited_for.strong_count() > 0).map_err(|why| {
                 let took_ms = platform::monotonic_ms() - began_ms;
-                *node.followers.failure.lock() =
+                *node.psync_replicas.failure.lock() =
                     (why.to_string(), began_ms + took_ms + (4 * took_ms).min(60_000));
                 why.to_string()
             })
@@ -127,48 +135,48 @@ impl Feeding<'_> {
             }
         })
         .await?;
-        let (feed, bytes) = (Feed::new(node, file.place()), file.length());
+        let (stream, bytes) = (PsyncStream::new(node, file.place()), file.length());
         let client = &self.connection.session.info;
         tracing::info!(client = %client.address, user = %client.user.lock(), bytes, lsn = lsn.0, "all data are sent as a file");
-        self.follower.place = feed.place;
-        let answer = if has_psync { format!("+FULLRESYNC {} 0\r\n", feed.id) } else { String::new() };
+        self.psync_replica.place = stream.place;
+        let answer = if has_psync { format!("+FULLRESYNC {} 0\r\n", stream.id) } else { String::new() };
         self.send(format!("{answer}${bytes}\r\n").as_bytes()).await?;
         loop {
             let piece;
-            (piece, file) = aside(move || (file.next_piece(), file)).await?;
+            (piece, file) = off_worker(move || (file.next_piece(), file)).await?;
             match piece? {
-                piece if piece.is_empty() => return Ok((!is_file_only).then_some(feed)),
+                piece if piece.is_empty() => return Ok((!is_file_only).then_some(stream)),
                 piece => self.send(&piece).await?,
             }
         }
     }
 
-    async fn stream(&mut self, mut feed: Feed) -> io::Result<()> {
-        (self.follower.id, self.follower.place) = (Some(feed.id.clone()), feed.place);
-        let (mut noted_ms, mut noted) = (0, feed.place);
+    async fn stream(&mut self, mut stream: PsyncStream) -> io::Result<()> {
+        (self.psync_replica.id, self.psync_replica.place) = (Some(stream.id.clone()), stream.place);
+        let (mut noted_ms, mut noted) = (0, stream.place);
         // After SYNC a client says nothing, so what was sent counts.
-        let is_silent = self.connection.session.follower.goes_on_at.is_none();
+        let is_silent = self.connection.session.psync_replica.goes_on_at.is_none();
         loop {
             // A former master may have records that its shard has given up, until it has met its successor.
             let is_adrift = self
                 .node
-                .peers()
+                .replication()
                 .and_then(|peers| peers.master_link())
                 .is_some_and(|link| !link.state.is_up());
-            let safe = if is_adrift { feed.place.lsn } else { safe_lsn(&*self.node) };
-            let (now_ms, place) = (platform::monotonic_ms(), self.follower.place);
+            let safe = if is_adrift { stream.place.lsn } else { safe_lsn(&*self.node) };
+            let (now_ms, place) = (platform::monotonic_ms(), self.psync_replica.place);
             let is_note_due =
                 noted_ms == 0 || now_ms >= noted_ms + NOTE_MS || place.offset >= noted.offset + NOTE_BYTES;
             let mut commands = Ok(Vec::new());
-            if is_note_due || feed.place.lsn < safe {
+            if is_note_due || stream.place.lsn < safe {
                 if is_note_due {
                     (noted_ms, noted) = (now_ms, place);
                 }
-                (commands, feed) = aside(move || {
+                (commands, stream) = off_worker(move || {
                     if is_note_due {
-                        feed.write_note(place);
+                        stream.write_note(place);
                     }
-                    (feed.read(safe, u64::MAX), feed)
+                    (stream.read(safe, u64::MAX), stream)
                 })
                 .await?;
             }
@@ -184,9 +192,9 @@ impl Feeding<'_> {
             }
             self.send(&commands).await?;
             if is_silent {
-                (self.follower.place, self.follower.is_online) = (feed.place, true);
+                (self.psync_replica.place, self.psync_replica.is_online) = (stream.place, true);
             } else if self.sent.len() < SENT_MAX {
-                self.sent.push_back(feed.place);
+                self.sent.push_back(stream.place);
             }
         }
     }
@@ -223,32 +231,34 @@ impl Feeding<'_> {
             if std::mem::replace(&mut pending, left) != left {
                 moved_ms = now_ms;
             }
-            if now_ms > moved_ms.max(self.follower.heard_ms) + 1000 * self.node.config.snapshot().repl_timeout
+            if now_ms
+                > moved_ms.max(self.psync_replica.heard_ms) + 1000 * self.node.config.snapshot().repl_timeout
             {
                 return Err(io::Error::other("it has taken nothing for repl-timeout"));
             }
         }
     }
 
-    /// Reads what the follower has said.
+    /// Reads what the psync replica has said.
     ///
     /// # Errors
     /// When it must be sent nothing more.
     fn listen(&mut self) -> io::Result<()> {
-        let (connection, follower) = (&mut *self.connection, &mut self.follower);
+        let (connection, psync_replica) = (&mut *self.connection, &mut self.psync_replica);
         if connection.input_is_over || !connection.may_stay() {
             return Err(disconnected());
         }
         if self.node.store.log().positions().era() != self.era {
             return Err(io::Error::other("this node has another role now"));
         }
-        if follower.id.is_none() && self.node.store.log().health() == LogHealth::NoSpace {
+        if psync_replica.id.is_none() && self.node.store.log().health() == LogHealth::NoSpace {
             return Err(io::Error::other("the log needs the disk space of its file"));
         }
         let session = &connection.session;
         if !session.login.needs_no_check() {
-            let id = if session.follower.goes_on_at.is_some() { CommandId::Psync } else { CommandId::Sync };
-            let subject = Subject { id, spec: id.spec(), words: &[b""], database: session.database() };
+            let id =
+                if session.psync_replica.goes_on_at.is_some() { CommandId::Psync } else { CommandId::Sync };
+            let subject = Subject { id, spec: id.spec(), args: &[b""], database: session.database() };
             session
                 .login
                 .user
@@ -268,17 +278,17 @@ impl Feeding<'_> {
                 && is(what, "ACK")
                 && let Some(offset @ 0..) = parse_i64(offset)
             {
-                follower.is_online = follower.id.is_some();
+                psync_replica.is_online = psync_replica.id.is_some();
                 while let Some(place) = self.sent.pop_front_if(|place| place.offset <= offset as u64) {
-                    follower.place = place;
+                    psync_replica.place = place;
                 }
             }
         }
         if at > 0 {
-            follower.heard_ms = platform::monotonic_ms();
+            psync_replica.heard_ms = platform::monotonic_ms();
             connection.unread.run(at);
         }
-        self.node.followers.set(connection.session.info.id, follower);
+        self.node.psync_replicas.set(connection.session.info.id, psync_replica);
         Ok(())
     }
 }

@@ -115,21 +115,21 @@ fn prefetch_batch(worker: &Worker, batch: &Batch<'_>, scratch: &mut RunScratch) 
     }
     let slots = worker.node.store.slots();
     let (mut last_key, mut is_one_key, mut members) = (None, true, Members::new());
-    for words in batch.all() {
+    for args in batch.all() {
         // Most commands have their (first) key here.
-        let [_, key, arguments @ ..] = words else { continue };
+        let [_, key, arguments @ ..] = args else { continue };
         if last_key != Some(*key) {
             is_one_key &= last_key.is_none();
             scratch.prefetch.add(key);
             last_key = Some(*key);
         }
-        if arguments.len() > 1 && words[0].eq_ignore_ascii_case(b"mset") {
+        if arguments.len() > 1 && args[0].eq_ignore_ascii_case(b"mset") {
             scratch.prefetch.add_all(arguments.iter().skip(1).step_by(2).copied(), slots);
         }
         if let [next, ..] = arguments
             && is_one_key
         {
-            members.push(MemberWords { next, last: words[words.len() - 1] });
+            members.push(MemberWords { next, last: args[args.len() - 1] });
         }
     }
     scratch.prefetch.fetch(slots);

@@ -17,7 +17,7 @@ use crate::request::reply_gate::Output;
 
 /// A client that sends no more (it closed its side, or is being disconnected) must take some of its last
 /// output within this time.
-const LAST_OUTPUT_PATIENCE_MS: u64 = 5000;
+const LAST_OUTPUT_TIMEOUT_MS: u64 = 5000;
 
 impl Connection {
     /// Waits for `work`, or says what follows instead: [`Then::Close`] if `ends_with_client` is set and the
@@ -36,7 +36,7 @@ impl Connection {
                 break Err(Then::Close);
             }
             let info = &self.session.info;
-            let is_recalled = info.stay.is_recalled();
+            let is_recalled = info.session_epoch.is_recalled();
             if is_recalled && ends_with_recall {
                 break Err(Then::Leave);
             }
@@ -60,7 +60,7 @@ impl Connection {
     ///
     /// # Errors
     /// When the client has disconnected, or when it sends no more and takes no output for
-    /// [`LAST_OUTPUT_PATIENCE_MS`].
+    /// [`LAST_OUTPUT_TIMEOUT_MS`].
     pub(super) async fn drain_below(&mut self, limit: usize) -> io::Result<()> {
         let is_full = |output: &Output| {
             let is_unpublished = limit > 0 && output.unpublished_bytes > OUTPUT_PAUSE_BYTES / 2;
@@ -88,7 +88,7 @@ impl Connection {
             tokio::select! {
                 biased;
                 happened = self.next_while_waiting() => happened?,
-                () = platform::sleep_ms(LAST_OUTPUT_PATIENCE_MS), if is_last => return Err(disconnected()),
+                () = platform::sleep_ms(LAST_OUTPUT_TIMEOUT_MS), if is_last => return Err(disconnected()),
             }
         }
         self.outlet.output.borrow_mut().wake_when_sent = false;

@@ -10,12 +10,12 @@ use crate::partitioned::place::score_to_bytes;
 #[test]
 fn a_set_lives_as_long_as_its_key_whatever_the_key_is_called() {
     let (masters, directory) = (AllMasters::new(), Directory::new(SetId(8)));
-    let slot = SlotId::of_key(b"{b}oard");
+    let slot = SlotId::from_key(b"{b}oard");
     let create = |id| wait(create_set(&masters, DatabaseId::ZERO, b"{b}oard", Directory::new(SetId(id))));
     let delete = || wait(delete_if_ended(&masters, slot, &[directory]));
     let open = || {
-        let words = [b"EXISTS".to_vec(), directory.open_key(7)];
-        masters.slots.borrow_mut().call(&words).to_short_text()
+        let args = [b"EXISTS".to_vec(), directory.open_key(7)];
+        masters.slots.borrow_mut().call(&args).to_short_text()
     };
     assert_eq!(create(8), Ok(()));
     assert_eq!(create(8), Ok(()), "a repeated request does no harm");
@@ -70,7 +70,7 @@ fn a_set_comes_back_from_a_backup_part_by_part() {
         wait(Step::parse(words, Some(directory))?.run(&cluster, DatabaseId::ZERO, b"board"))
     };
     let Answer::Bulk(found) = backup.answer("HF.ZPARTS FIND board") else { panic!("no directory") };
-    assert_eq!(Directory::of_member(&found), Some(directory));
+    assert_eq!(Directory::for_member(&found), Some(directory));
     assert_eq!(restore(&[b"DIRECTORY", &found]), Ok(()));
     for part in 0..directory.parts {
         let number = part.to_string();
@@ -110,7 +110,7 @@ fn a_deleted_set_comes_back_only_when_its_old_parts_are_gone() {
     assert!(is_refused("BUSYKEY"), "the set is there under another name");
     assert_eq!(masters.client("DEL {b}new").to_short_text(), "1");
     assert!(is_refused("TRYAGAIN"), "its parts are still to be deleted");
-    assert_eq!(wait(delete_if_ended(&masters, SlotId::of_key(b"{b}"), &[directory])), Ok(1));
+    assert_eq!(wait(delete_if_ended(&masters, SlotId::from_key(b"{b}"), &[directory])), Ok(1));
     assert_eq!(name(), Ok(()));
 }
 
@@ -118,9 +118,9 @@ fn a_deleted_set_comes_back_only_when_its_old_parts_are_gone() {
 #[test]
 fn late_requests_take_nothing_from_a_set_that_has_come_back() {
     let (masters, directory) = (AllMasters::new(), Directory { parts: 1, ..Directory::new(SetId(8)) });
-    let slot = SlotId::of_key(b"board");
-    let step = |words: &[&[u8]]| {
-        let step = Step::parse(&[&[b"PART", &b"0"[..]][..], words].concat(), Some(directory));
+    let slot = SlotId::from_key(b"board");
+    let step = |args: &[&[u8]]| {
+        let step = Step::parse(&[&[b"PART", &b"0"[..]][..], args].concat(), Some(directory));
         wait(step.expect("a step").run(&masters, DatabaseId::ZERO, b"board"))
     };
     let fill = || {
@@ -152,7 +152,7 @@ fn late_requests_take_nothing_from_a_set_that_has_come_back() {
 #[test]
 fn late_requests_bring_nothing_of_a_deleted_set_back() {
     let (masters, directory) = (AllMasters::new(), Directory { parts: 2, ..Directory::new(SetId(8)) });
-    let slot = SlotId::of_key(b"board");
+    let slot = SlotId::from_key(b"board");
     assert_eq!(wait(create_set(&masters, DatabaseId::ZERO, b"board", directory)), Ok(()));
     let late = masters.requests.take();
     assert_eq!(masters.client("DEL board").to_short_text(), "1");
@@ -173,7 +173,7 @@ fn one_search_through_a_slot_tells_which_of_its_sets_have_ended() {
     }
     assert_eq!(masters.client("DEL {b}1 {b}3").to_short_text(), "2");
     assert_eq!(masters.client("RENAME {b}0 {b}new").to_short_text(), "OK");
-    assert_eq!(wait(delete_if_ended(&masters, SlotId::of_key(b"{b}"), &sets)), Ok(2));
+    assert_eq!(wait(delete_if_ended(&masters, SlotId::from_key(b"{b}"), &sets)), Ok(2));
     assert_eq!(masters.searches.get(), 1);
     let is_open = |set: Directory| masters.run(&[b"EXISTS".to_vec(), set.open_key(1)]);
     assert_eq!(sets.map(is_open), [1, 0, 1, 0].map(Answer::Integer));

@@ -76,8 +76,8 @@ impl AllMasters {
         }
     }
 
-    fn run(&self, words: &[Vec<u8>]) -> Answer {
-        let bytes = self.slots.borrow_mut().encoded(words);
+    fn run(&self, args: &[Vec<u8>]) -> Answer {
+        let bytes = self.slots.borrow_mut().encoded(args);
         self.answered_bytes.set(self.answered_bytes.get() + bytes.len());
         Answer::read(&mut &bytes[..]).expect("a reply")
     }
@@ -113,17 +113,17 @@ impl Masters for AllMasters {
     async fn ask(&self, asks: Vec<Ask>) -> Vec<CommandResult<Answer>> {
         self.begin_round();
         self.asked.set(self.asked.get() + asks.len());
-        let longest = asks.iter().map(|ask| ask.words.len()).max().unwrap_or(0);
+        let longest = asks.iter().map(|ask| ask.args.len()).max().unwrap_or(0);
         self.longest.set(self.longest.get().max(longest));
-        let searches = asks.iter().filter(|ask| ask.words[1] == b"ENDED").count();
+        let searches = asks.iter().filter(|ask| ask.args[1] == b"ENDED").count();
         self.searches.set(self.searches.get() + searches);
         let ask = |ask: Ask| {
             if self.silent.get() == Some(ask.slot) {
                 return Err(CommandError::ClusterDown);
             }
-            let answer = self.run(&ask.words);
+            let answer = self.run(&ask.args);
             if ask.may_run_late {
-                self.requests.borrow_mut().push(ask.words);
+                self.requests.borrow_mut().push(ask.args);
             }
             match answer {
                 Answer::Error(text) => Err(CommandError::Text(text.into())),
@@ -142,9 +142,9 @@ impl Masters for AllMasters {
         let mut requests: BTreeMap<usize, Vec<Vec<u8>>> = BTreeMap::new();
         for (slot, key) in ask.parts {
             let master = slot.index() * MASTERS / usize::from(SLOT_COUNT);
-            requests.entry(master).or_insert_with(|| ask.words.clone()).push(key);
+            requests.entry(master).or_insert_with(|| ask.args.clone()).push(key);
         }
-        let answers = requests.into_values().map(|words| self.run(&words));
+        let answers = requests.into_values().map(|args| self.run(&args));
         answers.map(|answer| if let Answer::Error(_) = answer { None } else { Some(answer) }).collect()
     }
 
@@ -162,14 +162,14 @@ fn wait<T>(work: impl Future<Output = T>) -> T {
 fn partitioned(
     masters: &AllMasters,
     directory: Directory,
-    words: &[Vec<u8>],
+    args: &[Vec<u8>],
     protocol: Protocol,
 ) -> CommandResult<Vec<u8>> {
-    let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-    let id = CommandId::lookup(words[0]).expect("a command");
+    let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+    let id = CommandId::lookup(args[0]).expect("a command");
     let kind = Kind::of(id).expect("a command for partitioned sets");
     let set = PartitionedSet { masters, directory };
-    wait(run(&set, id, kind, &words, protocol, &mut Rng::with_seed(1)))
+    wait(run(&set, id, kind, &args, protocol, &mut Rng::with_seed(1)))
 }
 
 /// Runs the same commands on a partitioned set and on an ordinary one. The replies must be equal.
@@ -321,9 +321,9 @@ fn filled(members: usize) -> (AllMasters, Directory) {
     let (masters, directory) = (AllMasters::new(), Directory::new(SetId(10)));
     for first in (0..members).step_by(500) {
         let pairs = (first..members.min(first + 500)).flat_map(|number| [10 * number, number]);
-        let words = pairs.map(|number| number.to_string().into_bytes());
-        let words: Vec<Vec<u8>> = [b"ZADD".to_vec(), b"z".to_vec()].into_iter().chain(words).collect();
-        partitioned(&masters, directory, &words, Protocol::Resp2).expect("the members are added");
+        let args = pairs.map(|number| number.to_string().into_bytes());
+        let args: Vec<Vec<u8>> = [b"ZADD".to_vec(), b"z".to_vec()].into_iter().chain(args).collect();
+        partitioned(&masters, directory, &args, Protocol::Resp2).expect("the members are added");
     }
     (masters, directory)
 }
@@ -442,8 +442,8 @@ impl Masters for Growing<'_> {
         let member = format!("new{}", self.0.asked.get());
         let part = self.1.part_of(member.as_bytes());
         let key = self.1.part_key(part);
-        let words = [b"ZADD", &key[..], b"-1", member.as_bytes()];
-        self.0.ask(vec![Ask::repeatable(self.1.slot(part), &words)]).await;
+        let args = [b"ZADD", &key[..], b"-1", member.as_bytes()];
+        self.0.ask(vec![Ask::repeatable(self.1.slot(part), &args)]).await;
         answers
     }
 }
@@ -457,9 +457,9 @@ fn a_new_first_member_does_not_push_the_last_one_out_of_a_reply() {
     partitioned(&masters, directory, &add, Protocol::Resp2).expect("they are added");
     let growing = Growing(&masters, directory);
     let set = PartitionedSet { masters: &growing, directory };
-    let words: [&[u8]; 4] = [b"ZRANGE", b"z", b"0", b"-1"];
+    let args: [&[u8]; 4] = [b"ZRANGE", b"z", b"0", b"-1"];
     let reply =
-        wait(run(&set, CommandId::Zrange, Kind::Range, &words, Protocol::Resp2, &mut Rng::with_seed(1)));
+        wait(run(&set, CommandId::Zrange, Kind::Range, &args, Protocol::Resp2, &mut Rng::with_seed(1)));
     let members = Reply::decode(&reply.expect("a reply")).expect("a whole one").0.to_short_text();
     assert!(members.ends_with(" m38 m39]"), "{members}");
 }
@@ -549,8 +549,8 @@ fn a_member_that_clients_choose_is_never_taken_for_a_directory() {
     ] {
         let word =
             |word: &str| if word == "DIRECTORY" { directory.clone() } else { word.as_bytes().to_vec() };
-        let words: Vec<Vec<u8>> = command.split(' ').map(word).collect();
-        assert_eq!(client.call(&words).to_short_text(), reply, "{command}");
+        let args: Vec<Vec<u8>> = command.split(' ').map(word).collect();
+        assert_eq!(client.call(&args).to_short_text(), reply, "{command}");
     }
 }
 
@@ -628,7 +628,7 @@ fn other_nodes_may_ask_for_several_parts_at_once_when_all_of_them_are_open_and_h
 #[test]
 fn commands_that_refuse_a_partitioned_set_say_why_and_leave_nothing_behind() {
     let cluster = TestNode::cluster();
-    let (mut client, slot) = (cluster.client(), SlotId::of_key(b"a"));
+    let (mut client, slot) = (cluster.client(), SlotId::from_key(b"a"));
     let mut scratch = holdfast_storage::slots::Scratch::default();
     let mut data = cluster.node.store.lock(&[slot], 1, &mut scratch);
     let member = Directory::new(SetId(1)).to_member();

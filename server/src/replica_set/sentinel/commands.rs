@@ -66,7 +66,7 @@ pub struct Client {
     unchecked: Option<Credentials>,
     /// The password or certificate of the client's login.
     proof: Proof,
-    /// These are not in the session, because a user's rights to channels do not apply to events.
+    /// These are not in the session, because a user's permissions to channels do not apply to events.
     subscriptions: Subscriptions,
 }
 
@@ -352,7 +352,7 @@ impl Client {
         }
         let id = CommandId::Failover;
         let subject =
-            Subject { id, spec: id.spec(), words: &arguments[1..2], database: DatabaseId::default() };
+            Subject { id, spec: id.spec(), args: &arguments[1..2], database: DatabaseId::default() };
         permission::check(&self.node, &self.session, &subject, Place::Request)?;
         let audited = AuditedCommand::new(id.spec(), arguments, &self.session.info);
         audited.log_begun();
@@ -424,9 +424,9 @@ impl Client {
         if !self.session.follow_users(&self.node.users) || self.lacks_login() {
             return After::Close;
         }
-        let mut push = |words: &[&[u8]]| {
-            reply.push(words.len());
-            words.iter().for_each(|word| reply.bulk(word));
+        let mut push = |args: &[&[u8]]| {
+            reply.push(args.len());
+            args.iter().for_each(|word| reply.bulk(word));
         };
         for (channel, text) in events() {
             let (channel, text) = (channel.as_bytes(), text.as_bytes());

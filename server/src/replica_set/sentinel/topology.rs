@@ -87,8 +87,8 @@ impl Topology {
             let port = Some(announced(node).service_port).filter(|port| *port != 0);
             Some(instance(node, port.unwrap_or(node.record.address.port), route.electing))
         });
-        let register = route.and_then(|route| view.registry.shards.get(&route.shard));
-        let follows = |node: &NodeView| match register.map(|register| register.write_ack) {
+        let shard_config = route.and_then(|route| view.registry.shards.get(&route.shard));
+        let follows = |node: &NodeView| match shard_config.map(|shard_config| shard_config.write_ack) {
             Some(WriteAck::InSync) => node.in_sync,
             // The in-sync set is not kept up to date then.
             _ => node.liveness.positions.is_some_and(|at| at.whole && at.stream_down_ms == 0),

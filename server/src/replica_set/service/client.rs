@@ -20,7 +20,7 @@ use crate::client::forwarding::messages::{Carried, Kind, Opening, Start};
 use crate::client::stream::{FromClient, ToClient};
 use crate::net::connection;
 use crate::net::worker::{ConnectedClient, Worker};
-use crate::node::service_state::Way;
+use crate::node::service_state::ServiceTarget;
 use crate::platform::{self, ClientStream};
 use crate::request::reply_gate::Outlet;
 
@@ -29,7 +29,7 @@ pub(super) const ELECTION_MS_MAX: u64 = 5000;
 /// Most bytes that are read at a time, and all that is read from a client that waits for a master.
 const READ_BYTES: usize = 64 << 10;
 /// When its session has ended, a client must take some of its last replies within this time.
-const LAST_OUTPUT_PATIENCE_MS: u64 = 5000;
+const LAST_OUTPUT_TIMEOUT_MS: u64 = 5000;
 /// How long input is still read after the last reply. A socket that is closed with unread input is reset, and
 /// replies that are on their way may be lost.
 const LINGER_MS: u64 = 500;
@@ -57,7 +57,7 @@ pub async fn serve(worker: Rc<Worker>, links: Rc<Links>, stream: ClientStream, c
         };
         let Some(left) = left else { return };
         (input, carried) = left;
-        info.stay.set(None);
+        info.session_epoch.set(None);
         info.is_logged_in.store(true, Ordering::Relaxed);
     }
     if let ToClient::Socket(socket) = &outlet.stream {
@@ -77,23 +77,22 @@ async fn find_master(
     carried: &mut Carried,
 ) -> Option<(Epoch, Option<Rc<Dialed>>)> {
     let node = &worker.node;
-    let mut course = node.service.course.subscribe();
-    let mut patience =
-        pin!(platform::sleep_ms(node.config.snapshot().cluster_node_timeout + ELECTION_MS_MAX));
+    let mut service_route = node.service.service_route.subscribe();
+    let mut timeout = pin!(platform::sleep_ms(node.config.snapshot().cluster_node_timeout + ELECTION_MS_MAX));
     // A client may send its commands, close its side and then read the replies. But one that does so after it
     // had to wait has given up.
     let mut has_hung_up = false;
     let mut has_waited = matches!(&carried.start, Start::Moved(session) if session.blocked.is_some());
     loop {
-        let way = course.borrow_and_update().way;
-        has_waited |= way == Way::Waiting;
-        if matches!(way, Way::Closed(_)) || has_waited && (has_hung_up || info.has_left()) {
+        let target = service_route.borrow_and_update().target;
+        has_waited |= target == ServiceTarget::Waiting;
+        if matches!(target, ServiceTarget::Closed(_)) || has_waited && (has_hung_up || info.has_left()) {
             return None;
         }
         let reach = async {
-            match way {
-                Way::To(master, epoch) if master == node.store.node_id() => Some((epoch, None)),
-                Way::To(master, epoch) => Some((epoch, Some(links.to(master).await?))),
+            match target {
+                ServiceTarget::To(master, epoch) if master == node.store.node_id() => Some((epoch, None)),
+                ServiceTarget::To(master, epoch) => Some((epoch, Some(links.to(master).await?))),
                 _ => std::future::pending().await,
             }
         };
@@ -105,17 +104,17 @@ async fn find_master(
                     // `timeout` must not hit a subscriber or a blocked client before it is one again.
                     info.note_activity();
                     // A later change of the way finds the stay, and recalls it.
-                    info.stay.set(Some(epoch));
-                    if course.borrow().way == way {
+                    info.session_epoch.set(Some(epoch));
+                    if service_route.borrow().target == target {
                         return Some((epoch, link));
                     }
-                    info.stay.set(None);
+                    info.session_epoch.set(None);
                     has_waited = true;
                 }
                 None => has_waited = true,
             },
-            _ = course.changed() => has_waited |= course.borrow().way != way,
-            () = &mut patience => return None,
+            _ = service_route.changed() => has_waited |= service_route.borrow().target != target,
+            () = &mut timeout => return None,
             () = info.wake.received() => {
                 if info.killed.load(Ordering::Acquire) {
                     return None;
@@ -196,7 +195,7 @@ impl Requests<'_> {
         {
             channel.send(Kind::Stopping, &[]);
         }
-        if client.stay.is_recalled() && self.sent_last != Some(Kind::Recall) {
+        if client.session_epoch.is_recalled() && self.sent_last != Some(Kind::Recall) {
             self.send_last(Kind::Recall);
         }
         while self.sent_last.is_none() {
@@ -257,7 +256,7 @@ async fn send_replies(outlet: &Outlet, channel: &Channel) -> Option<Bytes> {
             Ok(1..) => outlet.info.note_activity(),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 let writable =
-                    Box::pin(platform::within_ms(LAST_OUTPUT_PATIENCE_MS, outlet.stream.writable()));
+                    Box::pin(platform::within_ms(LAST_OUTPUT_TIMEOUT_MS, outlet.stream.writable()));
                 match writable.await {
                     Some(writable) => writable.ok()?,
                     None if channel.last().is_some() => return None,

@@ -19,7 +19,7 @@ use crate::request::reply_gate::Outlet;
 /// Serves a link that another member has opened, until it ends.
 pub async fn host(worker: Rc<Worker>, connection: BusConnection) {
     let (node, member) = (&worker.node, connection.peer);
-    // Forwarded clients have the rights of their users, but bring their own address and login.
+    // Forwarded clients have the permissions of their users, but bring their own address and login.
     if node.replica_set().is_none_or(|set| set.view().node(member).is_none()) {
         return tracing::debug!(%member, "a node that is no member of a replica set with this one forwards clients");
     }
@@ -81,7 +81,7 @@ fn open(worker: &Rc<Worker>, link: &Rc<Link>, number: u64, opening: Opening) {
         return link.outbox.put(Message { kind: Kind::Close, channel: number, body: &[] });
     }
     let info = node.clients.connect_to_service(Some(id), address, local_address, connected_at_ms);
-    info.stay.set(Some(Epoch(epoch)));
+    info.session_epoch.set(Some(Epoch(epoch)));
     let channel = Channel::new(number, link.outbox.clone(), info.clone());
     link.channels.borrow_mut().insert(number, channel.clone());
     let (worker, link, client) = (worker.clone(), link.clone(), ConnectedClient::new(node, info.clone()));

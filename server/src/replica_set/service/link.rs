@@ -143,9 +143,12 @@ impl Link {
 /// Returns when the member stops answering. One that has just come back may still count as silent, although
 /// its link works.
 async fn falls_silent(node: &Node, member: NodeId) {
-    let mut course = node.service.course.subscribe();
+    let mut service_route = node.service.service_route.subscribe();
     for is_silent in [false, true] {
         // The node has the sender.
-        course.wait_for(|course| course.silent.contains(&member) == is_silent).await.ok();
+        service_route
+            .wait_for(|service_route| service_route.silent.contains(&member) == is_silent)
+            .await
+            .ok();
     }
 }

@@ -63,9 +63,9 @@ impl Links {
 
     /// A handshake takes several round trips. They are over before the successor leads.
     async fn dial_successors(self: Rc<Self>) {
-        let mut course = self.node.service.course.subscribe();
-        while course.changed().await.is_ok() {
-            let successor = course.borrow_and_update().successor;
+        let mut service_route = self.node.service.service_route.subscribe();
+        while service_route.changed().await.is_ok() {
+            let successor = service_route.borrow_and_update().successor;
             successor.filter(|it| *it != self.node.store.node_id()).map(|member| self.dialed(member));
         }
     }

@@ -19,7 +19,7 @@ use super::succession::{self, ARRIVAL_MS_MAX};
 use crate::client::clients::ClientInfo;
 use crate::cluster::route;
 use crate::node::Node;
-use crate::node::service_state::{Course, Way};
+use crate::node::service_state::{ServiceRoute, ServiceTarget};
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
 
@@ -36,7 +36,7 @@ const QUIET_MS: u64 = 200;
 /// That time is halved this often. So a busy client is closed in one of its longest pauses.
 const QUIET_HALVING_MS: u64 = 400;
 /// It waits this long for sessions that are moving, and as long again for connections to be quiet.
-const QUIET_PATIENCE_MS: u64 = 2000;
+const QUIET_TIMEOUT_MS: u64 = 2000;
 /// Pause between two looks at a time limit.
 const CHECK_PERIOD_MS: u64 = 100;
 
@@ -52,7 +52,7 @@ pub async fn watch_master(node: Arc<Node>) {
     };
     loop {
         watch.follow(&set.view());
-        let is_waiting = node.service.course.borrow().way == Way::Waiting;
+        let is_waiting = node.service.service_route.borrow().target == ServiceTarget::Waiting;
         tokio::select! {
             biased;
             changed = views.changed() => if changed.is_err() { return },
@@ -77,18 +77,19 @@ impl Watch {
         let shard = route::route_of_set(&view.routes);
         let silent = view.nodes.iter().filter(|member| member.liveness.health != Health::Fine);
         let silent: Vec<NodeId> = silent.map(|member| member.record.id).collect();
-        let way = self.way(view.routes.down, shard, &silent);
-        let mut course = Course { way, successor: shard.and_then(|shard| shard.successor), silent };
+        let target = self.target(view.routes.down, shard, &silent);
+        let mut service_route =
+            ServiceRoute { target, successor: shard.and_then(|shard| shard.successor), silent };
         let mut before = None;
-        node.service.course.send_if_modified(|known| {
-            if known.way == Way::STOPPING {
-                course.way = Way::STOPPING;
+        node.service.service_route.send_if_modified(|known| {
+            if known.target == ServiceTarget::STOPPING {
+                service_route.target = ServiceTarget::STOPPING;
             }
-            before = (*known != course).then(|| std::mem::replace(known, course.clone()));
+            before = (*known != service_route).then(|| std::mem::replace(known, service_route.clone()));
             before.is_some()
         });
         let (Some(before), Some(shard)) = (before, shard) else { return };
-        match (course.successor, before.successor) {
+        match (service_route.successor, before.successor) {
             (Some(successor), earlier) if earlier != Some(successor) && shard.master == me => {
                 self.briefing = JoinSet::new();
                 platform::spawn_in(
@@ -97,64 +98,84 @@ impl Watch {
                 );
             }
             // It was given up.
-            (None, Some(_)) if course.way == before.way && course.way != Way::STOPPING => {
+            (None, Some(_))
+                if service_route.target == before.target
+                    && service_route.target != ServiceTarget::STOPPING =>
+            {
                 self.briefing = JoinSet::new();
                 node.service.arrivals.announce(None);
             }
             _ => {}
         }
-        if course.way != before.way {
+        if service_route.target != before.target {
             self.opening = JoinSet::new();
-            change_way(&node, before.way, course.way, shard, &mut self.opening);
+            change_target(&node, before.target, service_route.target, shard, &mut self.opening);
         }
     }
 
-    fn way(&mut self, down: Option<DownReason>, shard: Option<&ShardRoute>, silent: &[NodeId]) -> Way {
+    fn target(
+        &mut self,
+        down: Option<DownReason>,
+        shard: Option<&ShardRoute>,
+        silent: &[NodeId],
+    ) -> ServiceTarget {
         use DownReason::{CatchingUp, Copy, Minority, NoLease, NotJoined, SlotFailed, SlotUnassigned};
         let since_ms = self.lacking_since_ms.take();
         let shard = match (down, shard) {
-            (Some(Minority), _) => return Way::Closed("most members do not answer"),
-            (Some(Copy), _) => return Way::Closed("a copy of a member that runs"),
-            (Some(NotJoined | CatchingUp), _) => return Way::Closed("catching up with the other members"),
-            (Some(SlotUnassigned), _) | (_, None) => return Way::Closed("the replica set is not formed"),
+            (Some(Minority), _) => return ServiceTarget::Closed("most members do not answer"),
+            (Some(Copy), _) => return ServiceTarget::Closed("a copy of a member that runs"),
+            (Some(NotJoined | CatchingUp), _) => {
+                return ServiceTarget::Closed("catching up with the other members");
+            }
+            (Some(SlotUnassigned), _) | (_, None) => {
+                return ServiceTarget::Closed("the replica set is not formed");
+            }
             (Some(NoLease | SlotFailed) | None, Some(shard)) => shard,
         };
         if !shard.electing && !silent.contains(&shard.master) {
-            return Way::To(shard.master, shard.epoch);
+            return ServiceTarget::To(shard.master, shard.epoch);
         }
         let now_ms = platform::monotonic_ms();
         let waited_ms = now_ms - *self.lacking_since_ms.insert(since_ms.unwrap_or(now_ms));
         match shard.electing || shard.failed {
             true if waited_ms > self.node.config.snapshot().cluster_node_timeout + ELECTION_MS_MAX => {
-                Way::Closed("the replica set has no master")
+                ServiceTarget::Closed("the replica set has no master")
             }
-            false if waited_ms > SUSPECTED_MS_MAX => Way::Closed("the master does not answer this member"),
-            _ => Way::Waiting,
+            false if waited_ms > SUSPECTED_MS_MAX => {
+                ServiceTarget::Closed("the master does not answer this member")
+            }
+            _ => ServiceTarget::Waiting,
         }
     }
 }
 
-fn change_way(node: &Arc<Node>, before: Way, way: Way, shard: &ShardRoute, opening: &mut JoinSet<()>) {
+fn change_target(
+    node: &Arc<Node>,
+    before: ServiceTarget,
+    target: ServiceTarget,
+    shard: &ShardRoute,
+    opening: &mut JoinSet<()>,
+) {
     let (arrivals, epoch) = (&node.service.arrivals, shard.epoch);
-    match (before, way) {
-        (Way::Closed(_), Way::Closed(_)) => return,
+    match (before, target) {
+        (ServiceTarget::Closed(_), ServiceTarget::Closed(_)) => return,
         // Sessions of a newer epoch stay: another member may know of it already.
-        (_, Way::Closed(why)) => {
+        (_, ServiceTarget::Closed(why)) => {
             tracing::warn!(why, "service-port is closed");
             return disconnect(node, |of| of <= epoch);
         }
-        (_, Way::Waiting) if shard.electing => return disconnect(node, |of| of <= epoch),
+        (_, ServiceTarget::Waiting) if shard.electing => return disconnect(node, |of| of <= epoch),
         // A successor that has just started again may still count as silent. Sessions wait for it.
-        (_, Way::Waiting) => disconnect(node, |of| of == epoch),
+        (_, ServiceTarget::Waiting) => disconnect(node, |of| of == epoch),
         _ if shard.master != node.store.node_id() => arrivals.follow(epoch),
-        (Way::To(predecessor, _), _)
+        (ServiceTarget::To(predecessor, _), _)
             if predecessor != shard.master && !sabotage::is_on(Switch::ArrivalsNotAwaited) =>
         {
             platform::spawn_in(opening, open_after_arrivals(node.clone(), epoch));
         }
         _ => arrivals.open(epoch),
     }
-    if matches!(before, Way::To(_, earlier) if earlier < epoch) {
+    if matches!(before, ServiceTarget::To(_, earlier) if earlier < epoch) {
         recall_own(node, |of| of < epoch);
         let node = node.clone();
         platform::spawn(async move {
@@ -169,7 +190,7 @@ fn disconnect(node: &Node, is_over: impl Fn(Epoch) -> bool) {
     let clients = node.clients.all();
     clients
         .iter()
-        .filter(|client| client.stay.epoch().is_some_and(&is_over))
+        .filter(|client| client.session_epoch.epoch().is_some_and(&is_over))
         .for_each(|client| client.kill());
 }
 
@@ -210,14 +231,16 @@ pub async fn close_clients(node: &Node) {
         return;
     }
     let of_service_port = || node.clients.all().into_iter().filter(|client| client.is_of_service_port);
-    let is_moving = |client: Arc<ClientInfo>| client.stay.epoch().is_none() || client.stay.is_recalled();
+    let is_moving = |client: Arc<ClientInfo>| {
+        client.session_epoch.epoch().is_none() || client.session_epoch.is_recalled()
+    };
     let all_moved = async {
         while of_service_port().any(is_moving) {
             platform::sleep_ms(CHECK_PERIOD_MS / 10).await;
         }
     };
-    platform::within_ms(QUIET_PATIENCE_MS, all_moved).await;
-    node.service.course.send_modify(|course| course.way = Way::STOPPING);
+    platform::within_ms(QUIET_TIMEOUT_MS, all_moved).await;
+    node.service.service_route.send_modify(|service_route| service_route.target = ServiceTarget::STOPPING);
     // After a handover the other members recall theirs.
     let is_to_close = |client: &Arc<ClientInfo>| client.socket.get().is_some() || !node.is_replica();
     // When one connection of Celery's worker is closed, it drops the others, and with them a job that BRPOP
@@ -230,7 +253,7 @@ pub async fn close_clients(node: &Node) {
         while of_service_port().next().is_some() {
             let (now_ms, waited_ms) = (platform::wall_clock_ms(), platform::monotonic_ms() - began_ms);
             let quiet_ms = match waited_ms {
-                0..QUIET_PATIENCE_MS => QUIET_MS >> (waited_ms / QUIET_HALVING_MS),
+                0..QUIET_TIMEOUT_MS => QUIET_MS >> (waited_ms / QUIET_HALVING_MS),
                 _ => 0,
             };
             for client in of_service_port() {
@@ -242,7 +265,7 @@ pub async fn close_clients(node: &Node) {
             platform::sleep_ms(CHECK_PERIOD_MS / 10).await;
         }
     };
-    if platform::within_ms(QUIET_PATIENCE_MS + STOP_MS_MAX, all_closed).await.is_none() {
+    if platform::within_ms(QUIET_TIMEOUT_MS + STOP_MS_MAX, all_closed).await.is_none() {
         let clients = of_service_port().inspect(|client| client.kill()).count();
         tracing::warn!(
             clients,

@@ -45,7 +45,8 @@ async fn try_to_brief(node: &Node, successor: NodeId, epoch: Epoch) -> Result<()
             platform::sleep_ms(CHECK_PERIOD_MS).await;
         }
         let will_move = |client: &Arc<ClientInfo>| {
-            let is_here = client.stay.epoch() == Some(epoch) && !client.is_forwarded.load(Ordering::Relaxed);
+            let is_here =
+                client.session_epoch.epoch() == Some(epoch) && !client.is_forwarded.load(Ordering::Relaxed);
             is_here && client.is_subscriber() && client.can_move()
         };
         node.clients.all().into_iter().filter(will_move).collect::<Vec<_>>()
@@ -56,8 +57,12 @@ async fn try_to_brief(node: &Node, successor: NodeId, epoch: Epoch) -> Result<()
     announce(&mut connection.writer, epoch, subscribers.len()).await?;
     let successor_has_begun = async {
         // The node has the sender.
-        let mut course = node.service.course.subscribe();
-        course.wait_for(|course| course.successor != Some(successor)).await.map(drop).ok();
+        let mut service_route = node.service.service_route.subscribe();
+        service_route
+            .wait_for(|service_route| service_route.successor != Some(successor))
+            .await
+            .map(drop)
+            .ok();
         platform::sleep_ms(ARRIVAL_MS_MAX).await;
     };
     tokio::select! {

@@ -23,7 +23,7 @@ fn catalog(objects: &Arc<dyn Objects>) -> Catalog {
 
 fn is_verified(objects: &Arc<dyn Objects>) -> bool {
     let found = verify(&catalog(objects), wall_clock_ms(), &mut |_| ()).unwrap();
-    found.garbled.is_empty() && found.lost.is_empty() && found.lost_marks.is_empty()
+    found.garbled.is_empty() && found.lost.is_empty() && found.lost_restore_points.is_empty()
 }
 
 fn garble(objects: &Arc<dyn Objects>, name: &str) {
@@ -47,7 +47,7 @@ fn with_history(path: &Path, objects: &Arc<dyn Objects>) -> (Shard, Vec<(Moment,
     for _ in 0..4 {
         next_millisecond();
         shard.push("list");
-        moments.push(shard.mark());
+        moments.push(shard.restore_point());
         shard.upload(RARELY);
         shard.push("list");
         shard.upload(ALWAYS);
@@ -62,7 +62,7 @@ fn a_second_writer_is_noticed_wherever_it_begins_and_a_restore_asks_until_one_is
         let mut real = Shard::open(&root.path().join("real"), &objects);
         real.set("price", b"19.99");
         real.upload(RARELY);
-        let (before, mut copy) = (real.mark(), copy_of(&root.path().join("real"), &objects));
+        let (before, mut copy) = (real.restore_point(), copy_of(&root.path().join("real"), &objects));
         if is_behind {
             real.push("orders");
             real.upload(RARELY);
@@ -78,7 +78,7 @@ fn a_second_writer_is_noticed_wherever_it_begins_and_a_restore_asks_until_one_is
         let Err(PlanError::Forked(heads)) = digests(&objects, &Moment::Newest) else { panic!("it must ask") };
         assert_eq!(heads.len(), 2);
         real.repair();
-        assert_eq!(digests(&objects, &Moment::Newest).unwrap(), real.mark().1);
+        assert_eq!(digests(&objects, &Moment::Newest).unwrap(), real.restore_point().1);
         assert_eq!(digests(&objects, &before.0).unwrap(), before.1);
         assert!(is_verified(&objects));
 
@@ -89,7 +89,7 @@ fn a_second_writer_is_noticed_wherever_it_begins_and_a_restore_asks_until_one_is
 }
 
 #[test]
-fn two_logs_in_one_stretch_are_refused() {
+fn two_logs_in_one_timeline_are_refused() {
     let (root, objects, elsewhere) = (tempfile::tempdir().unwrap(), storage(), storage());
     let mut real = Shard::open(&root.path().join("real"), &objects);
     real.set("price", b"19.99");
@@ -109,7 +109,7 @@ fn two_logs_in_one_stretch_are_refused() {
     carry(&elsewhere, &objects, "/log/");
     assert!(digests(&objects, &Moment::Newest).unwrap_err().to_string().contains("different logs"));
     real.repair();
-    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), real.mark().1);
+    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), real.restore_point().1);
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn images_that_a_bucket_rule_has_deleted_are_uploaded_afresh_and_younger_moments
     assert!(digests(&objects, &Moment::Newest).is_err());
     shard.upload(RARELY);
     assert!(shard.uploader.verdict().damage.is_none());
-    for (moment, expected) in moments.iter().chain([&(Moment::Newest, shard.mark().1)]) {
+    for (moment, expected) in moments.iter().chain([&(Moment::Newest, shard.restore_point().1)]) {
         assert_eq!(digests(&objects, moment).unwrap(), *expected);
     }
 }
@@ -144,7 +144,7 @@ fn a_garbled_image_is_found_without_being_asked_and_a_loss_is_reported_until_it_
         }
         next_millisecond();
     }
-    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.mark().1);
+    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.restore_point().1);
     assert_eq!(shard.uploader.verdict().lost_until_ms, shard.uploader.progress.restorable_from_ms);
     assert!(!is_verified(&objects));
     shard.repair();
@@ -153,25 +153,28 @@ fn a_garbled_image_is_found_without_being_asked_and_a_loss_is_reported_until_it_
 
 #[test]
 fn verify_notices_each_garbled_or_missing_object_and_a_repair_leaves_only_true_claims() {
-    let (root, sound) = (tempfile::tempdir().unwrap(), storage());
-    let (mut shard, moments) = with_history(&root.path().join("node"), &sound);
-    let (newest, slots) = (shard.mark().1, ["cold", "list"].map(|key| SlotId::of_key(key.as_bytes())));
+    let (root, valid) = (tempfile::tempdir().unwrap(), storage());
+    let (mut shard, moments) = with_history(&root.path().join("node"), &valid);
+    let (newest, slots) =
+        (shard.restore_point().1, ["cold", "list"].map(|key| SlotId::from_key(key.as_bytes())));
     let slots = Vec::from_iter(std::collections::BTreeSet::from(slots));
     let found = |objects: &Arc<dyn Objects>, moment: &Moment| {
         let slots = restored(objects, moment, &slots).ok()?.slots;
         Some(slots.into_iter().map(|(slot, data)| (slot, data.digest())).collect::<Digests>())
     };
-    for (name, is_deleted) in names_in(&sound).iter().flat_map(|name| [(name, false), (name, true)]) {
+    for (name, is_deleted) in names_in(&valid).iter().flat_map(|name| [(name, false), (name, true)]) {
         let objects = storage();
-        for name in names_in(&sound) {
-            objects.put(&name, sound.read(&name, None).unwrap().into()).unwrap();
+        for name in names_in(&valid) {
+            objects.put(&name, valid.read(&name, None).unwrap().into()).unwrap();
         }
         if is_deleted {
             objects.delete(name).unwrap()
         } else {
             garble(&objects, name)
         };
-        let are_all_right = || moments.iter().all(|(mark, was)| found(&objects, mark).as_ref() == Some(was));
+        let are_all_right = || {
+            moments.iter().all(|(restore_point, was)| found(&objects, restore_point).as_ref() == Some(was))
+        };
         if !name.contains("/complete/") {
             assert!(!is_verified(&objects) || is_deleted && are_all_right(), "{name}");
         }
@@ -212,8 +215,8 @@ fn a_time_that_came_twice_is_refused_until_the_operator_says_which_is_meant() {
         let mut shard = Shard::open(directory.path(), &objects);
         shard.push("early");
         shard.upload(RARELY);
-        let first = shard.mark().1;
-        shard.change(SlotId::of_key(b"during"), |data| {
+        let first = shard.restore_point().1;
+        shard.change(SlotId::from_key(b"during"), |data| {
             data.set_now_ms(wall_clock_ms() + DAY_MS);
             data.mutate(&Mutation::SetInteger { key: b"during"[..].into(), value: 1 });
         });
@@ -221,7 +224,7 @@ fn a_time_that_came_twice_is_refused_until_the_operator_says_which_is_meant() {
         if uploads_between {
             shard.upload(ALWAYS);
         }
-        let (last, at_ms) = (shard.mark().1, wall_clock_ms());
+        let (last, at_ms) = (shard.restore_point().1, wall_clock_ms());
         next_millisecond();
         shard.push("too late");
         shard.upload(RARELY);
@@ -230,8 +233,8 @@ fn a_time_that_came_twice_is_refused_until_the_operator_says_which_is_meant() {
             let mut catalog = catalog(&objects);
             catalog.occurrence = Some(occurrence);
             let lsn = plan(&catalog, &Moment::Time(at_ms)).unwrap()[0].lsn;
-            let mark = Mark { at_ms, shards: vec![shard.place_at(lsn)], backup: None };
-            assert_eq!(digests(&objects, &Moment::Mark(mark)).unwrap(), expected);
+            let restore_point = RestorePoint { at_ms, shards: vec![shard.place_at(lsn)], backup: None };
+            assert_eq!(digests(&objects, &Moment::RestorePoint(restore_point)).unwrap(), expected);
         }
     }
 }
@@ -246,21 +249,23 @@ fn a_backup_at_the_path_of_an_archive_stays_until_its_own_end() {
     while shard.uploader.step(&shard.store, &role, Settings { is_backup: true, ..settings(RARELY) }).unwrap()
     {
     }
-    let (Moment::Mark(mut mark), expected) = shard.mark() else { unreachable!() };
-    let stretches = vec![(shard.store.shard_id().0, shard.uploader.progress.stretch.unwrap().number)];
-    (mark.at_ms, mark.backup) =
-        (now_ms, Some(Backup { stretches, keep_until_ms: Some(now_ms + 30 * DAY_MS) }));
-    for (name, mark) in [("kept", &mark), ("plain", &Mark { backup: None, ..mark.clone() })] {
-        let name = format!("{}/{name}", names::marks_folder(CLUSTER));
-        objects.put(&name, contents::encode(&name, mark)).unwrap();
+    let (Moment::RestorePoint(mut restore_point), expected) = shard.restore_point() else { unreachable!() };
+    let timelines = vec![(shard.store.shard_id().0, shard.uploader.progress.timeline.unwrap().number)];
+    (restore_point.at_ms, restore_point.backup) =
+        (now_ms, Some(Backup { timelines, keep_until_ms: Some(now_ms + 30 * DAY_MS) }));
+    for (name, restore_point) in
+        [("kept", &restore_point), ("plain", &RestorePoint { backup: None, ..restore_point.clone() })]
+    {
+        let name = format!("{}/{name}", names::restore_points_folder(CLUSTER));
+        objects.put(&name, contents::encode(&name, restore_point)).unwrap();
     }
     shard.uploader = Uploader::new(objects.clone());
     shard.push("list");
     shard.upload(RARELY);
-    let own = shard.uploader.progress.stretch.unwrap();
+    let own = shard.uploader.progress.timeline.unwrap();
     prune(&*objects, own, now_ms + 20 * DAY_MS, 14 * DAY_MS).unwrap();
-    assert_eq!(catalog(&objects).marks, ["kept"]);
-    assert_eq!(digests(&objects, &Moment::Mark(mark)).unwrap(), expected);
+    assert_eq!(catalog(&objects).restore_points, ["kept"]);
+    assert_eq!(digests(&objects, &Moment::RestorePoint(restore_point)).unwrap(), expected);
     prune(&*objects, own, now_ms + 31 * DAY_MS, 14 * DAY_MS).unwrap();
     assert!(names_in(&objects).iter().all(|name| !name.contains("backup") && !name.contains("marks")));
 }
@@ -282,7 +287,7 @@ fn users_that_are_missing_are_mended_or_reported_and_never_replaced_by_those_of_
         let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
         let mut shard = Shard { keep_ms: Some(DAY_MS), ..Shard::open(directory.path(), &objects) };
         let users = ["ada", "bob", "eve"].map(|name| (name, set_user(&mut shard, name)));
-        let (id, names) = (shard.uploader.progress.stretch.unwrap(), named(&objects, "/setup/"));
+        let (id, names) = (shard.uploader.progress.timeline.unwrap(), named(&objects, "/setup/"));
         assert!(names.len() == 3 && is_verified(&objects));
         if is_deleted {
             objects.delete(&names[lost]).unwrap()
@@ -305,8 +310,8 @@ fn users_that_are_missing_are_mended_or_reported_and_never_replaced_by_those_of_
     }
 }
 
-/// Makes the node release log that the archive lacks, so that it begins another stretch.
-fn begin_next_stretch(shard: &mut Shard) {
+/// Makes the node release log that the archive lacks, so that it begins another timeline.
+fn begin_next_timeline(shard: &mut Shard) {
     next_millisecond();
     (0..4).for_each(|_| shard.set("cold", &[2; 600_000]));
     shard.store.checkpoint().unwrap();
@@ -318,10 +323,10 @@ fn old_users_are_deleted_with_their_moments_and_a_time_from_a_wrong_clock_does_n
     let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
     let mut shard = Shard::open(directory.path(), &objects);
     set_user(&mut shard, "ada");
-    begin_next_stretch(&mut shard);
-    let own = shard.uploader.progress.stretch.unwrap();
-    let first = catalog(&objects).stretches[1].indexes[0];
-    let index = catalog(&objects).stretches[1].read_index(&*objects, first).unwrap();
+    begin_next_timeline(&mut shard);
+    let own = shard.uploader.progress.timeline.unwrap();
+    let first = catalog(&objects).timelines[1].indexes[0];
+    let index = catalog(&objects).timelines[1].read_index(&*objects, first).unwrap();
     let ahead = own.name(Object::Index(IndexName { at_ms: first.at_ms + 400 * DAY_MS, ..first }));
     objects.put(&ahead, contents::encode(&ahead, &index)).unwrap();
     set_user(&mut shard, "bob");
@@ -340,20 +345,20 @@ fn old_users_are_deleted_with_their_moments_and_a_time_from_a_wrong_clock_does_n
 }
 
 #[test]
-fn a_stretch_that_is_deleted_as_a_whole_is_reported_until_that_is_accepted() {
+fn a_timeline_that_is_deleted_as_a_whole_is_reported_until_that_is_accepted() {
     for is_own in [false, true] {
         let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
         let (mut shard, _) = with_history(directory.path(), &objects);
-        let number = shard.uploader.progress.stretch.unwrap().number.to_string();
+        let number = shard.uploader.progress.timeline.unwrap().number.to_string();
         if !is_own {
-            begin_next_stretch(&mut shard);
-            assert!(catalog(&objects).stretches.len() == 2 && is_verified(&objects));
+            begin_next_timeline(&mut shard);
+            assert!(catalog(&objects).timelines.len() == 2 && is_verified(&objects));
             shard.uploader = Uploader::new(objects.clone());
         }
         let is_of_it = |name: &&String| names::parse(name).unwrap().0.number.to_string() == number;
         names_in(&objects).iter().filter(is_of_it).for_each(|name| objects.delete(name).unwrap());
         shard.upload(RARELY);
-        assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.mark().1);
+        assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.restore_point().1);
         assert!(shard.uploader.verdict().lost_until_ms.is_some() && !is_verified(&objects), "{is_own}");
         shard.repair();
         assert!(shard.uploader.verdict().lost_until_ms.is_none() && is_verified(&objects));
@@ -422,7 +427,7 @@ fn a_write_with_a_wrong_time_is_not_left_out_silently_when_no_other_follows_soon
     let before_ms = wall_clock_ms();
     next_millisecond();
     shard.push("early");
-    shard.change(SlotId::of_key(b"during"), |data| {
+    shard.change(SlotId::from_key(b"during"), |data| {
         data.set_now_ms(wall_clock_ms() + DAY_MS);
         data.mutate(&Mutation::SetInteger { key: b"during"[..].into(), value: 1 });
     });
@@ -441,7 +446,7 @@ fn without_the_object_complete_a_time_can_still_be_restored() {
     let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
     let mut shard = Shard::open(directory.path(), &objects);
     shard.push("list");
-    let (expected, at_ms) = (shard.mark().1, wall_clock_ms());
+    let (expected, at_ms) = (shard.restore_point().1, wall_clock_ms());
     next_millisecond();
     shard.push("list");
     shard.upload(RARELY);
@@ -458,11 +463,11 @@ fn log_that_is_uploaded_afresh_raises_no_new_doubt() {
     let (mut shard, _) = with_history(directory.path(), &objects);
     shard.push("list");
     shard.upload(RARELY);
-    let newest = *catalog(&objects).stretches[0].indexes.last().unwrap();
+    let newest = *catalog(&objects).timelines[0].indexes.last().unwrap();
     named(&objects, "/log/").iter().for_each(|name| objects.delete(name).unwrap());
     shard.upload(RARELY);
-    let pieces = &catalog(&objects).stretches[0].pieces;
-    assert!(pieces.iter().any(|piece| piece.name.first == newest.from) && is_verified(&objects));
+    let chunks = &catalog(&objects).timelines[0].chunks;
+    assert!(chunks.iter().any(|chunk| chunk.name.first == newest.from) && is_verified(&objects));
 }
 
 #[test]
@@ -476,13 +481,13 @@ fn in_a_folder_an_empty_index_is_mended_and_half_an_upload_is_deleted() {
     objects.put(&first_named(&objects, "/index/"), Vec::new()).unwrap();
     shard.upload(RARELY);
     assert!(shard.uploader.verdict().damage.is_none());
-    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.mark().1);
+    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.restore_point().1);
 
     let [old, young] =
         [1, 2].map(|number| folder.join(format!("{}#{number}", first_named(&objects, "/log/"))));
     std::fs::File::create(&old).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
     std::fs::File::create(&young).unwrap();
-    prune(&*objects, shard.uploader.progress.stretch.unwrap(), wall_clock_ms(), DAY_MS).unwrap();
+    prune(&*objects, shard.uploader.progress.timeline.unwrap(), wall_clock_ms(), DAY_MS).unwrap();
     assert!(!old.exists() && young.exists());
 }
 
@@ -505,6 +510,6 @@ fn todays_users_do_not_stand_in_for_older_ones_of_which_no_trace_is_left() {
     ["/setup/", "/complete/"].iter().for_each(|part| objects.delete(&first_named(&objects, part)).unwrap());
     shard.uploader = Uploader::new(objects.clone());
     set_user(&mut shard, "bob");
-    let id = shard.uploader.progress.stretch.unwrap();
+    let id = shard.uploader.progress.timeline.unwrap();
     assert!(setup::at(&*objects, id, Some(at_ms)).is_err() && setup::at(&*objects, id, None).is_ok());
 }

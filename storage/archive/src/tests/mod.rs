@@ -18,7 +18,7 @@ use holdfast_storage::store::{Store, StoreConfig};
 use holdfast_storage::types::ValueRef;
 
 use crate::catalog::Catalog;
-use crate::contents::{Mark, epoch_before};
+use crate::contents::{RestorePoint, epoch_before};
 use crate::names::{self, Object};
 use crate::objects::{InMemory, Objects};
 use crate::plan::{Moment, PlanError, plan};
@@ -69,7 +69,7 @@ impl Shard {
     }
 
     fn mutate(&self, mutation: &Mutation<'_>) {
-        self.change(SlotId::of_key(mutation.key().unwrap()), |data| _ = data.mutate(mutation));
+        self.change(SlotId::from_key(mutation.key().unwrap()), |data| _ = data.mutate(mutation));
     }
 
     fn set(&self, key: &str, value: &[u8]) {
@@ -131,11 +131,14 @@ impl Shard {
     }
 
     /// The present moment, and what it must give.
-    fn mark(&self) -> (Moment, Digests) {
-        let mark =
-            Mark { at_ms: u64::MAX, shards: vec![self.place_at(self.store.log().end().lsn)], backup: None };
+    fn restore_point(&self) -> (Moment, Digests) {
+        let restore_point = RestorePoint {
+            at_ms: u64::MAX,
+            shards: vec![self.place_at(self.store.log().end().lsn)],
+            backup: None,
+        };
         let digests = SlotId::all().map(|slot| (slot, self.store.slot_digest(slot)));
-        (Moment::Mark(mark), digests.filter(|(_, digest)| *digest != 0).collect())
+        (Moment::RestorePoint(restore_point), digests.filter(|(_, digest)| *digest != 0).collect())
     }
 }
 
@@ -180,8 +183,8 @@ fn every_moment_is_restored_and_unchanged_images_are_uploaded_once() {
     for round in 0..90 {
         shard.push(&format!("list{}", round % 7));
         if round % 9 == 0 {
-            let (mark, expected) = shard.mark();
-            moments.extend([(mark, expected.clone()), (Moment::Time(wall_clock_ms()), expected)]);
+            let (restore_point, expected) = shard.restore_point();
+            moments.extend([(restore_point, expected.clone()), (Moment::Time(wall_clock_ms()), expected)]);
             next_millisecond();
         }
         shard.upload(ALWAYS);
@@ -191,14 +194,14 @@ fn every_moment_is_restored_and_unchanged_images_are_uploaded_once() {
     }
     assert!(shard.uploader.progress.uploaded_bytes < 1 << 20);
     let catalog = Catalog::read(objects.clone(), CLUSTER, &[]).unwrap();
-    let [stretch] = &catalog.stretches[..] else { panic!("a new uploader continues the stretch") };
-    assert!(stretch.indexes.len() > 3, "{:?}", stretch.indexes);
-    for (moment, expected) in moments.iter().chain([&(Moment::Newest, shard.mark().1)]) {
+    let [timeline] = &catalog.timelines[..] else { panic!("a new uploader continues the timeline") };
+    assert!(timeline.indexes.len() > 3, "{:?}", timeline.indexes);
+    for (moment, expected) in moments.iter().chain([&(Moment::Newest, shard.restore_point().1)]) {
         assert_eq!(digests(&objects, moment).unwrap(), *expected, "{moment:?}");
     }
     let all = Vec::from_iter(SlotId::all());
     assert_eq!(
-        Rehearsal::of(&catalog, stretch).unwrap().unwrap().compare(&objects, &all, &mut |_| ()).unwrap(),
+        Rehearsal::of(&catalog, timeline).unwrap().unwrap().compare(&objects, &all, &mut |_| ()).unwrap(),
         8
     );
     assert!(rounds(&plan(&catalog, &Moment::Newest).unwrap(), &all, 1 << 20).len() > 1);
@@ -212,11 +215,11 @@ fn a_rehearsal_notices_images_that_the_log_does_not_give() {
     let mut shard = Shard::open(directory.path(), &objects);
     shard.set("key", b"logged");
     let unlogged = Mutation::SetInteger { key: b"key"[..].into(), value: 1 };
-    shard.store.slots().with(SlotId::of_key(b"key"), |slot| slot.load(&unlogged)).unwrap();
+    shard.store.slots().with(SlotId::from_key(b"key"), |slot| slot.load(&unlogged)).unwrap();
     shard.upload(ALWAYS);
     let catalog = Catalog::read(objects.clone(), CLUSTER, &[]).unwrap();
-    let rehearsal = Rehearsal::of(&catalog, &catalog.stretches[0]).unwrap().unwrap();
-    let error = rehearsal.compare(&objects, &[SlotId::of_key(b"key")], &mut |_| ()).unwrap_err();
+    let rehearsal = Rehearsal::of(&catalog, &catalog.timelines[0]).unwrap().unwrap();
+    let error = rehearsal.compare(&objects, &[SlotId::from_key(b"key")], &mut |_| ()).unwrap_err();
     assert!(error.to_string().contains("is not what the older image and the log give"), "{error}");
 }
 
@@ -225,7 +228,7 @@ fn only_committed_log_is_uploaded_and_a_newer_epoch_replaces_a_lost_end() {
     let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
     let mut shard = Shard::open(directory.path(), &objects);
     shard.push("list");
-    let (committed, before) = (shard.store.log().end().lsn, shard.mark().1);
+    let (committed, before) = (shard.store.log().end().lsn, shard.restore_point().1);
     shard.store.log().positions().set_commit_limit(CommitLimit::Written { others: committed });
     shard.push("list");
     shard.upload(ALWAYS);
@@ -239,34 +242,34 @@ fn only_committed_log_is_uploaded_and_a_newer_epoch_replaces_a_lost_end() {
     // With `write-ack local` it counts as committed, and is lost all the same.
     shard.store.log().positions().set_commit_limit(CommitLimit::default());
     shard.upload(ALWAYS);
-    let (lost, with_lost) = shard.mark();
+    let (lost, with_lost) = shard.restore_point();
     assert_eq!(digests(&objects, &Moment::Newest).unwrap(), with_lost);
     shard.fail_over(committed);
     (0..3).for_each(|_| shard.push("other"));
     shard.upload(RARELY);
-    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.mark().1);
+    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.restore_point().1);
     assert!(matches!(digests(&objects, &lost), Err(PlanError::Lacks(_))));
-    let stretches = Catalog::read(objects, CLUSTER, &[]).unwrap().stretches;
-    assert!(stretches.len() == 1 && stretches[0].has_lost_records());
+    let timelines = Catalog::read(objects, CLUSTER, &[]).unwrap().timelines;
+    assert!(timelines.len() == 1 && timelines[0].has_lost_records());
 }
 
 #[test]
-fn log_is_kept_up_to_the_backlog_and_a_gap_begins_a_new_stretch() {
+fn log_is_kept_up_to_the_backlog_and_a_gap_begins_a_new_timeline() {
     let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
     let mut shard = Shard::open(directory.path(), &objects);
     shard.push("list");
     shard.upload(RARELY);
-    let mut marks = vec![shard.mark()];
-    for (backlog, stretches) in [(u64::MAX, 1), (1 << 20, 2)] {
+    let mut restore_points = vec![shard.restore_point()];
+    for (backlog, timelines) in [(u64::MAX, 1), (1 << 20, 2)] {
         shard.store.set_needed_by_archive(shard.uploader.progress.archived, backlog);
         (0..8).for_each(|_| shard.set("large", &noise(512 << 10)));
-        marks.push(shard.mark());
+        restore_points.push(shard.restore_point());
         shard.push("list");
         shard.store.checkpoint().unwrap();
         let first = shard.store.log().first_lsn();
         shard.upload(RARELY);
-        assert_eq!(Catalog::read(objects.clone(), CLUSTER, &[]).unwrap().stretches.len(), stretches);
-        assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.mark().1);
+        assert_eq!(Catalog::read(objects.clone(), CLUSTER, &[]).unwrap().timelines.len(), timelines);
+        assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.restore_point().1);
         shard.store.set_needed_by_archive(shard.uploader.progress.archived, backlog);
         shard.store.release_archived_log();
         assert!(
@@ -274,9 +277,9 @@ fn log_is_kept_up_to_the_backlog_and_a_gap_begins_a_new_stretch() {
             "what the archive has is released without a checkpoint"
         );
     }
-    assert!(matches!(digests(&objects, &marks.pop().unwrap().0), Err(PlanError::Lacks(_))));
-    for (mark, expected) in marks {
-        assert_eq!(digests(&objects, &mark).unwrap(), expected);
+    assert!(matches!(digests(&objects, &restore_points.pop().unwrap().0), Err(PlanError::Lacks(_))));
+    for (restore_point, expected) in restore_points {
+        assert_eq!(digests(&objects, &restore_point).unwrap(), expected);
     }
 }
 
@@ -290,14 +293,14 @@ fn an_older_directory_replaces_nothing_even_when_its_log_has_the_same_length() {
     assert!(std::process::Command::new("cp").arg("-r").args([&own, &copy]).status().unwrap().success());
     shard.set("key", b"two");
     shard.upload(RARELY);
-    let (at_ms, expected) = (shard.uploader.progress.complete_ms, shard.mark().1);
+    let (at_ms, expected) = (shard.uploader.progress.complete_ms, shard.restore_point().1);
     next_millisecond();
     let mut older = Shard::open(&copy, &objects);
     older.set("key", b"six");
     older.upload(RARELY);
     assert!(matches!(digests(&objects, &Moment::Newest), Err(PlanError::Forked(_))));
     older.repair();
-    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), older.mark().1);
+    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), older.restore_point().1);
     assert_eq!(digests(&objects, &Moment::Time(at_ms)).unwrap(), expected);
 }
 
@@ -305,17 +308,17 @@ fn an_older_directory_replaces_nothing_even_when_its_log_has_the_same_length() {
 fn an_older_directory_that_begins_an_epoch_hides_none_of_the_later_moments() {
     let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
     let mut shard = Shard::open(directory.path(), &objects);
-    shard.change(SlotId::of_key(b"key"), |data| {
+    shard.change(SlotId::from_key(b"key"), |data| {
         data.set_now_ms(wall_clock_ms() - 86_400_000);
         data.mutate(&Mutation::SetInteger { key: b"key"[..].into(), value: 1 });
     });
     let yesterday = shard.store.log().end().lsn;
     shard.set("key", b"today");
     shard.upload(RARELY);
-    let (today, expected) = shard.mark();
+    let (today, expected) = shard.restore_point();
     shard.fail_over(yesterday);
     shard.repair();
-    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.mark().1);
+    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.restore_point().1);
     assert_eq!(digests(&objects, &today).unwrap(), expected);
 }
 
@@ -344,14 +347,14 @@ fn an_index_does_not_stand_in_for_log_that_was_lost_or_is_missing() {
     next_millisecond();
     shard.set("later", &[0; 1000]);
     shard.upload(ALWAYS);
-    let piece = names_in(&objects).into_iter().rfind(|name| name.ends_with(".lz4")).unwrap();
-    let bytes = objects.read(&piece, None).unwrap();
-    objects.delete(&piece).unwrap();
+    let chunk = names_in(&objects).into_iter().rfind(|name| name.ends_with(".lz4")).unwrap();
+    let bytes = objects.read(&chunk, None).unwrap();
+    objects.delete(&chunk).unwrap();
     assert!(digests(&objects, &Moment::Time(at_ms)).unwrap_err().to_string().contains("are missing"));
-    objects.put(&piece, bytes.into()).unwrap();
+    objects.put(&chunk, bytes.into()).unwrap();
     shard.fail_over(kept);
     shard.upload(RARELY);
-    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.mark().1);
+    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.restore_point().1);
 }
 
 #[test]
@@ -362,12 +365,12 @@ fn a_shard_that_others_have_seen_go_counts_until_its_own_log_says_so() {
     drained.push("list");
     drained.upload(RARELY);
     other.upload(RARELY);
-    let name = other.uploader.progress.stretch.unwrap().name(Object::Complete);
+    let name = other.uploader.progress.timeline.unwrap().name(Object::Complete);
     let mut complete: crate::contents::Complete = crate::contents::read(&*objects, &name).unwrap();
     complete.at_ms += 10;
     complete.shards.push((drained.store.shard_id().0, Some(complete.at_ms)));
     objects.put(&name, crate::contents::encode(&name, &complete)).unwrap();
-    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), drained.mark().1);
+    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), drained.restore_point().1);
 }
 
 #[test]
@@ -383,15 +386,15 @@ fn a_storage_that_was_another_one_for_a_while_gets_what_it_has_missed() {
     let mut write = || {
         shard.push("list");
         shard.upload(RARELY);
-        shard.mark()
+        shard.restore_point()
     };
     let (first, original) = (write(), take_all());
     let second = write();
     assert_eq!(digests(&objects, &first.0).unwrap(), first.1, "an empty storage gets all log that there is");
     take_all();
     original.into_iter().for_each(|(bytes, name)| objects.put(&name, bytes.into()).unwrap());
-    for (mark, expected) in [write(), second, first] {
-        assert_eq!(digests(&objects, &mark).unwrap(), expected);
+    for (restore_point, expected) in [write(), second, first] {
+        assert_eq!(digests(&objects, &restore_point).unwrap(), expected);
     }
 }
 
@@ -405,17 +408,17 @@ fn a_master_uploads_at_once_when_its_last_slots_have_gone() {
     let role = || Role { cluster: CLUSTER, leads: true, ..Role::default() };
     while shard.uploader.step(&shard.store, &role, settings(RARELY)).unwrap() {}
     let catalog = Catalog::read(objects, CLUSTER, &[]).unwrap();
-    assert_eq!(catalog.stretches[0].end(), shard.store.log().end().lsn);
+    assert_eq!(catalog.timelines[0].end(), shard.store.log().end().lsn);
     assert!(
         catalog.shards()[&shard.store.shard_id()]
-            .is_some_and(|gone_ms| gone_ms <= catalog.stretches[0].last_ms())
+            .is_some_and(|gone_ms| gone_ms <= catalog.timelines[0].last_ms())
     );
 }
 
 /// The lengths of the list are those of one shard or the other: never less than both have had.
 #[test]
 fn a_cut_at_any_two_records_of_a_move_neither_loses_nor_doubles_the_slot() {
-    let (root, objects, slot) = (tempfile::tempdir().unwrap(), storage(), SlotId::of_key(b"list"));
+    let (root, objects, slot) = (tempfile::tempdir().unwrap(), storage(), SlotId::from_key(b"list"));
     let [mut from, mut to] = ["from", "to"].map(|name| Shard::open(&root.path().join(name), &objects));
     // The ends of each log's records, with the length that the list had for clients then.
     let (mut of_from, mut of_to) = (Vec::new(), vec![(Lsn::ZERO, 0)]);
@@ -453,12 +456,12 @@ fn a_cut_at_any_two_records_of_a_move_neither_loses_nor_doubles_the_slot() {
     from.upload(RARELY);
     to.upload(RARELY);
     let length = |here: Lsn, there: Lsn| {
-        let mark = Moment::Mark(Mark {
+        let restore_point = Moment::RestorePoint(RestorePoint {
             at_ms: 0,
             shards: vec![from.place_at(here), to.place_at(there)],
             backup: None,
         });
-        match restored(&objects, &mark, &[slot]).unwrap().slots[&slot]
+        match restored(&objects, &restore_point, &[slot]).unwrap().slots[&slot]
             .keyspace(DatabaseId::ZERO)
             .peek(b"list", 0)
         {
@@ -479,7 +482,8 @@ fn a_cut_at_any_two_records_of_a_move_neither_loses_nor_doubles_the_slot() {
     for &(here, _) in &of_from[1..] {
         assert_eq!(length(here, end(&to)), 0, "what was deleted at the target stays deleted");
     }
-    let alone = Moment::Mark(Mark { at_ms: 0, shards: vec![to.place_at(of_to[2].0)], backup: None });
+    let alone =
+        Moment::RestorePoint(RestorePoint { at_ms: 0, shards: vec![to.place_at(of_to[2].0)], backup: None });
     assert_eq!(restored(&objects, &alone, &[slot]).unwrap().on_their_way, [slot]);
 }
 
@@ -494,14 +498,14 @@ fn damage_is_an_error_that_names_the_object_and_never_a_smaller_result() {
         shard.set(&format!("key{round}"), b"value");
     }
     shard.upload(RARELY);
-    let (expected, mut noticed) = (shard.mark().1, 0);
+    let (expected, mut noticed) = (shard.restore_point().1, 0);
     for name in names_in(&objects) {
-        let sound = objects.read(&name, None).unwrap().to_vec();
-        let flipped = |at: usize| Some([&sound[..at], &[sound[at] ^ 4], &sound[at + 1..]].concat());
-        for wrong in (0..sound.len())
-            .step_by(sound.len() / 12)
+        let valid = objects.read(&name, None).unwrap().to_vec();
+        let flipped = |at: usize| Some([&valid[..at], &[valid[at] ^ 4], &valid[at + 1..]].concat());
+        for wrong in (0..valid.len())
+            .step_by(valid.len() / 12)
             .map(flipped)
-            .chain([Some(sound[..sound.len() / 2].to_vec()), None])
+            .chain([Some(valid[..valid.len() / 2].to_vec()), None])
         {
             let is_deleted = wrong.is_none();
             wrong.map_or_else(|| objects.delete(&name), |bytes| objects.put(&name, bytes)).unwrap();
@@ -513,7 +517,7 @@ fn damage_is_an_error_that_names_the_object_and_never_a_smaller_result() {
                 }
             }
         }
-        objects.put(&name, sound).unwrap();
+        objects.put(&name, valid).unwrap();
     }
     assert!(noticed > 50, "{noticed}");
 
@@ -534,16 +538,16 @@ fn old_objects_are_deleted_and_every_moment_since_is_kept() {
         shard.push("list");
         shard.upload(ALWAYS);
         next_millisecond();
-        moments.push((wall_clock_ms(), shard.mark()));
+        moments.push((wall_clock_ms(), shard.restore_point()));
         next_millisecond();
     }
-    let own = shard.uploader.progress.stretch.unwrap();
+    let own = shard.uploader.progress.timeline.unwrap();
     for (number, (at_ms, _)) in moments.iter().enumerate().skip(2) {
         let pruned = prune(&*objects, own, at_ms + 61_000, 1000).unwrap();
         assert!(pruned.deleted > 0);
         assert!(digests(&objects, &moments[number - 1].1.0).is_err());
-        for (_, (mark, expected)) in &moments[number..] {
-            assert_eq!(digests(&objects, mark).unwrap(), *expected);
+        for (_, (restore_point, expected)) in &moments[number..] {
+            assert_eq!(digests(&objects, restore_point).unwrap(), *expected);
         }
     }
     let is_images = |name: &&String| matches!(names::parse(name), Some((_, Object::Images(..))));

@@ -12,14 +12,14 @@ use holdfast_storage::store::Store;
 
 use super::images::Pass;
 use super::step::{Ended, Leading, Role, Settings, Step};
+use crate::branches::{self, heads};
 use crate::check::{Check, Findings, Memory};
 use crate::contents::{self, epoch_before};
-use crate::error::{ArchiveError, Result, if_sound};
+use crate::error::{ArchiveError, Result, if_valid};
 use crate::names::{self, Object};
 use crate::objects::{Listed, Objects};
 use crate::setup::Setup;
-use crate::stretch::{self, ShardListing};
-use crate::timeline::{self, heads};
+use crate::timeline::{self, ShardListing};
 
 /// One request of a listing gives so many names.
 const NAMES_PER_REQUEST: usize = 1000;
@@ -35,7 +35,7 @@ const RETRY_MS: u64 = 500;
 /// What is wrong with the archive, as far as this node has seen.
 #[derive(Clone, Default, Debug)]
 pub struct Verdict {
-    /// The numbers of the stretches in which the shard has another log than this node's.
+    /// The numbers of the timelines in which the shard has another log than this node's.
     pub rivals: Vec<u64>,
     /// Shards with slots of which this node sees nothing in the storage. For a replica that is its own, also
     /// when nothing has changed there for minutes.
@@ -69,7 +69,7 @@ pub(super) struct Checks {
     /// The pause after the last check that has not failed, and after the last one if it has.
     pause_ms: u64,
     retry_ms: u64,
-    /// A check is running, and whether it is still about the master's stretch and index.
+    /// A check is running, and whether it is still about the master's timeline and index.
     running: Option<bool>,
     findings: Option<Findings>,
     /// The next check is the one of a repair that reads everything.
@@ -84,7 +84,7 @@ pub(super) struct Checks {
 }
 
 impl Checks {
-    /// Forgets what was found about a stretch. A repair goes on in the next one.
+    /// Forgets what was found about a timeline. A repair goes on in the next one.
     pub(super) fn reset(&mut self) {
         let Verdict { is_repairing, repaired, .. } = std::mem::take(&mut self.verdict);
         *self = Self {
@@ -132,9 +132,9 @@ impl Checks {
             completes.iter().filter_map(|object| Some(names::parse(&object.name)?.0.shard)).collect();
         let absent: Vec<ShardId> =
             role.shards.iter().copied().filter(|shard| *shard != id.shard && !seen.contains(shard)).collect();
-        let mut stretches = ShardListing::of_completes(objects, &completes, id.shard)?.stretches;
-        stretch::describe(&mut stretches, [(id, leading.complete.clone())].into());
-        let tops: Vec<u64> = heads(&stretches).iter().map(|head| head.id.number).collect();
+        let mut timelines = ShardListing::from_completes(objects, &completes, id.shard)?.timelines;
+        timeline::describe(&mut timelines, [(id, leading.complete.clone())].into());
+        let tops: Vec<u64> = heads(&timelines).iter().map(|head| head.id.number).collect();
         let is_new = |number: &&u64| **number != id.number && !self.verdict.rivals.contains(number);
         let rivals: Vec<u64> = tops.iter().filter(is_new).copied().collect();
         if !rivals.is_empty() || !tops.contains(&id.number) {
@@ -154,24 +154,24 @@ impl Checks {
                 let after = format!("{folder}/log/{:020}-{:020}", epoch.0, name.from.0);
                 listed.extend(objects.list(&format!("{folder}/log"), &after)?);
             }
-            let stretch = stretch::of_listing(&listed)
+            let timeline = timeline::of_listing(&listed)
                 .pop()
-                .unwrap_or_else(|| stretch::Stretch { id, ..Default::default() });
-            let read = stretch.read_index(objects, *name);
+                .unwrap_or_else(|| timeline::Timeline { id, ..Default::default() });
+            let read = timeline.read_index(objects, *name);
             if let Err(ArchiveError::Damaged { object, .. }) = &read {
-                // The check would take it as sound if it is listed.
+                // The check would take it as valid if it is listed.
                 leading.has_news |= leading.complete.garbled.insert(object.clone());
             }
             let whole = read
-                .and_then(|_| stretch.check_images(index))
-                .and_then(|()| stretch.between(name.from, leading.archived));
+                .and_then(|_| timeline.check_images(index))
+                .and_then(|()| timeline.between(name.from, leading.archived));
             match whole {
                 Err(error @ ArchiveError::Damaged { .. }) => leading.doubt = Some(error.to_string()),
                 whole => drop(whole?),
             }
         }
         if let Some(name) = leading.complete.setup.filter(|_| leading.next_setup_ms > 0)
-            && if_sound(contents::read::<Setup>(objects, &id.name(Object::Setup(name))))?.is_none()
+            && if_valid(contents::read::<Setup>(objects, &id.name(Object::Setup(name))))?.is_none()
         {
             leading.next_setup_ms = 0;
         }
@@ -295,9 +295,9 @@ impl Checks {
             for number in found.rivals.drain(..) {
                 verdict
                     .repaired
-                    .push(format!("the stretch {number} has another log; this node's counts now"));
+                    .push(format!("the timeline {number} has another log; this node's counts now"));
             }
-            found.others.iter().for_each(|tip| timeline::note(&mut complete.succeeds, *tip));
+            found.others.iter().for_each(|tip| branches::note(&mut complete.succeeds, *tip));
         }
         verdict.rivals = std::mem::take(&mut found.rivals);
         if found.has_foreign_log {
@@ -350,14 +350,14 @@ impl Checks {
         };
     }
 
-    /// Uploads one piece of missing log again. Returns whether there was one.
+    /// Uploads one chunk of missing log again. Returns whether there was one.
     pub(super) fn refill(&mut self, step: &mut Step<'_>, leading: &mut Leading) -> Result<bool> {
         self.holes.retain(|(from, end)| from < end && *from >= step.store.log().first_lsn());
         let Some((from, end)) = self.holes.last_mut() else { return Ok(false) };
         step.check_claim(leading)?;
-        // A look lists only the pieces that begin with the index or later.
+        // A look lists only the chunks that begin with the index or later.
         let border = leading.index.as_ref().map(|(name, _)| name.from).filter(|border| *border > *from);
-        if let Some(name) = step.upload_piece(leading, *from, border.unwrap_or(*end).min(*end))? {
+        if let Some(name) = step.upload_chunk(leading, *from, border.unwrap_or(*end).min(*end))? {
             *from = name.end;
             leading.has_news |= leading.complete.garbled.remove(&leading.id.name(Object::Log(name)));
         }
@@ -374,10 +374,10 @@ fn other_key(
     role: &Role,
 ) -> Result<Option<String>> {
     let next = role.shards.iter().find(|shard| **shard > own).or(role.shards.first());
-    let is_next = |id: &names::StretchId| Some(&id.shard) == next && id.shard != own;
+    let is_next = |id: &names::TimelineId| Some(&id.shard) == next && id.shard != own;
     let last =
         completes.iter().rfind(|object| names::parse(&object.name).is_some_and(|(id, _)| is_next(&id)));
-    match last.map(|object| if_sound(objects.get(&object.name, None))) {
+    match last.map(|object| if_valid(objects.get(&object.name, None))) {
         Some(Err(ArchiveError::Key(why))) => Ok(Some(why)),
         Some(Err(error)) => Err(error),
         Some(Ok(_)) | None => Ok(None),

@@ -26,7 +26,7 @@ use crate::error::Result;
 use crate::names;
 use crate::objects::Objects;
 use crate::setup::Setup;
-use crate::stretch::ShardListing;
+use crate::timeline::ShardListing;
 use images::Pass;
 use mend::Checks;
 pub use mend::Verdict;
@@ -42,9 +42,9 @@ pub struct Uploader {
     /// Tells its claims from those of any other writer.
     writer: u64,
     leading: Option<Leading>,
-    /// The stretch that it has had to leave, until it has another one.
+    /// The timeline that it has had to leave, until it has another one.
     left: Option<Leading>,
-    /// The index that is being made for that stretch.
+    /// The index that is being made for that timeline.
     pass: Option<Pass>,
     /// When `complete` is written or read next, monotonic clock, ms.
     next_complete_ms: u64,
@@ -131,12 +131,12 @@ impl Uploader {
         let place = (role.cluster, store.shard_id());
         let is_over = |own: &mut Leading| own.era != era || (own.id.cluster, own.id.shard) != place;
         if self.leading.take_if(is_over).or(self.left.take_if(is_over)).is_some() {
-            (self.progress.stretch, self.next_complete_ms) = (None, 0);
+            (self.progress.timeline, self.next_complete_ms) = (None, 0);
             self.checks.reset();
         }
         if !role.leads {
             if self.leading.is_none() {
-                self.progress.stretch = None;
+                self.progress.timeline = None;
                 self.follow(&role, place.1, settings)?;
             }
             return Ok(false);
@@ -154,7 +154,7 @@ impl Uploader {
         };
         if !step.can_continue(leading) {
             self.checks.verdict.damage =
-                Some("this master cannot continue its stretch, and looks for another".into());
+                Some("this master cannot continue its timeline, and looks for another".into());
             self.left = self.leading.take();
             return Ok(true);
         }
@@ -188,8 +188,8 @@ impl Uploader {
             return Ok(());
         }
         let listed = self.objects.list(&names::complete_folder(role.cluster), "")?;
-        let listing = ShardListing::of_completes(&*self.objects, &listed, shard)?;
-        let complete = resume::newest_complete(&listing.stretches);
+        let listing = ShardListing::from_completes(&*self.objects, &listed, shard)?;
+        let complete = resume::newest_complete(&listing.timelines);
         let at_ms = complete.map_or(0, |complete| complete.at_ms);
         if std::mem::replace(&mut self.progress.complete_ms, at_ms) != at_ms || self.followed_ms == 0 {
             self.followed_ms = now_ms;

@@ -1,5 +1,5 @@
-//! Finds where a new master continues the archive: in a stretch whose log is the beginning of its own, or in
-//! a new one. It claims that stretch before it uploads anything else. No other log is ever replaced.
+//! Finds where a new master continues the archive: in a timeline whose log is the beginning of its own, or in
+//! a new one. It claims that timeline before it uploads anything else. No other log is ever replaced.
 
 use std::collections::BTreeSet;
 
@@ -8,19 +8,19 @@ use holdfast_storage::log::{Log, ReadError, view_checked_record};
 use holdfast_storage::platform::clock;
 
 use super::images::has_outdated_images;
-use super::step::{Ended, Leading, PIECE_WEIGHT_MIN, Role, Step, known_shards, node_error};
-use crate::contents::{self, Claim, Complete, Index, LogPiece, Tip, epoch_before};
-use crate::error::{ArchiveError, Result, if_sound};
-use crate::names::{IndexName, Object, StretchId};
+use super::step::{CHUNK_WEIGHT_MIN, Ended, Leading, Role, Step, known_shards, node_error};
+use crate::branches::{self, heads};
+use crate::contents::{self, Claim, Complete, Index, LogChunk, Tip, epoch_before};
+use crate::error::{ArchiveError, Result, if_valid};
+use crate::names::{IndexName, Object, TimelineId};
 use crate::objects::Objects;
-use crate::soundness::KnownIndexes;
-use crate::stretch::{ShardListing, Stretch};
-use crate::timeline::{self, heads};
+use crate::timeline::{ShardListing, Timeline};
+use crate::validity::KnownIndexes;
 
-/// A cluster's new master continues a stretch although it lacks its end, if that is no longer than this.
+/// A cluster's new master continues a timeline although it lacks its end, if that is no longer than this.
 const LOST_MS_MAX: u64 = 30_000;
 
-/// What a stretch is to a node's log.
+/// What a timeline is to a node's log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Relation {
     /// The log continues it from this LSN on.
@@ -31,13 +31,13 @@ enum Relation {
     Diverges,
 }
 
-/// What was said last about a shard. The stretch with the highest number may have been given up.
-pub(super) fn newest_complete(stretches: &[Stretch]) -> Option<&Complete> {
-    let completes = heads(stretches).into_iter().filter_map(|stretch| stretch.complete.as_ref());
+/// What was said last about a shard. The timeline with the highest number may have been given up.
+pub(super) fn newest_complete(timelines: &[Timeline]) -> Option<&Complete> {
+    let completes = heads(timelines).into_iter().filter_map(|timeline| timeline.complete.as_ref());
     completes.max_by_key(|complete| complete.at_ms)
 }
 
-/// Finds and claims a stretch. `left` is the one that this master has just had to leave. `None` if it is no
+/// Finds and claims a timeline. `left` is the one that this master has just had to leave. `None` if it is no
 /// master any more.
 pub(super) fn begin(
     step: &mut Step<'_>,
@@ -47,56 +47,57 @@ pub(super) fn begin(
     left: Option<&Leading>,
 ) -> Result<Option<Leading>> {
     let (log, cluster, shard) = (step.store.log(), role_now().cluster, step.store.shard_id());
-    let mut stretches = ShardListing::read(step.objects, cluster, shard)?.stretches;
+    let mut timelines = ShardListing::read(step.objects, cluster, shard)?.timelines;
     // After the listing: a master that still has its lease has no successor whose claim it could have seen.
     let role = role_now();
     if !role.leads || role.cluster != cluster || log.positions().era() != era {
         return Ok(None);
     }
     if let Some(left) = left
-        && let Some(own) = stretches.iter_mut().find(|stretch| stretch.id == left.id)
+        && let Some(own) = timelines.iter_mut().find(|timeline| timeline.id == left.id)
     {
         own.complete.get_or_insert_with(|| left.complete.clone());
     }
     let is_lone = cluster.0 == shard.0;
     let epoch = if is_lone { 0 } else { log.epoch().0 };
     let mut relations = Vec::new();
-    for stretch in &stretches {
+    for timeline in &timelines {
         let is_lost = left
-            .is_some_and(|left| (left.id, left.ended) == (stretch.id, Some(Ended::Overwritten)))
-            || stretch.complete.as_ref().is_some_and(|complete| complete.claim.epoch > epoch);
+            .is_some_and(|left| (left.id, left.ended) == (timeline.id, Some(Ended::Overwritten)))
+            || timeline.complete.as_ref().is_some_and(|complete| complete.claim.epoch > epoch);
         relations.push(if is_lost {
             Relation::Diverges
         } else {
-            relation(log, step.objects, stretch, is_lone)?
+            relation(log, step.objects, timeline, is_lone)?
         });
     }
-    let relation_to = |stretch: &Stretch| relations[stretches.partition_point(|other| other.id < stretch.id)];
-    let tops = heads(&stretches);
+    let relation_to =
+        |timeline: &Timeline| relations[timelines.partition_point(|other| other.id < timeline.id)];
+    let tops = heads(&timelines);
     if role.slots.is_empty() && tops.iter().any(|head| relation_to(head) == Relation::Diverges) {
         // Without slots it has no lease, and so may have a successor.
         return Err(ArchiveError::Node("the archive has a newer log of this shard than this node".into()));
     }
-    let continued = stretches.iter().rev().find_map(|stretch| match relation_to(stretch) {
-        Relation::Continues(at) => Some((stretch, at)),
+    let continued = timelines.iter().rev().find_map(|timeline| match relation_to(timeline) {
+        Relation::Continues(at) => Some((timeline, at)),
         Relation::Precedes | Relation::Diverges => None,
     });
-    let id = continued.map(|(stretch, _)| stretch.id).unwrap_or_else(|| {
-        let last = stretches.last().map(|last| last.id.number).max(left.map(|left| left.id.number));
+    let id = continued.map(|(timeline, _)| timeline.id).unwrap_or_else(|| {
+        let last = timelines.last().map(|last| last.id.number).max(left.map(|left| left.id.number));
         let after = last.map_or(0, |last| last.saturating_add(1));
         let number = after.max(clock::wall_clock_ms());
-        StretchId { cluster, shard, number, is_backup: step.settings.is_backup }
+        TimelineId { cluster, shard, number, is_backup: step.settings.is_backup }
     });
-    let own = continued.and_then(|(stretch, _)| stretch.complete.clone());
-    let (is_new, mut complete) = (own.is_none(), own.unwrap_or_else(|| inherited(&stretches, id)));
+    let own = continued.and_then(|(timeline, _)| timeline.complete.clone());
+    let (is_new, mut complete) = (own.is_none(), own.unwrap_or_else(|| inherited(&timelines, id)));
     // Of two heads the operator chooses one. If its own `complete` was lost, it may have chosen before.
-    let others: Vec<&Stretch> = tops.iter().copied().filter(|head| head.id != id).collect();
+    let others: Vec<&Timeline> = tops.iter().copied().filter(|head| head.id != id).collect();
     if tops.len() == 1 || is_new && continued.is_some() {
         for head in others.iter().filter(|head| relation_to(head) != Relation::Diverges) {
-            timeline::note(&mut complete.succeeds, head.tip());
+            branches::note(&mut complete.succeeds, head.tip());
         }
     }
-    let noted = stretches.iter().flat_map(|stretch| &stretch.complete).flat_map(|said| &said.succeeds);
+    let noted = timelines.iter().flat_map(|timeline| &timeline.complete).flat_map(|said| &said.succeeds);
     let turn =
         noted.filter(|tip| tip.number == id.number).map(|tip| tip.turn).fold(complete.claim.turn, u64::max);
     complete.claim = Claim { epoch, turn: turn.saturating_add(1), writer };
@@ -129,22 +130,22 @@ pub(super) fn begin(
         ended: None,
     };
     let restorable_from_ms = match continued {
-        Some((stretch, _)) => take_over(step.objects, stretch.clone(), &mut leading)?,
+        Some((timeline, _)) => take_over(step.objects, timeline.clone(), &mut leading)?,
         None => None,
     };
     // If the whole log is there, it needs no images.
-    let is_empty = stretches.iter().all(|stretch| stretch.objects().next().is_none());
+    let is_empty = timelines.iter().all(|timeline| timeline.objects().next().is_none());
     let first_ms = if is_empty && !id.is_backup { first_record_ms(log)? } else { None };
     if first_ms.is_some() {
         leading.archived = Lsn::ZERO;
     } else if let Some(left) = left.filter(|_| continued.is_none())
-        && stretches.iter().all(|stretch| stretch.id != left.id)
+        && timelines.iter().all(|timeline| timeline.id != left.id)
     {
         // It was deleted as a whole. Only this master can still tell what it had.
         let (was, now) = (&left.complete, &mut leading.complete);
         let last_ms = was.first_ms.map_or(0, |_| step.progress.complete_ms);
         let tip = Tip { number: left.id.number, lsn: left.archived.0, turn: was.claim.turn, last_ms };
-        was.succeeds.iter().chain([&tip]).for_each(|tip| timeline::note(&mut now.succeeds, *tip));
+        was.succeeds.iter().chain([&tip]).for_each(|tip| branches::note(&mut now.succeeds, *tip));
         now.given_up_ms = now.given_up_ms.max(was.given_up_ms);
     }
     if is_new {
@@ -157,7 +158,7 @@ pub(super) fn begin(
         let name = id.name(Object::Complete);
         step.put(&name, contents::encode(&name, &leading.complete))?;
     }
-    match (continued, first_ms, stretches.last()) {
+    match (continued, first_ms, timelines.last()) {
         (Some(_), ..) => {
             tracing::info!(lsn = leading.archived.0, restorable_from_ms, "this master continues the archive");
         }
@@ -176,28 +177,28 @@ pub(super) fn begin(
         ),
         (None, None, None) => {}
     }
-    (step.progress.stretch, step.progress.archived) = (Some(id), Some(leading.archived));
+    (step.progress.timeline, step.progress.archived) = (Some(id), Some(leading.archived));
     step.progress.restorable_from_ms = restorable_from_ms.or(first_ms);
     Ok(Some(leading))
 }
 
-/// What the stretch `id` takes over from the shard's other ones.
-fn inherited(stretches: &[Stretch], id: StretchId) -> Complete {
-    let shards = newest_complete(stretches).map(|newest| newest.shards.clone()).unwrap_or_default();
+/// What the timeline `id` takes over from the shard's other ones.
+fn inherited(timelines: &[Timeline], id: TimelineId) -> Complete {
+    let shards = newest_complete(timelines).map(|newest| newest.shards.clone()).unwrap_or_default();
     let mut complete = Complete { shards, ..Complete::default() };
-    let tops = heads(stretches);
-    for stretch in stretches.iter().filter(|stretch| stretch.id != id) {
-        if tops.iter().all(|head| head.id != stretch.id) {
-            complete.succeeds.push(stretch.tip());
+    let tops = heads(timelines);
+    for timeline in timelines.iter().filter(|timeline| timeline.id != id) {
+        if tops.iter().all(|head| head.id != timeline.id) {
+            complete.succeeds.push(timeline.tip());
         }
-        if let Some(said) = &stretch.complete {
+        if let Some(said) = &timeline.complete {
             complete.given_up_ms = complete.given_up_ms.max(said.given_up_ms);
             complete.garbled.extend(said.garbled.iter().cloned());
-            // The loss of a whole stretch is still to be reported.
+            // The loss of a whole timeline is still to be reported.
             for tip in
-                said.succeeds.iter().filter(|tip| stretches.iter().all(|own| own.id.number != tip.number))
+                said.succeeds.iter().filter(|tip| timelines.iter().all(|own| own.id.number != tip.number))
             {
-                timeline::note(&mut complete.succeeds, *tip);
+                branches::note(&mut complete.succeeds, *tip);
             }
         }
     }
@@ -215,37 +216,37 @@ fn first_record_ms(log: &Log) -> Result<Option<u64>> {
     }
 }
 
-fn relation(log: &Log, objects: &dyn Objects, stretch: &Stretch, is_lone: bool) -> Result<Relation> {
+fn relation(log: &Log, objects: &dyn Objects, timeline: &Timeline, is_lone: bool) -> Result<Relation> {
     let history = log.epoch_history();
-    let of_index = stretch.indexes.last().map(|index| index.epoch);
-    let Some(newest) = stretch.pieces.last().map(|piece| piece.name.epoch).max(of_index) else {
+    let of_index = timeline.indexes.last().map(|index| index.epoch);
+    let Some(newest) = timeline.chunks.last().map(|chunk| chunk.name.epoch).max(of_index) else {
         // Its master has ended before it uploaded anything, or all was deleted.
         return Ok(Relation::Precedes);
     };
     let newer = history.iter().find(|(epoch, _)| *epoch > newest);
-    let at = newer.map_or(stretch.end(), |(_, start)| stretch.end().min(*start));
-    let piece = stretch.piece_before(at);
-    let of_index = || stretch.indexes.iter().find(|index| index.end == at).map(|index| index.epoch);
+    let at = newer.map_or(timeline.end(), |(_, start)| timeline.end().min(*start));
+    let chunk = timeline.chunk_before(at);
+    let of_index = || timeline.indexes.iter().find(|index| index.end == at).map(|index| index.epoch);
     let is_same_epoch =
-        piece.map(|piece| piece.name.epoch).or_else(of_index) == Some(epoch_before(&history, at));
+        chunk.map(|chunk| chunk.name.epoch).or_else(of_index) == Some(epoch_before(&history, at));
     // No one has deposed a lone node's predecessor, so it may still be running.
-    let lacks_end = at < stretch.end();
-    if !is_same_epoch || at > log.positions().written_lsn() || lacks_end && (is_lone || piece.is_none()) {
+    let lacks_end = at < timeline.end();
+    if !is_same_epoch || at > log.positions().written_lsn() || lacks_end && (is_lone || chunk.is_none()) {
         return Ok(Relation::Diverges);
     }
     let is_same = if at < log.first_lsn() { Relation::Precedes } else { Relation::Continues(at) };
     // A directory from a backup may have grown to this length again, in the same epoch.
-    let (last_lsn, last) = match piece {
-        Some(piece) => {
-            let Some(piece) = if_sound(LogPiece::read(objects, &stretch.id, &piece.name))? else {
+    let (last_lsn, last) = match chunk {
+        Some(chunk) => {
+            let Some(chunk) = if_valid(LogChunk::read(objects, &timeline.id, &chunk.name))? else {
                 return Ok(if lacks_end { Relation::Diverges } else { Relation::Precedes });
             };
-            let Some(last) = piece.records().find(|record| record.end() == at) else {
+            let Some(last) = chunk.records().find(|record| record.end() == at) else {
                 return Ok(Relation::Diverges);
             };
             // What lies beyond would not count any more. That is right for the last moments before a
             // failover, but not for the days since a directory was copied.
-            let newest_ms = stretch.pieces.last().map_or(0, |piece| piece.name.newest_ms);
+            let newest_ms = timeline.chunks.last().map_or(0, |chunk| chunk.name.newest_ms);
             if lacks_end && newest_ms.saturating_sub(last.header.wall_clock_ms) > LOST_MS_MAX {
                 return Ok(Relation::Diverges);
             }
@@ -262,32 +263,32 @@ fn relation(log: &Log, objects: &dyn Objects, stretch: &Stretch, is_lone: bool) 
     })
 }
 
-/// Goes on from the stretch's newest index, if it and all log since are there. Returns the first moment from
+/// Goes on from the timeline's newest index, if it and all log since are there. Returns the first moment from
 /// which on nothing is missing.
-fn take_over(objects: &dyn Objects, mut stretch: Stretch, leading: &mut Leading) -> Result<Option<u64>> {
+fn take_over(objects: &dyn Objects, mut timeline: Timeline, leading: &mut Leading) -> Result<Option<u64>> {
     let archived = leading.archived;
-    if stretch.indexes.first().is_some_and(|index| index.end > archived) {
+    if timeline.indexes.first().is_some_and(|index| index.end > archived) {
         // A failover has lost what its first images have.
         leading.complete.first_ms = None;
     }
-    stretch.forget_named(&leading.complete.garbled);
+    timeline.forget_named(&leading.complete.garbled);
     // What it lacks at its end is uploaded next.
-    stretch.complete = None;
-    let Some(&name) = stretch.indexes.iter().rfind(|index| index.end <= archived) else { return Ok(None) };
-    let checked = stretch.read_index(objects, name).and_then(|index| {
-        stretch.check_images(&index)?;
-        Ok((index, stretch.between(name.from, archived)?))
+    timeline.complete = None;
+    let Some(&name) = timeline.indexes.iter().rfind(|index| index.end <= archived) else { return Ok(None) };
+    let checked = timeline.read_index(objects, name).and_then(|index| {
+        timeline.check_images(&index)?;
+        Ok((index, timeline.between(name.from, archived)?))
     });
-    let (index, pieces) = match checked {
+    let (index, chunks) = match checked {
         Err(error @ ArchiveError::Damaged { .. }) => {
             tracing::error!(%error, "moments that need this object cannot be restored; later ones will not need it");
             return Ok(None);
         }
         checked => checked?,
     };
-    leading.weight = pieces.iter().map(|piece| piece.end.since(piece.first).max(PIECE_WEIGHT_MIN)).sum();
+    leading.weight = chunks.iter().map(|chunk| chunk.end.since(chunk.first).max(CHUNK_WEIGHT_MIN)).sum();
     leading.has_outdated_images = has_outdated_images(&index);
     leading.index = Some((name, index));
-    leading.complete.first_ms = leading.complete.first_ms.or(stretch.first_ms());
-    Ok(stretch.whole_since_ms(objects, &mut KnownIndexes::new())?.or(Some(name.at_ms)))
+    leading.complete.first_ms = leading.complete.first_ms.or(timeline.first_ms());
+    Ok(timeline.whole_since_ms(objects, &mut KnownIndexes::new())?.or(Some(name.at_ms)))
 }

@@ -1,4 +1,4 @@
-//! Keeps a master's users and its configuration in its stretch.
+//! Keeps a master's users and its configuration in its timeline.
 
 use std::sync::Arc;
 
@@ -6,10 +6,10 @@ use holdfast_storage::platform::clock;
 
 use super::step::{Leading, Step};
 use crate::contents;
-use crate::error::{Result, if_sound};
+use crate::error::{Result, if_valid};
 use crate::names::{Object, SetupName};
 use crate::setup::{self, Entry, Setup};
-use crate::stretch::CLOCKS_DIFFER_MS_MAX;
+use crate::timeline::CLOCKS_DIFFER_MS_MAX;
 
 /// An unchanged setup is written again after this time, so that no rule of a bucket expires the only one.
 const RENEWAL_MS: u64 = 12 * 3_600_000;
@@ -21,7 +21,7 @@ fn is_recent(name: SetupName) -> bool {
 }
 
 impl Step<'_> {
-    /// Sees to it that the stretch's newest setup is `wanted`, if that is due.
+    /// Sees to it that the timeline's newest setup is `wanted`, if that is due.
     pub(super) fn upload_setup(&mut self, leading: &mut Leading, wanted: Option<&Arc<Setup>>) -> Result<()> {
         let Some(wanted) = wanted else { return Ok(()) };
         let is_known = leading.setup.as_ref().is_some_and(|known| Arc::ptr_eq(known, wanted))
@@ -37,7 +37,7 @@ impl Step<'_> {
         let newest = setup::list(self.objects, id)?.last().map(Entry::name).max(said);
         let mut stored = None;
         if let Some(name) = newest.map(|newest| id.name(Object::Setup(newest))) {
-            stored = if_sound(contents::read::<Setup>(self.objects, &name))?;
+            stored = if_valid(contents::read::<Setup>(self.objects, &name))?;
             if let Some(known) = leading.setup.as_ref().filter(|_| stored.is_none() && newest == said) {
                 if !self.settings.is_backup {
                     tracing::error!(name, "the archive lacks its users; this master uploads them afresh");

@@ -10,16 +10,16 @@ use holdfast_storage::platform::sabotage::{self, Switch};
 use holdfast_storage::store::Store;
 
 use crate::contents::{self, Complete, Index, encode_log};
-use crate::error::{ArchiveError, Result, if_sound};
-use crate::names::{IndexName, LogName, Object, StretchId};
+use crate::error::{ArchiveError, Result, if_valid};
+use crate::names::{IndexName, LogName, Object, TimelineId};
 use crate::objects::Objects;
 use crate::setup::Setup;
-use crate::stretch::DISORDER_MS_MAX;
+use crate::timeline::DISORDER_MS_MAX;
 
 /// An object is uploaded when it has about this many bytes.
 pub(super) const OBJECT_BYTES: usize = 8 << 20;
-/// A smaller piece of log counts as this many bytes towards the next index: a request takes its time.
-pub(super) const PIECE_WEIGHT_MIN: u64 = 1 << 20;
+/// A smaller chunk of log counts as this many bytes towards the next index: a request takes its time.
+pub(super) const CHUNK_WEIGHT_MIN: u64 = 1 << 20;
 
 /// What the node is, as far as the archive is concerned.
 #[derive(Clone, Default, Debug)]
@@ -55,13 +55,13 @@ pub struct Settings {
 pub struct Progress {
     /// It has the log up to here; `None` as long as that is not known.
     pub archived: Option<Lsn>,
-    /// The stretch that this node continues as master.
-    pub stretch: Option<StretchId>,
+    /// The timeline that this node continues as master.
+    pub timeline: Option<TimelineId>,
     /// It has all that was acknowledged before this time, ms since 1970.
     pub complete_ms: u64,
     /// Readers of the archive have been told so up to this time.
     pub published_ms: u64,
-    /// The first moment that this stretch can restore; `None` until it has an index.
+    /// The first moment that this timeline can restore; `None` until it has an index.
     pub restorable_from_ms: Option<u64>,
     /// Bytes of log that were uploaded, before compression.
     pub log_bytes: u64,
@@ -71,9 +71,9 @@ pub struct Progress {
     pub uploaded_objects: u64,
 }
 
-/// What a master knows of its stretch.
+/// What a master knows of its timeline.
 pub(super) struct Leading {
-    pub(super) id: StretchId,
+    pub(super) id: TimelineId,
     /// The log's era in which this holds.
     pub(super) era: u64,
     pub(super) archived: Lsn,
@@ -94,7 +94,7 @@ pub(super) struct Leading {
     pub(super) setup: Option<Arc<Setup>>,
     /// When a changed setup may be written, monotonic clock, ms. With 0 the stored one is checked at once.
     pub(super) next_setup_ms: u64,
-    /// The stretch had lost its object `complete`, so it may have had setups of which nothing is known.
+    /// The timeline had lost its object `complete`, so it may have had setups of which nothing is known.
     pub(super) was_undescribed: bool,
     /// The index does not give the newest moment any more, and has lost the rows whose images are missing.
     pub(super) needs_index: bool,
@@ -102,16 +102,16 @@ pub(super) struct Leading {
     pub(super) doubt: Option<String>,
     /// The shards that had slots at the last step.
     pub(super) shards: BTreeSet<ShardId>,
-    /// Why it cannot write to this stretch any more.
+    /// Why it cannot write to this timeline any more.
     pub(super) ended: Option<Ended>,
 }
 
 /// Why a master has to look for its place again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Ended {
-    /// The storage lacks the stretch's object `complete`.
+    /// The storage lacks the timeline's object `complete`.
     Gone,
-    /// Another writer has claimed the stretch.
+    /// Another writer has claimed the timeline.
     Claimed,
     /// Another writer's log hides this one's there.
     Overwritten,
@@ -155,7 +155,7 @@ impl Step<'_> {
         }
     }
 
-    /// Whether the log is still the one that the stretch has, and has the rest. If not, the next step looks
+    /// Whether the log is still the one that the timeline has, and has the rest. If not, the next step looks
     /// for another place to continue.
     pub(super) fn can_continue(&self, leading: &Leading) -> bool {
         leading.ended.is_none()
@@ -163,7 +163,7 @@ impl Step<'_> {
             && self.store.log().first_lsn() <= leading.archived
     }
 
-    /// Checks that the stretch is still this writer's. Someone may also have emptied the bucket, or another
+    /// Checks that the timeline is still this writer's. Someone may also have emptied the bucket, or another
     /// file system may be mounted there.
     pub(super) fn check_claim(&mut self, leading: &mut Leading) -> Result<()> {
         // The objects of a backup have gone to its client.
@@ -171,7 +171,7 @@ impl Step<'_> {
             return Ok(());
         }
         let (name, own) = (leading.id.name(Object::Complete), &leading.complete);
-        let Some(stored) = if_sound(contents::read::<Complete>(self.objects, &name))? else {
+        let Some(stored) = if_valid(contents::read::<Complete>(self.objects, &name))? else {
             tracing::error!(
                 name,
                 "an object that was uploaded is gone or garbled: the archive was emptied, or is another one now"
@@ -191,7 +191,7 @@ impl Step<'_> {
         Ok(())
     }
 
-    /// Uploads a piece of log if one is due. Returns whether it has.
+    /// Uploads a chunk of log if one is due. Returns whether it has.
     pub(super) fn upload_log(&mut self, leading: &mut Leading) -> Result<bool> {
         let log = self.store.log();
         if leading.round.is_none() && clock::monotonic_ms() >= leading.next_round_ms {
@@ -213,10 +213,10 @@ impl Step<'_> {
         let is_due = is_wanted || safe.0.saturating_sub(leading.archived.0) >= OBJECT_BYTES as u64;
         if is_due {
             self.check_claim(leading)?;
-            if let Some(name) = self.upload_piece(leading, leading.archived, safe)? {
+            if let Some(name) = self.upload_chunk(leading, leading.archived, safe)? {
                 let bytes = name.end.since(name.first);
                 (leading.archived, self.progress.archived) = (name.end, Some(name.end));
-                leading.weight += bytes.max(PIECE_WEIGHT_MIN);
+                leading.weight += bytes.max(CHUNK_WEIGHT_MIN);
                 self.progress.log_bytes += bytes;
                 let known_ms = name.newest_ms.min(clock::wall_clock_ms()).saturating_sub(1);
                 self.progress.complete_ms = self.progress.complete_ms.max(known_ms);
@@ -231,7 +231,7 @@ impl Step<'_> {
     }
 
     /// Uploads the log from `first` on, at most up to `safe`. `None` if this node cannot continue.
-    pub(super) fn upload_piece(
+    pub(super) fn upload_chunk(
         &mut self,
         leading: &Leading,
         first: Lsn,

@@ -17,8 +17,8 @@
 //! In rows D and E a node whose shard has other members starts without its images and copies everything
 //! ([`Manifest::open_unusable`]), unless there is no image file at all.
 //!
-//! A state that fails while the node runs (full disk, failed sync) is also set aside, at the next change, and
-//! written anew from memory, because sled does not recover from an error by itself.
+//! A state that fails while the node runs (full disk, failed sync) is also quarantined, at the next change,
+//! and written anew from memory, because sled does not recover from an error by itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -350,7 +350,7 @@ impl Manifest {
         Ok(())
     }
 
-    /// The node's small state. One that has failed (full disk, failed sync) is set aside and replaced by a
+    /// The node's small state. One that has failed (full disk, failed sync) is quarantined and replaced by a
     /// new one with the same `rows`, because sled does not recover from a failure by itself, and because it
     /// is unknown what it has really synced.
     fn working_state(&self, rows: &ImageRows) -> Result<Arc<NodeState>, ManifestError> {
@@ -487,18 +487,18 @@ fn replace_state(
     failure: &NodeStateError,
     rows: &ImageRows,
 ) -> Result<NodeState, ManifestError> {
-    let aside = set_state_aside(dir)?;
+    let quarantined = quarantine_state(dir)?;
     let (state, _) = NodeState::open(&dir.state())?;
     state.put_images(rows, rows.rows.keys().copied())?;
     tracing::warn!(
         reason = %failure,
-        set_aside = aside.map(|path| path.display().to_string()),
-        "the node's small state is broken; it is only an index, and is set aside and built anew"
+        quarantine = quarantined.map(|path| path.display().to_string()),
+        "the node's small state is broken; it is only an index, and is quarantined and built anew"
     );
     Ok(state)
 }
 
-fn set_state_aside(dir: &DataDir) -> Result<Option<PathBuf>, ManifestError> {
+fn quarantine_state(dir: &DataDir) -> Result<Option<PathBuf>, ManifestError> {
     let exists =
         files::exists(&dir.state()).map_err(|error| image_files::io_error("look at", &dir.state())(error))?;
     if !exists {
@@ -506,13 +506,13 @@ fn set_state_aside(dir: &DataDir) -> Result<Option<PathBuf>, ManifestError> {
     }
     const BROKEN: &str = "state.broken";
     const BROKEN_BYTES: u64 = 64 << 20;
-    let aside = dir.set_aside(&dir.state(), BROKEN)?;
-    // The state has nothing that the image files do not have, and on a full disk every attempt sets another
-    // one aside.
-    if let Err(error) = quarantine_limit::keep_within(&dir.set_aside_dir(), BROKEN, BROKEN_BYTES) {
-        tracing::warn!(%error, "older states that were set aside could not be removed");
+    let quarantined = dir.quarantine(&dir.state(), BROKEN)?;
+    // The state has nothing that the image files do not have, and on a full disk every attempt quarantines
+    // another one.
+    if let Err(error) = quarantine_limit::keep_within(&dir.quarantine_dir(), BROKEN, BROKEN_BYTES) {
+        tracing::warn!(%error, "older states that were quarantined could not be removed");
     }
-    Ok(Some(aside))
+    Ok(Some(quarantined))
 }
 
 fn tally_of(rows: &ImageRows) -> ImageTally {

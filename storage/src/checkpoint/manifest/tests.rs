@@ -55,8 +55,8 @@ fn sequences(manifest: &Manifest) -> Vec<(ImageOf, u64)> {
     manifest.rows().rows.iter().map(|(of, row)| (*of, row.sequence.0)).collect()
 }
 
-fn set_aside(dir: &DataDir) -> usize {
-    fs::read_dir(dir.set_aside_dir()).unwrap().count()
+fn quarantine(dir: &DataDir) -> usize {
+    fs::read_dir(dir.quarantine_dir()).unwrap().count()
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn rows_survive_a_restart_and_files_without_rows_are_removed() {
     assert_eq!(manifest.rows(), rows);
     assert_eq!(manifest.covered_lsn(), Lsn(7));
     assert_eq!(manifest.create_file().unwrap().number(), 4);
-    assert_eq!(set_aside(&dir), 0);
+    assert_eq!(quarantine(&dir), 0);
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn a_manifest_behind_its_files_is_brought_up_to_date() {
         let manifest = Manifest::open(dir.clone()).unwrap();
         assert_eq!(sequences(&manifest), [(slot(1), 5), (slot(2), 6)]);
         assert_eq!(manifest.covered_lsn(), Lsn(5));
-        assert_eq!(set_aside(&dir), 0);
+        assert_eq!(quarantine(&dir), 0);
     }
 }
 
@@ -126,7 +126,7 @@ fn a_missing_or_broken_state_is_rebuilt_from_the_images() {
         assert_eq!(manifest.rows().rows, rows, "case {case}");
         assert_eq!(manifest.covered_lsn(), Lsn(6), "the covered LSN must survive the loss of sled's state");
         if case == 1 {
-            assert!(dir.set_aside_dir().join("state.broken-1").is_dir());
+            assert!(dir.quarantine_dir().join("state.broken-1").is_dir());
         }
         store(&manifest, &[2], 7);
     }
@@ -262,7 +262,7 @@ fn a_lost_or_truncated_image_file_is_refused() {
             error.to_string().contains("slot 2") && error.to_string().contains("image file 2"),
             "{error}"
         );
-        assert_eq!(set_aside(&dir), 0);
+        assert_eq!(quarantine(&dir), 0);
     }
 }
 

@@ -170,24 +170,24 @@ impl ImageVisitor for Loaded {
     }
 }
 
-struct Scene {
+struct Fixture {
     temp: tempfile::TempDir,
     dir: Arc<DataDir>,
     world: World,
     checkpointer: Checkpointer,
 }
 
-fn scene(slots: usize, file_size: u64) -> Scene {
+fn fixture(slots: usize, file_size: u64) -> Fixture {
     let temp = tempfile::tempdir().unwrap();
     let dir = Arc::new(DataDir::open_or_create(temp.path(), None).unwrap());
     let manifest = Arc::new(Manifest::open(dir.clone()).unwrap());
     let mut world = World::new(slots);
     (world.images, world.manifest) = (Some(dir.images()), Some(manifest.clone()));
     let settings = PassSettings { file_size, compression: Compression::Lz4 };
-    Scene { temp, dir, world, checkpointer: Checkpointer::new(manifest, settings) }
+    Fixture { temp, dir, world, checkpointer: Checkpointer::new(manifest, settings) }
 }
 
-impl Scene {
+impl Fixture {
     /// Closes the manifest and opens it again, as a restart does.
     fn reopened(&mut self) -> Arc<Manifest> {
         let settings = self.checkpointer.settings;
@@ -203,35 +203,35 @@ impl Scene {
 
 #[test]
 fn images_and_the_log_after_them_give_the_state() {
-    let mut scene = scene(50, 10_000);
+    let mut fixture = fixture(50, 10_000);
     for number in 0..50 {
         for key in 0..20u8 {
-            scene.world.write(number, &[key], &[number as u8; 100]);
+            fixture.world.write(number, &[key], &[number as u8; 100]);
         }
     }
-    let report = scene.checkpointer.run(&scene.world).unwrap();
+    let report = fixture.checkpointer.run(&fixture.world).unwrap();
     assert_eq!((report.slots, report.keys, report.covered_lsn), (50, 1000, Lsn(10_000)));
     assert!(report.files > 1);
-    scene.world.write(3, b"later", b"x");
-    let state = scene.world.state();
-    let manifest = scene.reopened();
+    fixture.world.write(3, b"later", b"x");
+    let state = fixture.world.state();
+    let manifest = fixture.reopened();
     assert_eq!(manifest.covered_lsn(), Lsn(10_000));
-    assert_eq!(scene.world.recovered(&manifest), state);
+    assert_eq!(fixture.world.recovered(&manifest), state);
 
-    let report = scene.checkpointer.run(&scene.world).unwrap();
+    let report = fixture.checkpointer.run(&fixture.world).unwrap();
     assert_eq!((report.slots, report.covered_lsn), (1, Lsn(10_010)));
-    let report = scene.checkpointer.run(&scene.world).unwrap();
+    let report = fixture.checkpointer.run(&fixture.world).unwrap();
     assert_eq!((report.slots, report.files, report.covered_lsn), (0, 0, Lsn(10_010)));
-    assert_eq!(scene.checkpointer.progress().passes(), (2, 0));
+    assert_eq!(fixture.checkpointer.progress().passes(), (2, 0));
 }
 
 #[test]
 fn writes_during_a_pass_are_in_the_images_or_above_the_covered_lsn() {
-    let scene = scene(16, 3_000);
+    let fixture = fixture(16, 3_000);
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for seed in 0..2u64 {
-            let (world, stop) = (&scene.world, &stop);
+            let (world, stop) = (&fixture.world, &stop);
             scope.spawn(move || {
                 let mut rng = fastrand::Rng::with_seed(seed);
                 while !stop.load(Ordering::Relaxed) {
@@ -241,56 +241,56 @@ fn writes_during_a_pass_are_in_the_images_or_above_the_covered_lsn() {
         }
         let mut busy_passes = 0;
         while busy_passes < 12 {
-            busy_passes += u32::from(scene.checkpointer.run(&scene.world).unwrap().slots > 0);
+            busy_passes += u32::from(fixture.checkpointer.run(&fixture.world).unwrap().slots > 0);
         }
         stop.store(true, Ordering::Relaxed);
     });
-    assert!(scene.checkpointer.manifest().covered_lsn() > Lsn::ZERO);
-    assert_eq!(scene.world.recovered(scene.checkpointer.manifest()), scene.world.state());
+    assert!(fixture.checkpointer.manifest().covered_lsn() > Lsn::ZERO);
+    assert_eq!(fixture.world.recovered(fixture.checkpointer.manifest()), fixture.world.state());
 }
 
 #[test]
 fn no_image_gets_ahead_of_a_truncated_log() {
-    let scene = scene(4, 1 << 20);
-    scene.world.write(1, b"k", b"v");
-    scene.checkpointer.run(&scene.world).unwrap();
-    scene.world.write(1, b"k", b"lost");
-    scene.world.write(2, b"k", b"lost");
-    scene.world.log_is_lost.store(true, Ordering::Relaxed);
-    let error = scene.checkpointer.run(&scene.world).unwrap_err();
+    let fixture = fixture(4, 1 << 20);
+    fixture.world.write(1, b"k", b"v");
+    fixture.checkpointer.run(&fixture.world).unwrap();
+    fixture.world.write(1, b"k", b"lost");
+    fixture.world.write(2, b"k", b"lost");
+    fixture.world.log_is_lost.store(true, Ordering::Relaxed);
+    let error = fixture.checkpointer.run(&fixture.world).unwrap_err();
     assert!(matches!(error, PassError::LogNotSafe { lsn: Lsn(30), .. }), "{error}");
-    assert_eq!(scene.world.waited.lock().as_slice(), [10, 10, 10, 30]);
-    let manifest = scene.checkpointer.manifest();
+    assert_eq!(fixture.world.waited.lock().as_slice(), [10, 10, 10, 30]);
+    let manifest = fixture.checkpointer.manifest();
     assert_eq!(manifest.covered_lsn(), Lsn(10));
     assert_eq!(manifest.rows().rows.len(), 1);
-    assert_eq!(fs::read_dir(scene.dir.images()).unwrap().count(), 1, "the unfinished file was not removed");
-    assert_eq!(scene.checkpointer.progress().passes(), (1, 1));
-    assert!(!scene.checkpointer.progress().is_running());
-    scene.world.log_is_lost.store(false, Ordering::Relaxed);
-    assert_eq!(scene.checkpointer.run(&scene.world).unwrap().covered_lsn, Lsn(30));
+    assert_eq!(fs::read_dir(fixture.dir.images()).unwrap().count(), 1, "the unfinished file was not removed");
+    assert_eq!(fixture.checkpointer.progress().passes(), (1, 1));
+    assert!(!fixture.checkpointer.progress().is_running());
+    fixture.world.log_is_lost.store(false, Ordering::Relaxed);
+    assert_eq!(fixture.checkpointer.run(&fixture.world).unwrap().covered_lsn, Lsn(30));
 }
 
 #[test]
 fn a_clean_store_too_waits_for_the_log_before_calling_it_covered() {
-    let scene = scene(4, 1 << 20);
-    scene.world.write(1, b"k", b"v");
-    scene.world.slots[1].lock().imaged = 1;
-    scene.world.log_is_lost.store(true, Ordering::Relaxed);
-    assert!(scene.checkpointer.run(&scene.world).is_err());
-    assert_eq!(scene.checkpointer.manifest().covered_lsn(), Lsn::ZERO);
+    let fixture = fixture(4, 1 << 20);
+    fixture.world.write(1, b"k", b"v");
+    fixture.world.slots[1].lock().imaged = 1;
+    fixture.world.log_is_lost.store(true, Ordering::Relaxed);
+    assert!(fixture.checkpointer.run(&fixture.world).is_err());
+    assert_eq!(fixture.checkpointer.manifest().covered_lsn(), Lsn::ZERO);
 }
 
 #[test]
 fn on_a_full_disk_log_is_released_before_the_pass_ends() {
-    let mut scene = scene(50, 1 << 20);
+    let mut fixture = fixture(50, 1 << 20);
     let mut rng = fastrand::Rng::with_seed(3);
     for number in (0..50).chain(0..50) {
         let value: Vec<u8> = std::iter::repeat_with(|| rng.u8(..)).take(100).collect();
-        scene.world.write(number, b"key", &value);
+        fixture.world.write(number, b"key", &value);
     }
-    scene.world.stage_bytes = Some(2000);
-    let report = scene.checkpointer.run(&scene.world).unwrap();
-    let released = scene.world.released.lock();
+    fixture.world.stage_bytes = Some(2000);
+    let report = fixture.checkpointer.run(&fixture.world).unwrap();
+    let released = fixture.world.released.lock();
     assert!(released.len() > 2 && released.is_sorted(), "{released:?}");
     assert!(released[0] > Lsn::ZERO && released[0] < Lsn(250), "{released:?}");
     assert_eq!((report.covered_lsn, report.slots), (Lsn(1000), 50));
@@ -323,9 +323,9 @@ fn the_tally_follows_each_file_of_a_pass() {
         }
     }
     // Each image gets a file of its own.
-    let scene = scene(3, 100);
-    (0..3).for_each(|number| scene.world.write(number, b"k", b"v"));
-    assert_eq!(scene.checkpointer.run(&Watching(&scene.world, &scene.dir)).unwrap().files, 3);
+    let fixture = fixture(3, 100);
+    (0..3).for_each(|number| fixture.world.write(number, b"k", b"v"));
+    assert_eq!(fixture.checkpointer.run(&Watching(&fixture.world, &fixture.dir)).unwrap().files, 3);
 }
 
 #[test]
@@ -355,82 +355,82 @@ fn one_pass_runs_at_a_time() {
             self.0.on_imaged(slot, row);
         }
     }
-    let scene = scene(1, 1000);
-    scene.world.write(0, b"k", b"v");
-    scene.checkpointer.run(&Nested(&scene.world, &scene.checkpointer)).unwrap();
-    scene.checkpointer.run(&scene.world).unwrap();
+    let fixture = fixture(1, 1000);
+    fixture.world.write(0, b"k", b"v");
+    fixture.checkpointer.run(&Nested(&fixture.world, &fixture.checkpointer)).unwrap();
+    fixture.checkpointer.run(&fixture.world).unwrap();
 }
 
 #[test]
 fn mostly_dead_files_are_rewritten_and_nothing_is_lost() {
-    let mut scene = scene(200, 8 << 10);
+    let mut fixture = fixture(200, 8 << 10);
     let mut rng = fastrand::Rng::with_seed(9);
     for number in 0..200 {
-        scene.world.write(number, b"first", &[1; 200]);
+        fixture.world.write(number, b"first", &[1; 200]);
     }
     let mut rewritten = 0;
     for _ in 0..30 {
         for _ in 0..10 {
-            scene.world.write(rng.usize(0..40), b"k", &rng.u64(..).to_le_bytes());
+            fixture.world.write(rng.usize(0..40), b"k", &rng.u64(..).to_le_bytes());
         }
-        rewritten += scene.checkpointer.run(&scene.world).unwrap().rewritten_files;
+        rewritten += fixture.checkpointer.run(&fixture.world).unwrap().rewritten_files;
     }
     assert!(rewritten > 0);
-    let usage = scene.checkpointer.manifest().usage().unwrap();
+    let usage = fixture.checkpointer.manifest().usage().unwrap();
     let (length, live): (u64, u64) =
         usage.values().fold((0, 0), |sum, file| (sum.0 + file.length, sum.1 + file.live));
     assert!(length < 3 * live, "{length} bytes for {live}");
-    let on_disk = image_files::list(&scene.dir.images(), false).unwrap();
+    let on_disk = image_files::list(&fixture.dir.images(), false).unwrap();
     assert_eq!(on_disk.into_keys().collect::<Vec<_>>(), usage.into_keys().collect::<Vec<_>>());
-    let state = scene.world.state();
-    assert_eq!(scene.world.recovered(scene.checkpointer.manifest()), state);
+    let state = fixture.world.state();
+    assert_eq!(fixture.world.recovered(fixture.checkpointer.manifest()), state);
     // The same state is recovered when only the image files are left.
-    let rows = scene.checkpointer.manifest().rows().rows;
-    fs::remove_dir_all(scene.dir.state()).unwrap();
-    let manifest = scene.reopened();
+    let rows = fixture.checkpointer.manifest().rows().rows;
+    fs::remove_dir_all(fixture.dir.state()).unwrap();
+    let manifest = fixture.reopened();
     assert_eq!(manifest.rows().rows, rows);
-    assert_eq!(scene.world.recovered(&manifest), state);
+    assert_eq!(fixture.world.recovered(&manifest), state);
 }
 
 #[test]
 fn a_file_that_cannot_be_rewritten_does_not_keep_the_log() {
-    let scene = scene(20, 1 << 20);
-    (0..20).for_each(|number| scene.world.write(number, b"key", &[b'a' + number as u8; 300]));
-    scene.checkpointer.run(&scene.world).unwrap();
-    let row = scene.checkpointer.manifest().rows().rows[&ImageOf::Slot(id(7))];
-    let path = image_files::path_of(&scene.dir.images(), row.file);
+    let fixture = fixture(20, 1 << 20);
+    (0..20).for_each(|number| fixture.world.write(number, b"key", &[b'a' + number as u8; 300]));
+    fixture.checkpointer.run(&fixture.world).unwrap();
+    let row = fixture.checkpointer.manifest().rows().rows[&ImageOf::Slot(id(7))];
+    let path = image_files::path_of(&fixture.dir.images(), row.file);
     let mut damaged = fs::read(&path).unwrap();
     damaged[(row.offset + row.length) as usize - 1] ^= 1;
     fs::write(&path, damaged).unwrap();
     // Most of the file is dead now, so the pass reads it to rewrite it.
-    (8..20).for_each(|number| scene.world.write(number, b"key", b"new"));
-    let report = scene.checkpointer.run(&scene.world).unwrap();
-    assert_eq!((report.covered_lsn, report.rewritten_files), (scene.world.applied_lsn(), 0));
+    (8..20).for_each(|number| fixture.world.write(number, b"key", b"new"));
+    let report = fixture.checkpointer.run(&fixture.world).unwrap();
+    assert_eq!((report.covered_lsn, report.rewritten_files), (fixture.world.applied_lsn(), 0));
     assert!(path.exists(), "a file with the only images of some slots was removed");
 }
 
 #[test]
 fn a_slot_larger_than_many_chunks_loads_back() {
-    let scene = scene(2, 1 << 20);
+    let fixture = fixture(2, 1 << 20);
     let mut rng = fastrand::Rng::with_seed(3);
     for key in 0..40u8 {
         let value: Vec<u8> = (0..200_000).map(|_| rng.u8(..)).collect();
-        scene.world.write(1, &[key], &value);
+        fixture.world.write(1, &[key], &value);
     }
-    scene.checkpointer.run(&scene.world).unwrap();
-    assert!(scene.world.recovered(scene.checkpointer.manifest()) == scene.world.state());
+    fixture.checkpointer.run(&fixture.world).unwrap();
+    assert!(fixture.world.recovered(fixture.checkpointer.manifest()) == fixture.world.state());
 }
 
 #[test]
 fn a_damaged_image_is_named_and_not_loaded() {
-    let scene = scene(20, 1 << 20);
+    let fixture = fixture(20, 1 << 20);
     for number in 0..20 {
-        scene.world.write(number, b"key", &[b'a' + number as u8; 30]);
+        fixture.world.write(number, b"key", &[b'a' + number as u8; 30]);
     }
-    scene.checkpointer.run(&scene.world).unwrap();
-    let manifest = scene.checkpointer.manifest();
+    fixture.checkpointer.run(&fixture.world).unwrap();
+    let manifest = fixture.checkpointer.manifest();
     let row = manifest.rows().rows[&ImageOf::Slot(id(7))];
-    let path = image_files::path_of(&scene.dir.images(), row.file);
+    let path = image_files::path_of(&fixture.dir.images(), row.file);
     let whole = fs::read(&path).unwrap();
     let loaded = || Loaded { slots: (0..20).map(|_| Mutex::default()).collect() };
     for at in row.offset..row.offset + row.length {
@@ -455,22 +455,22 @@ fn a_damaged_image_is_named_and_not_loaded() {
 
 #[test]
 fn an_invalid_value_ends_loading_and_the_error_names_its_key() {
-    let scene = scene(2, 1 << 20);
-    scene.world.write(1, b"k\n", b"nonsense");
-    scene.checkpointer.run(&scene.world).unwrap();
+    let fixture = fixture(2, 1 << 20);
+    fixture.world.write(1, b"k\n", b"nonsense");
+    fixture.checkpointer.run(&fixture.world).unwrap();
     let loaded = Loaded { slots: (0..2).map(|_| Mutex::default()).collect() };
-    let error = load_all(scene.checkpointer.manifest(), 2, &loaded).unwrap_err().to_string();
+    let error = load_all(fixture.checkpointer.manifest(), 2, &loaded).unwrap_err().to_string();
     assert!(error.contains("slot 1") && error.contains("k\\\\n") && error.ends_with("no value"), "{error}");
 }
 
 #[test]
 fn one_slot_can_be_loaded_alone_and_an_empty_manifest_loads() {
-    let scene = scene(3, 1 << 20);
+    let fixture = fixture(3, 1 << 20);
     let loaded = Loaded { slots: (0..3).map(|_| Mutex::default()).collect() };
-    let manifest = scene.checkpointer.manifest();
+    let manifest = fixture.checkpointer.manifest();
     assert_eq!(load_all(manifest, 2, &loaded).unwrap(), LoadReport::default());
-    scene.world.write(1, b"k", b"v");
-    scene.checkpointer.run(&scene.world).unwrap();
+    fixture.world.write(1, b"k", b"v");
+    fixture.checkpointer.run(&fixture.world).unwrap();
     assert!(!load_one(manifest, ImageOf::Slot(id(2)), &loaded).unwrap());
     assert!(load_one(manifest, ImageOf::Slot(id(1)), &loaded).unwrap());
     assert_eq!(loaded.slots[1].lock().1[b"k".as_slice()], b"v");
@@ -488,32 +488,32 @@ fn a_failing_disk_fails_the_pass_and_nothing_is_called_covered() {
     ];
     let both = [true, false].into_iter().flat_map(|restarts| failures.map(|failure| (restarts, failure)));
     for (restarts, (name, place, operation, error)) in both {
-        let mut scene = scene(4, 1 << 20);
-        scene.world.write(1, b"k", b"v");
-        scene.checkpointer.run(&scene.world).unwrap();
-        scene.world.write(1, b"k", b"w");
-        scene.world.write(2, b"k", b"w");
-        let state = scene.world.state();
-        let place = place(&scene.dir);
+        let mut fixture = fixture(4, 1 << 20);
+        fixture.world.write(1, b"k", b"v");
+        fixture.checkpointer.run(&fixture.world).unwrap();
+        fixture.world.write(1, b"k", b"w");
+        fixture.world.write(2, b"k", b"w");
+        let state = fixture.world.state();
+        let place = place(&fixture.dir);
         faults::fail(&place, operation, error);
-        let failed = scene.checkpointer.run(&scene.world).expect_err(name);
+        let failed = fixture.checkpointer.run(&fixture.world).expect_err(name);
         assert!(
             failed.to_string().contains(&std::io::Error::from_raw_os_error(error).to_string()),
             "{failed}"
         );
-        assert_eq!(scene.checkpointer.manifest().covered_lsn(), Lsn(10), "{name}");
+        assert_eq!(fixture.checkpointer.manifest().covered_lsn(), Lsn(10), "{name}");
         faults::clear(&place);
         if restarts {
-            let manifest = scene.reopened();
-            assert_eq!(scene.world.recovered(&manifest), state, "{name}");
+            let manifest = fixture.reopened();
+            assert_eq!(fixture.world.recovered(&manifest), state, "{name}");
         } else {
             // The failed pass published a file without committing its rows. The next pass must cope with
             // that.
-            scene.world.images = None;
+            fixture.world.images = None;
         }
-        assert_eq!(scene.checkpointer.run(&scene.world).unwrap().covered_lsn, Lsn(30), "{name}");
-        assert_eq!(scene.world.recovered(scene.checkpointer.manifest()), state, "{name}");
-        let manifest = scene.reopened();
-        assert_eq!(scene.world.recovered(&manifest), state, "{name}");
+        assert_eq!(fixture.checkpointer.run(&fixture.world).unwrap().covered_lsn, Lsn(30), "{name}");
+        assert_eq!(fixture.world.recovered(fixture.checkpointer.manifest()), state, "{name}");
+        let manifest = fixture.reopened();
+        assert_eq!(fixture.world.recovered(&manifest), state, "{name}");
     }
 }

@@ -23,17 +23,17 @@ pub const SEGMENT_HEADER_SIZE: u64 = 4096;
 pub const HISTORY_MAX: usize = (SEGMENT_HEADER_SIZE as usize - HISTORY_AT - 2 - 4) / 16;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"HFWAL\r\n\x1a";
-const MARK_MAGIC: [u8; 4] = *b"MARK";
+const WATERMARK_MAGIC: [u8; 4] = *b"MARK";
 const SECTOR: usize = 512;
-pub(super) const MARK_SIZE: usize = 40;
+pub(super) const WATERMARK_SIZE: usize = 40;
 pub(super) const HISTORY_AT: usize = 3 * SECTOR;
 
-const _: () = assert!(MARK_SIZE == 4 + 8 + 8 + 16 + 4 && MARK_SIZE <= SECTOR);
+const _: () = assert!(WATERMARK_SIZE == 4 + 8 + 8 + 16 + 4 && WATERMARK_SIZE <= SECTOR);
 
 /// The epochs in which the log was written: `(epoch, LSN of its first record)`, both ascending.
 pub type EpochHistory = Vec<(Epoch, Lsn)>;
 
-/// What a segment's header says, apart from the durable marks.
+/// What a segment's header says, apart from the durable watermarks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SegmentHeader {
     /// The shard that the log belongs to.
@@ -44,9 +44,9 @@ pub struct SegmentHeader {
     pub history: EpochHistory,
 }
 
-/// A durable mark: up to where this node's log was known to be durable, and during which boot.
+/// A durable watermark: up to where this node's log was known to be durable, and during which boot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Mark {
+pub struct Watermark {
     /// The mark with the higher counter is the newer one.
     pub counter: u64,
     /// Everything below this LSN is on this node's disk.
@@ -73,7 +73,7 @@ pub enum HeaderFault {
 
 impl SegmentHeader {
     /// The header block of a new segment.
-    pub fn encode(&self, mark: &Mark) -> Vec<u8> {
+    pub fn encode(&self, watermark: &Watermark) -> Vec<u8> {
         let mut block = Vec::with_capacity(SEGMENT_HEADER_SIZE as usize);
         block.extend_from_slice(&SEGMENT_MAGIC);
         block.extend_from_slice(&SEGMENT_VERSION.to_le_bytes());
@@ -83,8 +83,8 @@ impl SegmentHeader {
         let crc = crc32fast::hash(&block);
         block.extend_from_slice(&crc.to_le_bytes());
         // The mark goes into the sector that its counter selects. The next mark then goes into the other one.
-        block.resize(mark.offset() as usize, 0);
-        block.extend_from_slice(&mark.encode());
+        block.resize(watermark.offset() as usize, 0);
+        block.extend_from_slice(&watermark.encode());
         block.resize(HISTORY_AT, 0);
         let kept = &self.history[self.history.len().saturating_sub(HISTORY_MAX)..];
         block.extend_from_slice(&(kept.len() as u16).to_le_bytes());
@@ -99,15 +99,15 @@ impl SegmentHeader {
     }
 
     /// The header block of a segment whose first LSN is not known yet. Its first sector is all zeros.
-    pub fn encode_without_first_sector(&self, mark: &Mark) -> Vec<u8> {
-        let mut block = self.encode(mark);
+    pub fn encode_without_first_sector(&self, watermark: &Watermark) -> Vec<u8> {
+        let mut block = self.encode(watermark);
         block[..SECTOR].fill(0);
         block
     }
 
     /// The first sector of the header block, which [`Self::encode_without_first_sector`] leaves out.
     pub fn encode_first_sector(&self) -> Vec<u8> {
-        let mut block = self.encode(&Mark::default());
+        let mut block = self.encode(&Watermark::default());
         block.truncate(SECTOR);
         block
     }
@@ -116,7 +116,7 @@ impl SegmentHeader {
     ///
     /// # Errors
     /// When any part of the block is damaged, or a newer version wrote it.
-    pub fn decode(block: &[u8]) -> Result<(Self, Mark), HeaderFault> {
+    pub fn decode(block: &[u8]) -> Result<(Self, Watermark), HeaderFault> {
         if block.len() < SEGMENT_HEADER_SIZE as usize || block[..8] != SEGMENT_MAGIC {
             return Err(HeaderFault::Damaged("no magic"));
         }
@@ -130,11 +130,11 @@ impl SegmentHeader {
             return Err(HeaderFault::Newer { found: version.max(u32::from(block[12])) });
         }
         let shard = block[16..36].first_chunk().copied().map(ShardId).unwrap_or_default();
-        let mark_a = Mark::decode(&block[SECTOR..2 * SECTOR]);
-        let mark_b = Mark::decode(&block[2 * SECTOR..HISTORY_AT]);
+        let watermark_a = Watermark::decode(&block[SECTOR..2 * SECTOR]);
+        let watermark_b = Watermark::decode(&block[2 * SECTOR..HISTORY_AT]);
         // A mark that cannot be read was torn by a power cut while it was written. The other one, which is
         // older, is still valid.
-        let mark = match (mark_a, mark_b) {
+        let watermark = match (watermark_a, watermark_b) {
             (Ok(a), Ok(b)) => {
                 if b.counter > a.counter {
                     b
@@ -143,10 +143,10 @@ impl SegmentHeader {
                 }
             }
             (Ok(only), Err(_)) | (Err(_), Ok(only)) if only.counter > 0 => only,
-            _ => return Err(HeaderFault::Damaged("CRC of the durable marks")),
+            _ => return Err(HeaderFault::Damaged("CRC of the durable watermarks")),
         };
         let history = decode_history(block)?;
-        Ok((Self { shard, first_lsn: Lsn(u64_at(block, 36)), history }, mark))
+        Ok((Self { shard, first_lsn: Lsn(u64_at(block, 36)), history }, watermark))
     }
 
     /// The epoch history in a header block, no matter how damaged the rest of the block is; `None` when it
@@ -169,11 +169,11 @@ fn decode_history(block: &[u8]) -> Result<EpochHistory, HeaderFault> {
     Ok((0..count).map(entry).collect())
 }
 
-impl Mark {
+impl Watermark {
     /// The bytes of the mark, which belong at [`Self::offset`].
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(MARK_SIZE);
-        bytes.extend_from_slice(&MARK_MAGIC);
+        let mut bytes = Vec::with_capacity(WATERMARK_SIZE);
+        bytes.extend_from_slice(&WATERMARK_MAGIC);
         bytes.extend_from_slice(&self.counter.to_le_bytes());
         bytes.extend_from_slice(&self.durable_lsn.0.to_le_bytes());
         bytes.extend_from_slice(&self.boot.0);
@@ -204,9 +204,11 @@ impl Mark {
     /// The newer of the marks in a header block that can be read, no matter how damaged the rest of the block
     /// is.
     pub fn newest_in(block: &[u8]) -> Option<Self> {
-        let marks = block.chunks_exact(SECTOR).skip(1).take(2);
-        let sound = marks.filter_map(|sector| Self::decode(sector).ok()).filter(|mark| mark.counter > 0);
-        sound.max_by_key(|mark| mark.counter)
+        let watermarks = block.chunks_exact(SECTOR).skip(1).take(2);
+        let valid = watermarks
+            .filter_map(|sector| Self::decode(sector).ok())
+            .filter(|watermark| watermark.counter > 0);
+        valid.max_by_key(|watermark| watermark.counter)
     }
 
     /// The marks in a header block that cannot be read: their offsets, and what is wrong.
@@ -221,10 +223,10 @@ impl Mark {
         if sector.iter().all(|&byte| byte == 0) {
             return Ok(Self::default());
         }
-        if sector[..4] != MARK_MAGIC
-            || u32_at(sector, MARK_SIZE - 4) != crc32fast::hash(&sector[..MARK_SIZE - 4])
+        if sector[..4] != WATERMARK_MAGIC
+            || u32_at(sector, WATERMARK_SIZE - 4) != crc32fast::hash(&sector[..WATERMARK_SIZE - 4])
         {
-            return Err(HeaderFault::Damaged("CRC of a durable mark"));
+            return Err(HeaderFault::Damaged("CRC of a durable watermark"));
         }
         let boot = sector[20..36].first_chunk().copied().map(BootId).unwrap_or_default();
         Ok(Self { counter: u64_at(sector, 4), durable_lsn: Lsn(u64_at(sector, 12)), boot })

@@ -26,14 +26,14 @@ mod seal_index;
 mod seal;
 
 pub use header::{
-    EpochHistory, HISTORY_MAX, HeaderFault, Mark, SEGMENT_HEADER_SIZE, SEGMENT_VERSION, SegmentHeader,
+    EpochHistory, HISTORY_MAX, HeaderFault, SEGMENT_HEADER_SIZE, SEGMENT_VERSION, SegmentHeader, Watermark,
 };
 pub(super) use record::whole_groups;
 pub use record::{
     CHUNK_SIZE_MAX, ELEMENT_BYTES_MAX, FOUND_RECORD_MAX, KEY_BYTES_MAX, MORE_FOLLOWS, RECORD_HEADER_SIZE,
     RECORD_SIZE_MAX, RecordFault, RecordHeader, RecordKind, RecordView, claimed_header,
     claimed_wall_clock_ms, decode_record, encode_record, finish_crcs, finish_record, group_length,
-    next_sound_record, record_length, record_slot, view_checked_record, whole_records,
+    next_valid_record, record_length, record_slot, view_checked_record, whole_records,
 };
 pub use record_offsets::RecordOffsets;
 pub use seal::{FOOTER_SIZE, Seal};

@@ -59,7 +59,7 @@ impl RecordKind {
         }
     }
 
-    const fn of_code(code: u8) -> Option<Self> {
+    const fn from_code(code: u8) -> Option<Self> {
         match code {
             1 => Some(Self::Mutations),
             2 => Some(Self::EpochStart),
@@ -268,13 +268,13 @@ pub fn decode_record(bytes: &[u8], lsn: Lsn) -> Result<RecordView<'_>, RecordFau
     view(header, bytes, lsn).map_err(|(kind, slot)| RecordFault::Unknown { kind, slot })
 }
 
-/// Longer records are not found by [`next_sound_record`]. Otherwise long stretches of damaged bytes would be
+/// Longer records are not found by [`next_valid_record`]. Otherwise long timelines of damaged bytes would be
 /// summed up again and again.
 pub const FOUND_RECORD_MAX: usize = 16 << 20;
 
-/// The first of these offsets in `bytes` at which a sound record begins. `lsn_at` converts an offset to an
+/// The first of these offsets in `bytes` at which a valid record begins. `lsn_at` converts an offset to an
 /// LSN. The CRC includes the LSN, so a record that is found was written at this place.
-pub fn next_sound_record(
+pub fn next_valid_record(
     bytes: &[u8],
     mut offsets: Range<usize>,
     lsn_at: impl Fn(usize) -> Lsn,
@@ -283,7 +283,7 @@ pub fn next_sound_record(
         let Some(header) = bytes[at..].first_chunk::<RECORD_HEADER_SIZE>() else { return false };
         let length = u32_at(header, 0) as usize;
         (RECORD_HEADER_SIZE..=FOUND_RECORD_MAX.min(bytes.len() - at)).contains(&length)
-            && RecordKind::of_code(header[8]).is_some()
+            && RecordKind::from_code(header[8]).is_some()
             && SlotId::new(u16::from_le_bytes([header[10], header[11]])).is_some()
     };
     offsets.find(|&at| may_begin(at) && decode_record(&bytes[at..], lsn_at(at)).is_ok())
@@ -308,7 +308,7 @@ fn view<'a>(
     lsn: Lsn,
 ) -> Result<RecordView<'a>, (u8, u16)> {
     let (kind, slot) = (header[8], u16::from_le_bytes([header[10], header[11]]));
-    let (Some(kind), Some(slot)) = (RecordKind::of_code(kind), SlotId::new(slot)) else {
+    let (Some(kind), Some(slot)) = (RecordKind::from_code(kind), SlotId::new(slot)) else {
         return Err((kind, slot));
     };
     let header = RecordHeader {

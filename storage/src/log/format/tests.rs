@@ -3,7 +3,7 @@
 use holdfast_ids::{BootId, Epoch, Lsn, ShardId, SlotId, SlotSequence};
 use holdfast_test_support::samples;
 
-use super::header::{HISTORY_AT, MARK_SIZE};
+use super::header::{HISTORY_AT, WATERMARK_SIZE};
 use super::*;
 
 fn header() -> RecordHeader {
@@ -59,12 +59,12 @@ fn a_header_is_decoded_as_encoded_and_damage_is_detected() {
         first_lsn: Lsn(99),
         history: vec![(Epoch(1), Lsn(0)), (Epoch(4), Lsn(50))],
     };
-    let mark = Mark { counter: 1, durable_lsn: Lsn(99), boot: BootId([3; 16]) };
-    let mut block = segment.encode(&mark);
-    assert_eq!(SegmentHeader::decode(&block).unwrap(), (segment.clone(), mark));
-    let newer = Mark { counter: 2, durable_lsn: Lsn(120), boot: BootId([3; 16]) };
+    let watermark = Watermark { counter: 1, durable_lsn: Lsn(99), boot: BootId([3; 16]) };
+    let mut block = segment.encode(&watermark);
+    assert_eq!(SegmentHeader::decode(&block).unwrap(), (segment.clone(), watermark));
+    let newer = Watermark { counter: 2, durable_lsn: Lsn(120), boot: BootId([3; 16]) };
     let at = newer.offset() as usize;
-    block[at..at + MARK_SIZE].copy_from_slice(&newer.encode());
+    block[at..at + WATERMARK_SIZE].copy_from_slice(&newer.encode());
     assert_eq!(SegmentHeader::decode(&block).unwrap().1, newer);
     for byte in [9, 20, 40, HISTORY_AT + 3] {
         let mut damaged = block.clone();
@@ -73,8 +73,8 @@ fn a_header_is_decoded_as_encoded_and_damage_is_detected() {
     }
     let mut torn = block.clone();
     torn[at + 5] ^= 0x10;
-    assert_eq!(SegmentHeader::decode(&torn).unwrap().1, mark, "the mark before the torn one is valid");
-    torn[mark.offset() as usize + 5] ^= 0x10;
+    assert_eq!(SegmentHeader::decode(&torn).unwrap().1, watermark, "the mark before the torn one is valid");
+    torn[watermark.offset() as usize + 5] ^= 0x10;
     assert!(SegmentHeader::decode(&torn).is_err(), "no write tears both marks");
 }
 
@@ -131,18 +131,18 @@ fn segments_have_the_bytes_of_the_samples() {
         first_lsn: Lsn(99),
         history: vec![(Epoch(1), Lsn(0)), (Epoch(4), Lsn(50))],
     };
-    let mark = Mark { counter: 1, durable_lsn: Lsn(99), boot: BootId([3; 16]) };
-    let newer = Mark { counter: 2, durable_lsn: Lsn(120), boot: BootId([3; 16]) };
+    let watermark = Watermark { counter: 1, durable_lsn: Lsn(99), boot: BootId([3; 16]) };
+    let newer = Watermark { counter: 2, durable_lsn: Lsn(120), boot: BootId([3; 16]) };
     let mut record = Vec::new();
     encode_record(&mut record, &header(), b"body");
     finish_crcs(&mut record, Lsn(1000));
     let seal = whole(&RecordOffsets::from_iter([(1, 4096), (9, 4150), (1, 4200)]), Lsn(500), 4300);
     let written = [
-        ("header block", segment.encode(&mark)),
+        ("header block", segment.encode(&watermark)),
         ("next mark", newer.encode()),
         ("record at LSN 1000", record),
         ("index and footer", seal),
     ];
     samples::check("log-segment", &written.map(|(name, bytes)| (name.to_owned(), bytes)));
-    assert_eq!((mark.offset(), newer.offset()), (512, 1024), "marks go to the sectors in turn");
+    assert_eq!((watermark.offset(), newer.offset()), (512, 1024), "marks go to the sectors in turn");
 }

@@ -13,11 +13,11 @@ use holdfast_ids::{BootId, LogPoint, Lsn, ShardId};
 
 use super::error::{OpenError, VisitError};
 use super::format::{
-    EpochHistory, HeaderFault, MORE_FOLLOWS, Mark, RecordFault, RecordKind, RecordView, SEGMENT_HEADER_SIZE,
-    SegmentHeader, view_checked_record,
+    EpochHistory, HeaderFault, MORE_FOLLOWS, RecordFault, RecordKind, RecordView, SEGMENT_HEADER_SIZE,
+    SegmentHeader, Watermark, view_checked_record,
 };
 use super::segment::{lsn_of_name, offset_of};
-use super::segment_scan::{FoundSegment, SegmentScan, end_of_sound_records, read_seal};
+use super::segment_scan::{FoundSegment, SegmentScan, end_of_valid_records, read_seal};
 use crate::platform::files;
 use covered::Damage;
 pub use covered::{EPOCH_START_SIZE, GivenUp};
@@ -64,22 +64,22 @@ impl<F: FnMut(&RecordView<'_>) -> Result<(), VisitError>> RecordVisitor for F {
 pub struct FoundLog {
     /// The segments in order.
     pub segments: Vec<FoundSegment>,
-    /// The highest durable mark of all segments.
-    pub mark: Mark,
-    /// LSN up to which the log is sound.
+    /// The highest durable watermark of all segments.
+    pub watermark: Watermark,
+    /// LSN up to which the log is valid.
     pub end_lsn: Lsn,
     /// The epochs of the log.
     pub history: EpochHistory,
     /// Why the log ends here; `None` when only unused space follows.
     pub torn: Option<String>,
-    /// LSN after the last record behind the end that the newest segment still has, sound or not (rows B, C,
-    /// F). They are set aside. Equal to `end_lsn` when there are only old bytes or none.
+    /// LSN after the last record behind the end that the newest segment still has, valid or not (rows B, C,
+    /// F). They are quarantined. Equal to `end_lsn` when there are only old bytes or none.
     pub cut_end: Lsn,
-    /// Sound records are among them.
-    pub has_sound_records_after_end: bool,
+    /// Valid records are among them.
+    pub has_valid_records_after_end: bool,
     /// The machine's present boot.
     pub boot: BootId,
-    /// Files of segments after the end, to be set aside (rows C, G).
+    /// Files of segments after the end, to be quarantined (rows C, G).
     pub segments_after_end: Vec<PathBuf>,
     /// Slot images hold everything below this LSN; the newest of them was made in this epoch.
     pub covered: LogPoint,
@@ -121,7 +121,7 @@ pub fn find_segments(
         let length = file.len().map_err(io_error(&path))?;
         let mut block = vec![0; SEGMENT_HEADER_SIZE as usize];
         let filled = file.read_up_to_at(&mut block, 0).map_err(io_error(&path))?;
-        let (header, mark) = match SegmentHeader::decode(&block[..filled]) {
+        let (header, watermark) = match SegmentHeader::decode(&block[..filled]) {
             Ok(decoded) => decoded,
             Err(HeaderFault::Damaged(_))
                 if index == last
@@ -141,10 +141,10 @@ pub fn find_segments(
                     continue;
                 }
                 // Only the marks say how far the log was durable. The rest of the header can be made again.
-                let Some(mark) = Mark::newest_in(&block[..filled]) else { return Err(fault) };
+                let Some(watermark) = Watermark::newest_in(&block[..filled]) else { return Err(fault) };
                 damaged_header = Some(fault);
                 let first_lsn = lsn_of_name(&name).unwrap_or_default();
-                (covered::header_again(&block[..filled], first_lsn, owner), mark)
+                (covered::header_again(&block[..filled], first_lsn, owner), watermark)
             }
             Err(source) => return Err(OpenError::Header { path, source }),
         };
@@ -163,15 +163,16 @@ pub fn find_segments(
             seal.end_lsn >= header.first_lsn && offset_of(seal.end_lsn, header.first_lsn) == *at
         });
         let sealed_end = seal.map(|(seal, _)| seal.end_lsn);
-        if (mark.durable_lsn, mark.counter) > (found.mark.durable_lsn, found.mark.counter) {
-            found.mark = mark;
+        if (watermark.durable_lsn, watermark.counter) > (found.watermark.durable_lsn, found.watermark.counter)
+        {
+            found.watermark = watermark;
         }
         let end_lsn = header.first_lsn;
         found.segments.push(FoundSegment {
             path,
             file: Arc::new(file),
             header,
-            mark,
+            watermark,
             sealed_end,
             length,
             end_lsn,
@@ -179,7 +180,7 @@ pub fn find_segments(
         });
     }
     if let Some(fault) = damaged_header {
-        if found.mark.durable_lsn < covered.lsn {
+        if found.watermark.durable_lsn < covered.lsn {
             return Err(fault);
         }
         found.given_up.is_first_damaged = true;
@@ -193,11 +194,11 @@ pub fn find_segments(
 /// in which the segment was made.
 pub(crate) fn is_half_made(block: &[u8], first_lsn: Lsn, before: &FoundSegment, boot: BootId) -> bool {
     let is_whole = block.len() as u64 == SEGMENT_HEADER_SIZE;
-    let counts = |mark: Mark| mark.durable_lsn > first_lsn;
+    let counts = |watermark: Watermark| watermark.durable_lsn > first_lsn;
     let is_unused = block.iter().all(|&byte| byte == 0);
     before.sealed_end.is_none()
-        && !before.mark.is_of(boot)
-        && (is_unused || is_whole && !Mark::newest_in(block).is_some_and(counts))
+        && !before.watermark.is_of(boot)
+        && (is_unused || is_whole && !Watermark::newest_in(block).is_some_and(counts))
 }
 
 /// Reads all records, passes those at or above `from` to `visitor`, and decides where the log ends.
@@ -222,7 +223,7 @@ fn read_records(
 ) -> Result<FoundLog, OpenError> {
     let Some(first) = found.segments.first() else { return Ok(found) };
     found.history = first.header.history.clone();
-    let (mut durable, covered) = (found.mark.durable_lsn, found.covered.lsn);
+    let (mut durable, covered) = (found.watermark.durable_lsn, found.covered.lsn);
     let mut group = GroupBuffer::default();
     // The log begins with this segment.
     let mut first_needed = 0;
@@ -251,9 +252,9 @@ fn read_records(
                     let is_newer_record = matches!(fault, RecordFault::Unknown { .. });
                     let goes_on =
                         found.segments.get(index + 1).is_some_and(|next| next.header.first_lsn == end);
-                    if end >= durable && found.mark.is_of(found.boot) && !goes_on && !is_newer_record {
+                    if end >= durable && found.watermark.is_of(found.boot) && !goes_on && !is_newer_record {
                         let last = found.segments.last().unwrap_or(segment);
-                        let written = end_of_sound_records(last, end.max(last.header.first_lsn))?;
+                        let written = end_of_valid_records(last, end.max(last.header.first_lsn))?;
                         if written > end && read_again != Some(end) {
                             // If a node is writing this log, the record may be there by now.
                             read_again = Some(end);
@@ -282,12 +283,12 @@ fn read_records(
                 None if found.segments_after_end.is_empty() => Next::Nothing,
                 None => Next::HalfMade,
             },
-            is_below_mark: end < durable,
+            is_below_watermark: end < durable,
             is_newer_record,
             group: match group.since {
                 None => OpenGroup::None,
-                Some(start) if start < durable => OpenGroup::BelowMark,
-                Some(_) => OpenGroup::AboveMark,
+                Some(start) if start < durable => OpenGroup::BelowWatermark,
+                Some(_) => OpenGroup::AboveWatermark,
             },
             is_covered: !is_newer_record && (next_covered.is_some() || goes_on_here),
         };
@@ -324,14 +325,14 @@ fn read_records(
                     found.torn = Some(fault.to_string());
                 }
                 // In the boot in which they were written, there are none: this would be damage.
-                let is_whole = found.mark.is_of(found.boot);
-                let sound_end = if is_whole { end } else { end_of_sound_records(segment, end)? };
-                found.has_sound_records_after_end = sound_end > end;
-                found.cut_end = sound_end.max(scan.end_of_bad_record(last_header.as_ref()).unwrap_or(end));
+                let is_whole = found.watermark.is_of(found.boot);
+                let valid_end = if is_whole { end } else { end_of_valid_records(segment, end)? };
+                found.has_valid_records_after_end = valid_end > end;
+                found.cut_end = valid_end.max(scan.end_of_bad_record(last_header.as_ref()).unwrap_or(end));
                 (found.segments[index].end_lsn, found.segments[index].records) = (end, records);
                 break end;
             }
-            (Row::D, _) if place.is_below_mark => {
+            (Row::D, _) if place.is_below_watermark => {
                 return Err(corrupt(segment, end, scan.expected_slot(), fault.to_string(), durable));
             }
             (Row::D, _) => {

@@ -3,21 +3,21 @@
 //! | row | the first place in a segment at which no valid record begins | decision |
 //! |---|---|---|
 //! | A | the next segment begins at this LSN | go on there |
-//! | B | in the newest segment, at or above the durable mark: zeros or old bytes | the log ends here; the rest is removed |
-//! | C | in an earlier segment, at or above the durable mark | a power cut lost the records: the log ends here; later segments are set aside |
-//! | D | below the durable mark, except in rows A, E and I | damage: refuse, with file, offset and slot |
-//! | E | at the end of a sealed segment, below the durable mark, and the next segment begins later | a segment is missing: refuse |
-//! | F | as B, C or G, but a group of records lacks its last one | the log ends before the group; if the group began below the durable mark: D |
-//! | G | as B, and a newer segment was never finished (a crash while it was made) | the log ends here; that segment is set aside |
-//! | H | at or above the durable mark: a sound record of a kind that this version does not know | a newer version wrote it: refuse |
+//! | B | in the newest segment, at or above the durable watermark: zeros or old bytes | the log ends here; the rest is removed |
+//! | C | in an earlier segment, at or above the durable watermark | a power cut lost the records: the log ends here; later segments are quarantined |
+//! | D | below the durable watermark, except in rows A, E and I | damage: refuse, with file, offset and slot |
+//! | E | at the end of a sealed segment, below the durable watermark, and the next segment begins later | a segment is missing: refuse |
+//! | F | as B, C or G, but a group of records lacks its last one | the log ends before the group; if the group began below the durable watermark: D |
+//! | G | as B, and a newer segment was never finished (a crash while it was made) | the log ends here; that segment is quarantined |
+//! | H | at or above the durable watermark: a valid record of a kind that this version does not know | a newer version wrote it: refuse |
 //! | I | at the end of a sealed segment, and there is no next one, although a segment is sealed only when the next one exists | a segment is missing: refuse |
-//! | J | anywhere except in row A, but slot images hold everything up to a later place at which the log can go on | nothing is lost: the log begins there; what is before it is set aside |
+//! | J | anywhere except in row A, but slot images hold everything up to a later place at which the log can go on | nothing is lost: the log begins there; what is before it is quarantined |
 //!
-//! The durable mark is the highest of the marks in all segments. In the boot in which it was written,
-//! everything that was written later can be read, too, synced or not. So the end of the last sound record
-//! counts as the mark then, if anything before it is bad: a bad record with sound ones behind it is damage.
-//! After another boot the disk can have a later page without an earlier one. Then the sound records behind
-//! the end are set aside before they are removed (rows B, C and F). Row J comes before all others except A.
+//! The durable watermark is the highest of the marks in all segments. In the boot in which it was written,
+//! everything that was written later can be read, too, synced or not. So the end of the last valid record
+//! counts as the mark then, if anything before it is bad: a bad record with valid ones behind it is damage.
+//! After another boot the disk can have a later page without an earlier one. Then the valid records behind
+//! the end are quarantined before they are removed (rows B, C and F). Row J comes before all others except A.
 //! It applies only to a start whose images can all be read.
 
 /// What follows a segment.
@@ -38,10 +38,10 @@ pub(super) enum Next {
 pub(super) enum OpenGroup {
     /// None is open.
     None,
-    /// It began at or above the durable mark.
-    AboveMark,
-    /// It began below the durable mark.
-    BelowMark,
+    /// It began at or above the durable watermark.
+    AboveWatermark,
+    /// It began below the durable watermark.
+    BelowWatermark,
 }
 
 /// What is known about the first place in a segment at which no valid record begins.
@@ -50,9 +50,9 @@ pub(super) struct Place {
     /// The segment's seal says that its records end here.
     pub(super) is_sealed_end: bool,
     pub(super) next: Next,
-    /// The place is below the durable mark.
-    pub(super) is_below_mark: bool,
-    /// A sound record stands here, whose kind this version does not know.
+    /// The place is below the durable watermark.
+    pub(super) is_below_watermark: bool,
+    /// A valid record stands here, whose kind this version does not know.
     pub(super) is_newer_record: bool,
     pub(super) group: OpenGroup,
     /// Slot images hold everything from here up to a later place at which the log can go on.
@@ -80,24 +80,25 @@ impl Row {
 
     /// Whether the row describes this place. Exactly one row does.
     fn describes(self, place: &Place) -> bool {
-        let Place { is_sealed_end, next, is_below_mark, is_newer_record, group, is_covered } = *place;
+        let Place { is_sealed_end, next, is_below_watermark, is_newer_record, group, is_covered } = *place;
         let is_needed = next != Next::Here && !is_covered;
         let is_segment_missing =
-            is_sealed_end && (next == Next::Nothing || next == Next::Elsewhere && is_below_mark);
+            is_sealed_end && (next == Next::Nothing || next == Next::Elsewhere && is_below_watermark);
         let is_newer = is_newer_record && !is_sealed_end;
-        let ends_log = is_needed && !is_below_mark && !is_segment_missing && !is_newer;
+        let ends_log = is_needed && !is_below_watermark && !is_segment_missing && !is_newer;
         let ends_whole = ends_log && group == OpenGroup::None;
         match self {
             Self::A => next == Next::Here,
             Self::B => ends_whole && next == Next::Nothing,
             Self::C => ends_whole && next == Next::Elsewhere,
             Self::D => {
-                is_needed && is_below_mark && !is_segment_missing || ends_log && group == OpenGroup::BelowMark
+                is_needed && is_below_watermark && !is_segment_missing
+                    || ends_log && group == OpenGroup::BelowWatermark
             }
             Self::E => is_needed && is_segment_missing && next == Next::Elsewhere,
-            Self::F => ends_log && group == OpenGroup::AboveMark,
+            Self::F => ends_log && group == OpenGroup::AboveWatermark,
             Self::G => ends_whole && next == Next::HalfMade,
-            Self::H => is_needed && !is_below_mark && is_newer,
+            Self::H => is_needed && !is_below_watermark && is_newer,
             Self::I => is_needed && is_segment_missing && next == Next::Nothing,
             Self::J => next != Next::Here && is_covered,
         }
@@ -119,14 +120,14 @@ mod tests {
     fn all_places() -> Vec<Place> {
         let mut places = Vec::new();
         for next in [Next::Here, Next::Elsewhere, Next::HalfMade, Next::Nothing] {
-            for group in [OpenGroup::None, OpenGroup::AboveMark, OpenGroup::BelowMark] {
+            for group in [OpenGroup::None, OpenGroup::AboveWatermark, OpenGroup::BelowWatermark] {
                 for bits in 0..16 {
-                    let [is_sealed_end, is_below_mark, is_newer_record, is_covered] =
+                    let [is_sealed_end, is_below_watermark, is_newer_record, is_covered] =
                         [1, 2, 4, 8].map(|bit| bits & bit != 0);
                     places.push(Place {
                         is_sealed_end,
                         next,
-                        is_below_mark,
+                        is_below_watermark,
                         is_newer_record,
                         group,
                         is_covered,
@@ -151,8 +152,8 @@ mod tests {
     }
 
     #[test]
-    fn nothing_below_the_durable_mark_is_taken_for_a_torn_tail() {
-        for place in all_places().iter().filter(|place| place.is_below_mark) {
+    fn nothing_below_the_durable_watermark_is_taken_for_a_torn_tail() {
+        for place in all_places().iter().filter(|place| place.is_below_watermark) {
             assert!(matches!(place.row(), Row::A | Row::D | Row::E | Row::I | Row::J), "{place:?}");
         }
     }

@@ -126,7 +126,7 @@ fn an_epoch_does_not_seem_to_go_on_when_the_next_one_and_its_beginning_are_lost(
 }
 
 #[test]
-fn a_damaged_header_below_the_images_end_is_given_up_unless_it_has_the_only_marks() {
+fn a_damaged_header_below_the_images_end_is_given_up_unless_it_has_the_only_watermarks() {
     let (whole, lsns) = sample();
     let firsts = beginnings(whole.path());
     let newest = *firsts.last().unwrap();
@@ -143,7 +143,7 @@ fn a_damaged_header_below_the_images_end_is_given_up_unless_it_has_the_only_mark
                 assert_eq!((seen, log.epoch()), (needed, Epoch(2)), "segment {damaged}, byte {at}");
                 assert!(recovery.given_up.is_some());
                 let kept =
-                    copy.path().join(SET_ASIDE).join(format!("damaged-before-{:020}", log.first_lsn().0));
+                    copy.path().join(QUARANTINE).join(format!("damaged-before-{:020}", log.first_lsn().0));
                 assert!(kept.join(file_name(damaged)).exists(), "the damaged file is kept");
                 drop(log);
                 assert_eq!(open_covered(copy.path(), covered).unwrap().1.given_up, None);
@@ -169,9 +169,9 @@ fn a_start_that_fails_on_a_full_disk_takes_no_space() {
         faults::fail(copy.path(), Operation::Write, libc::ENOSPC);
         assert!(matches!(open_covered(copy.path(), covered), Err(OpenError::Io { .. })));
         faults::clear(copy.path());
-        let aside = files::list(&copy.path().join(SET_ASIDE)).unwrap();
+        let quarantined = files::list(&copy.path().join(QUARANTINE)).unwrap();
         let new = copy.path().join(file_name(covered).replace(".wal", REPAIR_SUFFIX));
-        assert!(aside.is_empty() && !new.exists(), "{aside:?}");
+        assert!(quarantined.is_empty() && !new.exists(), "{quarantined:?}");
         assert!(open_covered(copy.path(), covered).unwrap().1.given_up.is_some());
     }
 }
@@ -209,22 +209,23 @@ fn a_start_that_was_interrupted_while_it_gave_up_a_part_is_completed_by_the_next
     // The damage and the images' end are in the third segment.
     let third = lsns.iter().position(|lsn| *lsn == firsts[2]).unwrap();
     let covered = lsns[third + 5];
-    let sound = std::fs::read(whole.path().join(file_name(firsts[2]))).unwrap();
+    let valid = std::fs::read(whole.path().join(file_name(firsts[2]))).unwrap();
     flip(whole.path(), lsns[third + 2]);
     drop(open_covered(whole.path(), covered).unwrap());
     assert_eq!(beginnings(whole.path())[0], covered);
-    let aside = whole.path().join(SET_ASIDE).join(format!("damaged-before-{:020}", covered.0));
-    // The new segment has its name. Some of the old ones were not set aside yet.
+    let quarantined = whole.path().join(QUARANTINE).join(format!("damaged-before-{:020}", covered.0));
+    // The new segment has its name. Some of the old ones were not quarantined yet.
     for left in [&firsts[..3], &firsts[..2], &firsts[1..3], &firsts[2..3], &firsts[..1]] {
-        // The damage may also have been an error of the moment: then the old segment is sound, and goes on
+        // The damage may also have been an error of the moment: then the old segment is valid, and goes on
         // beyond the new one's beginning.
-        for is_sound_again in [false, true] {
+        for is_valid_again in [false, true] {
             let copy = copy_of(whole.path());
             for first in left {
-                std::fs::copy(aside.join(file_name(*first)), copy.path().join(file_name(*first))).unwrap();
+                std::fs::copy(quarantined.join(file_name(*first)), copy.path().join(file_name(*first)))
+                    .unwrap();
             }
-            if is_sound_again && left.contains(&firsts[2]) {
-                std::fs::write(copy.path().join(file_name(firsts[2])), &sound).unwrap();
+            if is_valid_again && left.contains(&firsts[2]) {
+                std::fs::write(copy.path().join(file_name(firsts[2])), &valid).unwrap();
             }
             let (log, _, mut seen) = open_covered(copy.path(), covered).unwrap();
             seen.sort_unstable();

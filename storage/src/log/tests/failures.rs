@@ -370,12 +370,12 @@ fn without_space_for_a_new_log_the_old_one_is_unchanged() {
     for _ in 0..3 {
         assert!(matches!(log.reset(OWNER, Lsn(5000), Vec::new()), Err(AppendError::NoSpace)));
     }
-    let set_aside = || files::list(&directory.path().join("set-aside")).map_or(0, |names| names.len());
-    assert_eq!((log.end().lsn, log.is_poisoned(), set_aside()), (end, false, 0));
+    let quarantine = || files::list(&directory.path().join("set-aside")).map_or(0, |names| names.len());
+    assert_eq!((log.end().lsn, log.is_poisoned(), quarantine()), (end, false, 0));
     faults::clear(directory.path());
     wait_until("healed", || log.health() == LogHealth::Good);
     log.reset(OWNER, Lsn(5000), Vec::new()).unwrap();
-    assert_eq!((log.end().lsn, set_aside()), (Lsn(5000), 1));
+    assert_eq!((log.end().lsn, quarantine()), (Lsn(5000), 1));
     // A log that has failed for good is not replaced either: each attempt would leave another directory
     // behind.
     faults::fail(directory.path(), Operation::Sync, libc::EIO);
@@ -383,7 +383,7 @@ fn without_space_for_a_new_log_the_old_one_is_unchanged() {
     assert!(log.sync().is_err());
     faults::clear(directory.path());
     assert!(matches!(log.reset(OWNER, Lsn(9000), Vec::new()), Err(AppendError::Poisoned(_))));
-    assert_eq!(set_aside(), 1);
+    assert_eq!(quarantine(), 1);
 }
 
 #[test]

@@ -168,7 +168,7 @@ fn the_active_segment_is_never_released() {
 }
 
 #[test]
-fn a_tail_torn_at_any_byte_above_the_mark_leaves_a_prefix() {
+fn a_tail_torn_at_any_byte_above_the_watermark_leaves_a_prefix() {
     let directory = tempfile::tempdir().unwrap();
     let (log, ..) = open(directory.path()).unwrap();
     append(&log, 1, b"durable");
@@ -191,7 +191,7 @@ fn a_tail_torn_at_any_byte_above_the_mark_leaves_a_prefix() {
 }
 
 #[test]
-fn a_flipped_bit_ends_the_log_above_the_mark_and_is_an_error_below_it() {
+fn a_flipped_bit_ends_the_log_above_the_watermark_and_is_an_error_below_it() {
     let directory = tempfile::tempdir().unwrap();
     let (log, ..) = open(directory.path()).unwrap();
     let durable_end = (0..4).fold(Lsn::ZERO, |_, number| append(&log, 100 + number, b"below the mark"));
@@ -371,7 +371,7 @@ fn a_spare_left_by_a_power_cut_never_brings_its_records_back() {
 }
 
 #[test]
-fn a_bad_record_with_sound_ones_behind_it_is_damage_until_the_machine_boots_and_nothing_is_cut_off_silently()
+fn a_bad_record_with_valid_ones_behind_it_is_damage_until_the_machine_boots_and_nothing_is_cut_off_silently()
 {
     let directory = tempfile::tempdir().unwrap();
     let (log, ..) = open(directory.path()).unwrap();
@@ -404,16 +404,16 @@ fn a_bad_record_with_sound_ones_behind_it_is_damage_until_the_machine_boots_and_
     assert!(matches!(error, OpenError::Corrupt { lsn, .. } if lsn == third), "{error}");
     // After a power cut the disk can have a later page without an earlier one.
     let (_, recovery, _) = open_after_boot(directory.path()).unwrap();
-    assert_eq!((recovery.end, records_in(&recovery.set_aside.unwrap())), (third, (29, 1)));
+    assert_eq!((recovery.end, records_in(&recovery.quarantine.unwrap())), (third, (29, 1)));
     // What a crash leaves: half a record.
     change(&|bytes| bytes[at + 30..].fill(0));
     let (_, recovery, _) = open(directory.path()).unwrap();
-    assert_eq!((recovery.end, records_in(&recovery.set_aside.unwrap())), (third, (0, 1)));
+    assert_eq!((recovery.end, records_in(&recovery.quarantine.unwrap())), (third, (0, 1)));
 }
 
-/// The store distrusts a log of which something was set aside, so other members of the shard decide.
+/// The store distrusts a log of which something was quarantined, so other members of the shard decide.
 #[test]
-fn the_last_record_is_set_aside_whichever_byte_of_it_is_damaged() {
+fn the_last_record_is_quarantined_whichever_byte_of_it_is_damaged() {
     let directory = tempfile::tempdir().unwrap();
     let (log, ..) = open(directory.path()).unwrap();
     let [_, last, end] = [(); 3].map(|()| append(&log, 5, b"some bytes"));
@@ -604,7 +604,7 @@ fn a_removed_tail_is_kept_readable_and_the_log_continues_at_the_truncation() {
 }
 
 #[test]
-fn a_replica_accepts_only_sound_records_that_continue_its_log() {
+fn a_replica_accepts_only_valid_records_that_continue_its_log() {
     let (master_dir, replica_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (master, ..) = open(master_dir.path()).unwrap();
     let (replica, ..) = open(replica_dir.path()).unwrap();

@@ -139,7 +139,7 @@ fn a_torn_header_is_damage_only_after_the_rotation_is_finished() {
     );
     let (_, recovery, _) = open_after_boot(cut.path()).unwrap();
     assert_eq!(recovery.end, begins_at, "everything before the torn segment is there");
-    assert!(cut.path().join(truncate::SET_ASIDE).exists(), "nothing is dropped silently");
+    assert!(cut.path().join(truncate::QUARANTINE).exists(), "nothing is dropped silently");
 
     drop(no_sync_runs);
     log.sync().unwrap();
@@ -191,12 +191,12 @@ fn a_segment_that_is_not_sealed_yet_is_neither_released_nor_scrubbed() {
 }
 
 #[test]
-fn the_first_mark_of_a_segment_does_not_overwrite_its_prepared_mark() {
+fn the_first_watermark_of_a_segment_does_not_overwrite_its_prepared_watermark() {
     for syncs in 0..4 {
         let (directory, log) = log_with_prepared_segment();
         // Meanwhile marks are written into the segment that is still active.
         for _ in 0..syncs {
-            log.write_mark(log.positions().durable_lsn()).unwrap();
+            log.write_watermark(log.positions().durable_lsn()).unwrap();
         }
         rotate_log(&log);
         log.sync().unwrap();

@@ -1,11 +1,11 @@
-//! Repairs a log that cannot be opened because it is damaged below the durable mark. The damaged records are
-//! replaced by those of another member of the shard. The log is read in the same way as at a start, with the
-//! same decision between damage and a torn tail (the rows of [`crate::log::recovery`]). A torn tail is left
-//! to the next start, and so is damage that slot images hold (row J).
+//! Repairs a log that cannot be opened because it is damaged below the durable watermark. The damaged records
+//! are replaced by those of another member of the shard. The log is read in the same way as at a start, with
+//! the same decision between damage and a torn tail (the rows of [`crate::log::recovery`]). A torn tail is
+//! left to the next start, and so is damage that slot images hold (row J).
 //!
 //! The length of a damaged record cannot be trusted, and the segment that was being written has no index. So
-//! the other member's records show where the sound part of this log continues: at the first boundary between
-//! them at which this log has a sound record. A repaired segment is a complete new file, which is synced
+//! the other member's records show where the valid part of this log continues: at the first boundary between
+//! them at which this log has a valid record. A repaired segment is a complete new file, which is synced
 //! before it takes the damaged file's name. A copy of the damaged file is kept.
 
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ use super::damaged_segments::{
 use super::kept_copy::KeptCopy;
 use super::sources::{ClosedLog, RecordSource, RepairError, verify};
 use crate::log::format::{
-    EpochHistory, Mark, RECORD_HEADER_SIZE, RecordHeader, RecordKind, SegmentHeader, decode_record,
+    EpochHistory, RECORD_HEADER_SIZE, RecordHeader, RecordKind, SegmentHeader, Watermark, decode_record,
     record_length,
 };
 use crate::log::recovery::{EPOCH_START_SIZE, has_reached, note_epoch};
@@ -34,8 +34,8 @@ pub struct RepairReport {
     pub places: Vec<SegmentDamage>,
     /// Paths of the copies of the damaged files.
     pub kept: Vec<PathBuf>,
-    /// The newest durable mark was lost, so that only older marks say how far the log was durable.
-    pub mark_is_lost: bool,
+    /// The newest durable watermark was lost, so that only older marks say how far the log was durable.
+    pub watermark_is_lost: bool,
 }
 
 /// Repairs every damaged segment of the closed log in `directory`. Damage below `covered` stays: slot images
@@ -69,9 +69,10 @@ pub fn repair_closed_log(
         }
         let places =
             SegmentRepair { directory, segment, next, covered, log: &log }.run(from, &mut repaired.kept)?;
-        let lost_mark =
-            segment.header_fault.is_some() && next.is_none() && Mark::newest_in(&segment.block).is_none();
-        repaired.mark_is_lost |= lost_mark;
+        let lost_watermark = segment.header_fault.is_some()
+            && next.is_none()
+            && Watermark::newest_in(&segment.block).is_none();
+        repaired.watermark_is_lost |= lost_watermark;
         repaired.places.extend(places);
     }
     Ok(repaired)
@@ -116,11 +117,12 @@ impl SegmentRepair<'_> {
             repaired.write(found, 0, &block)?;
             repaired.note(found, 0, DamagedPart::Header, None, fault.to_string());
         }
-        // Above the durable mark, a bad record in any segment is a torn tail, which the next start removes.
+        // Above the durable watermark, a bad record in any segment is a torn tail, which the next start
+        // removes.
         let durable = self.log.end.lsn;
         let end = self.next.unwrap_or(durable);
         let mut at = found.header.first_lsn;
-        // The epoch of what comes before `at`, if that is sound.
+        // The epoch of what comes before `at`, if that is valid.
         let newest = found.header.history.last().map_or(Epoch::ZERO, |&(epoch, _)| epoch);
         let mut epoch_before = self.segment.header_fault.is_none().then_some(newest);
         loop {
@@ -161,7 +163,7 @@ impl SegmentRepair<'_> {
         }
     }
 
-    /// Fetches the other member's records from `at` on, up to the place where this log has a sound record
+    /// Fetches the other member's records from `at` on, up to the place where this log has a valid record
     /// again, and verifies them.
     fn fetch_lost_records(
         &self,
@@ -204,7 +206,7 @@ impl SegmentRepair<'_> {
     }
 
     /// The epoch that the lost record at `at` began, and this LSN, if no header says so and only this record
-    /// is lost: then a sound record of the epoch follows. Other members have the same epoch only if they know
+    /// is lost: then a valid record of the epoch follows. Other members have the same epoch only if they know
     /// that it began here, and send nothing beyond what is the same.
     fn epoch_begun_at(
         &self,
@@ -218,7 +220,7 @@ impl SegmentRepair<'_> {
         Ok(next.map(|next| (next.epoch, at)))
     }
 
-    /// The header of the sound record at this LSN, if there is one. The CRC includes the LSN, so that a
+    /// The header of the valid record at this LSN, if there is one. The CRC includes the LSN, so that a
     /// record found here belongs here.
     fn record_at(&self, lsn: Lsn) -> Result<Option<RecordHeader>, RepairError> {
         let found = &self.segment.found;
@@ -251,12 +253,12 @@ impl SegmentRepair<'_> {
                 "it is the log's only segment, so the epochs before it are recorded nowhere else".into();
             return Err(RepairError::Wrong { lsn: first_lsn, why });
         }
-        let mark = Mark::newest_in(&self.segment.block).unwrap_or(Mark {
+        let watermark = Watermark::newest_in(&self.segment.block).unwrap_or(Watermark {
             counter: 1,
             durable_lsn: first_lsn.max(if self.next.is_none() { self.log.end.lsn } else { Lsn::ZERO }),
             boot: Default::default(),
         });
-        Ok(SegmentHeader { shard: self.log.owner, first_lsn, history }.encode(&mark))
+        Ok(SegmentHeader { shard: self.log.owner, first_lsn, history }.encode(&watermark))
     }
 
     fn replace_damaged(&self, file: &File, path: &Path, kept: &mut Vec<PathBuf>) -> Result<(), RepairError> {

@@ -96,7 +96,7 @@ fn flip(path: &PathBuf, offset: u64) {
 fn a_flipped_bit_in_any_record_is_repaired_exactly() {
     let pair = Pair::new();
     assert!(pair.segments().len() >= 4);
-    assert!(pair.repair().unwrap().places.is_empty(), "a sound log");
+    assert!(pair.repair().unwrap().places.is_empty(), "a valid log");
     for record in (0..pair.places.len())
         .filter(|record| record % 5 == 0 || *record > 60 || [1, 21, 42].contains(record))
     {
@@ -110,7 +110,7 @@ fn a_flipped_bit_in_any_record_is_repaired_exactly() {
             let repaired = pair.repair().unwrap();
             let [place] = &repaired.places[..] else { panic!("record {record}: {repaired:?}") };
             assert_eq!((&place.path, place.offset), (&path, at));
-            assert!(place.slot.is_some() && !repaired.mark_is_lost);
+            assert!(place.slot.is_some() && !repaired.watermark_is_lost);
             assert!(fs::read(&repaired.kept[0]).unwrap() == damaged, "the damaged file is kept");
             assert!(fs::read(&path).unwrap() == whole, "record {record}, byte {within}");
         }
@@ -165,7 +165,7 @@ fn a_damaged_header_is_rebuilt_from_the_other_segments() {
             assert!(matches!(pair.open_error(), OpenError::Header { .. }));
             let repaired = pair.repair().unwrap();
             assert_eq!(repaired.places[0].part, DamagedPart::Header);
-            assert!(!repaired.mark_is_lost);
+            assert!(!repaired.watermark_is_lost);
             let now = fs::read(path).unwrap();
             assert_eq!(now[..48], whole[..48], "segment {index}, byte {offset}");
             assert!(now[1536..] == whole[1536..], "segment {index}, byte {offset}: history and records");
@@ -176,13 +176,13 @@ fn a_damaged_header_is_rebuilt_from_the_other_segments() {
 }
 
 #[test]
-fn a_lost_newest_mark_is_reported() {
+fn a_lost_newest_watermark_is_reported() {
     let pair = Pair::new();
     let last = pair.segments().pop().unwrap();
     let mut bytes = fs::read(&last).unwrap();
     bytes[512..1536].fill(0x55);
     fs::write(&last, bytes).unwrap();
-    assert!(pair.repair().unwrap().mark_is_lost);
+    assert!(pair.repair().unwrap().watermark_is_lost);
     assert_eq!(open(pair.own.path()).unwrap().2.len(), pair.places.len());
 }
 
@@ -233,7 +233,7 @@ fn records_from_another_member_are_verified_and_wrong_ones_change_nothing() {
         assert!(matches!(flipped, RepairError::Wrong { .. }), "{flipped}");
         let elsewhere = refused(&mut |from| pair.records(from.advance(1036)));
         assert!(matches!(elsewhere, RepairError::Wrong { .. }), "{elsewhere}");
-        // A sound record, at the right LSN and of the right length, but of another history.
+        // A valid record, at the right LSN and of the right length, but of another history.
         let foreign = refused(&mut |from| {
             let mut bytes = record_of(Epoch(9), 1, 1, 0, &[1; 1000]);
             finish_crcs(&mut bytes, from);

@@ -1,5 +1,5 @@
 //! Repairs a damaged full segment of an open log. A complete new file is written beside the damaged one. It
-//! consists of the sound bytes of the damaged file and of bytes from another member of the shard, whose log
+//! consists of the valid bytes of the damaged file and of bytes from another member of the shard, whose log
 //! contains the same bytes. The new file is verified from beginning to end and synced before it takes the
 //! damaged file's name. A copy of the damaged file is kept.
 
@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 use holdfast_ids::Lsn;
 
-use super::check_segment::{as_found_segment, sound_seal};
+use super::check_segment::{as_found_segment, valid_seal};
 use super::damage::{DamagedPart, SegmentDamage};
 use super::kept_copy::KeptCopy;
 use super::sources::{ByteSource, RepairError, verify};
 use crate::log::Log;
-use crate::log::format::{EpochHistory, Mark, SEGMENT_HEADER_SIZE, SegmentHeader};
+use crate::log::format::{EpochHistory, SEGMENT_HEADER_SIZE, SegmentHeader, Watermark};
 use crate::log::segment::{ActiveSegment, REPAIR_SUFFIX, SealedSegment, offset_of};
 use crate::log::segment_scan::SegmentScan;
 use crate::platform::files::{self, File};
@@ -39,7 +39,7 @@ pub fn repair_segment(
         .iter()
         .filter_map(|damage| match &damage.part {
             DamagedPart::Records(lost) => Some(lost.clone()),
-            DamagedPart::Header | DamagedPart::Mark | DamagedPart::Seal => None,
+            DamagedPart::Header | DamagedPart::Watermark | DamagedPart::Seal => None,
         })
         .collect();
     lost.sort_unstable_by_key(|lost| lost.start);
@@ -85,28 +85,28 @@ fn write_repaired(
     repaired.file.sync_all().map_err(io_error)
 }
 
-/// The old header block if it is sound; otherwise a new one from what the log knows.
+/// The old header block if it is valid; otherwise a new one from what the log knows.
 fn header_of(log: &Log, segment: &SealedSegment, history: &EpochHistory) -> io::Result<Vec<u8>> {
     let mut block = vec![0; SEGMENT_HEADER_SIZE as usize];
     let filled = segment.file.read_up_to_at(&mut block, 0)?;
     let known = SegmentHeader::decode(&block[..filled]).ok();
     let known =
         known.filter(|(header, _)| header.first_lsn == segment.first_lsn && header.shard == log.owner());
-    if known.is_some() && filled == block.len() && Mark::faults(&block).is_empty() {
+    if known.is_some() && filled == block.len() && Watermark::faults(&block).is_empty() {
         // Nothing in the block is damaged, so both marks are kept as they are.
         return Ok(block);
     }
-    let (header, mark) = known.unwrap_or_else(|| {
+    let (header, watermark) = known.unwrap_or_else(|| {
         let before = |start: Lsn| start < segment.first_lsn || start == Lsn::ZERO;
         let history = history.iter().copied().filter(|&(_, start)| before(start)).collect();
         let header = SegmentHeader { shard: log.owner(), first_lsn: segment.first_lsn, history };
-        (header, Mark { counter: 1, durable_lsn: segment.first_lsn, boot: log.boot() })
+        (header, Watermark { counter: 1, durable_lsn: segment.first_lsn, boot: log.boot() })
     });
-    Ok(header.encode(&mark))
+    Ok(header.encode(&watermark))
 }
 
 /// Reads every record of the new file, writes its index, and compares the index with that of the damaged
-/// file, if that one is sound.
+/// file, if that one is valid.
 fn seal_repaired(segment: &SealedSegment, repaired: &SealedSegment) -> Result<(), RepairError> {
     let io_error = |source| RepairError::Io { path: repaired.path.clone(), source };
     let found = as_found_segment(repaired, offset_of(repaired.end_lsn, repaired.first_lsn));
@@ -124,8 +124,8 @@ fn seal_repaired(segment: &SealedSegment, repaired: &SealedSegment) -> Result<()
         }
     }
     active.seal().map_err(io_error)?;
-    if let Some(before) = sound_seal(segment).map_err(io_error)?
-        && sound_seal(repaired).map_err(io_error)?.as_ref() != Some(&before)
+    if let Some(before) = valid_seal(segment).map_err(io_error)?
+        && valid_seal(repaired).map_err(io_error)?.as_ref() != Some(&before)
     {
         let why = "the records are not at the places that the segment's index names".into();
         return Err(RepairError::Wrong { lsn: segment.first_lsn, why });

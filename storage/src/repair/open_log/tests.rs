@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use super::super::check_segment::check_slice;
 use super::*;
-use crate::log::SET_ASIDE;
+use crate::log::QUARANTINE;
 use crate::log::format::finish_crcs;
 use crate::log::tests::{append, open, record_of};
 use crate::platform::files::faults::{self, Operation};
@@ -74,7 +74,7 @@ impl Pair {
     }
 
     fn kept_copies(&self) -> usize {
-        files::list(&self.own.path().join(SET_ASIDE)).map_or(0, |names| names.len())
+        files::list(&self.own.path().join(QUARANTINE)).map_or(0, |names| names.len())
     }
 
     fn repair(&self) -> Result<PathBuf, RepairError> {
@@ -89,11 +89,11 @@ fn every_kind_of_damage_is_found_and_repaired_exactly() {
     let whole = fs::read(pair.segment()).unwrap();
     assert_eq!(pair.find_damage(), []);
     let length = whole.len() as u64;
-    let mark = if whole[512..516] == *b"MARK" { 512 } else { 1024 };
+    let watermark = if whole[512..516] == *b"MARK" { 512 } else { 1024 };
     // There are two marks if a sync came while the segment was the active one. Then one of them is still
     // valid.
     let has_both = [512, 1024].iter().all(|&at| whole[at..at + 4] == *b"MARK");
-    let of_mark = if has_both { DamagedPart::Mark } else { DamagedPart::Header };
+    let of_watermark = if has_both { DamagedPart::Watermark } else { DamagedPart::Header };
     let segment = &pair.log.sealed_segments()[1];
     let first = 4096;
     let second = first + 1036;
@@ -105,7 +105,7 @@ fn every_kind_of_damage_is_found_and_repaired_exactly() {
     };
     let places = [
         // This must be the first: the repair writes a lost mark again, perhaps into the other sector.
-        (mark + 6, of_mark, None),
+        (watermark + 6, of_watermark, None),
         (2, DamagedPart::Header, None),
         (20, DamagedPart::Header, None),
         (1537, DamagedPart::Header, None),
@@ -142,19 +142,19 @@ fn every_kind_of_damage_is_found_and_repaired_exactly() {
 }
 
 #[test]
-fn one_of_two_marks_is_found_damaged_and_a_restart_still_works() {
+fn one_of_two_watermarks_is_found_damaged_and_a_restart_still_works() {
     let pair = Pair::new();
     // One of the two sectors is empty unless the segment was synced while it was active.
     pair.flip(512);
     pair.flip(1024);
     let parts: Vec<DamagedPart> = pair.find_damage().into_iter().map(|damage| damage.part).collect();
-    assert!(matches!(parts[..], [DamagedPart::Header | DamagedPart::Mark]), "{parts:?}");
+    assert!(matches!(parts[..], [DamagedPart::Header | DamagedPart::Watermark]), "{parts:?}");
     pair.repair().unwrap();
     assert_eq!(pair.find_damage(), []);
 }
 
 #[test]
-fn without_a_sound_index_damage_reaches_to_the_end_and_is_repaired() {
+fn without_a_valid_index_damage_reaches_to_the_end_and_is_repaired() {
     let pair = Pair::new();
     let whole = fs::read(pair.segment()).unwrap();
     pair.flip(4096 + 2000);
@@ -192,7 +192,7 @@ fn wrong_bytes_from_another_member_are_refused() {
         Ok(bytes)
     });
     assert!(matches!(flipped, RepairError::Wrong { .. }));
-    // A sound record, at the right LSN and of the right length, but of another history.
+    // A valid record, at the right LSN and of the right length, but of another history.
     let foreign = refused(&mut |range| {
         let mut bytes = record_of(Epoch(9), 1, 1, 0, &vec![1; range.end.since(range.start) as usize - 36]);
         finish_crcs(&mut bytes, range.start);

@@ -1,4 +1,4 @@
-//! What is lost if a node goes on with the sound part of its data.
+//! What is lost if a node goes on with the valid part of its data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,12 +40,12 @@ pub struct LostPlace {
     pub all_slots_known: bool,
     /// Keys that can still be read at the place.
     pub keys: Keys,
-    /// When the last sound record before the place was written, and the first one after it; milliseconds
+    /// When the last valid record before the place was written, and the first one after it; milliseconds
     /// since 1970. `None` when there is no such record.
     pub written_ms: (Option<u64>, Option<u64>),
 }
 
-/// A slot with sound records that were left out, because an earlier one is missing.
+/// A slot with valid records that were left out, because an earlier one is missing.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SlotWithGap {
     /// When the newest record that was applied was written; `None` when the newest state comes from an image.
@@ -69,7 +69,7 @@ pub struct LostImage {
     pub keys: u64,
 }
 
-/// What is lost if the node continues with the sound part.
+/// What is lost if the node continues with the valid part.
 #[derive(Clone, Debug, Default)]
 pub struct Losses {
     /// Places with records that cannot be read.
@@ -90,7 +90,7 @@ pub struct Losses {
     /// Damage without loss, because images have the effect of the records that were there.
     pub harmless: Vec<LostPart>,
     /// Number of records that were applied.
-    pub sound_records: u64,
+    pub valid_records: u64,
     /// An earlier salvage had given up the old log and was interrupted. Its report lists what was lost.
     pub is_interrupted: bool,
 }
@@ -117,7 +117,7 @@ impl Losses {
 pub(super) fn note_keys(body: &[u8], slot: SlotId, keys: &mut Keys) {
     // Decoding ends at the first mutation that cannot be read.
     let _read = decode_body(body, |mutation| {
-        if let Some(key) = mutation.key().filter(|key| SlotId::of_key(key) == slot) {
+        if let Some(key) = mutation.key().filter(|key| SlotId::from_key(key) == slot) {
             keys.note(key);
         }
     });

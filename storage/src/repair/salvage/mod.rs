@@ -1,12 +1,13 @@
-//! Recovers the sound part of a damaged log that no other member of the shard can repair. The losses are
-//! reported first; then the sound part can be made the node's data.
+//! Recovers the valid part of a damaged log that no other member of the shard can repair. The losses are
+//! reported first; then the valid part can be made the node's data.
 //!
 //! The rule applies to each slot separately: **a slot's records are applied up to the first missing one**,
-//! counted from its newest image. Its later records may be sound, but they are left out, because they change
+//! counted from its newest image. Its later records may be valid, but they are left out, because they change
 //! a state that is not known any more. Examples are a list without an element that was pushed before, and a
 //! key that was renamed meanwhile. Slots without missing records lose nothing. The records that are left out
-//! remain readable in the log that is set aside. With few and large slots an operator may want these records
-//! nevertheless ([`RecordsAfterGap::Apply`]): then only the keys that a lost record changed are doubtful.
+//! remain readable in the log that is quarantined. With few and large slots an operator may want these
+//! records nevertheless ([`RecordsAfterGap::Apply`]): then only the keys that a lost record changed are
+//! doubtful.
 //!
 //! A slot whose newest image is damaged begins empty. If the log still has the slot's first record, the slot
 //! is complete again.
@@ -47,7 +48,7 @@ use crate::checkpoint::slot_images::{LoadIntoSlots, SlotImages};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::log::OpenError;
 use crate::log::format::SegmentHeader;
-use crate::log::reader::{LostPart, newest_mark, walk_past_damage};
+use crate::log::reader::{LostPart, newest_watermark, walk_past_damage};
 use crate::log::segment::lsn_of_name;
 use crate::node_state::{ImageOf, ImageRow};
 use crate::platform::files;
@@ -58,7 +59,7 @@ use replay::SalvageReplay;
 /// cluster may have begun an epoch.
 const EPOCHS_LEFT_OUT: u64 = 1 << 16;
 
-/// Why the sound part of the data cannot be recovered.
+/// Why the valid part of the data cannot be recovered.
 #[derive(Debug, thiserror::Error)]
 pub enum SalvageError {
     /// The data directory cannot be opened or written.
@@ -122,7 +123,7 @@ impl Salvage {
         }
         let manifest = Arc::new(Manifest::open_despite_losses(directory.clone())?);
         let slots = Slots::default();
-        let damaged_images = load_sound(&manifest, load_threads, &slots)?;
+        let damaged_images = load_valid(&manifest, load_threads, &slots)?;
         let imaged = manifest.rows().rows.values().map(|row| row.lsn).max().unwrap_or_default();
         let covered = manifest.covered_lsn();
 
@@ -172,7 +173,7 @@ impl Salvage {
                 "the log's beginning is missing",
             );
         }
-        let known_end = newest_mark(&segments).max(imaged);
+        let known_end = newest_watermark(&segments).max(imaged);
         let mut end = walk_past_damage(&mut segments, &mut replay)?;
         let has_had_a_log = identity.has_log || identity.in_group || covered > Lsn::ZERO;
         match segments.last() {
@@ -256,7 +257,7 @@ impl Salvage {
         let above = Epoch(epoch.0 + EPOCHS_LEFT_OUT);
         let history = if identity.in_group { Vec::new() } else { vec![(above, Lsn(beginning.0 - 1))] };
         let header = SegmentHeader { shard: identity.shard, first_lsn: *beginning, history };
-        let kept = start_over(&wal, &header, directory.boot(), &directory.set_aside_dir())
+        let kept = start_over(&wal, &header, directory.boot(), &directory.quarantine_dir())
             .map_err(|source| SalvageError::Io { path: wal, source })?;
         manifest.raise_covered_lsn(*beginning)?;
         Ok(kept)
@@ -265,7 +266,7 @@ impl Salvage {
 
 /// Loads every image that can be read. Returns the slots with damaged images and the reason; these slots are
 /// left empty.
-fn load_sound(
+fn load_valid(
     manifest: &Manifest,
     threads: usize,
     slots: &Slots,

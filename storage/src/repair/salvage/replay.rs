@@ -12,7 +12,7 @@ use crate::log::segment_scan::FoundSegment;
 use crate::log::{MORE_FOLLOWS, RecordKind, RecordView, VisitError};
 use crate::slots::{ReplayError, Slots};
 
-/// What to do with a slot's sound records after a missing one.
+/// What to do with a slot's valid records after a missing one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum RecordsAfterGap {
     /// Leave them out: the slot then has a state that it really had once.
@@ -112,7 +112,7 @@ impl<'s> SalvageReplay<'s> {
             };
             match applied {
                 Ok(is_new) => {
-                    self.losses.sound_records += u64::from(is_new);
+                    self.losses.valid_records += u64::from(is_new);
                     if is_new {
                         self.newest_ms.insert(slot, record.header.wall_clock_ms);
                     }

@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 
 use super::*;
-use crate::log::format::Mark;
+use crate::log::format::Watermark;
 use crate::log::{FsyncPolicy, LogConfig, RecordView, VisitError, reader};
 use crate::mutation::{Expiry, Mutation, decode_body};
 use crate::repair::at_start::{Extent, repair_log};
@@ -31,7 +31,7 @@ fn open(root: &Path) -> Result<Arc<Store>, StoreError> {
 
 fn set(store: &Store, key: &str, value: &str) {
     let mut scratch = Scratch::default();
-    let mut slots = store.lock(&[SlotId::of_key(key.as_bytes())], 1, &mut scratch);
+    let mut slots = store.lock(&[SlotId::from_key(key.as_bytes())], 1, &mut scratch);
     let (key, value) = (key.as_bytes().into(), value.as_bytes().into());
     slots.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear });
     slots.commit().unwrap();
@@ -76,7 +76,7 @@ fn flip(path: &Path, offset: u64) {
 
 /// The last letter of a key's value.
 fn value(store: &Store, key: &str) -> Option<u8> {
-    store.slots().with(SlotId::of_key(key.as_bytes()), |slot| {
+    store.slots().with(SlotId::from_key(key.as_bytes()), |slot| {
         let mut found = None;
         for (_, keys) in slot.databases() {
             keys.for_each(|name, value, _| {
@@ -108,7 +108,7 @@ fn a_slot_ends_before_its_missing_record_and_all_others_are_complete() {
     assert!(open(temp.path()).unwrap_err().damage().is_some());
     let salvage = Salvage::examine(temp.path(), 1, RecordsAfterGap::LeaveOut).unwrap();
     let losses = salvage.losses().clone();
-    let slot = SlotId::of_key(b"key:7");
+    let slot = SlotId::from_key(b"key:7");
     let [place] = &losses.places[..] else { panic!("{losses:?}") };
     assert_eq!((place.lost.path.clone(), place.lost.offset), (path, offset));
     assert_eq!(place.slots, BTreeSet::from([slot]));
@@ -143,7 +143,7 @@ fn records_after_a_lost_one_are_applied_on_request() {
     flip(&path, offset + 200);
     let salvage = Salvage::examine(temp.path(), 1, RecordsAfterGap::Apply).unwrap();
     let losses = salvage.losses();
-    assert_eq!(losses.doubtful, BTreeSet::from([SlotId::of_key(b"key:7")]));
+    assert_eq!(losses.doubtful, BTreeSet::from([SlotId::from_key(b"key:7")]));
     assert!(losses.slots.is_empty() && losses.places.len() == 1, "{losses:?}");
     salvage.accept().unwrap();
     assert_all_but(&open(temp.path()).unwrap(), "", None);
@@ -169,7 +169,7 @@ fn damage_below_an_image_loses_nothing_and_needs_no_salvage() {
         }
         let store = open(temp.path()).unwrap();
         assert_all_but(&store, "", None);
-        // The start has noticed it, and the next one finds a sound log.
+        // The start has noticed it, and the next one finds a valid log.
         assert_eq!(store.scrub_stats().repaired, u64::from(!is_salvaged));
         set(&store, "key:7", "d");
         store.log().write_up_to(store.log().end().lsn).unwrap();
@@ -197,16 +197,16 @@ fn an_interrupted_salvage_can_be_repeated() {
     assert!(open(temp.path()).is_err());
     // Interrupted when the new segment exists, and some of the old ones were not moved yet.
     let wal = temp.path().join("wal");
-    let aside = temp.path().join("set-aside");
+    let quarantined = temp.path().join("set-aside");
     let mut old: Vec<_> = fs::read_dir(&wal).unwrap().map(|entry| entry.unwrap().path()).collect();
     old.retain(|path| path.extension().is_some_and(|extension| extension == "wal"));
     old.sort();
     let shard = examine().directory().identity().shard;
     let header = SegmentHeader { shard, first_lsn: beginning, history: Vec::new() };
-    start_over(&wal, &header, Default::default(), &aside).unwrap();
+    start_over(&wal, &header, Default::default(), &quarantined).unwrap();
     let losses = examine().losses().clone();
     assert!(losses.is_interrupted && losses.places.is_empty(), "{losses:?}");
-    let kept = aside.join("damaged-log");
+    let kept = quarantined.join("damaged-log");
     // Once the salvage was completed, images are known to hold everything, and a start needs no old segment.
     for (left, is_completed) in [(&old[old.len() - 1], false), (&old[0], true)] {
         let name = left.file_name().unwrap();
@@ -218,7 +218,7 @@ fn an_interrupted_salvage_can_be_repeated() {
 }
 
 #[test]
-fn restoring_the_sound_log_after_an_interrupted_salvage_loses_nothing() {
+fn restoring_the_valid_log_after_an_interrupted_salvage_loses_nothing() {
     let temp = tempfile::tempdir().unwrap();
     drop(filled(temp.path()));
     let (path, offset) = place_of(temp.path(), "key:7", 1);
@@ -245,7 +245,7 @@ fn without_an_index_the_list_of_damaged_slots_is_not_complete() {
     (offset + 100..to + 100).for_each(|at| flip(&path, at));
     let losses = Salvage::examine(temp.path(), 1, RecordsAfterGap::LeaveOut).unwrap().losses().clone();
     let [place] = &losses.places[..] else { panic!("{losses:?}") };
-    assert!(!place.all_slots_known && !place.slots.contains(&SlotId::of_key(b"key:299")), "{place:?}");
+    assert!(!place.all_slots_known && !place.slots.contains(&SlotId::from_key(b"key:299")), "{place:?}");
 }
 
 #[test]
@@ -278,9 +278,9 @@ fn records_behind_an_unfinished_rotation_are_recovered() {
     // durable.
     let file = fs::OpenOptions::new().write(true).open(&full.path).unwrap();
     file.set_len(full.offset_of(newest.header.first_lsn)).unwrap();
-    let mark = Mark { counter: 1, durable_lsn: full.header.first_lsn, boot: Default::default() };
+    let watermark = Watermark { counter: 1, durable_lsn: full.header.first_lsn, boot: Default::default() };
     let file = fs::OpenOptions::new().write(true).open(&newest.path).unwrap();
-    file.write_all_at(&newest.header.encode(&mark), 0).unwrap();
+    file.write_all_at(&newest.header.encode(&watermark), 0).unwrap();
     let (path, offset) = place_of(temp.path(), "key:7", 1);
     flip(&path, offset + 200);
     Salvage::examine(temp.path(), 1, RecordsAfterGap::LeaveOut).unwrap().accept().unwrap();
@@ -301,7 +301,7 @@ fn a_lost_header_a_missing_segment_and_a_lost_log_are_reported() {
     let salvage = Salvage::examine(temp.path(), 1, RecordsAfterGap::LeaveOut).unwrap();
     let losses = salvage.losses().clone();
     assert!(losses.places.iter().any(|place| place.lost.what.contains("missing")), "{losses:?}");
-    assert!(losses.slots.contains_key(&SlotId::of_key(b"key:7")), "{losses:?}");
+    assert!(losses.slots.contains_key(&SlotId::from_key(b"key:7")), "{losses:?}");
     salvage.accept().unwrap();
     let store = open(temp.path()).unwrap();
     assert_eq!(value(&store, "key:7"), Some(b'a'));
@@ -347,7 +347,7 @@ fn a_damaged_image_loses_nothing_while_the_log_has_all_of_the_slot() {
         ["a", "b", "c"].iter().for_each(|round| write(&store, round));
         store.checkpoint().unwrap();
         drop(store);
-        let slot = SlotId::of_key(b"key:7");
+        let slot = SlotId::from_key(b"key:7");
         let manifest = Manifest::open(Arc::new(DataDir::open_offline(temp.path()).unwrap())).unwrap();
         let row = manifest.rows().rows[&ImageOf::Slot(slot)];
         let path = crate::checkpoint::image_files::path_of(manifest.directory(), row.file);

@@ -270,9 +270,9 @@ impl LockedSlots<'_> {
         self.now_ms
     }
 
-    /// See [`Slots::is_being_filled`].
-    pub fn is_being_filled(&self) -> bool {
-        self.slots.is_being_filled()
+    /// See [`Slots::is_import_target`].
+    pub fn is_import_target(&self) -> bool {
+        self.slots.is_import_target()
     }
 
     /// Sets the time for the commands that follow, and for the records.
@@ -294,7 +294,7 @@ impl LockedSlots<'_> {
         if self.held.len() == 1 {
             debug_assert_eq!(
                 self.held[0].id,
-                SlotId::of_key(key),
+                SlotId::from_key(key),
                 "a command touches only the keys it declares"
             );
             return 0;
@@ -304,7 +304,7 @@ impl LockedSlots<'_> {
 
     #[cold]
     fn position_among_several(&self, key: &[u8]) -> usize {
-        self.position(SlotId::of_key(key)).expect("a command touches only the keys it declares")
+        self.position(SlotId::from_key(key)).expect("a command touches only the keys it declares")
     }
 
     /// The keys of the slot of `key`. The command must hold that slot.

@@ -80,10 +80,10 @@ fn any_number_of_threads_gives_the_state_that_one_gives() {
     let directory = tempfile::tempdir().expect("a directory");
     fill(directory.path(), 30_000, &[]);
     let (alone, applied) = open_alone(directory.path());
-    assert_eq!(applied.expect("sound"), 30_000);
+    assert_eq!(applied.expect("valid"), 30_000);
     for count in [0, 1, 2, 7] {
         let (slots, applied) = open_on_threads(directory.path(), count);
-        assert_eq!(applied.expect("sound"), 30_000, "{count}");
+        assert_eq!(applied.expect("valid"), 30_000, "{count}");
         assert!(digests(&slots) == digests(&alone), "{count}");
         assert_eq!(slots.key_count(), alone.key_count());
         assert_eq!(slots.memory_bytes(), alone.memory_bytes());

@@ -34,7 +34,7 @@ fn copy_three_times(store: &Store) {
     let from: Bin<'_> = b"from".into();
     let members: Vec<String> = (0..1000).map(|number| format!("member number {number:012}")).collect();
     let members: SmallList<Bin<'_>> = members.iter().map(|member| member.as_bytes().into()).collect();
-    let mut ids: Vec<SlotId> = ["from", "{to}", "other"].map(|key| SlotId::of_key(key.as_bytes())).into();
+    let mut ids: Vec<SlotId> = ["from", "{to}", "other"].map(|key| SlotId::from_key(key.as_bytes())).into();
     ids.sort_unstable();
     let mut scratch = Scratch::default();
     let mut slots = store.lock(&ids, 1, &mut scratch);
@@ -79,14 +79,15 @@ fn a_command_longer_than_a_record_survives_a_restart_and_is_removed_completely_b
     let first: u64 = newest.file_stem().unwrap().to_str().unwrap().parse().unwrap();
     let torn_at = 4096 + end.0 - first - 1;
     let file = std::fs::OpenOptions::new().write(true).open(&newest).unwrap();
-    forget_marks(&newest);
+    forget_savepoints(&newest);
     std::os::unix::fs::FileExt::write_all_at(&file, &[0xff], torn_at).unwrap();
     let store = open(temp.path());
     assert_eq!(store.slots().key_count(), 1, "a part of the transaction was applied");
 }
 
-/// Deletes the durable marks, which say that everything is durable. After a kill -9 they would not say so.
-fn forget_marks(segment: &Path) {
+/// Deletes the durable watermarks, which say that everything is durable. After a kill -9 they would not say
+/// so.
+fn forget_savepoints(segment: &Path) {
     let wal = segment.parent().unwrap();
     for entry in std::fs::read_dir(wal).unwrap() {
         let path = entry.unwrap().path();
@@ -160,7 +161,7 @@ fn three_copies_of_360_mb_in_one_transaction_survive_a_restart_and_reach_a_repli
     let mut value = vec![1, 0];
     value.extend((0..360 << 20).map(|number: u32| number.wrapping_mul(0x9e37_79b9).to_le_bytes()[3]));
     let mut scratch = Scratch::default();
-    let mut slots = master.lock(&[SlotId::of_key(b"{to}")], 1, &mut scratch);
+    let mut slots = master.lock(&[SlotId::from_key(b"{to}")], 1, &mut scratch);
     for number in 0..3 {
         let key = format!("{{to}}{number}").into_bytes().into();
         let value = value.as_slice().into();

@@ -35,7 +35,7 @@ impl Shard {
 
     fn set(&self, key: &str, value: &str) {
         let mut scratch = Scratch::default();
-        let mut slots = self.master.lock(&[SlotId::of_key(key.as_bytes())], 1, &mut scratch);
+        let mut slots = self.master.lock(&[SlotId::from_key(key.as_bytes())], 1, &mut scratch);
         let (key, value) = (key.as_bytes().into(), value.as_bytes().into());
         slots.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear });
         let end = slots.commit().unwrap();
@@ -50,17 +50,17 @@ impl Shard {
     }
 
     /// As [`Self::send`], while a client of the replica holds the slot of `key`. Returns whether the log had
-    /// arrived before the client released the slot, for which it waits until then or for `patience`.
-    fn send_during_read(&self, key: &str, patience: Duration) -> bool {
+    /// arrived before the client released the slot, for which it waits until then or for `timeout`.
+    fn send_during_read(&self, key: &str, timeout: Duration) -> bool {
         let mut scratch = Scratch::default();
-        let read = self.replica.lock(&[SlotId::of_key(key.as_bytes())], 1, &mut scratch);
+        let read = self.replica.lock(&[SlotId::from_key(key.as_bytes())], 1, &mut scratch);
         let (sent, is_sent) = mpsc::channel();
         std::thread::scope(|scope| {
             scope.spawn(move || {
                 self.send();
                 sent.send(()).ok();
             });
-            let has_arrived = is_sent.recv_timeout(patience).is_ok();
+            let has_arrived = is_sent.recv_timeout(timeout).is_ok();
             drop(read);
             has_arrived
         })
@@ -125,7 +125,7 @@ fn an_unfinished_copy_becomes_the_masters_data_only_when_no_thread_applies_recor
     assert!(shard.send_during_read("read", TIMEOUT));
     let replica = &shard.replica;
     let mut scratch = Scratch::default();
-    let read = replica.lock(&[SlotId::of_key(b"read")], 1, &mut scratch);
+    let read = replica.lock(&[SlotId::from_key(b"read")], 1, &mut scratch);
     std::thread::scope(|scope| {
         let applying = scope.spawn(|| replica.apply_waiting());
         while replica.applying.try_lock().is_some() {

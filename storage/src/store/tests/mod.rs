@@ -42,7 +42,7 @@ fn open(path: &Path) -> Arc<Store> {
 
 fn set(store: &Store, key: &str, value: &str) {
     let mut scratch = Scratch::default();
-    let mut slots = store.lock(&[SlotId::of_key(key.as_bytes())], 1, &mut scratch);
+    let mut slots = store.lock(&[SlotId::from_key(key.as_bytes())], 1, &mut scratch);
     let (key, value) = (key.as_bytes().into(), value.as_bytes().into());
     slots.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear });
     slots.commit().unwrap();
@@ -147,7 +147,7 @@ fn fill_key(store: &Store, number: u64) {
 fn a_large_slots_image_is_sent_in_pieces_and_begins_anew_when_the_slot_is_emptied() {
     let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (master, replica) = (open(one.path()), open(two.path()));
-    let slot = SlotId::of_key(b"{a}");
+    let slot = SlotId::from_key(b"{a}");
     fill_a_slot(&master);
     let start = master.log().end().lsn;
     replica
@@ -315,7 +315,7 @@ fn truncated_tails_do_not_fill_the_disk() {
         kept.push(store.truncate_at(at).unwrap());
         std::thread::sleep(Duration::from_millis(5));
     }
-    assert_eq!(store.set_aside_count().unwrap(), 1, "wal-retain-size is 0 here");
+    assert_eq!(store.quarantine_count().unwrap(), 1, "wal-retain-size is 0 here");
     assert!(kept[3].exists());
 }
 
@@ -334,7 +334,7 @@ fn when_the_slots_are_closed_every_admitted_command_is_in_the_log() {
                         return;
                     }
                     let key = format!("{thread}:{number}");
-                    let mut slots = store.lock(&[SlotId::of_key(key.as_bytes())], 1, &mut scratch);
+                    let mut slots = store.lock(&[SlotId::from_key(key.as_bytes())], 1, &mut scratch);
                     if slots.may_change() {
                         let (key, value) = (key.as_bytes().into(), b"value".as_slice().into());
                         slots.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear });
@@ -368,7 +368,7 @@ fn closed_slots_refuse_changes_by_commands() {
     set(&store, "key", "value");
     store.slots().close_to_commands();
     let (digest, end) = (store.digest(), store.log().end());
-    let (id, mut scratch) = (SlotId::of_key(b"key"), Scratch::default());
+    let (id, mut scratch) = (SlotId::from_key(b"key"), Scratch::default());
     let mut slots = store.lock(&[id], 1, &mut scratch);
     let delete = Mutation::Delete { key: b"key".as_slice().into(), reason: DeleteReason::Command };
     assert_eq!((slots.mutate(&delete).changed, slots.flush_slot(id).changed), (0, 0));
@@ -480,10 +480,14 @@ fn the_data_of_a_node_that_leaves_its_shard_are_kept_as_a_directory_of_their_own
         store.mark_complete().unwrap();
         assert_eq!(store.slots().key_count(), 0);
     }
-    let aside = store.directory().set_aside_dir();
+    let quarantined = store.directory().quarantine_dir();
     drop(store);
-    assert_eq!(std::fs::read_dir(&aside).unwrap().count(), 1, "the second time there was nothing to keep");
-    assert_eq!(open(&aside.join("node")).digest(), digest);
+    assert_eq!(
+        std::fs::read_dir(&quarantined).unwrap().count(),
+        1,
+        "the second time there was nothing to keep"
+    );
+    assert_eq!(open(&quarantined.join("node")).digest(), digest);
 }
 
 #[test]
@@ -505,7 +509,7 @@ fn outdated_data_are_kept_until_a_copy_replaces_them_and_after_that_aside() {
     store.restart_as_empty_member(store.node_id(), store.shard_id(), Lsn(5000), Vec::new()).unwrap();
     store.finish_images(&mut store.image_receiver()).unwrap();
     store.mark_complete().unwrap();
-    let kept = store.directory().set_aside_dir().join("node");
+    let kept = store.directory().quarantine_dir().join("node");
     drop(store);
     assert!(open(root.path()).is_complete());
     assert_eq!(open(&kept).digest(), digest);
@@ -538,7 +542,7 @@ fn a_node_whose_log_does_not_fit_its_images_can_copy_everything() {
     let root = tempfile::tempdir().unwrap();
     let store = open(root.path());
     set(&store, "key", "value");
-    let slot = SlotId::of_key(b"key").number();
+    let slot = SlotId::from_key(b"key").number();
     // The slot's next record would have the sequence 2.
     let end = store.log().append(&mut record_of(store.log().epoch(), slot, 7, 0, b"")).unwrap();
     store.log().write_up_to(end).unwrap();
@@ -602,7 +606,7 @@ fn a_checkpoint_of_a_large_hash_is_of_one_moment_while_commands_change_it() {
     let store = open(temp.path());
     let mut scratch = Scratch::default();
     let mut change = |number: u32| {
-        let mut slots = store.lock(&[SlotId::of_key(b"hash")], 1, &mut scratch);
+        let mut slots = store.lock(&[SlotId::from_key(b"hash")], 1, &mut scratch);
         let field = format!("field {}", number % 20_000).into_bytes();
         let pairs = vec![(field.into(), format!("value {number}").into_bytes().into())];
         slots.mutate(&Mutation::HashSet { key: b"hash".as_slice().into(), pairs: SmallList::of(pairs) });
@@ -653,7 +657,7 @@ fn check_totals(slots: &Slots, used: &[SlotId]) {
 fn the_totals_follow_changes_of_every_kind() {
     let temp = tempfile::tempdir().unwrap();
     let (store, mut scratch, mut rng) = (open(temp.path()), Scratch::default(), fastrand::Rng::with_seed(1));
-    let mut used = [b"a", b"b"].map(|key| SlotId::of_key(key));
+    let mut used = [b"a", b"b"].map(|key| SlotId::from_key(key));
     used.sort_unstable();
     for _ in 0..400 {
         let mut slots = store.lock(&used, 1, &mut scratch);

@@ -33,7 +33,7 @@ fn fill(store: &Store, round: u32) {
     for number in 0..300u32 {
         let key = format!("key{number}");
         let value = format!("{round}-{number}-").repeat(40);
-        let mut slots = store.lock(&[SlotId::of_key(key.as_bytes())], 1, &mut scratch);
+        let mut slots = store.lock(&[SlotId::from_key(key.as_bytes())], 1, &mut scratch);
         let (key, value) = (key.as_bytes().into(), value.as_bytes().into());
         slots.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear });
         let end = slots.commit().unwrap();
@@ -64,7 +64,7 @@ fn a_large_image_is_read_in_several_steps() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     let mut scratch = Scratch::default();
-    let mut slots = store.lock(&[SlotId::of_key(b"{a}")], 1, &mut scratch);
+    let mut slots = store.lock(&[SlotId::from_key(b"{a}")], 1, &mut scratch);
     for number in 0..8 {
         let mut value = vec![0; 1 << 20];
         fastrand::Rng::with_seed(number).fill(&mut value);
@@ -87,7 +87,7 @@ fn a_large_image_is_read_in_several_steps() {
 }
 
 #[test]
-fn the_scrub_reads_a_sound_store_completely_and_finds_nothing() {
+fn the_scrub_reads_a_valid_store_completely_and_finds_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     fill(&store, 1);
@@ -159,5 +159,5 @@ fn a_damaged_segment_is_counted_and_repaired_when_another_member_has_it() {
     let stats = store.scrub_stats();
     assert_eq!((stats.repaired, stats.unrepaired), (1, 0), "{stats:?}");
     assert_eq!(fs::read(&segment.path).unwrap()[4096..], whole[4096..]);
-    assert_eq!(store.set_aside_count().unwrap(), 1);
+    assert_eq!(store.quarantine_count().unwrap(), 1);
 }

@@ -31,7 +31,7 @@ fn a_script_that_locks_slots_in_any_order_logs_each_change_for_its_own_slot() {
         let mut slots = store.lock_for_script(&[], 1, &mut scratch);
         for number in 0..count {
             let key = format!("key {}", rng.u32(..));
-            assert!(slots.hold(SlotId::of_key(key.as_bytes())));
+            assert!(slots.hold(SlotId::from_key(key.as_bytes())));
             if number % 3 != 1 {
                 set(&mut slots, &key);
             }
@@ -48,7 +48,7 @@ fn a_script_that_locks_slots_in_any_order_logs_each_change_for_its_own_slot() {
 fn a_command_gets_a_second_slot_unless_a_script_may_be_waiting_for_its_first() {
     let temp = tempfile::tempdir().unwrap();
     let (store, mut scratch, mut of_script) = (open(temp.path()), Scratch::default(), Scratch::default());
-    let [one, other] = ["one", "other"].map(|key| SlotId::of_key(key.as_bytes()));
+    let [one, other] = ["one", "other"].map(|key| SlotId::from_key(key.as_bytes()));
     let mut slots = store.lock(&[one], 1, &mut scratch);
     let script = store.lock_for_script(&[], 1, &mut of_script);
     assert_eq!(slots.hold_if(other, || true), Err(NotHeld::Busy));
@@ -56,7 +56,7 @@ fn a_command_gets_a_second_slot_unless_a_script_may_be_waiting_for_its_first() {
     assert_eq!(slots.hold_if(other, || false), Err(NotHeld::NotServed));
     assert!(!slots.holds(other) && slots.hold(other) && slots.holds(other));
     // The slot of a command that has changed something cannot be waited for by running the command again.
-    let third = SlotId::of_key(b"third");
+    let third = SlotId::from_key(b"third");
     store.slots().set_move_state(third, MoveState::Leaving);
     set(&mut slots, "one");
     assert_eq!(slots.hold_if(third, || true), Err(NotHeld::Busy));
@@ -69,7 +69,7 @@ fn a_key_with_a_blocked_client_is_reported_only_to_the_command_that_has_changed_
     let temp = tempfile::tempdir().unwrap();
     let (store, mut scratch) = (open(temp.path()), Scratch::default());
     let client: QueuedClientRef = Arc::new(Client::default());
-    let mut slots = store.lock(&[SlotId::of_key(b"a")], 1, &mut scratch);
+    let mut slots = store.lock(&[SlotId::from_key(b"a")], 1, &mut scratch);
     slots.enqueue_client(b"a", 1, &client);
     slots.commit().unwrap();
     let a: Box<[u8]> = b"a".as_slice().into();
@@ -79,7 +79,7 @@ fn a_key_with_a_blocked_client_is_reported_only_to_the_command_that_has_changed_
         ("b", true, None),
         ("a", true, Some(DatabaseKey { database: DatabaseId::ZERO, key: a })),
     ] {
-        let mut slots = store.lock(&[SlotId::of_key(key.as_bytes())], 1, &mut scratch);
+        let mut slots = store.lock(&[SlotId::from_key(key.as_bytes())], 1, &mut scratch);
         set(&mut slots, key);
         if asks {
             assert_eq!(slots.take_changed_key(), reported, "{key}");

@@ -20,7 +20,7 @@ fn open(path: &Path) -> Arc<Store> {
 }
 
 fn slots() -> Vec<SlotId> {
-    let mut slots = KEYS.map(SlotId::of_key).to_vec();
+    let mut slots = KEYS.map(SlotId::from_key).to_vec();
     slots.sort_unstable();
     slots
 }
@@ -49,7 +49,7 @@ fn a_moved_value_keeps_its_contents_expiry_and_last_use_and_replaces_another_als
             set.keyspace(from).set_idle_seconds(from, 1000);
             set.commit().unwrap();
 
-            let source = SlotId::of_key(from);
+            let source = SlotId::from_key(from);
             if is_copied {
                 store.slots().with(source, |slot| {
                     let copy = slot.begin_copy();

@@ -40,7 +40,7 @@ macro_rules! kinds {
         }
 
         impl Kind {
-            fn of_byte(byte: u8) -> Option<Self> {
+            fn from_byte(byte: u8) -> Option<Self> {
                 match byte {
                     $($number => Some(Self::$name),)*
                     _ => None,
@@ -360,7 +360,7 @@ pub(crate) fn items(value: &[u8]) -> Option<Vec<Item<'_>>> {
 /// stops where the bytes are not a value.
 pub(crate) fn each_name(value: &[u8], mut each: impl FnMut(&[u8])) {
     let mut reader = Reader { bytes: value, at: HEADER_SIZE + COUNT_SIZE };
-    let Some(kind) = value.get(1).copied().and_then(Kind::of_byte) else { return };
+    let Some(kind) = value.get(1).copied().and_then(Kind::from_byte) else { return };
     while let Some(name) = next_name(kind, &mut reader) {
         each(name);
     }
@@ -409,7 +409,7 @@ pub(crate) fn split_value(value: &[u8], part_bytes: usize) -> Option<Vec<Vec<u8>
 
 /// The bytes of a collection of the same type as `value`, with these items.
 pub(crate) fn encode_items(value: &[u8], items: &[Item<'_>]) -> Vec<u8> {
-    let Some(kind) = Kind::of_byte(value[1]) else { return Vec::new() };
+    let Some(kind) = Kind::from_byte(value[1]) else { return Vec::new() };
     let mut part = PartWriter { kind, count: 0, items: Vec::new() };
     for item in items {
         match *item {
@@ -465,7 +465,7 @@ impl<'a> Reader<'a> {
     /// Reads a value's version and type; `None` also when the type is not known.
     fn kind(&mut self) -> Option<Kind> {
         let [_version, kind] = self.array()?;
-        Kind::of_byte(kind)
+        Kind::from_byte(kind)
     }
 
     fn item(&mut self) -> Option<&'a [u8]> {
@@ -564,7 +564,7 @@ impl Decoder {
 /// Reads the header before the items; `None` when it is not complete yet.
 fn begin(reader: &mut Reader<'_>) -> Result<Option<Begun>, ValueFault> {
     let Some([version, kind]) = reader.array() else { return Ok(None) };
-    let known = Kind::of_byte(kind).filter(|known| version == version_of(*known));
+    let known = Kind::from_byte(kind).filter(|known| version == version_of(*known));
     let kind = known.ok_or(ValueFault::Unknown { version, kind })?;
     let value = match kind {
         Kind::String => return Ok(Some(Begun { kind, value: Value::Bytes(Vec::new()), left: 0 })),

@@ -11,8 +11,8 @@ pub struct Template {
 
 impl Template {
     /// The template of the command with these words.
-    pub fn of<W: AsRef<[u8]>>(words: &[W]) -> Self {
-        let bytes = encode(words);
+    pub fn of<W: AsRef<[u8]>>(args: &[W]) -> Self {
+        let bytes = encode(args);
         let mut placeholders: Vec<(usize, usize)> = Vec::new();
         for (at, _) in bytes.iter().enumerate().filter(|&(_, &byte)| byte == b'#') {
             match placeholders.last_mut() {

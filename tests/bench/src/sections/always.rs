@@ -74,7 +74,7 @@ pub fn writes(context: &SectionContext<'_>) -> Result<Findings> {
         })?;
         let rate = |writes: &Writes| writes.outcome.rate_of_all();
         let work = format!("`appendfsync always`, {clients} clients, writes");
-        findings.rows.push(Finding::of_ratio(
+        findings.rows.push(Finding::from_ratio(
             &work,
             "rate",
             ratios(&pairs, rate),
@@ -188,7 +188,7 @@ pub fn open_loop(context: &SectionContext<'_>) -> Result<Findings> {
     })?;
     let p99 = |outcome: &Outcome| outcome.latency_us(GET, 0.99);
     let mut findings = Findings::default();
-    findings.rows.push(Finding::of_ratio(
+    findings.rows.push(Finding::from_ratio(
         "`appendfsync always`, 90 % GET / 10 % SET, open loop at half of the peer's limit",
         "GET p99",
         ratios(&pairs, p99),
@@ -285,15 +285,15 @@ pub fn reads_beside_writes(context: &SectionContext<'_>) -> Result<Findings> {
     let set_rate = |outcome: &Outcome| outcome.rate(SET);
     let mut findings = Findings::default();
     findings.rows.extend([
-        Finding::of_ratio(
+        Finding::from_ratio(
             work,
             "GET rate",
             ratios(&pairs, get_rate),
             Bound::AtLeast(2.0),
             &between(&get_rate, "/s"),
         ),
-        Finding::of_ratio(work, "GET p99", ratios(&pairs, p99), Bound::AtMost(0.3), &between(&p99, " µs")),
-        Finding::of_ratio(
+        Finding::from_ratio(work, "GET p99", ratios(&pairs, p99), Bound::AtMost(0.3), &between(&p99, " µs")),
+        Finding::from_ratio(
             work,
             "SET rate",
             ratios(&pairs, set_rate),

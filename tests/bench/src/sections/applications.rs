@@ -55,7 +55,7 @@ pub fn of_applications(context: &SectionContext<'_>) -> Result<Findings> {
         })?;
         let own = |index: usize| short(median(pairs.iter().map(|pair| pair[index])));
         let figures = format!("{} µs against {}", own(0), own(1));
-        findings.rows.push(Finding::of_ratio(work, "CPU", ratios(&pairs, |&us| us), CPU, &figures));
+        findings.rows.push(Finding::from_ratio(work, "CPU", ratios(&pairs, |&us| us), CPU, &figures));
         Ok(())
     };
     let (event, release) = (event(), Template::of(&["EVAL", RELEASE, "1", "lock:############", "token"]));
@@ -97,9 +97,9 @@ fn take_events(server: &Server, count: u64) -> Result<()> {
         let stream = client.try_call(&read)?.array().into_iter().next().context("no entries")?;
         let entries = stream.array().into_iter().nth(1).context("no entries")?.array();
         let ids = entries.into_iter().filter_map(|entry| entry.array().into_iter().next());
-        let mut words = vec!["XACK".to_owned(), "jobs".to_owned(), "workers".to_owned()];
-        words.extend(ids.map(|id| id.text()));
-        let acknowledged = client.try_call(&words)?;
+        let mut args = vec!["XACK".to_owned(), "jobs".to_owned(), "workers".to_owned()];
+        args.extend(ids.map(|id| id.text()));
+        let acknowledged = client.try_call(&args)?;
         ensure!(acknowledged == Reply::Integer(TAKEN as i64), "XACK answers {acknowledged}");
     }
     Ok(())
@@ -163,7 +163,7 @@ fn hand_over(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()
     let pairs = context.pairs(work, |kind| hand_over_us(context, of_server(&servers, kind)))?;
     let own = |index: usize| short(median(pairs.iter().map(|pair| pair[index])));
     let figures = format!("{} µs against {}", own(0), own(1));
-    findings.rows.push(Finding::of_ratio(
+    findings.rows.push(Finding::from_ratio(
         work,
         "time",
         ratios(&pairs, |&us| us),
@@ -202,7 +202,7 @@ fn memory(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()> {
     for (index, what) in
         ["an entry of a stream, three small fields", "a pending entry"].into_iter().enumerate()
     {
-        findings.rows.push(Finding::of_ratio(
+        findings.rows.push(Finding::from_ratio(
             what,
             "memory",
             ratios(&[[holdfast[index], redis[index]]], |&bytes| bytes),

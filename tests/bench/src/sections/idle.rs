@@ -49,7 +49,7 @@ pub fn connections(context: &SectionContext<'_>) -> Result<Findings> {
             goal: "≤ 8 KB resident each".to_owned(),
             verdict: Verdict::of(bound.holds(median(bytes(0)))),
         },
-        Finding::of_ratio(
+        Finding::from_ratio(
             &work,
             "accept rate",
             ratios(&pairs, |idle| idle.per_second),

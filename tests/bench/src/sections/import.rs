@@ -47,15 +47,15 @@ pub fn ways_in(context: &SectionContext<'_>) -> Result<Findings> {
             context.announce(way);
             let keys = context.count(full);
             let mut client = holdfast_harness::client::Client::connect(source.port)?;
-            client.set_patience(Duration::from_secs(600));
+            client.set_timeout(Duration::from_secs(600));
             ensure!(
                 client.try_call(&["DEBUG", "POPULATE", &keys.to_string(), "key", "100"])?.is_ok(),
                 "the source takes no keys"
             );
             let target = context.start(&launch)?;
-            let mut command = program.map(|(program, words)| {
+            let mut command = program.map(|(program, args)| {
                 let mut command = Command::new(program);
-                command.args(words).arg(format!("127.0.0.1:{}", target.port));
+                command.args(args).arg(format!("127.0.0.1:{}", target.port));
                 command
             });
             if command.is_none() {

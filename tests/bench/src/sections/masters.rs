@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::board::{Board, Measured};
 use super::context::SectionContext;
+use super::leaderboard::{Leaderboard, Measured};
 use crate::findings::{Finding, Findings};
 use crate::load_generator::{self, Class, Pace, Request, Until};
 use crate::plots::{self, Series};
@@ -31,10 +31,10 @@ const LENGTH: Duration = Duration::from_secs(3);
 pub fn measure_writes(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()> {
     let count = context.count(1_000_000);
     context.announce(&format!("writes to {count} members in one {}", Kind::FIRST_PEER.name()));
-    let ordinary = write(&Board::ordinary(context)?, count)?;
+    let ordinary = write(&Leaderboard::ordinary(context)?, count)?;
     let with_masters = |masters: usize| {
         context.announce(&format!("writes to {count} members, masters: {masters}"));
-        write(&Board::partitioned(context, masters)?, count)
+        write(&Leaderboard::partitioned(context, masters)?, count)
     };
     let partitioned = MASTERS.into_iter().map(with_masters).collect::<Result<Vec<Measured>>>()?;
 
@@ -93,23 +93,23 @@ pub fn measure_writes(context: &SectionContext<'_>, findings: &mut Findings) -> 
     Ok(())
 }
 
-/// Fills the set, and writes to its members through all entrances.
-fn write(board: &Board, count: u64) -> Result<Measured> {
-    board.fill(count)?;
-    board.load(|number, entrance| {
+/// Fills the set, and writes to its members through all coordinators.
+fn write(leaderboard: &Leaderboard, count: u64) -> Result<Measured> {
+    leaderboard.fill(count)?;
+    leaderboard.load(|number, coordinator| {
         let templates = [
-            entrance.template(&["ZADD", "board", "#########", "member:#########"]),
-            entrance.template(&["ZINCRBY", "board", "1", "member:#########"]),
+            coordinator.template(&["ZADD", "board", "#########", "member:#########"]),
+            coordinator.template(&["ZINCRBY", "board", "1", "member:#########"]),
         ];
-        // Each entrance needs a random sequence of its own. With the same one, most ZADDs would find the
-        // score that another entrance has just set, and would change nothing.
+        // Each coordinator needs a random sequence of its own. With the same one, most ZADDs would find the
+        // score that another coordinator has just set, and would change nothing.
         let mut rng = fastrand::Rng::with_seed(number as u64 + 1);
         let next = Box::new(|out: &mut Vec<u8>| {
             templates[rng.usize(..templates.len())].write(out, rng.u64(..count));
             Request::of(0)
         });
         let mut classes = [Class { clients: CLIENTS, pipeline: 1, pace: Pace::Closed, next }];
-        load_generator::run(entrance.server.port, 1, &mut classes, Until::Elapsed(LENGTH))
+        load_generator::run(coordinator.server.port, 1, &mut classes, Until::Elapsed(LENGTH))
     })
 }
 

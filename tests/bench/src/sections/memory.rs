@@ -67,14 +67,14 @@ pub fn keys(context: &SectionContext<'_>) -> Result<Findings> {
 pub fn small_types() -> [(&'static str, Template); 4] {
     let members: Vec<String> = (0..10).map(|index| format!("{index}{MEMBER}")).collect();
     let command = |name: &str, scores: bool, twice: bool| {
-        let mut words = vec![name.to_owned(), "key:############".to_owned()];
+        let mut args = vec![name.to_owned(), "key:############".to_owned()];
         for (index, member) in members.iter().enumerate() {
             if scores {
-                words.push(index.to_string());
+                args.push(index.to_string());
             }
-            words.extend(std::iter::repeat_n(member.clone(), if twice { 2 } else { 1 }));
+            args.extend(std::iter::repeat_n(member.clone(), if twice { 2 } else { 1 }));
         }
-        Template::of(&words)
+        Template::of(&args)
     };
     [
         ("hash", command("HSET", false, true)),
@@ -96,7 +96,7 @@ pub fn small_collections(context: &SectionContext<'_>) -> Result<Findings> {
     for (name, template) in small_types() {
         context.announce(&format!("small collections, {name}"));
         let bytes = on_fresh_servers(context, &template, count)?.map(|bytes| bytes / count as f64);
-        findings.rows.push(Finding::of_ratio(
+        findings.rows.push(Finding::from_ratio(
             &format!("small {name} of 10 × 10 bytes, {count} of them"),
             "memory",
             ratios(&[bytes], |&bytes| bytes),
@@ -142,23 +142,23 @@ pub fn large_collections(context: &SectionContext<'_>) -> Result<Findings> {
             Ok((settled_kib(context, server)?.saturating_sub(before) * 1024) as f64)
         };
         let bytes = [measure(&servers[0])?, measure(&servers[1])?];
-        findings.rows.push(Finding::of_ratio(
+        findings.rows.push(Finding::from_ratio(
             &format!("{name} of {count} members"),
             "memory",
             ratios(&[bytes], |&bytes| bytes),
             Bound::AtMost(0.8),
             &format!("{:.1} bytes a member against {:.1}", bytes[0] / count as f64, bytes[1] / count as f64),
         ));
-        for words in reads {
-            let template = Template::of(words);
-            let pairs = context.pairs(words[0], |kind| {
+        for args in reads {
+            let template = Template::of(args);
+            let pairs = context.pairs(args[0], |kind| {
                 let mut classes = [random(CLIENTS, 16, Pace::Closed, 0, &template, count)];
                 let length = Until::Elapsed(context.seconds(1.5));
                 load_generator::run(of_server(&servers, kind).port, 1, &mut classes, length)
             })?;
             let rate = |index: usize| median(pairs.iter().map(|pair| pair[index].rate_of_all()));
-            findings.rows.push(Finding::of_ratio(
-                &format!("{} on {count} members, P=16", words[0]),
+            findings.rows.push(Finding::from_ratio(
+                &format!("{} on {count} members, P=16", args[0]),
                 "rate",
                 ratios(&pairs, Outcome::rate_of_all),
                 Bound::AtLeast(1.3),
@@ -170,7 +170,7 @@ pub fn large_collections(context: &SectionContext<'_>) -> Result<Findings> {
                 };
                 let busy = median(pairs.iter().map(|pair| of_server(pair, kind).busy_share()));
                 lines.push(vec![
-                    format!("`{}`", words.join(" ")),
+                    format!("`{}`", args.join(" ")),
                     kind.name().to_owned(),
                     own(0.5),
                     own(0.99),

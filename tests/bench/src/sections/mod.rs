@@ -26,7 +26,7 @@ mod idle;
 /// Streams, scripts, messages, blocked clients.
 mod applications;
 /// A sorted set that several masters share, or an ordinary one.
-mod board;
+mod leaderboard;
 /// Writes to a sorted set over one to six masters.
 mod masters;
 /// Partitioned sorted sets.

@@ -3,8 +3,8 @@
 
 use anyhow::Result;
 
-use super::board::{Board, Measured};
 use super::context::{CLIENTS, SectionContext};
+use super::leaderboard::{Leaderboard, Measured};
 use super::masters;
 use crate::findings::{Bound, Finding, Findings, Verdict};
 use crate::load_generator::{self, Class, Pace, Request, Until};
@@ -42,11 +42,11 @@ fn measure(context: &SectionContext<'_>) -> Result<Findings> {
 /// Fills a partitioned and an ordinary set, and measures writes, reads and memory.
 fn measure_large_set(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()> {
     let count = context.count(20_000_000);
-    let boards = [Board::partitioned(context, MASTERS)?, Board::ordinary(context)?];
-    let empty = boards.iter().map(Board::memory_kib).collect::<Result<Vec<_>>>()?;
-    for board in &boards {
-        context.announce(&format!("{count} members for {}", board.name()));
-        board.fill(count)?;
+    let boards = [Leaderboard::partitioned(context, MASTERS)?, Leaderboard::ordinary(context)?];
+    let empty = boards.iter().map(Leaderboard::memory_kib).collect::<Result<Vec<_>>>()?;
+    for leaderboard in &boards {
+        context.announce(&format!("{count} members for {}", leaderboard.name()));
+        leaderboard.fill(count)?;
     }
     let middle = (count / 2).to_string();
     let end = (count / 2 + 9).to_string();
@@ -59,10 +59,10 @@ fn measure_large_set(context: &SectionContext<'_>, findings: &mut Findings) -> R
         ("10 in the middle", &["ZRANGE", "board", &middle, &end]),
     ];
     let mut lines = Vec::new();
-    for (work, words) in works {
+    for (work, args) in works {
         context.announce(work);
         let [partitioned, ordinary] = &boards;
-        let pair = [load(context, partitioned, words, count)?, load(context, ordinary, words, count)?];
+        let pair = [load(context, partitioned, args, count)?, load(context, ordinary, args, count)?];
         findings.rows.push(Finding::reported(
             &format!("{work}, a sorted set of {count} members over {MASTERS} masters"),
             format!(
@@ -73,10 +73,10 @@ fn measure_large_set(context: &SectionContext<'_>, findings: &mut Findings) -> R
                 pair[1].cpu_us_of_all()
             ),
         ));
-        for (board, measured) in boards.iter().zip(&pair) {
+        for (leaderboard, measured) in boards.iter().zip(&pair) {
             lines.push(vec![
                 work.to_owned(),
-                board.name().to_owned(),
+                leaderboard.name().to_owned(),
                 format!("{:.0}", measured.rate),
                 short(measured.p50_us),
                 short(measured.p99_us),
@@ -85,9 +85,9 @@ fn measure_large_set(context: &SectionContext<'_>, findings: &mut Findings) -> R
         }
     }
     let mut memory = Vec::new();
-    for (board, empty) in boards.iter().zip(empty) {
+    for (leaderboard, empty) in boards.iter().zip(empty) {
         let grown =
-            board.memory_kib()?.into_iter().zip(empty).map(|(now, before)| now.saturating_sub(before));
+            leaderboard.memory_kib()?.into_iter().zip(empty).map(|(now, before)| now.saturating_sub(before));
         memory.push(grown.map(|kib| kib as f64 * 1024.0 / count as f64).collect::<Vec<f64>>());
     }
     let largest =
@@ -112,18 +112,23 @@ fn measure_large_set(context: &SectionContext<'_>, findings: &mut Findings) -> R
     Ok(())
 }
 
-/// Sends requests through all entrances at once. The word `board` stands for the set's name.
-fn load(context: &SectionContext<'_>, board: &Board, words: &[&str], count: u64) -> Result<Measured> {
-    let clients = CLIENTS / board.entrances.len();
-    board.load(|number, entrance| {
-        let template = entrance.template(words);
-        // Each entrance needs a random sequence of its own, as in `masters.rs`.
+/// Sends requests through all coordinators at once. The word `leaderboard` stands for the set's name.
+fn load(
+    context: &SectionContext<'_>,
+    leaderboard: &Leaderboard,
+    args: &[&str],
+    count: u64,
+) -> Result<Measured> {
+    let clients = CLIENTS / leaderboard.coordinators.len();
+    leaderboard.load(|number, coordinator| {
+        let template = coordinator.template(args);
+        // Each coordinator needs a random sequence of its own, as in `masters.rs`.
         let mut rng = fastrand::Rng::with_seed(number as u64 + 1);
         let next = Box::new(|out: &mut Vec<u8>| {
             template.write(out, rng.u64(..count));
             Request::of(0)
         });
         let mut classes = [Class { clients, pipeline: 1, pace: Pace::Closed, next }];
-        load_generator::run(entrance.server.port, 1, &mut classes, Until::Elapsed(context.seconds(5.0)))
+        load_generator::run(coordinator.server.port, 1, &mut classes, Until::Elapsed(context.seconds(5.0)))
     })
 }

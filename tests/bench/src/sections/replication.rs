@@ -85,14 +85,14 @@ fn measure_in_sync(context: &SectionContext<'_>) -> Result<Findings> {
     let figures = |index: usize| format!("{:.0}/s against {:.0}/s", rate(0), rate(index));
     let mut findings = Findings::default();
     findings.rows.extend([
-        Finding::of_ratio(
+        Finding::from_ratio(
             "in-sync replica on this machine against the peer + replica without WAIT",
             "rate",
             to(2),
             Bound::AtLeast(0.9),
             &figures(2),
         ),
-        Finding::of_ratio(
+        Finding::from_ratio(
             "… against the peer with WAIT 1 after each write",
             "rate",
             to(3),

@@ -41,7 +41,7 @@ pub fn after_kill(context: &SectionContext<'_>) -> Result<Findings> {
         ("time until the data are loaded", (|restart| restart.loaded_s) as fn(&Restart) -> f64),
         ("time to serve", |restart| restart.serves_s),
     ] {
-        findings.rows.push(Finding::of_ratio(
+        findings.rows.push(Finding::from_ratio(
             &work,
             what,
             ratios(&pairs, figure),

@@ -31,14 +31,14 @@ impl Shard {
         let replica = Server::start_alone(&launch.clone().at(replica_core), &context.below, context.cores)?;
         // The peer learns of its master by gossip and refuses CLUSTER REPLICATE until then, so repeat
         // each command.
-        let until_ok = |words: &[&str]| -> Result<()> {
+        let until_ok = |args: &[&str]| -> Result<()> {
             let deadline = Instant::now() + TIMEOUT;
             loop {
-                let reply = replica.ask(words)?;
+                let reply = replica.ask(args)?;
                 if reply.is_ok() {
                     return Ok(());
                 }
-                ensure!(Instant::now() < deadline, "{words:?} is answered {reply}");
+                ensure!(Instant::now() < deadline, "{args:?} is answered {reply}");
                 std::thread::sleep(NAP);
             }
         };

@@ -63,7 +63,7 @@ fn measure_all(context: &SectionContext<'_>) -> Result<Findings> {
         let with_most = costs[0].iter().zip(&costs[THREADS.len() - 1]);
         let ratios = with_most.map(|(one, eight)| eight.cpu_us / one.cpu_us).collect();
         let work = format!("{work}: holdfast with eight io-threads against one");
-        findings.rows.push(Finding::of_ratio(&work, "CPU per request", ratios, Bound::AtMost(1.1), ""));
+        findings.rows.push(Finding::from_ratio(&work, "CPU per request", ratios, Bound::AtMost(1.1), ""));
     }
     findings.paragraph(&format!(
         "Standalone servers with {keys} keys, {CLIENTS} clients of our own generator; servers and load share all cores. CPU time and context \

@@ -28,14 +28,14 @@ impl Connection {
     }
 
     /// Sends a command and waits for its reply.
-    pub fn call<W: AsRef<[u8]>>(&mut self, words: &[W]) -> io::Result<Reply> {
-        self.send(words)?;
+    pub fn call<W: AsRef<[u8]>>(&mut self, args: &[W]) -> io::Result<Reply> {
+        self.send(args)?;
         self.receive()
     }
 
     /// Sends a command.
-    pub fn send<W: AsRef<[u8]>>(&mut self, words: &[W]) -> io::Result<()> {
-        self.stream.write_all(&encode(words))
+    pub fn send<W: AsRef<[u8]>>(&mut self, args: &[W]) -> io::Result<()> {
+        self.stream.write_all(&encode(args))
     }
 
     /// Waits for the next reply.

@@ -6,7 +6,7 @@ use holdfast_test_support::command_generator::CommandGenerator;
 use holdfast_test_support::templates;
 
 use super::newer_forms::with_forms_of;
-use super::step::{CLIENTS, LAST_STRING, Step, Way, Words};
+use super::step::{CLIENTS, LAST_STRING, Step, Way, Args};
 use crate::peers::Peer;
 
 /// Commands that involve several types or databases, and commands that the tests of single handlers cannot
@@ -76,7 +76,7 @@ pub struct Sequence {
 impl Sequence {
     /// The sequence that belongs to this seed. It has the newer commands of one of these peers: a server that
     /// refuses a write has other data from then on, so no peer could judge a sequence with those of both.
-    pub fn of_seed(seed: u64, peers: &[Peer]) -> Self {
+    pub fn from_seed(seed: u64, peers: &[Peer]) -> Self {
         let peer = Some(&peers[seed as usize % peers.len()]).filter(|peer| peer.is_recent());
         let peer = peer.map(|peer| peer.family);
         let mut rng = Rng::with_seed(seed);
@@ -119,9 +119,9 @@ fn takes_value(name: &[u8]) -> bool {
 }
 
 /// Whether this is one of the blocking commands in [`MIXED`].
-fn blocks(words: &Words) -> bool {
-    let name = words[0].to_ascii_lowercase();
-    let has_option = words.iter().any(|word| word.eq_ignore_ascii_case(b"block"));
+fn blocks(args: &Args) -> bool {
+    let name = args[0].to_ascii_lowercase();
+    let has_option = args.iter().any(|word| word.eq_ignore_ascii_case(b"block"));
     has_option || [b"bl", b"br", b"bz"].iter().any(|prefix| name.starts_with(*prefix))
 }
 
@@ -151,15 +151,15 @@ impl Maker {
         }
     }
 
-    fn command(&mut self) -> Words {
+    fn command(&mut self) -> Args {
         let of =
             if self.rng.u8(..6) == 0 { MIXED } else { &self.chosen[self.rng.usize(..self.chosen.len())] };
         self.generator.command(of)
     }
 
     fn call(&mut self, client: usize) {
-        let words = self.command();
-        self.steps.push(Step::Call { client, words });
+        let args = self.command();
+        self.steps.push(Step::Call { client, args });
     }
 
     fn script(&mut self, client: usize) {
@@ -169,19 +169,19 @@ impl Maker {
             4..6 => Way::Arguments,
             _ => Way::Function,
         };
-        let mut calls: Vec<Words> = (0..self.rng.usize(1..6)).map(|_| self.command()).collect();
+        let mut calls: Vec<Args> = (0..self.rng.usize(1..6)).map(|_| self.command()).collect();
         // Redis 7.0 refuses blocking commands in scripts. Newer servers run them without waiting.
-        calls.retain(|words| self.has_recent_peer || !blocks(words));
+        calls.retain(|args| self.has_recent_peer || !blocks(args));
         if matches!(way, Way::Arguments | Way::Function) {
             // What one command has returned becomes a value, or the name of a member, in the next one.
-            for words in calls.iter_mut().skip(1).filter(|words| words.len() > 2) {
-                if takes_value(&words[0]) && self.rng.bool() {
-                    words[2] = LAST_STRING.to_vec();
+            for args in calls.iter_mut().skip(1).filter(|args| args.len() > 2) {
+                if takes_value(&args[0]) && self.rng.bool() {
+                    args[2] = LAST_STRING.to_vec();
                 }
             }
         }
         // Redis 7.0 prints more digits than needed of the coordinates that such a script returns.
-        let has_coordinates = calls.iter().any(|words| words[0].to_ascii_lowercase().starts_with(b"geo"));
+        let has_coordinates = calls.iter().any(|args| args[0].to_ascii_lowercase().starts_with(b"geo"));
         let (raises, sees_resp3) = (self.rng.u8(..3) == 0, self.rng.u8(..4) == 0 && !has_coordinates);
         self.steps.push(Step::Script { client, calls, raises, sees_resp3, way });
     }
@@ -192,9 +192,9 @@ impl Maker {
         // even when it removes nothing, and a new group does not change a stream. In holdfast it is the other
         // way round. Neither lets a client miss a change of data that it can read.
         const JUDGED_OTHERWISE: [&[u8]; 2] = [b"ltrim", b"xgroup"];
-        let words = self.command();
-        if !JUDGED_OTHERWISE.contains(&words[0].to_ascii_lowercase().as_slice()) {
-            self.steps.push(Step::Call { client, words });
+        let args = self.command();
+        if !JUDGED_OTHERWISE.contains(&args[0].to_ascii_lowercase().as_slice()) {
+            self.steps.push(Step::Call { client, args });
         }
     }
 
@@ -202,8 +202,8 @@ impl Maker {
     fn transaction(&mut self, client: usize) {
         let other = (client + 1) % CLIENTS;
         let push_call = |this: &mut Self, template: &str| {
-            let words = this.generator.fill(template);
-            this.steps.push(Step::Call { client, words });
+            let args = this.generator.fill(template);
+            this.steps.push(Step::Call { client, args });
         };
         if self.rng.bool() {
             push_call(self, "WATCH k k");

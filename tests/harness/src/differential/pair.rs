@@ -12,7 +12,7 @@ use holdfast_test_support::reply::Reply;
 
 use super::connection::Connection;
 use super::same::{Judge, Question};
-use super::step::{CLIENTS, Step, Words, library, shown};
+use super::step::{CLIENTS, Step, Args, library, shown};
 use crate::peers::Peer;
 use crate::process::{Binary, Node};
 
@@ -77,7 +77,7 @@ impl Pair {
         // node's default limit.
         let options = ["--save", "", "--hz", "500", "--hash-max-listpack-entries", "128"];
         let start = |peer: &Peer| {
-            let mut server = Node::of_program(&peer.command(), &directory.join(peer.to_string()), &options);
+            let mut server = Node::from_program(&peer.command(), &directory.join(peer.to_string()), &options);
             server.start();
             Other { peer: peer.clone(), server, is_in_step: true }
         };
@@ -98,8 +98,8 @@ impl Pair {
         let load_library = ["FUNCTION", "LOAD", "REPLACE", &library];
         for server in self.others.iter().map(|other| &other.server).chain([&self.node]) {
             let mut client = Connection::open(server.port, 2).expect("the server listens");
-            for words in [&["FLUSHALL"][..], &["SCRIPT", "FLUSH"], &load_library] {
-                client.call(words).expect("the server answers");
+            for args in [&["FLUSHALL"][..], &["SCRIPT", "FLUSH"], &load_library] {
+                client.call(args).expect("the server answers");
             }
         }
         self.others.iter_mut().for_each(|other| other.is_in_step = true);
@@ -137,7 +137,7 @@ impl Pair {
                 self.restart(*saved);
                 return None;
             }
-            Step::Call { client, words } => (*client, Question::Call(words.clone())),
+            Step::Call { client, args } => (*client, Question::Call(args.clone())),
             Step::Script { client, calls, .. } => {
                 (*client, Question::Several(calls.iter().cloned().map(Question::Call).collect()))
             }
@@ -155,7 +155,7 @@ impl Pair {
         &mut self,
         client: usize,
         after: usize,
-        request: &Words,
+        request: &Args,
         question: Question,
     ) -> Option<Difference> {
         let Client { ours, theirs, queued } = &mut self.clients[client];
@@ -214,8 +214,8 @@ impl Pair {
         count(name, reply);
         if let (Question::Several(questions), Reply::Array(replies)) = (question, reply) {
             for (question, reply) in questions.iter().zip(replies) {
-                if let Question::Call(words) = question {
-                    count(&String::from_utf8_lossy(&words[0]).to_ascii_lowercase(), reply);
+                if let Question::Call(args) = question {
+                    count(&String::from_utf8_lossy(&args[0]).to_ascii_lowercase(), reply);
                 }
             }
         }
@@ -239,15 +239,15 @@ impl Pair {
         self.protocol = 3;
         self.connect();
         for database in 0..DATABASES {
-            let words = |text: &str| text.split(' ').map(|word| word.as_bytes().to_vec()).collect::<Words>();
-            let mut ask = |words: Words| {
+            let args = |text: &str| text.split(' ').map(|word| word.as_bytes().to_vec()).collect::<Args>();
+            let mut ask = |words: Args| {
                 let difference = self.compare(0, after, &words, Question::Call(words.clone()));
                 difference.map(|difference| Difference {
                     asked: format!("in the end, in database {database}: {}", difference.asked),
                     ..difference
                 })
             };
-            let found = ask(words(&format!("SELECT {database}"))).or_else(|| ask(words("KEYS *")));
+            let found = ask(args(&format!("SELECT {database}"))).or_else(|| ask(args("KEYS *")));
             if found.is_some() {
                 return found;
             }
@@ -273,7 +273,7 @@ impl Pair {
                     _ => &[],
                 };
                 for question in [&["TYPE KEY", "PEXPIRETIME KEY"], questions].concat() {
-                    let mut words = words(question);
+                    let mut words = args(question);
                     words
                         .iter_mut()
                         .filter(|word| **word == b"KEY")

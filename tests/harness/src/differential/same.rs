@@ -5,7 +5,7 @@ use holdfast_protocol::command_table::{CommandId, Flag};
 use holdfast_test_support::normalize::{normalized, unit_of_time_ms, without_advice};
 use holdfast_test_support::reply::Reply;
 
-use super::step::Words;
+use super::step::Args;
 
 /// Largest difference of a time to live between two servers, in ms. One may be much later than the other.
 const APART_MS: i64 = 30_000;
@@ -14,7 +14,7 @@ const APART_MS: i64 = 30_000;
 #[derive(Clone, Debug)]
 pub enum Question {
     /// A command.
-    Call(Words),
+    Call(Args),
     /// Several commands whose replies come in one array: a transaction or a script.
     Several(Vec<Question>),
 }
@@ -50,7 +50,7 @@ impl Judge {
                 .iter()
                 .any(|theirs| matches!(theirs, Reply::Error(theirs) if same_script_error(ours, theirs))),
             (Question::Several(_), ours) => theirs.contains(&ours),
-            (Question::Call(words), ours) => theirs.iter().any(|theirs| self.same(words, ours, theirs)),
+            (Question::Call(args), ours) => theirs.iter().any(|theirs| self.same(args, ours, theirs)),
         }
     }
 
@@ -70,23 +70,23 @@ impl Judge {
                 replies.all(|(question, (ours, theirs))| self.keeps_step(question, ours, theirs))
             }
             (Question::Several(_), ours, theirs) => ours == theirs,
-            (Question::Call(words), ours, theirs) => {
+            (Question::Call(args), ours, theirs) => {
                 let only_reads = |id: CommandId| id.spec().has(Flag::Readonly);
-                self.same(words, ours, theirs) || CommandId::lookup(&words[0]).is_some_and(only_reads)
+                self.same(args, ours, theirs) || CommandId::lookup(&args[0]).is_some_and(only_reads)
             }
         }
     }
 
     /// Whether both replies to this command say the same.
-    fn same(self, words: &Words, ours: &Reply, theirs: &Reply) -> bool {
-        let normal = |reply: &Reply| normalized(words, reply.clone());
-        let is_xinfo = words[0].eq_ignore_ascii_case(b"xinfo");
-        match (unit_of_time_ms(words), ours, theirs) {
+    fn same(self, args: &Args, ours: &Reply, theirs: &Reply) -> bool {
+        let normal = |reply: &Reply| normalized(args, reply.clone());
+        let is_xinfo = args[0].eq_ignore_ascii_case(b"xinfo");
+        match (unit_of_time_ms(args), ours, theirs) {
             _ if ours == theirs => true,
             (Some(unit_ms), Reply::Integer(ours @ 0..), Reply::Integer(theirs @ 0..)) => {
                 (ours - theirs).abs().saturating_mul(unit_ms) <= APART_MS
             }
-            _ if may_differ(words, ours, theirs) => true,
+            _ if may_differ(args, ours, theirs) => true,
             _ if is_xinfo && self.has_recent_peers => has_fields_of(ours, theirs),
             _ if is_xinfo => has_fields_of(&normal(ours), &normal(theirs)),
             _ => normal(ours) == normal(theirs),
@@ -95,8 +95,8 @@ impl Judge {
 }
 
 /// Whether both replies are right although they differ: the deliberate differences.
-fn may_differ(words: &Words, ours: &Reply, theirs: &Reply) -> bool {
-    match (words[0].to_ascii_lowercase().as_slice(), ours, theirs) {
+fn may_differ(args: &Args, ours: &Reply, theirs: &Reply) -> bool {
+    match (args[0].to_ascii_lowercase().as_slice(), ours, theirs) {
         // DBSIZE counts expired keys until something has accessed them.
         (b"dbsize", Reply::Integer(_), Reply::Integer(_)) => true,
         (b"object", Reply::Bulk(ours), Reply::Bulk(theirs)) => matches!(

@@ -7,14 +7,14 @@ use super::pair::{Difference, Pair};
 use super::step::Step;
 
 /// Returns the shortest sequence that was found, and the difference that it shows. Steps are left out as long
-/// as the answers to the same command still differ, for at most `patience`.
+/// as the answers to the same command still differ, for at most `timeout`.
 pub fn shrink(
     pair: &mut Pair,
     sequence: &Sequence,
     first: Difference,
-    patience: Duration,
+    timeout: Duration,
 ) -> (Vec<Step>, Difference) {
-    let (protocol, deadline) = (sequence.protocol, Instant::now() + patience);
+    let (protocol, deadline) = (sequence.protocol, Instant::now() + timeout);
     let mut best = (sequence.steps[..first.after.min(sequence.steps.len())].to_vec(), first);
     let mut shows = |steps: &[Step], name: &str| {
         let found = if Instant::now() < deadline { pair.play(protocol, steps) } else { None };

@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// A command's words.
-pub type Words = Vec<Vec<u8>>;
+pub type Args = Vec<Vec<u8>>;
 
 /// Number of clients of a sequence.
 pub const CLIENTS: usize = 2;
@@ -61,14 +61,14 @@ pub enum Step {
         /// The client's index.
         client: usize,
         /// The command.
-        words: Words,
+        args: Args,
     },
     /// A client runs a script that calls these commands and returns all replies.
     Script {
         /// The client's index.
         client: usize,
         /// The commands.
-        calls: Vec<Words>,
+        calls: Vec<Args>,
         /// Whether an error ends the script (`redis.call`) or is returned like a reply (`redis.pcall`).
         raises: bool,
         /// Whether the script sees replies of RESP3.
@@ -92,9 +92,9 @@ pub enum Step {
 
 impl Step {
     /// The request that is sent for this step; empty for a restart.
-    pub fn request(&self) -> Words {
+    pub fn request(&self) -> Args {
         match self {
-            Self::Call { words, .. } => words.clone(),
+            Self::Call { args, .. } => args.clone(),
             Self::Script { calls, raises, sees_resp3, way, .. } => {
                 let (name, text) = match way {
                     Way::Text => ("EVAL", script(calls, *raises, *sees_resp3)),
@@ -102,11 +102,11 @@ impl Step {
                     Way::Arguments => ("EVAL", format!("{CALL_ALL}return call_all(ARGV)")),
                     Way::Function => ("FCALL", "call_all".to_owned()),
                 };
-                let mut words = vec![name.into(), text.into_bytes(), b"0".to_vec()];
+                let mut args = vec![name.into(), text.into_bytes(), b"0".to_vec()];
                 if matches!(way, Way::Arguments | Way::Function) {
-                    words.extend(arguments(calls, *raises, *sees_resp3));
+                    args.extend(arguments(calls, *raises, *sees_resp3));
                 }
-                words
+                args
             }
             Self::Expire { key, .. } => vec![b"PEXPIRE".to_vec(), key.clone(), b"1".to_vec()],
             Self::Restart { .. } => Vec::new(),
@@ -118,7 +118,7 @@ impl Step {
     pub fn begins_with(&self, texts: &str) -> bool {
         let of_script = if let Self::Script { calls, .. } = self { calls.as_slice() } else { &[] };
         let commands =
-            [&[self.request()], of_script].concat().into_iter().map(|words| shown(&words).to_lowercase());
+            [&[self.request()], of_script].concat().into_iter().map(|args| shown(&args).to_lowercase());
         let texts = || texts.split(',').filter(|text| !text.is_empty());
         commands.into_iter().any(|command| texts().any(|text| command.starts_with(text)))
     }
@@ -126,23 +126,23 @@ impl Step {
     /// Simpler variants of this step, the simplest first.
     pub fn smaller(&self) -> Vec<Self> {
         match self {
-            Self::Call { client, words } => {
-                let without = |index: usize| [&words[..index], &words[index + 1..]].concat();
-                (1..words.len())
+            Self::Call { client, args } => {
+                let without = |index: usize| [&args[..index], &args[index + 1..]].concat();
+                (1..args.len())
                     .rev()
-                    .map(|index| Self::Call { client: *client, words: without(index) })
+                    .map(|index| Self::Call { client: *client, args: without(index) })
                     .collect()
             }
             Self::Script { client, calls, raises, sees_resp3, way } => {
-                let with = |calls: Vec<Words>| Self::Script {
+                let with = |calls: Vec<Args>| Self::Script {
                     client: *client,
                     calls,
                     raises: *raises,
                     sees_resp3: *sees_resp3,
                     way: *way,
                 };
-                let as_calls = calls.iter().map(|words| Self::Call { client: *client, words: words.clone() });
-                let alone = calls.iter().filter(|_| calls.len() > 1).map(|words| with(vec![words.clone()]));
+                let as_calls = calls.iter().map(|args| Self::Call { client: *client, args: args.clone() });
+                let alone = calls.iter().filter(|_| calls.len() > 1).map(|args| with(vec![args.clone()]));
                 let without = (0..calls.len())
                     .filter(|_| calls.len() > 2)
                     .map(|index| with([&calls[..index], &calls[index + 1..]].concat()));
@@ -159,20 +159,20 @@ fn caller(raises: bool) -> &'static str {
 }
 
 /// What [`CALL_ALL`] gets for these commands.
-fn arguments(calls: &[Words], raises: bool, sees_resp3: bool) -> Words {
+fn arguments(calls: &[Args], raises: bool, sees_resp3: bool) -> Args {
     let mut arguments = vec![caller(raises).into(), if sees_resp3 { b"3".to_vec() } else { b"2".to_vec() }];
-    for words in calls {
-        arguments.push(words.len().to_string().into_bytes());
-        arguments.extend_from_slice(words);
+    for args in calls {
+        arguments.push(args.len().to_string().into_bytes());
+        arguments.extend_from_slice(args);
     }
     arguments
 }
 
 /// A script that returns the replies of these commands.
-fn script(calls: &[Words], raises: bool, sees_resp3: bool) -> String {
-    let call = |words: &Words| {
-        let words: Vec<String> = words.iter().map(|word| literal(word)).collect();
-        format!("redis.{}({})", caller(raises), words.join(","))
+fn script(calls: &[Args], raises: bool, sees_resp3: bool) -> String {
+    let call = |args: &Args| {
+        let args: Vec<String> = args.iter().map(|word| literal(word)).collect();
+        format!("redis.{}({})", caller(raises), args.join(","))
     };
     let calls: Vec<String> = calls.iter().map(call).collect();
     format!("{}return {{{}}}", if sees_resp3 { "redis.setresp(3) " } else { "" }, calls.join(", "))
@@ -191,12 +191,12 @@ fn literal(bytes: &[u8]) -> String {
 }
 
 /// A command as people type it.
-pub fn shown(words: &[Vec<u8>]) -> String {
+pub fn shown(args: &[Vec<u8>]) -> String {
     let word = |word: &Vec<u8>| match word.is_empty() || word.iter().any(|byte| !byte.is_ascii_graphic()) {
         true => format!("\"{}\"", word.escape_ascii()),
         false => String::from_utf8_lossy(word).into_owned(),
     };
-    words.iter().map(word).collect::<Vec<_>>().join(" ")
+    args.iter().map(word).collect::<Vec<_>>().join(" ")
 }
 
 impl fmt::Display for Step {

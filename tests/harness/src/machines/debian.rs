@@ -34,8 +34,8 @@ pub fn root(cache: &Path) -> anyhow::Result<PathBuf> {
         fs::remove_dir_all(&unfinished).context("remove an unfinished Debian root")?;
     }
     let include = format!("--include={PACKAGES}");
-    let words = ["--variant=minbase", &include, SUITE, &unfinished.to_string_lossy(), &mirror];
-    run("debootstrap", &words)?;
+    let args = ["--variant=minbase", &include, SUITE, &unfinished.to_string_lossy(), &mirror];
+    run("debootstrap", &args)?;
     for waste in ["var/cache/apt", "var/lib/apt/lists", "usr/share/doc", "usr/share/locale", "usr/share/man"]
     {
         let waste = unfinished.join(waste);

@@ -35,8 +35,8 @@ impl Lan {
         Ok(lan)
     }
 
-    fn ip(&self, words: &[&str]) -> anyhow::Result<()> {
-        run("ip", &[&["-n", &self.name], words].concat()).map(|_| ())
+    fn ip(&self, args: &[&str]) -> anyhow::Result<()> {
+        run("ip", &[&["-n", &self.name], args].concat()).map(|_| ())
     }
 
     /// Connects a machine to the network. Returns the path of the machine's namespace, whose only interface
@@ -52,7 +52,7 @@ impl Lan {
         let peer = ["type", "veth", "peer", "name", "eth0", "netns", &namespace];
         self.ip(&[&["link", "add", "name", &cable], &peer[..]].concat())?;
         self.ip(&["link", "set", "dev", &cable, "master", "lan"])?;
-        let its = |words: &[&str]| run("ip", &[&["-n", namespace.as_str()], words].concat());
+        let its = |args: &[&str]| run("ip", &[&["-n", namespace.as_str()], args].concat());
         its(&["link", "set", "lo", "up"])?;
         its(&["addr", "add", address, "dev", "eth0"])?;
         its(&["link", "set", "eth0", "up"])?;

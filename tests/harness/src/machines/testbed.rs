@@ -201,13 +201,13 @@ impl Testbed {
     ///
     /// # Errors
     /// When the node does not answer, or answers with an error.
-    pub fn ask(node: NodeLocation, words: &[&str]) -> anyhow::Result<String> {
+    pub fn ask(node: NodeLocation, args: &[&str]) -> anyhow::Result<String> {
         let mut client = Client::connect_to(node.address(), Duration::from_secs(2))?;
-        client.set_patience(Duration::from_secs(5));
+        client.set_timeout(Duration::from_secs(5));
         client.try_call(&["AUTH", PASSWORD])?;
-        let reply = client.try_call(words)?;
+        let reply = client.try_call(args)?;
         match reply {
-            crate::client::Reply::Error(text) => bail!("{node:?} {words:?}: {text}"),
+            crate::client::Reply::Error(text) => bail!("{node:?} {args:?}: {text}"),
             reply => Ok(reply.text()),
         }
     }
@@ -263,16 +263,16 @@ impl Testbed {
     }
 
     /// A client that knows all nodes.
-    pub fn router(patience: Duration) -> Router {
+    pub fn router(timeout: Duration) -> Router {
         let addresses: Vec<SocketAddr> = Self::nodes().into_iter().map(NodeLocation::address).collect();
         let mut router = Router::of(&addresses, Some(PASSWORD));
-        router.set_patience(patience);
+        router.set_timeout(timeout);
         router
     }
 
     /// Starts clients that write until they are stopped.
-    pub fn start_writers(prefix: &str, patience: Duration) -> BackgroundWriters {
-        BackgroundWriters::start_with(|| Self::router(patience), 3, prefix)
+    pub fn start_writers(prefix: &str, timeout: Duration) -> BackgroundWriters {
+        BackgroundWriters::start_with(|| Self::router(timeout), 3, prefix)
     }
 
     /// The journal of a machine's nodes, with systemd's own messages about them.

@@ -227,7 +227,7 @@ impl RecordedClient {
     /// Executes and records an operation that is one command. Returns what a GET saw; `None` for other
     /// commands, or without an answer.
     fn record(&mut self, key: &Arc<str>, call: Call) -> Option<Option<crate::history::Value>> {
-        let words: Vec<String> = match &call {
+        let args: Vec<String> = match &call {
             Call::Get => vec!["GET".into(), key.to_string()],
             Call::Set(new) => vec!["SET".into(), key.to_string(), new.to_string()],
             Call::Incr(by) => vec!["INCRBY".into(), key.to_string(), by.to_string()],
@@ -236,7 +236,7 @@ impl RecordedClient {
             Call::CompareAndSet { .. } => unreachable!("that is several commands"),
         };
         let token = self.observed.recorder.begin(self.id, key, call, self.observed.now());
-        let reached = self.call(slot_of(key), &words);
+        let reached = self.call(slot_of(key), &args);
         let outcome = outcome_of(reached);
         self.observed.recorder.end(token, outcome.clone(), self.observed.now());
         match outcome {
@@ -343,8 +343,8 @@ impl RecordedClient {
     }
 
     /// Sends a command to the node that is believed to serve the slot, and follows redirections.
-    fn call<W: AsRef<str>>(&mut self, slot: u16, words: &[W]) -> Reached {
-        let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
+    fn call<W: AsRef<str>>(&mut self, slot: u16, args: &[W]) -> Reached {
+        let args: Vec<&str> = args.iter().map(AsRef::as_ref).collect();
         for _ in 0..4 {
             let random_node = self.addresses[self.rng.usize(..self.addresses.len())];
             let at = *self.map.entry(slot).or_insert(random_node);
@@ -353,11 +353,11 @@ impl RecordedClient {
                     self.forget(slot);
                     return Reached::Refused;
                 };
-                client.set_patience(TIMEOUT);
+                client.set_timeout(TIMEOUT);
                 vacant.insert(client);
             }
             let client = self.connections.get_mut(&at).expect("just made");
-            let replied = client.try_call(&words);
+            let replied = client.try_call(&args);
             match &replied {
                 Ok(Reply::Error(text)) => self.observed.note_error(text),
                 Ok(_) => {
@@ -399,9 +399,9 @@ impl RecordedClient {
         self.asked = Instant::now();
         let random_node = self.addresses[self.rng.usize(..self.addresses.len())];
         let look = || -> io::Result<Reply> {
-            let patience = Duration::from_millis(200);
-            let mut client = Client::connect_to(random_node, patience)?;
-            client.set_patience(patience);
+            let timeout = Duration::from_millis(200);
+            let mut client = Client::connect_to(random_node, timeout)?;
+            client.set_timeout(timeout);
             client.try_call(&["CLUSTER", "SLOTS"])
         };
         let Ok(Reply::Array(ranges)) = look() else { return };

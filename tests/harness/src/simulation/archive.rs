@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
 use holdfast_archive::catalog::{self, Catalog};
-use holdfast_archive::contents::{self, Mark, encode_log, epoch_before};
-use holdfast_archive::names::{self, LogName, Object, StretchId};
+use holdfast_archive::contents::{self, RestorePoint, encode_log, epoch_before};
+use holdfast_archive::names::{self, LogName, Object, TimelineId};
 use holdfast_archive::objects::{InMemory, Listed, Objects};
 use holdfast_archive::{ArchiveError, Result};
 use holdfast_ids::{ShardId, SlotId, SlotSequence};
@@ -25,9 +25,9 @@ use crate::history::Tick;
 /// What is done to the archive behind the masters' backs, once in a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Intrusion {
-    /// A clone of the cluster begins exactly where the archive ends, claims the stretch, and writes.
+    /// A clone of the cluster begins exactly where the archive ends, claims the timeline, and writes.
     TakeOver,
-    /// A clone with an older log writes a stretch of its own.
+    /// A clone with an older log writes a timeline of its own.
     Fork,
     /// The shard's images and its newest log are deleted.
     Deletion,
@@ -39,13 +39,13 @@ pub struct Storage {
     objects: InMemory,
     puts: AtomicU64,
     /// No write fails any more.
-    pub is_sound: AtomicBool,
+    pub is_valid: AtomicBool,
 }
 
 impl Objects for Storage {
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<()> {
         match self.puts.fetch_add(1, Relaxed) % 29 {
-            _ if self.is_sound.load(Relaxed) => return self.objects.put(name, bytes),
+            _ if self.is_valid.load(Relaxed) => return self.objects.put(name, bytes),
             0 => {}
             1 => self.objects.put(name, bytes)?,
             _ => return self.objects.put(name, bytes),
@@ -77,7 +77,7 @@ pub struct Noted {
     /// What the earliest and the latest of the nodes' clocks showed, ms.
     pub clocks: (u64, u64),
     /// Where the masters' logs ended.
-    pub mark: Mark,
+    pub restore_point: RestorePoint,
 }
 
 /// The archive of a run.
@@ -115,30 +115,31 @@ impl Archive {
     /// Does it to the shard of this store. A clone's one write empties `slot`.
     /// `None` if the archive is not far enough yet.
     fn intrude(&self, kind: Intrusion, store: &Store, slot: SlotId) -> Option<()> {
-        let (objects, sound) = (&self.storage.objects, "a storage in memory does not fail");
-        let cluster = *catalog::clusters(objects).expect(sound).first()?;
-        let catalog = Catalog::read(self.storage.clone(), cluster, &[]).expect(sound);
-        let stretch = catalog.heads(store.shard_id()).pop()?;
-        let (last, mut complete) = (stretch.pieces.last()?.name, stretch.complete.clone()?);
-        let (mut id, own) = (stretch.id, objects.list(&stretch.id.folder(), "").expect(sound));
+        let (objects, valid) = (&self.storage.objects, "a storage in memory does not fail");
+        let cluster = *catalog::clusters(objects).expect(valid).first()?;
+        let catalog = Catalog::read(self.storage.clone(), cluster, &[]).expect(valid);
+        let timeline = catalog.heads(store.shard_id()).pop()?;
+        let (last, mut complete) = (timeline.chunks.last()?.name, timeline.complete.clone()?);
+        let (mut id, own) = (timeline.id, objects.list(&timeline.id.folder(), "").expect(valid));
         let own = own.iter().filter_map(|listed| Some((&listed.name, names::parse(&listed.name)?.1)));
         match kind {
             Intrusion::Deletion => {
                 let is_hit = |object| matches!(object, Object::Images(..)) || object == Object::Log(last);
                 own.filter(|(_, object)| is_hit(*object))
-                    .for_each(|(name, _)| objects.delete(name).expect(sound));
+                    .for_each(|(name, _)| objects.delete(name).expect(valid));
                 return Some(());
             }
             Intrusion::TakeOver => complete.claim.turn += 1,
             Intrusion::Fork => {
-                id = StretchId { number: catalog.stretches.iter().map(|own| own.id.number + 1).max()?, ..id };
+                id =
+                    TimelineId { number: catalog.timelines.iter().map(|own| own.id.number + 1).max()?, ..id };
                 for (name, object) in own {
                     let (mut bytes, copy) =
-                        (objects.read(name, None).expect(sound).to_vec(), id.name(object));
+                        (objects.read(name, None).expect(valid).to_vec(), id.name(object));
                     if let Object::Index(_) = object {
-                        bytes = contents::encode(&copy, &contents::Index::decode(name, &bytes).expect(sound));
+                        bytes = contents::encode(&copy, &contents::Index::decode(name, &bytes).expect(valid));
                     }
-                    objects.put(&copy, bytes).expect(sound);
+                    objects.put(&copy, bytes).expect(valid);
                 }
             }
         }
@@ -150,22 +151,22 @@ impl Archive {
             slot,
             epoch: last.epoch,
             sequence: SlotSequence(store.slots().with(slot, |data| data.sequence().0) + 1),
-            wall_clock_ms: stretch.last_ms() + 1,
+            wall_clock_ms: timeline.last_ms() + 1,
         };
         encode_record(&mut record, &header, body.finish());
         finish_crcs(&mut record, last.end);
         let end = holdfast_ids::Lsn(last.end.0 + record.len() as u64);
-        let piece = LogName { first: last.end, end, newest_ms: header.wall_clock_ms, ..last };
+        let chunk = LogName { first: last.end, end, newest_ms: header.wall_clock_ms, ..last };
         (complete.lsn, complete.epoch, complete.claim.writer) = (end.0, last.epoch.0, 666);
         let name = id.name(Object::Complete);
-        objects.put(&name, contents::encode(&name, &complete)).expect(sound);
+        objects.put(&name, contents::encode(&name, &complete)).expect(valid);
         objects
-            .put(&id.name(Object::Log(piece)), encode_log(id.shard, &piece, Vec::new(), &record))
-            .expect(sound);
+            .put(&id.name(Object::Log(chunk)), encode_log(id.shard, &chunk, Vec::new(), &record))
+            .expect(valid);
         Some(())
     }
 
-    /// Notes the present moment. No node is in the middle of a step, so it is what a mark would be.
+    /// Notes the present moment. No node is in the middle of a step, so it is what a restore point would be.
     /// An intrusion that is due hits the shard with `slot`.
     pub fn note(&mut self, at: Tick, slot: SlotId, nodes: usize, stores: impl Iterator<Item = Arc<Store>>) {
         let clocks: BTreeSet<u64> =
@@ -188,6 +189,10 @@ impl Archive {
         let shards = ends.into_iter().map(|(shard, (_, lsn, epoch))| (shard.0, lsn.0, epoch.0)).collect();
         let clocks =
             (clocks.first().copied().unwrap_or_default(), clocks.last().copied().unwrap_or_default());
-        self.noted.push(Noted { at, clocks, mark: Mark { at_ms: u64::MAX, shards, backup: None } });
+        self.noted.push(Noted {
+            at,
+            clocks,
+            restore_point: RestorePoint { at_ms: u64::MAX, shards, backup: None },
+        });
     }
 }

@@ -95,7 +95,7 @@ impl Progress {
 /// A client that follows MOVED.
 pub struct Caller {
     addresses: Vec<SocketAddr>,
-    patience: Duration,
+    timeout: Duration,
     /// Its random numbers.
     pub rng: fastrand::Rng,
     /// Open connections that wait for no reply.
@@ -105,8 +105,8 @@ pub struct Caller {
 
 impl Caller {
     /// A client that knows these nodes.
-    pub fn new(addresses: Vec<SocketAddr>, patience: Duration, rng: fastrand::Rng) -> Self {
-        Self { addresses, patience, rng, connections: BTreeMap::new(), owners: BTreeMap::new() }
+    pub fn new(addresses: Vec<SocketAddr>, timeout: Duration, rng: fastrand::Rng) -> Self {
+        Self { addresses, timeout, rng, connections: BTreeMap::new(), owners: BTreeMap::new() }
     }
 
     /// The nodes that it knows.
@@ -121,12 +121,12 @@ impl Caller {
     }
 
     /// Sends a command to the node that serves the key, and follows redirections.
-    pub async fn send(&mut self, key: &Arc<str>, words: &[&str]) -> Sent {
+    pub async fn send(&mut self, key: &Arc<str>, args: &[&str]) -> Sent {
         for _ in 0..REDIRECTIONS_MAX {
             let owner = self.owner(key);
             let mut connection = match self.connections.remove(&owner) {
                 Some(connection) => connection,
-                None => match Connection::open(owner, self.patience).await {
+                None => match Connection::open(owner, self.timeout).await {
                     Ok(connection) => connection,
                     Err(_) => {
                         self.owners.remove(key);
@@ -134,7 +134,7 @@ impl Caller {
                     }
                 },
             };
-            match connection.call(words).await {
+            match connection.call(args).await {
                 Ok(Reply::Error(text)) if text.starts_with("MOVED ") => {
                     self.connections.insert(owner, connection);
                     match text.split(' ').nth(2).and_then(|address| address.parse().ok()) {
@@ -159,9 +159,9 @@ impl Caller {
     }
 
     /// Sends a command until it is answered without an error.
-    pub async fn call_until_answered(&mut self, key: &Arc<str>, words: &[&str]) -> Reply {
+    pub async fn call_until_answered(&mut self, key: &Arc<str>, args: &[&str]) -> Reply {
         loop {
-            match self.send(key, words).await {
+            match self.send(key, args).await {
                 Sent::Reply(reply) if !matches!(reply, Reply::Error(_)) => return reply,
                 _ => tokio::time::sleep(Duration::from_millis(100)).await,
             }

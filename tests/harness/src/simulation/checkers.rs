@@ -28,12 +28,12 @@ impl Simulation {
     /// What is missing.
     pub fn check_available(&mut self) -> Result<(), String> {
         let begin = self.elapsed();
-        let patience = self.conditions.stretch(WHOLE_AFTER);
-        if let Err(missing) = self.wait_until_whole(patience) {
+        let timeout = self.conditions.timeline(WHOLE_AFTER);
+        if let Err(missing) = self.wait_until_whole(timeout) {
             let ended = self.nodes.iter().find_map(|node| Some((node.index, node.ended()?)));
             return Err(match ended {
                 Some((node, why)) => format!("{}: n{node}: {why}", Finding::DoesNotStart),
-                None => format!("{}, {patience:?} after the last fault: {missing}", Finding::NotWhole),
+                None => format!("{}, {timeout:?} after the last fault: {missing}", Finding::NotWhole),
             });
         }
         note(format_args!("CHECK whole again after {:?}", self.elapsed() - begin));
@@ -53,12 +53,12 @@ impl Simulation {
             return Err(format!("{}: n{witness} knows the owners of {slots} slots", Finding::WritesHang));
         }
         let key_in = |(first, last): (u16, u16)| {
-            let is_in = |key: &String| (first..=last).contains(&SlotId::of_key(key.as_bytes()).number());
+            let is_in = |key: &String| (first..=last).contains(&SlotId::from_key(key.as_bytes()).number());
             (0..u32::MAX).map(|number| format!("served{number}")).find(is_in)
         };
-        let patience = self.conditions.stretch(WHOLE_AFTER);
-        if !self.write_all(ranges.into_iter().filter_map(key_in), patience) {
-            return Err(format!("{}: not every slot is served after {patience:?}", Finding::WritesHang));
+        let timeout = self.conditions.timeline(WHOLE_AFTER);
+        if !self.write_all(ranges.into_iter().filter_map(key_in), timeout) {
+            return Err(format!("{}: not every slot is served after {timeout:?}", Finding::WritesHang));
         }
         note(format_args!("CHECK every slot is served after {:?}", self.elapsed() - begin));
         Ok(())

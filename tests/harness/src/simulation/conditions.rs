@@ -51,7 +51,7 @@ impl Conditions {
 
     /// The time for something that may take `fast` on a fast machine, and needs several decisions of the
     /// metadata group.
-    pub fn stretch(self, fast: Duration) -> Duration {
+    pub fn timeline(self, fast: Duration) -> Duration {
         if self.are_slow() {
             fast + Duration::from_secs(20) + 60 * (self.sync + self.round_trip)
         } else {

@@ -10,9 +10,9 @@ use turmoil::net::TcpStream;
 use crate::client::{Reply, read_reply};
 
 /// A command as a client sends it.
-pub fn encode(words: &[&str]) -> Vec<u8> {
-    let mut request = format!("*{}\r\n", words.len());
-    for word in words {
+pub fn encode(args: &[&str]) -> Vec<u8> {
+    let mut request = format!("*{}\r\n", args.len());
+    for word in args {
         request.push_str(&format!("${}\r\n{word}\r\n", word.len()));
     }
     request.into_bytes()
@@ -22,7 +22,7 @@ pub fn encode(words: &[&str]) -> Vec<u8> {
 pub struct Connection {
     stream: TcpStream,
     received: Vec<u8>,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl Connection {
@@ -30,9 +30,9 @@ impl Connection {
     ///
     /// # Errors
     /// When no connection is established in time.
-    pub async fn open(address: SocketAddr, patience: Duration) -> io::Result<Self> {
-        let stream = tokio::time::timeout(patience, TcpStream::connect(address)).await??;
-        Ok(Self { stream, received: Vec::new(), patience })
+    pub async fn open(address: SocketAddr, timeout: Duration) -> io::Result<Self> {
+        let stream = tokio::time::timeout(timeout, TcpStream::connect(address)).await??;
+        Ok(Self { stream, received: Vec::new(), timeout })
     }
 
     /// Sends a command and waits for its reply.
@@ -40,10 +40,10 @@ impl Connection {
     /// # Errors
     /// When the connection fails, or the reply does not come in time. The connection must not be used any
     /// more then.
-    pub async fn call(&mut self, words: &[&str]) -> io::Result<Reply> {
-        let request = encode(words);
-        let patience = self.patience;
-        tokio::time::timeout(patience, async {
+    pub async fn call(&mut self, args: &[&str]) -> io::Result<Reply> {
+        let request = encode(args);
+        let timeout = self.timeout;
+        tokio::time::timeout(timeout, async {
             self.stream.write_all(&request).await?;
             self.read().await
         })
@@ -55,7 +55,7 @@ impl Connection {
     /// # Errors
     /// As [`Self::call`].
     pub async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
-        tokio::time::timeout(self.patience, self.stream.write_all(bytes)).await?
+        tokio::time::timeout(self.timeout, self.stream.write_all(bytes)).await?
     }
 
     /// Waits for the next message, for this long.
@@ -63,8 +63,8 @@ impl Connection {
     /// # Errors
     /// When the connection fails, or no message comes in time (`TimedOut`). After `TimedOut` the connection
     /// can still be used.
-    pub async fn read_within(&mut self, patience: Duration) -> io::Result<Reply> {
-        tokio::time::timeout(patience, self.read()).await?
+    pub async fn read_within(&mut self, timeout: Duration) -> io::Result<Reply> {
+        tokio::time::timeout(timeout, self.read()).await?
     }
 
     async fn read(&mut self) -> io::Result<Reply> {

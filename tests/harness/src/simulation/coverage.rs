@@ -55,7 +55,7 @@ const EFFECTS: [(&str, &str); 26] = [
     ("replicas-readmitted", "it is to join the in-sync set"),
     ("partial-catch-ups", "a replica follows: partial catch-up"),
     ("full-copies", "a replica needs a full copy"),
-    ("tails-set-aside", "its tail was set aside"),
+    ("tails-set-aside", "its tail was quarantined"),
     ("doubtful-logs", "log may have lost its end"),
     ("logs-complete-again", "this node's log is complete again"),
     ("torn-tails", " torn=Some("),
@@ -176,7 +176,7 @@ impl Coverage {
 
 impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let words: Vec<String> = self.0.iter().map(|(name, times)| format!("{name}={times}")).collect();
-        f.write_str(&words.join(" "))
+        let args: Vec<String> = self.0.iter().map(|(name, times)| format!("{name}={times}")).collect();
+        f.write_str(&args.join(" "))
     }
 }

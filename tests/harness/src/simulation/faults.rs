@@ -11,10 +11,10 @@ use std::time::Duration;
 use holdfast_storage::platform::simulation::disk::Faults;
 
 use super::directories::Original;
-use super::gray_failures::HalfDeath;
+use super::gray_failures::GrayFailure;
 use super::layout::{Layout, NODES};
-use super::operator_errors::Blunder;
-use super::operators::{ask, words};
+use super::operator_errors::OperatorError;
+use super::operators::{args, ask};
 use super::run::Simulation;
 use super::trace::note;
 
@@ -71,9 +71,9 @@ pub enum Fault {
     /// Nodes are killed. One of them gets an older copy of its directory before they start again.
     OlderDirectory(usize, Vec<usize>),
     /// A member of a shard dies, and an operator sends the wrong command.
-    Blunder(Blunder),
+    OperatorError(OperatorError),
     /// A node only half works.
-    HalfDead(usize, HalfDeath),
+    GrayFailing(usize, GrayFailure),
 }
 
 impl Fault {
@@ -106,13 +106,13 @@ impl Fault {
             Self::MoveSlots => "move-slots",
             Self::Copy(..) => "copy",
             Self::OlderDirectory(..) => "older-directory",
-            Self::Blunder(blunder) => blunder.name(),
-            Self::HalfDead(_, how) => how.name(),
+            Self::OperatorError(operator_error) => operator_error.name(),
+            Self::GrayFailing(_, how) => how.name(),
         }
     }
 
     fn changes_membership(&self) -> bool {
-        matches!(self, Self::MoveReplica | Self::RemoveReplica | Self::Blunder(_))
+        matches!(self, Self::MoveReplica | Self::RemoveReplica | Self::OperatorError(_))
     }
 
     /// Whether it is work that nodes do anyway.
@@ -122,7 +122,7 @@ impl Fault {
 
     /// Whether a person takes a copy of a shard's data away, or puts an older one in its place.
     fn is_act(&self) -> bool {
-        matches!(self, Self::Copy(..) | Self::OlderDirectory(..) | Self::Blunder(_))
+        matches!(self, Self::Copy(..) | Self::OlderDirectory(..) | Self::OperatorError(_))
     }
 
     /// The node whose directory has to be copied before the round.
@@ -138,7 +138,7 @@ impl Fault {
         match self {
             Self::Kill(nodes) | Self::Restarts(nodes) | Self::OlderDirectory(_, nodes) => nodes.clone(),
             Self::PowerCut(machine) => layout.on(*machine),
-            Self::Blunder(blunder) => layout.on(layout.machine(blunder.down)),
+            Self::OperatorError(operator_error) => layout.on(layout.machine(operator_error.down)),
             Self::Stop(node)
             | Self::Pause(node)
             | Self::Isolate(node)
@@ -152,7 +152,7 @@ impl Fault {
             | Self::SlowWork(node, _)
             | Self::Checkpoint(node)
             | Self::Copy(node, _)
-            | Self::HalfDead(node, _) => vec![*node],
+            | Self::GrayFailing(node, _) => vec![*node],
             Self::OneWay(..)
             | Self::Stall(..)
             | Self::HandOver
@@ -234,7 +234,7 @@ pub fn plan(
         };
         planned.push(Planned { fault, begin, end: begin + Duration::from_millis(lasts) });
     }
-    if let [Planned { fault: Fault::HalfDead(_, how), begin, end }] = &mut planned[..] {
+    if let [Planned { fault: Fault::GrayFailing(_, how), begin, end }] = &mut planned[..] {
         // Nothing else goes wrong, so it can be checked that all slots are served again.
         *end = *begin + how.served_after();
     }
@@ -278,8 +278,8 @@ fn pick(rng: &mut fastrand::Rng, kind: u64, layout: Layout, shards: &[(usize, Ve
             };
             Fault::OlderDirectory(mostly_master, stopped)
         }
-        29..=32 => Fault::Blunder(Blunder::pick(rng, *master, replicas)),
-        33..KINDS => Fault::HalfDead(mostly_master, HalfDeath::pick(rng, mostly_master, layout.nodes())),
+        29..=32 => Fault::OperatorError(OperatorError::pick(rng, *master, replicas)),
+        33..KINDS => Fault::GrayFailing(mostly_master, GrayFailure::pick(rng, mostly_master, layout.nodes())),
         KINDS.. => Fault::Stop(mostly_master),
         0 | 1 => Fault::Kill(vec![mostly_master]),
         2 => Fault::Kill(vec![*master, replica]),
@@ -340,7 +340,7 @@ impl Simulation {
             }
             let fault = &round[index].fault;
             // Its time limits are those of a fast machine.
-            if !begins && is_alone && !self.conditions.are_slow() && matches!(fault, Fault::HalfDead(..)) {
+            if !begins && is_alone && !self.conditions.are_slow() && matches!(fault, Fault::GrayFailing(..)) {
                 self.check_served()?;
                 self.coverage.add("served-half-dead", 1);
             }
@@ -361,7 +361,7 @@ impl Simulation {
             }
         }
         if round.iter().any(|planned| planned.fault.changes_membership()) {
-            self.undo_blunders(self.conditions.stretch(SETTLED_AFTER))?;
+            self.undo_operator_errors(self.conditions.timeline(SETTLED_AFTER))?;
         }
         Ok(())
     }
@@ -500,9 +500,9 @@ impl Simulation {
                 self.put_back(*node);
                 stopped.iter().for_each(|node| self.restart(*node));
             }
-            Fault::Blunder(blunder) if is_on => self.begin_blunder(blunder),
-            Fault::Blunder(blunder) => self.end_blunder(blunder),
-            Fault::HalfDead(node, how) => self.set_half_death(*node, how, is_on),
+            Fault::OperatorError(operator_error) if is_on => self.begin_operator_error(operator_error),
+            Fault::OperatorError(operator_error) => self.end_operator_error(operator_error),
+            Fault::GrayFailing(node, how) => self.set_gray_failure(*node, how, is_on),
             Fault::MoveSlots
             | Fault::HandOver
             | Fault::TakeOver
@@ -519,8 +519,8 @@ impl Simulation {
         let (Some(key), address) = (key, self.nodes[node].address()) else { return };
         self.start_client(0, async move {
             for _ in 0..FILLING_WRITES {
-                let words = vec!["SET".to_owned(), key.clone(), "x".repeat(FILLING_BYTES)];
-                if ask(address, words).await.is_err() {
+                let args = vec!["SET".to_owned(), key.clone(), "x".repeat(FILLING_BYTES)];
+                if ask(address, args).await.is_err() {
                     return;
                 }
             }
@@ -530,8 +530,8 @@ impl Simulation {
     /// Sends a command without waiting for the reply: CLUSTER FAILOVER is answered only when it is over.
     pub fn send_without_waiting(&mut self, node: usize, command: &str) {
         note(format_args!("{command} at n{node}"));
-        let (address, words) = (self.nodes[node].address(), words(command));
-        self.start_client(0, async move { drop(ask(address, words).await) });
+        let (address, args) = (self.nodes[node].address(), args(command));
+        self.start_client(0, async move { drop(ask(address, args).await) });
     }
 
     /// Lets a replica take over, moves it to another shard, or removes it.

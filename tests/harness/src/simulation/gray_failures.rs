@@ -27,7 +27,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// What does not work.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum HalfDeath {
+pub enum GrayFailure {
     /// It receives nothing from other nodes.
     Deaf,
     /// Other nodes receive nothing from it.
@@ -42,7 +42,7 @@ pub enum HalfDeath {
     WorkersHang,
 }
 
-impl HalfDeath {
+impl GrayFailure {
     /// A random one for this node, one of `nodes`.
     pub fn pick(rng: &mut fastrand::Rng, node: usize, nodes: usize) -> Self {
         match rng.u32(..6) {
@@ -82,26 +82,26 @@ impl HalfDeath {
 
 impl Simulation {
     /// Makes a node half dead, or well again.
-    pub fn set_half_death(&mut self, node: usize, how: &HalfDeath, is_on: bool) {
+    pub fn set_gray_failure(&mut self, node: usize, how: &GrayFailure, is_on: bool) {
         let others: Vec<usize> = (0..self.nodes.len()).filter(|other| *other != node).collect();
         match how {
-            HalfDeath::Deaf => self.set_cut_between(&others, &[node], is_on),
-            HalfDeath::Mute => self.set_cut_between(&[node], &others, is_on),
-            HalfDeath::Apart(from) => {
+            GrayFailure::Deaf => self.set_cut_between(&others, &[node], is_on),
+            GrayFailure::Mute => self.set_cut_between(&[node], &others, is_on),
+            GrayFailure::Apart(from) => {
                 self.set_cut_between(&[node], from, is_on);
                 self.set_cut_between(from, &[node], is_on);
             }
-            HalfDeath::Lossy => {
+            GrayFailure::Lossy => {
                 for other in others {
                     let (a, b) = (self.nodes[node].name.clone(), self.nodes[other].name.clone());
                     self.set_lossy(&a, &b, is_on);
                 }
             }
-            HalfDeath::DiskHangs => {
+            GrayFailure::DiskHangs => {
                 let faults = Faults { hangs: true, ..Faults::default() };
                 self.set_disk_faults(node, is_on.then_some(faults));
             }
-            HalfDeath::WorkersHang => self.world.set_workers_hang(node, is_on),
+            GrayFailure::WorkersHang => self.world.set_workers_hang(node, is_on),
         }
     }
 
@@ -110,7 +110,7 @@ impl Simulation {
     /// # Errors
     /// When they cannot.
     pub fn check_served(&mut self) -> Result<(), String> {
-        let part_of = |key: &str| u32::from(SlotId::of_key(key.as_bytes()).number()) * PARTS / 16_384;
+        let part_of = |key: &str| u32::from(SlotId::from_key(key.as_bytes()).number()) * PARTS / 16_384;
         let key_in = |part| (0..).map(|number| format!("half{number}")).find(|key| part_of(key) == part);
         match self.write_all((0..PARTS).filter_map(key_in), ANSWERED_WITHIN) {
             true => Ok(()),
@@ -123,11 +123,11 @@ impl Simulation {
     /// Whether a write to each of these keys is acknowledged within this time.
     pub fn write_all(&mut self, keys: impl Iterator<Item = String>, within: Duration) -> bool {
         // A write may wait for a sync that is under way, and for its own, at the master and at a replica.
-        let patience = TIMEOUT + 4 * (self.conditions.sync + self.conditions.round_trip);
+        let timeout = TIMEOUT + 4 * (self.conditions.sync + self.conditions.round_trip);
         let mut clients = Vec::new();
         for key in keys {
             let rng = fastrand::Rng::with_seed(self.rng.u64(..));
-            clients.push((Caller::new(self.addresses(), patience, rng), Arc::from(key)));
+            clients.push((Caller::new(self.addresses(), timeout, rng), Arc::from(key)));
         }
         let written = self.run_as_operator(within, async move {
             let mut writes = JoinSet::new();

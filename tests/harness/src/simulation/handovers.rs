@@ -23,7 +23,7 @@ const WAIT_FOR_SILENT_MS_MAX: Tick = 100;
 /// For how long the new master is silent.
 const SILENCE: Duration = Duration::from_millis(400);
 /// A move may take this long.
-const MOVE_PATIENCE: Duration = Duration::from_secs(20);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(20);
 const MOVES: usize = 8;
 /// The masters between which slots move. Node 0 leads the metadata group, which has to hear both.
 const MASTERS: [usize; 2] = [1, 2];
@@ -58,7 +58,7 @@ impl Simulation {
     fn hand_over(&mut self, from: usize, to: usize, is_silent: bool) -> Result<(), String> {
         let (id, (first, last)) = (self.ask(to, "CLUSTER MYID")?.text(), SLOTS);
         self.ask(from, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {id}"))?;
-        let end = self.elapsed() + MOVE_PATIENCE;
+        let end = self.elapsed() + MOVE_TIMEOUT;
         if is_silent {
             while !self.has_closed(from, last) {
                 if self.elapsed() > end {

@@ -43,7 +43,7 @@ pub struct Shape {
     /// Number of clients that only read.
     pub readers: u32,
     /// How long a client waits for a reply before it gives the operation up.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// Size of large values that are written now and then, in bytes; 0 for none.
     pub padding: usize,
     /// Applications that run beside the clients.
@@ -58,7 +58,7 @@ impl Default for Shape {
             counters: 3,
             pause_ms: 30,
             readers: 0,
-            patience: TIMEOUT,
+            timeout: TIMEOUT,
             padding: 0,
             applications: &[],
         }
@@ -87,7 +87,7 @@ impl Shape {
         let applications = self.applications.iter().map(|application| application.tag());
         let keys =
             self.registers().chain(self.counters()).chain(self.sets()).chain(lists).chain(applications);
-        let slots: BTreeSet<SlotId> = keys.map(|key| SlotId::of_key(key.as_bytes())).collect();
+        let slots: BTreeSet<SlotId> = keys.map(|key| SlotId::from_key(key.as_bytes())).collect();
         slots.into_iter().collect()
     }
 
@@ -158,7 +158,7 @@ struct Client {
 
 impl Client {
     fn new(id: u32, addresses: Vec<SocketAddr>, load: Rc<Load>, rng: fastrand::Rng) -> Self {
-        let caller = Caller::new(addresses, load.shape.patience, rng);
+        let caller = Caller::new(addresses, load.shape.timeout, rng);
         Self { id, load, caller, next_value: 0 }
     }
 
@@ -312,8 +312,8 @@ impl Client {
         is_done
     }
 
-    async fn change(&mut self, key: &Arc<str>, words: &[&str]) -> bool {
-        match self.caller.send(key, words).await {
+    async fn change(&mut self, key: &Arc<str>, args: &[&str]) -> bool {
+        match self.caller.send(key, args).await {
             Sent::Reply(Reply::Error(text)) => {
                 self.unexpected(&text);
                 false

@@ -43,9 +43,9 @@ impl Simulation {
     /// Brings every node back to its own shard.
     ///
     /// # Errors
-    /// When that takes longer than `patience`.
-    pub fn restore_membership(&mut self, patience: Duration) -> Result<(), String> {
-        let end = self.elapsed() + patience;
+    /// When that takes longer than `timeout`.
+    pub fn restore_membership(&mut self, timeout: Duration) -> Result<(), String> {
+        let end = self.elapsed() + timeout;
         let mut last = "no node reports a cluster".to_owned();
         while self.elapsed() < end {
             match self.next_step() {
@@ -59,7 +59,7 @@ impl Simulation {
             }
             self.run_for(PAUSE);
         }
-        Err(format!("nodes are not where they belong after {patience:?}: {last}"))
+        Err(format!("nodes are not where they belong after {timeout:?}: {last}"))
     }
 
     fn next_step(&mut self) -> Step {

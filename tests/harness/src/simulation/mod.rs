@@ -61,7 +61,7 @@ pub mod scenario;
 pub mod scripted;
 /// A replica set, and clients that take it for one Redis.
 pub mod replica_set;
-/// Rules that are broken on purpose, each with the scene that shows it.
+/// Rules that are broken on purpose, each with the scenario that shows it.
 pub mod sabotage;
 /// Executes runs in processes of their own.
 pub mod processes;

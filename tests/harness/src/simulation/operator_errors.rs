@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::layout::NODES;
-use super::operators::{ask, words};
+use super::operators::{args, ask};
 use super::run::Simulation;
 use super::trace::note;
 
@@ -34,7 +34,7 @@ pub enum Command {
 
 /// A command, and what happens before it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Blunder {
+pub struct OperatorError {
     /// This member of the shard dies first.
     pub down: usize,
     /// Its whole machine loses its power; otherwise the process is killed.
@@ -49,7 +49,7 @@ pub struct Blunder {
     pub after: Duration,
 }
 
-impl Blunder {
+impl OperatorError {
     /// A random one in this shard.
     pub fn pick(rng: &mut fastrand::Rng, master: usize, replicas: &[usize]) -> Self {
         let members: Vec<usize> = std::iter::once(master).chain(replicas.iter().copied()).collect();
@@ -82,19 +82,20 @@ impl Blunder {
 
 impl Simulation {
     /// Lets a node die, and sends the command.
-    pub fn begin_blunder(&mut self, blunder: &Blunder) {
-        let Some(command) = self.text_of(blunder) else { return };
-        if blunder.without_power {
-            self.cut_power(self.layout.machine(blunder.down));
-        } else if self.nodes[blunder.down].is_up() {
-            self.kill(blunder.down);
+    pub fn begin_operator_error(&mut self, operator_error: &OperatorError) {
+        let Some(command) = self.text_of(operator_error) else { return };
+        if operator_error.without_power {
+            self.cut_power(self.layout.machine(operator_error.down));
+        } else if self.nodes[operator_error.down].is_up() {
+            self.kill(operator_error.down);
         }
-        let (at, after, address) = (blunder.at, blunder.after, self.nodes[blunder.at].address());
+        let (at, after, address) =
+            (operator_error.at, operator_error.after, self.nodes[operator_error.at].address());
         let unanswered = self.unanswered.clone();
         unanswered.set(unanswered.get() + 1);
         self.start_client(0, async move {
             sleep(after).await;
-            let reply = ask(address, words(&command)).await;
+            let reply = ask(address, args(&command)).await;
             note(format_args!("{command} at n{at}: {reply:?}"));
             unanswered.set(unanswered.get() - 1);
         });
@@ -104,7 +105,7 @@ impl Simulation {
     ///
     /// # Errors
     /// When a node does not come back to its shard in time, or slots have no owner.
-    pub fn undo_blunders(&mut self, patience: Duration) -> Result<(), String> {
+    pub fn undo_operator_errors(&mut self, timeout: Duration) -> Result<(), String> {
         while self.unanswered.get() > 0 {
             self.step();
         }
@@ -112,34 +113,34 @@ impl Simulation {
         self.run_for(self.conditions.proposal_time());
         // A node that has just started still knows an older cluster.
         self.run_for(CAUGHT_UP_AFTER);
-        self.restore_membership(patience)?;
-        self.assign_given_up_slots(patience)?;
+        self.restore_membership(timeout)?;
+        self.assign_given_up_slots(timeout)?;
         // A node that was removed is another one now.
         self.backups.clear();
         Ok(())
     }
 
     /// Starts what died.
-    pub fn end_blunder(&mut self, blunder: &Blunder) {
-        match blunder.without_power {
+    pub fn end_operator_error(&mut self, operator_error: &OperatorError) {
+        match operator_error.without_power {
             true => {
-                let nodes = self.layout.on(self.layout.machine(blunder.down));
+                let nodes = self.layout.on(self.layout.machine(operator_error.down));
                 nodes.into_iter().for_each(|node| self.restart(node));
             }
-            false => self.restart(blunder.down),
+            false => self.restart(operator_error.down),
         }
     }
 
-    fn text_of(&mut self, blunder: &Blunder) -> Option<String> {
-        match blunder.command {
+    fn text_of(&mut self, operator_error: &OperatorError) -> Option<String> {
+        match operator_error.command {
             Command::Forget(node) => {
                 let id = self.send_command(node, "CLUSTER MYID")?;
                 Some(format!("CLUSTER FORGET {id}"))
             }
             Command::Reset { hard } => Some(format!("CLUSTER RESET {}", if hard { "HARD" } else { "SOFT" })),
             Command::GiveUpSlots => {
-                let (first, last) = self.half_a_range_of(blunder.master)?;
-                self.given_up.push((blunder.at, first, last));
+                let (first, last) = self.half_a_range_of(operator_error.master)?;
+                self.given_up.push((operator_error.at, first, last));
                 Some(format!("CLUSTER DELSLOTSRANGE {first} {last}"))
             }
         }
@@ -157,12 +158,12 @@ impl Simulation {
     /// Slots that have no owner any more go to the shard of the node that was told to take them from theirs.
     /// So the instructions for a lost shard say it. If a node gives up slots that it serves itself, it gets
     /// them back.
-    fn assign_given_up_slots(&mut self, patience: Duration) -> Result<(), String> {
-        let end = self.elapsed() + patience;
+    fn assign_given_up_slots(&mut self, timeout: Duration) -> Result<(), String> {
+        let end = self.elapsed() + timeout;
         for (at, first, last) in std::mem::take(&mut self.given_up) {
             while !self.are_assigned(at, first, last) {
                 if self.elapsed() > end {
-                    return Err(format!("slots {first}-{last} have no owner after {patience:?}"));
+                    return Err(format!("slots {first}-{last} have no owner after {timeout:?}"));
                 }
                 self.run_for(PAUSE);
             }

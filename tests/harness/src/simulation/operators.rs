@@ -54,7 +54,7 @@ impl Line {
 
     /// Whether it has the slot of a key.
     pub fn serves(&self, key: &str) -> bool {
-        let slot = SlotId::of_key(key.as_bytes()).number();
+        let slot = SlotId::from_key(key.as_bytes()).number();
         self.ranges().into_iter().any(|(first, last)| first <= slot && slot <= last)
     }
 
@@ -77,17 +77,17 @@ impl Line {
 ///
 /// # Errors
 /// When the node does not answer, or answers with an error.
-pub async fn ask(address: SocketAddr, words: Vec<String>) -> Result<Reply, String> {
+pub async fn ask(address: SocketAddr, args: Vec<String>) -> Result<Reply, String> {
     let mut connection = Connection::open(address, TIMEOUT).await.map_err(|error| error.to_string())?;
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    match connection.call(&words).await {
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    match connection.call(&args).await {
         Ok(Reply::Error(text)) => Err(text),
         Ok(reply) => Ok(reply),
         Err(error) => Err(error.to_string()),
     }
 }
 
-pub(super) fn words(text: &str) -> Vec<String> {
+pub(super) fn args(text: &str) -> Vec<String> {
     text.split(' ').map(str::to_owned).collect()
 }
 
@@ -96,7 +96,7 @@ pub(super) fn words(text: &str) -> Vec<String> {
 /// # Errors
 /// As [`ask`].
 pub async fn lines(address: SocketAddr) -> Result<Vec<Line>, String> {
-    match ask(address, words("CLUSTER NODES")).await? {
+    match ask(address, args("CLUSTER NODES")).await? {
         Reply::Bulk(text) => Ok(String::from_utf8_lossy(&text).lines().filter_map(Line::parse).collect()),
         other => Err(format!("CLUSTER NODES: {other}")),
     }
@@ -114,7 +114,7 @@ pub async fn complaint(address: SocketAddr, count: usize) -> Result<(), String> 
     if let Some(line) = lines.iter().find(|line| line.is_failing()) {
         return Err(format!("{} is {}", line.address, line.flags));
     }
-    let Reply::Bulk(text) = ask(address, words("CLUSTER INFO")).await? else { return Err("no info".into()) };
+    let Reply::Bulk(text) = ask(address, args("CLUSTER INFO")).await? else { return Err("no info".into()) };
     let text = String::from_utf8_lossy(&text).into_owned();
     for wanted in ["cluster_state:ok", "cluster_slots_assigned:16384"] {
         if !text.contains(wanted) {
@@ -125,7 +125,7 @@ pub async fn complaint(address: SocketAddr, count: usize) -> Result<(), String> 
     if me.is_some_and(|me| me.flags.contains("witness")) {
         return Ok(());
     }
-    let Reply::Bulk(text) = ask(address, words("INFO replication")).await? else {
+    let Reply::Bulk(text) = ask(address, args("INFO replication")).await? else {
         return Err("no info".into());
     };
     let text = String::from_utf8_lossy(&text).into_owned();
@@ -153,8 +153,8 @@ impl Simulation {
     /// # Errors
     /// When it fails.
     pub fn ask(&mut self, node: usize, command: &str) -> Result<Reply, String> {
-        let (address, words) = (self.nodes[node].address(), words(command));
-        self.run_as_operator(TIMEOUT * 3, ask(address, words))
+        let (address, args) = (self.nodes[node].address(), args(command));
+        self.run_as_operator(TIMEOUT * 3, ask(address, args))
             .unwrap_or_else(|| Err("no answer in time".into()))
     }
 
@@ -182,11 +182,11 @@ impl Simulation {
     ///
     /// # Errors
     /// What is missing when the time is over.
-    pub fn wait_until_whole(&mut self, patience: Duration) -> Result<(), String> {
+    pub fn wait_until_whole(&mut self, timeout: Duration) -> Result<(), String> {
         let addresses = self.addresses();
         let missing = std::rc::Rc::new(std::cell::RefCell::new(String::new()));
         let last = missing.clone();
-        let whole = self.run_as_operator(patience, async move {
+        let whole = self.run_as_operator(timeout, async move {
             'again: loop {
                 sleep(Duration::from_millis(100)).await;
                 for address in &addresses {
@@ -249,19 +249,19 @@ impl Simulation {
 async fn form(addresses: &[SocketAddr], layout: Layout) -> Result<(), String> {
     let masters = layout.shards();
     for (index, address) in addresses[..masters].iter().enumerate() {
-        while ask(*address, words("PING")).await.is_err() {
+        while ask(*address, args("PING")).await.is_err() {
             sleep(Duration::from_millis(50)).await;
         }
         let bound = |index: usize| (16_384 * index + masters / 2) / masters;
         let (first, last) = (bound(index), bound(index + 1) - 1);
-        ask(*address, words(&format!("CLUSTER ADDSLOTSRANGE {first} {last}"))).await?;
+        ask(*address, args(&format!("CLUSTER ADDSLOTSRANGE {first} {last}"))).await?;
     }
     for address in &addresses[1..] {
-        while ask(*address, words("PING")).await.is_err() {
+        while ask(*address, args("PING")).await.is_err() {
             sleep(Duration::from_millis(50)).await;
         }
         let known = format!("CLUSTER MEET {} {PORT}", addresses[0].ip());
-        ask(*address, words(&known)).await?;
+        ask(*address, args(&known)).await?;
     }
     for address in addresses {
         while lines(*address).await.map_or(0, |lines| lines.len()) < addresses.len() {
@@ -272,7 +272,7 @@ async fn form(addresses: &[SocketAddr], layout: Layout) -> Result<(), String> {
     for (index, address) in addresses[masters..].iter().enumerate() {
         let master = known.iter().find(|line| line.address == addresses[layout.home(masters + index)]);
         let master = master.ok_or("a master is unknown")?;
-        let attached = ask(*address, words(&format!("CLUSTER REPLICATE {}", master.id))).await;
+        let attached = ask(*address, args(&format!("CLUSTER REPLICATE {}", master.id))).await;
         // A witness refuses this. If it did not, a checker would find its keys.
         if !layout.is_witness(masters + index) {
             attached?;

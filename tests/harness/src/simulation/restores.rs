@@ -10,7 +10,7 @@ use holdfast_archive::objects::Objects;
 use holdfast_archive::plan::{Moment, PlanError, plan};
 use holdfast_archive::prune::prune;
 use holdfast_archive::restore::{Restored, restore};
-use holdfast_archive::stretch::CLOCKS_DIFFER_MS_MAX;
+use holdfast_archive::timeline::CLOCKS_DIFFER_MS_MAX;
 use holdfast_ids::{DatabaseId, SlotId};
 use holdfast_server::lifecycle::simulation::{ARCHIVE_STATES, REPAIRS};
 use holdfast_storage::types::ValueRef;
@@ -22,7 +22,7 @@ use super::run::Simulation;
 use super::trace::note;
 use crate::history::Tick;
 
-/// So many marks and so many times are restored after a run.
+/// So many restore points and so many times are restored after a run.
 const MOMENTS: usize = 30;
 /// A key that is written at the beginning and never again, so that later indexes use its first image.
 pub const WRITTEN_ONCE: &str = "once";
@@ -40,7 +40,7 @@ impl Simulation {
     /// The first moment that is not as it was.
     pub fn check_archive(&mut self, load: &Load) -> Result<(), String> {
         let Some(archive) = self.archive.take() else { return Ok(()) };
-        archive.storage.is_sound.store(true, Relaxed);
+        archive.storage.is_valid.store(true, Relaxed);
         self.run_for(if archive.intrusion.is_some() { MENDING } else { Duration::from_secs(3) });
         self.coverage.add("archive-intrusions", archive.intrusion.is_some().into());
         let checked = self.wait_for_ok(&archive).and_then(|()| self.check_moments(&archive, load));
@@ -81,25 +81,32 @@ impl Simulation {
         let catalog = read()?;
         if !archive.may_lose
             && archive.intrusion.is_none()
-            && catalog.stretches.iter().any(|stretch| stretch.has_lost_records())
+            && catalog.timelines.iter().any(|timeline| timeline.has_lost_records())
         {
             return Err("it has records that were never committed".into());
         }
         let slots: BTreeSet<SlotId> =
-            self.watched.iter().copied().chain([SlotId::of_key(WRITTEN_ONCE.as_bytes())]).collect();
+            self.watched.iter().copied().chain([SlotId::from_key(WRITTEN_ONCE.as_bytes())]).collect();
         let slots = Vec::from_iter(slots);
         self.check_newest(&catalog, &slots)?;
         let living = catalog.shards().into_iter().filter(|(_, gone_ms)| gone_ms != &Some(0));
         let shards: BTreeSet<[u8; 20]> = living.map(|(shard, _)| shard.0).collect();
         let has_all = |noted: &&Noted| {
-            shards.iter().all(|shard| noted.mark.shards.iter().any(|(own, ..)| own == shard))
+            shards.iter().all(|shard| noted.restore_point.shards.iter().any(|(own, ..)| own == shard))
         };
-        let mut marks: Vec<&Noted> = archive.noted.iter().filter(has_all).collect();
-        self.rng.shuffle(&mut marks);
-        for noted in marks.into_iter().take(if archive.may_lose { 0 } else { MOMENTS }) {
-            let mut mark = noted.mark.clone();
-            mark.shards.retain(|(shard, ..)| shards.contains(shard));
-            self.check_moment(&catalog, &Moment::Mark(mark), &slots, (noted.at, noted.at), load, archive)?;
+        let mut restore_points: Vec<&Noted> = archive.noted.iter().filter(has_all).collect();
+        self.rng.shuffle(&mut restore_points);
+        for noted in restore_points.into_iter().take(if archive.may_lose { 0 } else { MOMENTS }) {
+            let mut restore_point = noted.restore_point.clone();
+            restore_point.shards.retain(|(shard, ..)| shards.contains(shard));
+            self.check_moment(
+                &catalog,
+                &Moment::RestorePoint(restore_point),
+                &slots,
+                (noted.at, noted.at),
+                load,
+                archive,
+            )?;
             // With clocks that differ, a time is some moment from when the first shows it to when the last
             // does.
             let at_ms = noted.clocks.0.midpoint(noted.clocks.1);
@@ -114,7 +121,7 @@ impl Simulation {
         for own in catalog
             .shards()
             .keys()
-            .filter_map(|shard| catalog.of_shard(*shard).rfind(|stretch| stretch.complete.is_some()))
+            .filter_map(|shard| catalog.of_shard(*shard).rfind(|timeline| timeline.complete.is_some()))
         {
             let mut pruned = || {
                 prune(&*objects, own.id, horizon_ms, 0)
@@ -183,7 +190,7 @@ impl Simulation {
         for name in load.ledger.names() {
             let keys = restored
                 .slots
-                .get(&SlotId::of_key(name.as_bytes()))
+                .get(&SlotId::from_key(name.as_bytes()))
                 .map(|data| data.keyspace(DatabaseId::ZERO));
             let found: BTreeSet<u64> = match keys.and_then(|keys| keys.peek(name.as_bytes(), 0)) {
                 Some(ValueRef::Set(set)) => {

@@ -229,8 +229,8 @@ impl Simulation {
     }
 
     /// Lets time pass until something is so, for at most this time.
-    pub fn run_until(&mut self, patience: Duration, is_so: impl Fn(&Self) -> bool) {
-        let end = self.elapsed() + patience;
+    pub fn run_until(&mut self, timeout: Duration, is_so: impl Fn(&Self) -> bool) {
+        let end = self.elapsed() + timeout;
         while self.elapsed() < end && !is_so(self) {
             self.step();
         }
@@ -241,16 +241,16 @@ impl Simulation {
         self.jobs[index % CLIENT_HOSTS.len()].send(Box::pin(task)).expect("the clients' hosts run");
     }
 
-    /// Runs a task of the operator, while simulated time passes. `None` when it takes longer than `patience`.
+    /// Runs a task of the operator, while simulated time passes. `None` when it takes longer than `timeout`.
     pub fn run_as_operator<T: 'static>(
         &mut self,
-        patience: Duration,
+        timeout: Duration,
         work: impl Future<Output = T> + 'static,
     ) -> Option<T> {
         let result = Rc::new(RefCell::new(None));
         let place = result.clone();
         let job = async move {
-            let done = tokio::time::timeout(patience, work).await.ok();
+            let done = tokio::time::timeout(timeout, work).await.ok();
             *place.borrow_mut() = Some(done);
         };
         self.jobs[CLIENT_HOSTS.len()].send(Box::pin(job)).expect("the operator's host runs");

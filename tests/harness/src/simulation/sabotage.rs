@@ -1,10 +1,10 @@
-//! Rules that are broken on purpose, each with the scene that shows it. A checker that does not notice a
+//! Rules that are broken on purpose, each with the scenario that shows it. A checker that does not notice a
 //! broken rule proves nothing.
 
 use holdfast_storage::platform::sabotage::Switch;
 
 use super::findings::Finding;
-use super::scripted::Scene;
+use super::scripted::ScriptedScenario;
 
 /// A broken rule, and how it is noticed.
 #[derive(Clone, Copy, Debug)]
@@ -12,7 +12,7 @@ pub struct Sabotage {
     /// The switch that breaks the rule.
     pub switch: Switch,
     /// What happens to the cluster meanwhile.
-    pub scene: Scene,
+    pub scripted: ScriptedScenario,
     /// Number of seeds that are tried. One of them must show the broken rule.
     pub seeds: u64,
     /// The finding that shows it. A run that fails in another way, or never ends, proves nothing about the
@@ -20,65 +20,70 @@ pub struct Sabotage {
     pub finding: Finding,
 }
 
-const fn broken(switch: Switch, scene: Scene, seeds: u64, finding: Finding) -> Sabotage {
-    Sabotage { switch, scene, seeds, finding }
+const fn broken(switch: Switch, scripted: ScriptedScenario, seeds: u64, finding: Finding) -> Sabotage {
+    Sabotage { switch, scripted, seeds, finding }
 }
 
 /// All rules whose breaking shows in runs of whole nodes. [`Switch::SequenceCheckSkipped`] shows only in the
 /// simulation of storage, and [`Switch::DeltaLeftOut`] only in `replication/raft/tests/simulated_sync.rs`:
 /// this cluster is too small for it.
 pub const ALL: [Sabotage; 53] = [
-    broken(Switch::AckBeforeReplica, Scene::IsolatedMaster, 3, Finding::Acknowledged),
-    broken(Switch::ShrinkBeforeCommit, Scene::IsolatedMaster, 6, Finding::Acknowledged),
-    broken(Switch::LeaseIgnored, Scene::IsolatedMaster, 24, Finding::TwoMasters),
-    broken(Switch::RepliesSentAfterDemotion, Scene::PatientClients, 6, Finding::Acknowledged),
-    broken(Switch::LoneMasterAcksUndurable, Scene::LoneMaster, 6, Finding::Acknowledged),
-    broken(Switch::ReadsNotGated, Scene::IsolatedMaster, 6, Finding::History),
-    broken(Switch::PromotionOutsideInSyncSet, Scene::LoneMaster, 6, Finding::Acknowledged),
-    broken(Switch::FsyncSkipped, Scene::AllWithoutPower, 6, Finding::DoesNotStart),
-    broken(Switch::BootIdIgnored, Scene::QuickPowerCut, 6, Finding::Acknowledged),
-    broken(Switch::TornTailKept, Scene::QuickPowerCut, 12, Finding::DoesNotStart),
-    broken(Switch::MetadataNotFlushed, Scene::PowerCutAfterMove, 6, Finding::Panic),
-    broken(Switch::FenceIgnored, Scene::TakeOver, 12, Finding::TwoMasters),
-    broken(Switch::TruncatedBelowImages, Scene::TruncationInCheckpoint, 12, Finding::EqualPositions),
-    broken(Switch::EarlierEpochsForgotten, Scene::Laggard, 6, Finding::Acknowledged),
-    broken(Switch::IncompleteCopyTrusted, Scene::LeftAloneWithoutData, 12, Finding::Acknowledged),
-    broken(Switch::IncarnationIgnored, Scene::CopyBesideMaster, 3, Finding::CopyTakesPart),
-    broken(Switch::BlockedClientsNotGated, Scene::IsolatedApplications, 24, Finding::Jobs),
-    broken(Switch::BlockedClientsNotGated, Scene::IsolatedApplications, 24, Finding::Events),
-    broken(Switch::TokensUnsafe, Scene::IsolatedApplications, 12, Finding::Tokens),
-    broken(Switch::MessagesNotGated, Scene::IsolatedApplications, 12, Finding::Messages),
-    broken(Switch::SilentTargetAwaited, Scene::ShortHandovers, 3, Finding::LongWait),
-    broken(Switch::SlotsMovedTooEarly, Scene::MovingSlots, 12, Finding::History),
-    broken(Switch::MovingSlotsServed, Scene::MovingSlots, 12, Finding::Acknowledged),
-    broken(Switch::ReadsDuringHandOver, Scene::UnheardMove, 12, Finding::History),
-    broken(Switch::LeftoversKept, Scene::SlotThereAndBack, 12, Finding::Jobs),
-    broken(Switch::RegistersNotCompared, Scene::DelayedMove, 12, Finding::Acknowledged),
-    broken(Switch::ReleasedBeforeSettled, Scene::PowerCutAfterMove, 24, Finding::Acknowledged),
-    broken(Switch::CoveredPastDirty, Scene::CheckpointDuringMove, 12, Finding::DoesNotStart),
-    broken(Switch::CoveredPastArrival, Scene::CheckpointDuringMove, 12, Finding::DoesNotStart),
-    broken(Switch::BarrierIgnored, Scene::NoReplicaToSpare, 12, Finding::WritesHang),
-    broken(Switch::ChangesLoggedSeparately, Scene::PowerCutInScripts, 24, Finding::Scripts),
-    broken(Switch::PartsNotGated, Scene::PartsThroughFailovers, 12, Finding::PartitionedSet),
-    broken(Switch::PartChangesRepeated, Scene::PartsThroughFailovers, 24, Finding::PartitionedSet),
-    broken(Switch::SilentPartsAwaited, Scene::InterruptedParts, 6, Finding::WritesHang),
-    broken(Switch::StaleDirectory, Scene::DeletedSets, 12, Finding::PartitionedSet),
-    broken(Switch::SilentPartIsEmpty, Scene::PartsThroughFailovers, 12, Finding::PartitionedSet),
-    broken(Switch::CopyTakesPlace, Scene::CopyBesideMaster, 3, Finding::CopyTakesPart),
-    broken(Switch::OlderLogLeads, Scene::OlderDirectory, 12, Finding::Acknowledged),
-    broken(Switch::LastCopyLeaves, Scene::LastCopy, 12, Finding::Acknowledged),
-    broken(Switch::HeldSlotsGivenUp, Scene::SlotsGivenUp, 12, Finding::Acknowledged),
-    broken(Switch::HangsIgnored, Scene::HungMaster, 3, Finding::WritesHang),
-    broken(Switch::OldUsersTrusted, Scene::PasswordChanged, 3, Finding::OldPassword),
-    broken(Switch::UncommittedArchived, Scene::ArchivedFailover, 12, Finding::Archive),
-    broken(Switch::OlderEpochArchived, Scene::ArchivedLoss, 12, Finding::Archive),
-    broken(Switch::MovedSlotNotRestored, Scene::ArchivedMoves, 12, Finding::Archive),
-    broken(Switch::NeededImagesDeleted, Scene::ArchivedFailover, 12, Finding::Archive),
-    broken(Switch::AckBeforeReplica, Scene::SetFailovers, 6, Finding::Transactions),
-    broken(Switch::ServiceReadsOnReplica, Scene::SetHandovers, 6, Finding::ErrorReply),
-    broken(Switch::RepliesLeftBehind, Scene::SetHandovers, 24, Finding::Closed),
-    broken(Switch::WatchForgottenInMove, Scene::SetHandovers, 6, Finding::Transactions),
-    broken(Switch::ArrivalsNotAwaited, Scene::SetHandovers, 6, Finding::Subscriber),
-    broken(Switch::SilentLinkKept, Scene::SetInterruptedLinks, 3, Finding::WritesHang),
-    broken(Switch::WitnessUnmarked, Scene::SetHandoversWithWitness, 2, Finding::WitnessHasData),
+    broken(Switch::AckBeforeReplica, ScriptedScenario::IsolatedMaster, 3, Finding::Acknowledged),
+    broken(Switch::ShrinkBeforeCommit, ScriptedScenario::IsolatedMaster, 6, Finding::Acknowledged),
+    broken(Switch::LeaseIgnored, ScriptedScenario::IsolatedMaster, 24, Finding::TwoMasters),
+    broken(Switch::RepliesSentAfterDemotion, ScriptedScenario::PatientClients, 6, Finding::Acknowledged),
+    broken(Switch::LoneMasterAcksUndurable, ScriptedScenario::LoneMaster, 6, Finding::Acknowledged),
+    broken(Switch::ReadsNotGated, ScriptedScenario::IsolatedMaster, 6, Finding::History),
+    broken(Switch::PromotionOutsideInSyncSet, ScriptedScenario::LoneMaster, 6, Finding::Acknowledged),
+    broken(Switch::FsyncSkipped, ScriptedScenario::AllWithoutPower, 6, Finding::DoesNotStart),
+    broken(Switch::BootIdIgnored, ScriptedScenario::QuickPowerCut, 6, Finding::Acknowledged),
+    broken(Switch::TornTailKept, ScriptedScenario::QuickPowerCut, 12, Finding::DoesNotStart),
+    broken(Switch::MetadataNotFlushed, ScriptedScenario::PowerCutAfterMove, 6, Finding::Panic),
+    broken(Switch::FenceIgnored, ScriptedScenario::TakeOver, 12, Finding::TwoMasters),
+    broken(
+        Switch::TruncatedBelowImages,
+        ScriptedScenario::TruncationInCheckpoint,
+        12,
+        Finding::EqualPositions,
+    ),
+    broken(Switch::EarlierEpochsForgotten, ScriptedScenario::Laggard, 6, Finding::Acknowledged),
+    broken(Switch::IncompleteCopyTrusted, ScriptedScenario::LeftAloneWithoutData, 12, Finding::Acknowledged),
+    broken(Switch::IncarnationIgnored, ScriptedScenario::CopyBesideMaster, 3, Finding::CopyTakesPart),
+    broken(Switch::BlockedClientsNotGated, ScriptedScenario::IsolatedApplications, 24, Finding::Jobs),
+    broken(Switch::BlockedClientsNotGated, ScriptedScenario::IsolatedApplications, 24, Finding::Events),
+    broken(Switch::TokensUnsafe, ScriptedScenario::IsolatedApplications, 12, Finding::Tokens),
+    broken(Switch::MessagesNotGated, ScriptedScenario::IsolatedApplications, 12, Finding::Messages),
+    broken(Switch::SilentTargetAwaited, ScriptedScenario::ShortHandovers, 3, Finding::LongWait),
+    broken(Switch::SlotsMovedTooEarly, ScriptedScenario::MovingSlots, 12, Finding::History),
+    broken(Switch::MovingSlotsServed, ScriptedScenario::MovingSlots, 12, Finding::Acknowledged),
+    broken(Switch::ReadsDuringHandOver, ScriptedScenario::UnheardMove, 12, Finding::History),
+    broken(Switch::LeftoversKept, ScriptedScenario::SlotThereAndBack, 12, Finding::Jobs),
+    broken(Switch::ShardConfigsNotCompared, ScriptedScenario::DelayedMove, 12, Finding::Acknowledged),
+    broken(Switch::ReleasedBeforeSettled, ScriptedScenario::PowerCutAfterMove, 24, Finding::Acknowledged),
+    broken(Switch::CoveredPastDirty, ScriptedScenario::CheckpointDuringMove, 12, Finding::DoesNotStart),
+    broken(Switch::CoveredPastArrival, ScriptedScenario::CheckpointDuringMove, 12, Finding::DoesNotStart),
+    broken(Switch::BarrierIgnored, ScriptedScenario::NoReplicaToSpare, 12, Finding::WritesHang),
+    broken(Switch::ChangesLoggedSeparately, ScriptedScenario::PowerCutInScripts, 24, Finding::Scripts),
+    broken(Switch::PartsNotGated, ScriptedScenario::PartsThroughFailovers, 12, Finding::PartitionedSet),
+    broken(Switch::PartChangesRepeated, ScriptedScenario::PartsThroughFailovers, 24, Finding::PartitionedSet),
+    broken(Switch::SilentPartsAwaited, ScriptedScenario::InterruptedParts, 6, Finding::WritesHang),
+    broken(Switch::StaleDirectory, ScriptedScenario::DeletedSets, 12, Finding::PartitionedSet),
+    broken(Switch::SilentPartIsEmpty, ScriptedScenario::PartsThroughFailovers, 12, Finding::PartitionedSet),
+    broken(Switch::CopyTakesPlace, ScriptedScenario::CopyBesideMaster, 3, Finding::CopyTakesPart),
+    broken(Switch::OlderLogLeads, ScriptedScenario::OlderDirectory, 12, Finding::Acknowledged),
+    broken(Switch::LastCopyLeaves, ScriptedScenario::LastCopy, 12, Finding::Acknowledged),
+    broken(Switch::HeldSlotsGivenUp, ScriptedScenario::SlotsGivenUp, 12, Finding::Acknowledged),
+    broken(Switch::HangsIgnored, ScriptedScenario::HungMaster, 3, Finding::WritesHang),
+    broken(Switch::OldUsersTrusted, ScriptedScenario::PasswordChanged, 3, Finding::OldPassword),
+    broken(Switch::UncommittedArchived, ScriptedScenario::ArchivedFailover, 12, Finding::Archive),
+    broken(Switch::OlderEpochArchived, ScriptedScenario::ArchivedLoss, 12, Finding::Archive),
+    broken(Switch::MovedSlotNotRestored, ScriptedScenario::ArchivedMoves, 12, Finding::Archive),
+    broken(Switch::NeededImagesDeleted, ScriptedScenario::ArchivedFailover, 12, Finding::Archive),
+    broken(Switch::AckBeforeReplica, ScriptedScenario::SetFailovers, 6, Finding::Transactions),
+    broken(Switch::ServiceReadsOnReplica, ScriptedScenario::SetHandovers, 6, Finding::ErrorReply),
+    broken(Switch::RepliesLeftBehind, ScriptedScenario::SetHandovers, 24, Finding::Closed),
+    broken(Switch::WatchForgottenInMove, ScriptedScenario::SetHandovers, 6, Finding::Transactions),
+    broken(Switch::ArrivalsNotAwaited, ScriptedScenario::SetHandovers, 6, Finding::Subscriber),
+    broken(Switch::SilentLinkKept, ScriptedScenario::SetInterruptedLinks, 3, Finding::WritesHang),
+    broken(Switch::WitnessUnmarked, ScriptedScenario::SetHandoversWithWitness, 2, Finding::WitnessHasData),
 ];

@@ -125,7 +125,7 @@ impl Simulation {
         let mut shape = Shape { padding, applications, ..Shape::default() };
         if conditions.are_slow() {
             // Such a run lasts longer, and a write may wait for syncs.
-            (shape.pause_ms, shape.patience) = (5 * shape.pause_ms, shape.patience + 2 * conditions.sync);
+            (shape.pause_ms, shape.timeout) = (5 * shape.pause_ms, shape.timeout + 2 * conditions.sync);
         }
         let load = self.start_load(shape);
         if conditions.are_slow() {

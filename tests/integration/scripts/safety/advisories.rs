@@ -229,13 +229,13 @@ fn cve_2026_23631_a_full_copy_does_not_free_the_function_that_runs() {
     cluster.wait_caught_up(master, replica);
     let mut runs = cluster.client(replica);
     runs.send(&["FCALL_RO", "endless", "0"]).expect("sent");
-    let patience = Duration::from_secs(120);
-    cluster.wait_until("the function to run", patience, || {
+    let timeout = Duration::from_secs(120);
+    cluster.wait_until("the function to run", timeout, || {
         (!cluster.nodes[replica].log().contains("it has begun")).then(|| "it has logged nothing".to_owned())
     });
     // The other master has no library, so the copy removes this one.
     let id = cluster.id(other);
-    cluster.wait_until("the replica to change its master", patience, || {
+    cluster.wait_until("the replica to change its master", timeout, || {
         let reply = cluster.ask(replica, &["CLUSTER", "REPLICATE", &id]);
         (!reply.is_ok()).then(|| reply.to_string())
     });
@@ -243,7 +243,7 @@ fn cve_2026_23631_a_full_copy_does_not_free_the_function_that_runs() {
     if let Ok(reply) = runs.read() {
         assert!(reply.to_string().contains("was ended"), "{reply}");
     }
-    cluster.wait_until("the library to go", patience, || {
+    cluster.wait_until("the library to go", timeout, || {
         let reply = cluster.ask(replica, &["FUNCTION", "LIST"]);
         (reply != Reply::Array(Vec::new())).then(|| reply.to_string())
     });

@@ -29,19 +29,19 @@ impl Sanitized {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let (program, options) =
             ([&PROGRAM[..], &["server"]].concat(), [&["--io-threads", "1"], options].concat());
-        let mut node = Node::of_program(&program, directory.path(), &options);
+        let mut node = Node::from_program(&program, directory.path(), &options);
         node.start();
         let mut client = node.client();
-        client.set_patience(Duration::from_secs(300));
+        client.set_timeout(Duration::from_secs(300));
         Self { node, client, _directory: directory }
     }
 
     /// Sends a command. If the node ends, the test fails with the sanitizer's report.
     #[track_caller]
-    pub fn call(&mut self, words: &[&str]) -> Reply {
-        match self.client.try_call(words) {
+    pub fn call(&mut self, args: &[&str]) -> Reply {
+        match self.client.try_call(args) {
             Ok(reply) => reply,
-            Err(error) => panic!("no reply ({error}) to {}\n{}", words.join(" "), self.node.log()),
+            Err(error) => panic!("no reply ({error}) to {}\n{}", args.join(" "), self.node.log()),
         }
     }
 

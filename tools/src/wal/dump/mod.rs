@@ -8,10 +8,10 @@ use std::path::Path;
 
 use anyhow::Result;
 use clap::Args;
-use holdfast_archive::names::StretchId;
+use holdfast_archive::names::TimelineId;
 use holdfast_ids::{DatabaseId, Lsn, ShardId, SlotId};
 use holdfast_server::platform::time::{self, utc};
-use holdfast_storage::log::{MORE_FOLLOWS, RecordView, SET_ASIDE};
+use holdfast_storage::log::{MORE_FOLLOWS, QUARANTINE, RecordView};
 use holdfast_storage::mutation::{Bin, DeleteReason, Expiry, Mutation};
 use holdfast_storage::mutations_of;
 use holdfast_storage::slots::writers::{ChangeReader, Changes};
@@ -30,7 +30,7 @@ pub(super) struct Filter {
     /// Only records that touch this key
     #[arg(long)]
     pub(super) key: Option<String>,
-    /// From this LSN on; a log that was set aside is printed from its truncation on, unless this says
+    /// From this LSN on; a log that was quarantined is printed from its truncation on, unless this says
     /// otherwise
     #[arg(long)]
     pub(super) from: Option<u64>,
@@ -63,10 +63,10 @@ pub(super) fn dump(logs: &Logs, filter: &Filter, out: &mut dyn Write) -> Result<
         }
         Logs::Archive(..) => None,
     };
-    let mut print = |stretch: StretchId, record: &RecordView<'_>, reader: &mut ChangeReader| {
+    let mut print = |timeline: TimelineId, record: &RecordView<'_>, reader: &mut ChangeReader| {
         // A directory has only one shard.
         print_record(
-            matches!(logs, Logs::Archive(..)).then_some(stretch.shard),
+            matches!(logs, Logs::Archive(..)).then_some(timeline.shard),
             record,
             reader.read(record)?,
             filter,
@@ -80,9 +80,9 @@ pub(super) fn dump(logs: &Logs, filter: &Filter, out: &mut dyn Write) -> Result<
 /// The LSN at which a set-aside log was truncated: it is the name of the log's directory. The log begins
 /// earlier, with a whole segment, but records before this LSN are still part of the shard's log.
 fn truncation_lsn(directory: &Path) -> Option<u64> {
-    let is_set_aside = directory.parent()?.file_name()? == SET_ASIDE;
+    let is_quarantined = directory.parent()?.file_name()? == QUARANTINE;
     let digits = directory.file_name()?.to_str()?.split('.').next()?;
-    if is_set_aside { digits.parse().ok() } else { None }
+    if is_quarantined { digits.parse().ok() } else { None }
 }
 
 fn print_record(
@@ -151,7 +151,7 @@ fn print_record(
 pub(super) fn touches(mutation: &Mutation<'_>, slot: SlotId, key: &[u8]) -> bool {
     match mutation {
         Mutation::Rename { from, to } | Mutation::Copy { from, to } => **from == *key || **to == *key,
-        Mutation::FlushSlot | Mutation::SwapDatabases { .. } => slot == SlotId::of_key(key),
+        Mutation::FlushSlot | Mutation::SwapDatabases { .. } => slot == SlotId::from_key(key),
         Mutation::Database { .. } => false,
         mutations_of!(Replacing, Expiry, MoreItems, String, Hash, List, Set, SortedSet, Stream) => {
             mutation.key() == Some(key)

@@ -10,7 +10,7 @@ use holdfast_ids::{Epoch, NodeId, ShardId};
 use crate::gossip::message::LogReport;
 use crate::gossip::view::Health;
 use crate::in_sync::WriteAck;
-use crate::registry::shard_config::ShardRegister;
+use crate::registry::shard_config::ShardConfig;
 
 /// How long the metadata leader waits for answers at most; half the node timeout if that is less.
 const COLLECT_MS_MAX: u64 = 500;
@@ -42,13 +42,13 @@ impl Rules {
     }
 }
 
-/// The election as the register has it, and how long the metadata leader has been watching it.
+/// The election as the shard config has it, and how long the metadata leader has been watching it.
 #[derive(Clone, Copy, Debug)]
 pub struct Election<'a> {
     /// The shard.
     pub shard: ShardId,
-    /// Its register.
-    pub register: &'a ShardRegister,
+    /// Its shard config.
+    pub shard_config: &'a ShardConfig,
     /// The epoch the winner will have.
     pub epoch: Epoch,
     /// The only node that may win; `None`: any member.
@@ -100,7 +100,7 @@ impl Election<'_> {
                 Decision::Wait
             }
             decision @ (Decision::Promote(winner) | Decision::PromoteUnclean(winner))
-                if self.register.write_ack == WriteAck::InSync =>
+                if self.shard_config.write_ack == WriteAck::InSync =>
             {
                 let is_safe = self.leaves_second_member(decision) || self.winner_is_durable(members, winner);
                 if is_safe { decision } else { Decision::Wait }
@@ -111,11 +111,11 @@ impl Election<'_> {
 
     /// Whether the in-sync set has a member besides the winner after this promotion.
     fn leaves_second_member(&self, decision: Decision) -> bool {
-        let in_sync = &self.register.in_sync;
+        let in_sync = &self.shard_config.in_sync;
         match decision {
-            Decision::Promote(winner) if winner == self.register.master => in_sync.len() > 1,
+            Decision::Promote(winner) if winner == self.shard_config.master => in_sync.len() > 1,
             Decision::Promote(winner) => {
-                in_sync.iter().any(|node| *node != winner && *node != self.register.master)
+                in_sync.iter().any(|node| *node != winner && *node != self.shard_config.master)
             }
             _ => false,
         }
@@ -133,7 +133,7 @@ impl Election<'_> {
     /// when the old master has reported the election's fence (it raises its fence after it has stopped
     /// serving), or when it is the winner itself.
     fn only_winner_serves(&self, members: &[MemberState], winner: NodeId) -> bool {
-        let master = self.register.master;
+        let master = self.shard_config.master;
         let knows = |s: &MemberState| s.node == master && self.reported(s).is_some();
         winner == master || self.lease_expired || members.iter().any(knows)
     }
@@ -156,7 +156,7 @@ impl Election<'_> {
             .collect();
         let is_safe = |(s, _): &&(&MemberState, LogReport)| self.keeps_write_ack(s.node);
         let mut eligible: Vec<_> = leaders.iter().filter(is_safe).copied().collect();
-        if self.register.write_ack == WriteAck::InSync {
+        if self.shard_config.write_ack == WriteAck::InSync {
             if eligible.iter().any(|(_, positions)| positions.trusted) {
                 eligible.retain(|(_, positions)| positions.trusted);
             } else if !self.has_every_write(members) {
@@ -169,7 +169,7 @@ impl Election<'_> {
             return Decision::Promote(winner);
         }
         match self.freshest(&leaders) {
-            Some(winner) if self.register.unclean_failover && self.in_sync_set_is_lost(members) => {
+            Some(winner) if self.shard_config.unclean_failover && self.in_sync_set_is_lost(members) => {
                 Decision::PromoteUnclean(winner)
             }
             _ => Decision::Wait,
@@ -210,15 +210,15 @@ impl Election<'_> {
     }
 
     fn in_sync<'m>(&self, members: &'m [MemberState]) -> impl Iterator<Item = &'m MemberState> {
-        members.iter().filter(move |s| self.register.in_sync.contains(&s.node))
+        members.iter().filter(move |s| self.shard_config.in_sync.contains(&s.node))
     }
 
     fn all_in_sync(&self, members: &[MemberState], is: impl Fn(&MemberState) -> bool) -> bool {
-        self.register.in_sync.iter().all(|node| members.iter().any(|s| s.node == *node && is(s)))
+        self.shard_config.in_sync.iter().all(|node| members.iter().any(|s| s.node == *node && is(s)))
     }
 
     fn freshest(&self, of: &[(&MemberState, LogReport)]) -> Option<NodeId> {
-        let is_new = |node: NodeId| node != self.register.master;
+        let is_new = |node: NodeId| node != self.shard_config.master;
         let rank = |(s, at): &&(&MemberState, LogReport)| (Reverse(at.freshness()), is_new(s.node), s.node);
         of.iter().min_by_key(rank).map(|(winner, _)| winner.node)
     }
@@ -238,11 +238,11 @@ impl Election<'_> {
 
     fn decide_forced(&self, members: &[MemberState], candidate: NodeId) -> Decision {
         let member = members.iter().find(|s| s.node == candidate);
-        let is_sure = |at: LogReport| at.trusted || self.register.write_ack == WriteAck::Local;
+        let is_sure = |at: LogReport| at.trusted || self.shard_config.write_ack == WriteAck::Local;
         let wins = |s: &MemberState| self.answer(s).is_some_and(is_sure) && self.keeps_write_ack(candidate);
         // Its data need not even be complete: the operator has said that there is nothing better.
         let wins_with_loss = |s: &MemberState| {
-            self.register.loss_is_accepted()
+            self.shard_config.loss_is_accepted()
                 && self.reported(s).is_some_and(|at| at.can_write)
                 && self.all_in_sync(members, |other| other.node == candidate || self.is_lost(other))
         };
@@ -270,19 +270,19 @@ impl Election<'_> {
     }
 
     fn may_lead(&self, rules: &Rules, member: &MemberState, positions: &LogReport) -> bool {
-        let is_master = member.node == self.register.master;
+        let is_master = member.node == self.shard_config.master;
         !self.is_barred(member) && (is_master || positions.stream_down_ms <= rules.staleness_ms_max())
     }
 
     /// Whether the member must not lead (`cluster-replica-no-failover`). That does not apply to the master.
     fn is_barred(&self, member: &MemberState) -> bool {
-        member.no_failover && member.node != self.register.master
+        member.no_failover && member.node != self.shard_config.master
     }
 
     /// Whether promoting this member breaks no promise of `write-ack`. Under `in-sync` only members of the
     /// set are sure to have every acknowledged write.
     fn keeps_write_ack(&self, node: NodeId) -> bool {
-        self.register.write_ack == WriteAck::Local || self.register.in_sync.contains(&node)
+        self.shard_config.write_ack == WriteAck::Local || self.shard_config.in_sync.contains(&node)
     }
 }
 

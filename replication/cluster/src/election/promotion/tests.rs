@@ -17,11 +17,11 @@ fn rules() -> Rules {
 }
 
 /// Shard 1: master 1, replicas 2, 3, 4.
-fn register() -> ShardRegister {
-    let mut register = ShardRegister::new(node_id(1), Epoch(5));
-    register.replicas = [2, 3, 4].map(node_id).into();
-    register.write_ack = WriteAck::Local;
-    register
+fn shard_config() -> ShardConfig {
+    let mut shard_config = ShardConfig::new(node_id(1), Epoch(5));
+    shard_config.replicas = [2, 3, 4].map(node_id).into();
+    shard_config.write_ack = WriteAck::Local;
+    shard_config
 }
 
 /// Member `n` answered with a log of epoch 5 that ends at `lsn` and is on its disk.
@@ -70,10 +70,10 @@ fn with(member: MemberState, change: impl Fn(&mut LogReport)) -> MemberState {
 }
 
 /// An election that has gone on for a minute. Any member may win, and the old master's lease has run out.
-fn election(register: &ShardRegister) -> Election<'_> {
+fn election(shard_config: &ShardConfig) -> Election<'_> {
     Election {
         shard: shard_id(1),
-        register,
+        shard_config,
         epoch: EPOCH,
         candidate: None,
         watched_ms: 60_000,
@@ -82,9 +82,9 @@ fn election(register: &ShardRegister) -> Election<'_> {
 }
 
 fn decide(rules: Rules, watched_ms: u64, candidate: Option<u8>, members: &[MemberState]) -> Decision {
-    let register = register();
+    let shard_config = shard_config();
     let candidate = candidate.map(node_id);
-    let election = Election { candidate, watched_ms, ..election(&register) };
+    let election = Election { candidate, watched_ms, ..election(&shard_config) };
     election.decide(&rules, members)
 }
 
@@ -169,10 +169,10 @@ fn a_replica_that_is_too_stale_or_has_no_failover_does_not_win() {
 
 #[test]
 fn under_in_sync_the_freshest_member_of_the_set_wins() {
-    let mut register = register();
-    register.write_ack = WriteAck::InSync;
-    register.in_sync = BTreeSet::from([1, 2, 3].map(node_id));
-    let election = election(&register);
+    let mut shard_config = shard_config();
+    shard_config.write_ack = WriteAck::InSync;
+    shard_config.in_sync = BTreeSet::from([1, 2, 3].map(node_id));
+    let election = election(&shard_config);
     let members = [dead(1), answered(2, 10), answered(3, 20), answered(4, 90)];
     assert_eq!(election.decide(&rules(), &members), Decision::Promote(node_id(3)));
     assert_eq!(election.decide(&rules(), &[dead(1), answered(4, 90)]), Decision::Wait);
@@ -196,10 +196,10 @@ fn a_forced_candidate_wins_or_the_election_is_reopened() {
 
 #[test]
 fn an_untrusted_log_wins_only_when_the_whole_in_sync_set_has_answered() {
-    let mut register = register();
-    register.write_ack = WriteAck::InSync;
-    register.in_sync = [1, 2, 3].map(node_id).into();
-    let decide = |members: &[MemberState]| election(&register).decide(&rules(), members);
+    let mut shard_config = shard_config();
+    shard_config.write_ack = WriteAck::InSync;
+    shard_config.in_sync = [1, 2, 3].map(node_id).into();
+    let decide = |members: &[MemberState]| election(&shard_config).decide(&rules(), members);
     let untrusted = |n, lsn| with(answered(n, lsn), |p| p.trusted = false);
     assert_eq!(decide(&[dead(1), answered(2, 20), untrusted(3, 30)]), Decision::Promote(node_id(2)));
     assert_eq!(decide(&[dead(1), untrusted(2, 20), untrusted(3, 30)]), Decision::Wait);
@@ -223,12 +223,12 @@ fn a_replica_with_no_failover_wins_if_it_alone_has_acknowledged_writes() {
 
 #[test]
 fn a_replica_with_no_failover_wins_when_the_others_have_lost_writes_or_have_failed() {
-    let mut register = register();
-    register.write_ack = WriteAck::InSync;
-    register.in_sync = [1, 2, 3].map(node_id).into();
+    let mut shard_config = shard_config();
+    shard_config.write_ack = WriteAck::InSync;
+    shard_config.in_sync = [1, 2, 3].map(node_id).into();
     let decide = |one: MemberState, other: MemberState| {
         let barred = MemberState { no_failover: true, ..answered(3, 20) };
-        election(&register).decide(&rules(), &[one, other, barred])
+        election(&shard_config).decide(&rules(), &[one, other, barred])
     };
     let untrusted = |lsn| with(answered(1, lsn), |p| p.trusted = false);
     let without_data = with(answered(1, 0), |p| p.whole = false);
@@ -254,11 +254,11 @@ fn a_member_that_cannot_write_its_log_is_not_promoted() {
 
 /// The decision for shard 1 when `unclean-failover` is `allowed`. Members 1 and 2 are in sync.
 fn decide_unclean(allowed: bool, candidate: Option<u8>, members: &[MemberState]) -> Decision {
-    let mut register = register();
-    register.write_ack = WriteAck::InSync;
-    register.in_sync = [1, 2].map(node_id).into();
-    register.unclean_failover = allowed;
-    let election = Election { candidate: candidate.map(node_id), ..election(&register) };
+    let mut shard_config = shard_config();
+    shard_config.write_ack = WriteAck::InSync;
+    shard_config.in_sync = [1, 2].map(node_id).into();
+    shard_config.unclean_failover = allowed;
+    let election = Election { candidate: candidate.map(node_id), ..election(&shard_config) };
     election.decide(&rules(), members)
 }
 
@@ -293,12 +293,12 @@ fn an_unclean_failover_waits_while_an_in_sync_member_can_be_reached() {
 fn an_operator_may_let_a_member_lead_that_lacks_writes_when_no_other_one_can_have_them() {
     // Members 1 and 2 are in sync.
     let decide = |candidate: u8, members: &[MemberState]| {
-        let mut register = register();
-        register.write_ack = WriteAck::InSync;
-        register.in_sync = [1, 2].map(node_id).into();
-        register.accept_loss(EPOCH, node_id(candidate)).unwrap();
+        let mut shard_config = shard_config();
+        shard_config.write_ack = WriteAck::InSync;
+        shard_config.in_sync = [1, 2].map(node_id).into();
+        shard_config.accept_loss(EPOCH, node_id(candidate)).unwrap();
         let candidate = Some(node_id(candidate));
-        Election { candidate, watched_ms: 0, ..election(&register) }.decide(&rules(), members)
+        Election { candidate, watched_ms: 0, ..election(&shard_config) }.decide(&rules(), members)
     };
     assert_eq!(decide(3, &[dead(1), dead(2), answered(3, 10)]), Decision::PromoteUnclean(node_id(3)));
     assert_eq!(decide(3, &[dead(1), answered(2, 20), answered(3, 10)]), Decision::Wait, "it has everything");
@@ -313,17 +313,17 @@ fn an_operator_may_let_a_member_lead_that_lacks_writes_when_no_other_one_can_hav
 #[test]
 fn among_equals_the_master_stays() {
     assert_eq!(winner(&[answered(1, 30), answered(2, 30)]), Some(node_id(1)));
-    let mut register = register();
-    register.replicas = [1, 2, 4].map(node_id).into();
-    register.master = node_id(3);
+    let mut shard_config = shard_config();
+    shard_config.replicas = [1, 2, 4].map(node_id).into();
+    shard_config.master = node_id(3);
     let members = [1, 2, 3].map(|n| answered(n, 30));
-    assert_eq!(election(&register).decide(&rules(), &members), Decision::Promote(node_id(3)));
+    assert_eq!(election(&shard_config).decide(&rules(), &members), Decision::Promote(node_id(3)));
 }
 
 #[test]
 fn no_member_is_promoted_while_the_old_master_may_serve() {
-    let register = register();
-    let election = Election { lease_expired: false, ..election(&register) };
+    let shard_config = shard_config();
+    let election = Election { lease_expired: false, ..election(&shard_config) };
     assert_eq!(election.decide(&rules(), &[dead(1), answered(2, 10)]), Decision::Wait);
     assert_eq!(election.decide(&rules(), &[answered(1, 5), answered(2, 10)]), Decision::Promote(node_id(2)));
     assert_eq!(election.decide(&rules(), &[answered(1, 30), answered(2, 10)]), Decision::Promote(node_id(1)));
@@ -336,11 +336,11 @@ fn no_member_is_promoted_while_the_old_master_may_serve() {
 #[test]
 fn a_winner_that_will_be_alone_in_sync_needs_its_whole_log_on_disk() {
     let decide = |in_sync_members: &[u8], members: &[MemberState]| {
-        let mut register = register();
-        register.write_ack = WriteAck::InSync;
-        register.in_sync = in_sync_members.iter().copied().map(node_id).collect();
-        register.unclean_failover = true;
-        election(&register).decide(&rules(), members)
+        let mut shard_config = shard_config();
+        shard_config.write_ack = WriteAck::InSync;
+        shard_config.in_sync = in_sync_members.iter().copied().map(node_id).collect();
+        shard_config.unclean_failover = true;
+        election(&shard_config).decide(&rules(), members)
     };
     let unsynced = |n, lsn| with(answered(n, lsn), |p| p.durable_lsn = Lsn(0));
     let wins = Decision::Promote(node_id(2));

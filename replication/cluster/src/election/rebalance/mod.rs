@@ -21,8 +21,8 @@ pub const CALM_TIMEOUTS: u64 = 3;
 /// Each failed handover doubles that time, but at most this many times.
 const DOUBLINGS_MAX: u32 = 6;
 
-/// A master that was brought back has to be well for this time, before its machine counts as sound again.
-const SOUND_MS: u64 = 600_000;
+/// A master that was brought back has to be well for this time, before its machine counts as valid again.
+const HEALTHY_MS: u64 = 600_000;
 
 /// What the metadata leader remembers from one call to the next.
 #[derive(Clone, Debug, Default)]
@@ -82,7 +82,7 @@ impl Rebalance {
 
     fn note_outcome(&mut self, registry: &Registry, now_ms: u64) {
         let Some(Move { shard, to }) = self.begun.take() else { return };
-        match registry.shards.get(&shard).is_some_and(|register| register.master == to) {
+        match registry.shards.get(&shard).is_some_and(|shard_config| shard_config.master == to) {
             true => self.brought = Some((to, now_ms)),
             false => self.note_failure(),
         }
@@ -93,7 +93,7 @@ impl Rebalance {
         if !is_healthy(master) {
             self.brought = None;
             self.note_failure();
-        } else if now_ms.saturating_sub(since_ms) >= SOUND_MS {
+        } else if now_ms.saturating_sub(since_ms) >= HEALTHY_MS {
             (self.brought, self.failures) = (None, 0);
         }
     }
@@ -107,8 +107,9 @@ impl Rebalance {
 /// handover is under way.
 pub fn may_move(registry: &Registry, is_healthy: impl Fn(NodeId) -> bool) -> bool {
     registry.nodes.values().all(|node| !node.zone.0.is_empty() && is_healthy(node.id))
-        && registry.shards.values().all(|register| {
-            register.pending.is_none() && register.members().all(|member| register.in_sync.contains(&member))
+        && registry.shards.values().all(|shard_config| {
+            shard_config.pending.is_none()
+                && shard_config.members().all(|member| shard_config.in_sync.contains(&member))
         })
 }
 
@@ -121,10 +122,11 @@ pub fn next_move(registry: &Registry) -> Option<Move> {
     let zone_of = |node: NodeId| registry.nodes.get(&node).map(|record| &record.zone);
     let mut masters: BTreeMap<&Zone, usize> = registry.nodes.values().map(|node| (&node.zone, 0)).collect();
     let mut steps: BTreeMap<&Zone, Vec<(&Zone, Move)>> = BTreeMap::new();
-    for (&shard, register) in registry.shards.iter().filter(|(shard, _)| registry.slots.owns_any(**shard)) {
-        let from = zone_of(register.master)?;
+    for (&shard, shard_config) in registry.shards.iter().filter(|(shard, _)| registry.slots.owns_any(**shard))
+    {
+        let from = zone_of(shard_config.master)?;
         *masters.entry(from).or_default() += 1;
-        for &to in &register.replicas {
+        for &to in &shard_config.replicas {
             let may_lead = registry.nodes.get(&to).is_some_and(|record| !record.no_failover);
             match zone_of(to).filter(|zone| may_lead && *zone != from) {
                 Some(zone) => steps.entry(from).or_default().push((zone, Move { shard, to })),

@@ -19,17 +19,17 @@ fn spread(masters: u8, zones: &[&str]) -> Registry {
 }
 
 fn fill(registry: &mut Registry) {
-    for register in registry.shards.values_mut() {
-        register.in_sync = register.members().collect();
+    for shard_config in registry.shards.values_mut() {
+        shard_config.in_sync = shard_config.members().collect();
     }
 }
 
 /// Makes the replica `to` the master of the shard that `founder` founded.
 fn hand_over(registry: &mut Registry, founder: u8, to: NodeId) {
-    let register = registry.shards.get_mut(&shard_id(founder)).unwrap();
-    register.replicas.remove(&to);
-    register.replicas.insert(std::mem::replace(&mut register.master, to));
-    register.epoch = register.epoch.next();
+    let shard_config = registry.shards.get_mut(&shard_id(founder)).unwrap();
+    shard_config.replicas.remove(&to);
+    shard_config.replicas.insert(std::mem::replace(&mut shard_config.master, to));
+    shard_config.epoch = shard_config.epoch.next();
     registry.version += 1;
 }
 
@@ -40,8 +40,8 @@ fn carry_out(registry: &mut Registry, next: Move) {
 
 fn masters_by_zone(registry: &Registry) -> BTreeMap<&str, usize> {
     let mut counts: BTreeMap<&str, usize> = registry.nodes.values().map(|n| (n.zone.0.as_str(), 0)).collect();
-    for register in registry.shards.values() {
-        *counts.get_mut(registry.nodes[&register.master].zone.0.as_str()).unwrap() += 1;
+    for shard_config in registry.shards.values() {
+        *counts.get_mut(registry.nodes[&shard_config.master].zone.0.as_str()).unwrap() += 1;
     }
     counts
 }
@@ -236,12 +236,12 @@ fn lose_and_regain_machine_a(w: &mut World) {
 }
 
 fn set_all_in_sync(w: &mut World, founder: u8) {
-    let register = w.registry(2).shards[&shard_id(founder)].clone();
+    let shard_config = w.registry(2).shards[&shard_id(founder)].clone();
     let change = Change::SetInSync {
         shard: shard_id(founder),
-        expected: register.expected(),
-        from: register.in_sync.clone(),
-        to: register.members().collect(),
+        expected: shard_config.expected(),
+        from: shard_config.in_sync.clone(),
+        to: shard_config.members().collect(),
     };
     assert!(!matches!(w.propose(2, change), Outcome::Refused(_)));
 }

@@ -176,10 +176,10 @@ impl Detector<'_> {
         if !self.registry.serves_slots(node) {
             return true;
         }
-        let Some((_, register)) = self.registry.shard_of(node) else { return true };
-        let has_living_replica = register.replicas.iter().any(|id| table.health(*id) != Health::Failed);
+        let Some((_, shard_config)) = self.registry.shard_of(node) else { return true };
+        let has_living_replica = shard_config.replicas.iter().any(|id| table.health(*id) != Health::Failed);
         let long_ago = self.now_ms.saturating_sub(failed_ms) > FAIL_UNDO_TIMEOUTS * self.timeout_ms;
-        register.pending.is_none() && (long_ago || !has_living_replica)
+        shard_config.pending.is_none() && (long_ago || !has_living_replica)
     }
 
     /// The metadata group has just made `node` a master, so it is alive: clears its FAIL. Returns whether it

@@ -39,7 +39,7 @@ pub struct SlotRequest {
 
 /// An order that was taken.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct SlotOrder {
+pub struct QueuedMigration {
     /// The shard that is to get the slot, whichever node leads it by then.
     pub to: ShardId,
     /// Bytes of memory that the slot took when it was ordered.
@@ -59,7 +59,7 @@ pub enum Admission {
 
 /// Why a request is refused, or its answer is an error.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum OrderError {
+pub enum QueueError {
     /// The last move of ordered slots has failed for this reason.
     Failing(String),
     /// Orders were dropped, and their slots have not moved.
@@ -68,7 +68,7 @@ pub enum OrderError {
     Elsewhere(SlotId),
 }
 
-impl fmt::Display for OrderError {
+impl fmt::Display for QueueError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Failing(why) => write!(
@@ -102,23 +102,23 @@ pub enum NextStep {
 
 /// The orders of a master.
 #[derive(Clone, Default, Debug)]
-pub struct SlotOrders {
-    orders: BTreeMap<SlotId, SlotOrder>,
+pub struct MigrationQueue {
+    queue: BTreeMap<SlotId, QueuedMigration>,
     /// Why the last move has failed, while its orders are still there.
     failure: Option<String>,
     /// Orders were dropped, and the client that gave them has not been told.
     has_dropped: bool,
 }
 
-impl SlotOrders {
+impl MigrationQueue {
     /// The orders that a master finds when it begins to lead.
-    pub fn new(orders: BTreeMap<SlotId, SlotOrder>) -> Self {
-        Self { orders, ..Self::default() }
+    pub fn new(queue: BTreeMap<SlotId, QueuedMigration>) -> Self {
+        Self { queue, ..Self::default() }
     }
 
     /// The ordered slots, each with its order.
-    pub fn all(&self) -> &BTreeMap<SlotId, SlotOrder> {
-        &self.orders
+    pub fn all(&self) -> &BTreeMap<SlotId, QueuedMigration> {
+        &self.queue
     }
 
     /// Whether the last move has failed.
@@ -129,11 +129,11 @@ impl SlotOrders {
     /// Whether a move should wait for more orders. It begins at half of the limits, so that the client can
     /// give the other half meanwhile.
     pub fn is_gathering(&self) -> bool {
-        (1..ORDERED_SLOTS_MAX / 2).contains(&self.orders.len()) && self.bytes() < ORDERED_BYTES_MAX / 2
+        (1..ORDERED_SLOTS_MAX / 2).contains(&self.queue.len()) && self.bytes() < ORDERED_BYTES_MAX / 2
     }
 
     fn bytes(&self) -> u64 {
-        self.orders.values().map(|order| order.bytes).sum()
+        self.queue.values().map(|queued| queued.bytes).sum()
     }
 
     /// Judges a request to the master of the shard `own`.
@@ -145,7 +145,7 @@ impl SlotOrders {
         registry: &Registry,
         own: ShardId,
         request: SlotRequest,
-    ) -> Result<Admission, OrderError> {
+    ) -> Result<Admission, QueueError> {
         let SlotRequest { slot, to, position } = request;
         let to = registry.shard_of(to).map(|(shard, _)| shard).filter(|shard| *shard != own);
         // The move says what is wrong with such a request.
@@ -154,66 +154,66 @@ impl SlotOrders {
         };
         // The tool tells every master of each slot. Only the two that have its mark know of the series.
         let has_dropped = position > 0 && core::mem::take(&mut self.has_dropped);
-        match self.orders.get(&slot) {
-            _ if has_dropped && position > 1 => Err(OrderError::Dropped),
-            Some(order) if order.to != to => Err(OrderError::Elsewhere(slot)),
+        match self.queue.get(&slot) {
+            _ if has_dropped && position > 1 => Err(QueueError::Dropped),
+            Some(queued) if queued.to != to => Err(QueueError::Elsewhere(slot)),
             Some(_) => Ok(Admission::Taken(to)),
             None if position <= 1 => Ok(Admission::MoveFirst),
-            None => self.failure.clone().map_or(Ok(Admission::Take(to)), |why| Err(OrderError::Failing(why))),
+            None => self.failure.clone().map_or(Ok(Admission::Take(to)), |why| Err(QueueError::Failing(why))),
         }
     }
 
     /// Adds an order that is committed.
-    pub fn add(&mut self, slot: SlotId, order: SlotOrder) {
-        self.orders.insert(slot, order);
+    pub fn add(&mut self, slot: SlotId, queued: QueuedMigration) {
+        self.queue.insert(slot, queued);
     }
 
     /// The answer to the client that has ordered `slot` to the shard `to`; `None` while it has to wait.
-    pub fn answer(&self, registry: &Registry, slot: SlotId, to: ShardId) -> Option<Result<(), OrderError>> {
+    pub fn answer(&self, registry: &Registry, slot: SlotId, to: ShardId) -> Option<Result<(), QueueError>> {
         if let Some(why) = &self.failure {
-            return Some(Err(OrderError::Failing(why.clone())));
+            return Some(Err(QueueError::Failing(why.clone())));
         }
         let owner = registry.slots.owner(slot);
-        if !self.orders.contains_key(&slot) {
-            return Some(if owner == Some(to) { Ok(()) } else { Err(OrderError::Dropped) });
+        if !self.queue.contains_key(&slot) {
+            return Some(if owner == Some(to) { Ok(()) } else { Err(QueueError::Dropped) });
         }
         // If the slot has its new owner already, the old one is still deleting the keys.
         let own = owner.filter(|owner| *owner != to)?;
         let mut own_slots = registry.slots.of_shard(own).flat_map(SlotRange::slots);
-        let keeps_a_slot = own_slots.any(|slot| !self.orders.contains_key(&slot));
-        (keeps_a_slot && self.orders.len() <= ORDERED_SLOTS_MAX && self.bytes() <= ORDERED_BYTES_MAX)
+        let keeps_a_slot = own_slots.any(|slot| !self.queue.contains_key(&slot));
+        (keeps_a_slot && self.queue.len() <= ORDERED_SLOTS_MAX && self.bytes() <= ORDERED_BYTES_MAX)
             .then_some(Ok(()))
     }
 
     /// What the master of the shard `own` does next.
     pub fn next_step(&self, registry: &Registry, own: ShardId) -> NextStep {
-        let is_over = |slot: SlotId, order: &SlotOrder| {
+        let is_over = |slot: SlotId, queued: &QueuedMigration| {
             registry.slots.owner(slot) != Some(own)
-                || order.to == own
-                || !registry.shards.contains_key(&order.to)
+                || queued.to == own
+                || !registry.shards.contains_key(&queued.to)
         };
-        let over = self.orders.iter().filter(|(slot, order)| is_over(**slot, order));
+        let over = self.queue.iter().filter(|(slot, queued)| is_over(**slot, queued));
         let over: Vec<SlotId> = over.map(|(slot, _)| *slot).collect();
         if !over.is_empty() {
             return NextStep::Delete(over);
         }
-        let Some(first) = self.orders.values().next() else { return NextStep::Wait };
-        let slots = self.orders.iter().filter(|(_, order)| order.to == first.to).map(|(slot, _)| *slot);
+        let Some(first) = self.queue.values().next() else { return NextStep::Wait };
+        let slots = self.queue.iter().filter(|(_, queued)| queued.to == first.to).map(|(slot, _)| *slot);
         NextStep::Move { slots: SlotRange::fold(slots), to: registry.shards[&first.to].master }
     }
 
     /// Notes how the last move has ended: with the reason of its failure, or `None`.
     pub fn note_move(&mut self, failure: Option<String>) {
-        self.failure = failure.filter(|_| !self.orders.is_empty());
+        self.failure = failure.filter(|_| !self.queue.is_empty());
     }
 
     /// Removes orders, whether or not their slots have moved.
     pub fn remove(&mut self, registry: &Registry, slots: &[SlotId]) {
         for slot in slots {
-            let order = self.orders.remove(slot);
-            self.has_dropped |= order.is_some_and(|order| registry.slots.owner(*slot) != Some(order.to));
+            let queued = self.queue.remove(slot);
+            self.has_dropped |= queued.is_some_and(|queued| registry.slots.owner(*slot) != Some(queued.to));
         }
-        if self.orders.is_empty() {
+        if self.queue.is_empty() {
             self.failure = None;
         }
     }

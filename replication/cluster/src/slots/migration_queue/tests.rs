@@ -10,27 +10,30 @@ fn slot(number: u16) -> SlotId {
 /// The master of shard 1 and what it knows.
 struct Source {
     registry: Registry,
-    orders: SlotOrders,
+    queue: MigrationQueue,
 }
 
 impl Source {
     /// It has ordered these slots to shard 2.
     fn with(ordered: impl IntoIterator<Item = u16>) -> Self {
-        let order = |number| (slot(number), SlotOrder { to: shard_id(2), bytes: 1 });
-        Self { registry: cluster(3, 1), orders: SlotOrders::new(ordered.into_iter().map(order).collect()) }
+        let queued = |number| (slot(number), QueuedMigration { to: shard_id(2), bytes: 1 });
+        Self {
+            registry: cluster(3, 1),
+            queue: MigrationQueue::new(ordered.into_iter().map(queued).collect()),
+        }
     }
 
-    fn admit(&mut self, number: u16, to: u8, position: u64) -> Result<Admission, OrderError> {
+    fn admit(&mut self, number: u16, to: u8, position: u64) -> Result<Admission, QueueError> {
         let request = SlotRequest { slot: slot(number), to: node_id(to), position };
-        self.orders.admit(&self.registry, shard_id(1), request)
+        self.queue.admit(&self.registry, shard_id(1), request)
     }
 
-    fn answer(&self, number: u16) -> Option<Result<(), OrderError>> {
-        self.orders.answer(&self.registry, slot(number), shard_id(2))
+    fn answer(&self, number: u16) -> Option<Result<(), QueueError>> {
+        self.queue.answer(&self.registry, slot(number), shard_id(2))
     }
 
     fn next_step(&self) -> NextStep {
-        self.orders.next_step(&self.registry, shard_id(1))
+        self.queue.next_step(&self.registry, shard_id(1))
     }
 }
 
@@ -42,20 +45,20 @@ fn only_the_later_slots_of_a_series_are_answered_before_they_move() {
     assert_eq!(source.admit(6, 2, 2), Ok(Admission::Take(shard_id(2))));
     assert_eq!(source.admit(16_383, 2, 2), Ok(Admission::MoveFirst), "another shard has this slot");
     assert_eq!(source.admit(5, 2, 0), Ok(Admission::Taken(shard_id(2))));
-    assert_eq!(source.admit(5, 3, 2), Err(OrderError::Elsewhere(slot(5))));
+    assert_eq!(source.admit(5, 3, 2), Err(QueueError::Elsewhere(slot(5))));
     assert_eq!(source.answer(5), Some(Ok(())));
 }
 
 #[test]
 fn all_orders_for_one_shard_are_one_move_and_are_deleted_when_they_are_over() {
     let mut source = Source::with([1, 2, 3, 7]);
-    source.orders.add(slot(5), SlotOrder { to: shard_id(3), bytes: 1 });
+    source.queue.add(slot(5), QueuedMigration { to: shard_id(3), bytes: 1 });
     let ordered = Vec::from([slots(1, 3), slots(7, 7)]);
     assert_eq!(source.next_step(), NextStep::Move { slots: ordered.clone(), to: node_id(2) });
     source.registry.slots.set(&ordered, Some(shard_id(2)));
     let over = Vec::from([1, 2, 3, 7].map(slot));
     assert_eq!(source.next_step(), NextStep::Delete(over.clone()));
-    source.orders.remove(&source.registry, &over);
+    source.queue.remove(&source.registry, &over);
     assert_eq!(source.next_step(), NextStep::Move { slots: [slots(5, 5)].into(), to: node_id(3) });
     source.registry.shards.remove(&shard_id(3));
     assert_eq!(source.next_step(), NextStep::Delete([slot(5)].into()));
@@ -67,9 +70,9 @@ fn the_answer_waits_while_too_much_is_ordered() {
     assert_eq!(Source::with(0..most).answer(0), Some(Ok(())));
     assert_eq!(Source::with(0..=most).answer(0), None);
     let mut source = Source::with([0]);
-    assert!(source.orders.is_gathering());
-    source.orders.add(slot(1), SlotOrder { to: shard_id(2), bytes: ORDERED_BYTES_MAX });
-    assert!(!source.orders.is_gathering());
+    assert!(source.queue.is_gathering());
+    source.queue.add(slot(1), QueuedMigration { to: shard_id(2), bytes: ORDERED_BYTES_MAX });
+    assert!(!source.queue.is_gathering());
     assert_eq!(source.answer(1), None);
 }
 
@@ -80,17 +83,17 @@ fn the_answer_for_a_shards_last_slot_waits_until_its_order_is_deleted() {
     assert_eq!(source.answer(1), None);
     source.registry.slots.set(&[slots(0, 1)], Some(shard_id(2)));
     assert_eq!(source.answer(1), None, "the keys are not deleted yet");
-    source.orders.remove(&source.registry, &[slot(0), slot(1)]);
+    source.queue.remove(&source.registry, &[slot(0), slot(1)]);
     assert_eq!(source.answer(1), Some(Ok(())));
 }
 
 #[test]
 fn no_order_is_taken_while_a_move_fails() {
     let mut source = Source::with([0]);
-    source.orders.note_move(Some("no memory".into()));
-    let failing = OrderError::Failing("no memory".into());
+    source.queue.note_move(Some("no memory".into()));
+    let failing = QueueError::Failing("no memory".into());
     assert_eq!((source.admit(1, 2, 3), source.answer(0)), (Err(failing.clone()), Some(Err(failing))));
-    source.orders.note_move(None);
+    source.queue.note_move(None);
     assert_eq!(source.admit(1, 2, 3), Ok(Admission::Take(shard_id(2))));
 }
 
@@ -98,13 +101,13 @@ fn no_order_is_taken_while_a_move_fails() {
 fn a_series_learns_that_its_orders_were_dropped_but_a_new_series_does_not() {
     let dropped = || {
         let mut source = Source::with([0]);
-        source.orders.remove(&source.registry, &[slot(0)]);
+        source.queue.remove(&source.registry, &[slot(0)]);
         source
     };
     let mut source = dropped();
-    assert_eq!(source.answer(0), Some(Err(OrderError::Dropped)));
+    assert_eq!(source.answer(0), Some(Err(QueueError::Dropped)));
     assert_eq!(source.admit(0, 2, 0), Ok(Admission::MoveFirst));
-    assert_eq!(source.admit(1, 2, 3), Err(OrderError::Dropped));
+    assert_eq!(source.admit(1, 2, 3), Err(QueueError::Dropped));
     let mut source = dropped();
     assert_eq!(source.admit(0, 2, 1), Ok(Admission::MoveFirst));
     assert_eq!(source.admit(1, 2, 2), Ok(Admission::Take(shard_id(2))));

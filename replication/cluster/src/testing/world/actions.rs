@@ -9,13 +9,13 @@ use crate::testing::{node_number, record};
 use crate::*;
 
 impl World {
-    pub(super) fn carry_out(&mut self, id: NodeId, order: Order) {
-        if !matches!(order, Order::PlanInSyncSet { .. }) {
-            self.orders.push(order.clone());
+    pub(super) fn carry_out(&mut self, id: NodeId, action: Action) {
+        if !matches!(action, Action::PlanInSyncSet { .. }) {
+            self.actions.push(action.clone());
         }
         let node = self.nodes.get_mut(&id).unwrap();
-        match order {
-            Order::Role { shard, epoch, role } => {
+        match action {
+            Action::Role { shard, epoch, role } => {
                 let stays = node.role.is_none_or(|(old, _, _)| old == shard);
                 if !stays {
                     node.log = LogPoint::default();
@@ -32,17 +32,17 @@ impl World {
                 }
                 self.report_positions(id);
             }
-            Order::Fence { epoch, .. } => {
+            Action::Fence { epoch, .. } => {
                 node.fence = node.fence.max(epoch);
                 self.report_positions(id);
             }
-            Order::PauseWrites { epoch, .. } => {
+            Action::PauseWrites { epoch, .. } => {
                 node.paused_writes = true;
                 let end = node.log;
                 self.feed(id, Input::WritesPaused { epoch, end });
             }
-            Order::ResumeWrites { .. } => node.paused_writes = false,
-            Order::MoveSlots { slots, to } => {
+            Action::ResumeWrites { .. } => node.paused_writes = false,
+            Action::MoveSlots { slots, to } => {
                 let group = node.group;
                 let registry = &self.groups[&group].registry;
                 let seen = |shard: ShardId| registry.shards[&shard].expected();
@@ -51,17 +51,17 @@ impl World {
                 let change = Change::MoveSlots { slots, from, source: seen(from), to, target: seen(to) };
                 self.commit(group, change);
             }
-            Order::Join { cluster, .. } => {
+            Action::Join { cluster, .. } => {
                 node.group = cluster;
                 node.applied = Arc::new(Registry::default());
             }
-            Order::StartAgain { .. } | Order::Found => self.found(id),
-            Order::Do(job, work) => {
+            Action::StartAgain { .. } | Action::Found => self.found(id),
+            Action::Do(job, work) => {
                 let done = self.do_work(id, work);
                 self.deliver(Delivery::Done { to: id, job, done });
             }
-            // Scenes change the in-sync set themselves, and the logs have no slots.
-            Order::PlanInSyncSet { .. } | Order::AskToLeaveInSyncSet | Order::OpenSlots => {}
+            // Scenarios change the in-sync set themselves, and the logs have no slots.
+            Action::PlanInSyncSet { .. } | Action::AskToLeaveInSyncSet | Action::OpenSlots => {}
         }
     }
 

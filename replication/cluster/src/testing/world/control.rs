@@ -1,4 +1,4 @@
-//! What scenes do to the simulated cluster, and what they look at.
+//! What scenarios do to the simulated cluster, and what they look at.
 
 use std::vec::Vec;
 
@@ -214,8 +214,8 @@ impl World {
     }
 
     /// Whether any core has given a matching order.
-    pub fn has_ordered(&self, is: impl Fn(&Order) -> bool) -> bool {
-        self.orders.iter().any(is)
+    pub fn has_action(&self, is: impl Fn(&Action) -> bool) -> bool {
+        self.actions.iter().any(is)
     }
 
     /// The end of node `n`'s log.

@@ -1,8 +1,8 @@
-//! A small simulated cluster for the scenes: many cores, messages that are delayed or cut off, a metadata
+//! A small simulated cluster for the scenarios: many cores, messages that are delayed or cut off, a metadata
 //! group that orders changes at once wherever a majority of the voters is reachable, and logs that are only
 //! numbers. Everything follows from one seed.
 
-/// What scenes do to the simulated cluster, and what they look at.
+/// What scenarios do to the simulated cluster, and what they look at.
 mod control;
 /// What stands in for the metadata group and for the log streams.
 mod stand_ins;
@@ -21,7 +21,7 @@ use crate::gossip::random::Random;
 use crate::testing::node_number;
 use crate::*;
 
-/// The node timeout in every scene.
+/// The node timeout in every scenario.
 pub const TIMEOUT_MS: u64 = 2000;
 /// How long the metadata group has no leader after it lost one.
 const LEADERLESS_MS: u64 = 300;
@@ -88,8 +88,8 @@ pub struct World {
     sequence: u64,
     rng: Random,
     pub events: Vec<(u64, NodeId, Event)>,
-    orders: Vec<Order>,
-    pub answers: Vec<Result<(), AskError>>,
+    actions: Vec<Action>,
+    pub answers: Vec<Result<(), AdminError>>,
     /// Per shard: the last position acknowledged to a client.
     pub acknowledged: BTreeMap<ShardId, LogPoint>,
     pub messages: u64,
@@ -120,7 +120,7 @@ impl World {
             sequence: 0,
             rng: Random::new(seed),
             events: Vec::new(),
-            orders: Vec::new(),
+            actions: Vec::new(),
             answers: Vec::new(),
             acknowledged: BTreeMap::new(),
             messages: 0,
@@ -164,7 +164,7 @@ impl World {
         }
         world.run(2000.max(longest_ms + 500));
         world.events.clear();
-        world.orders.clear();
+        world.actions.clear();
         world
     }
 
@@ -287,8 +287,8 @@ impl World {
         node.next_tick_ms = node.next_tick_ms.min(out.wake_at_ms);
         self.answers.extend(out.answers.into_iter().map(|(_, answer)| answer.map(drop)));
         self.events.extend(out.events.into_iter().map(|event| (now_ms, id, event)));
-        for order in out.orders {
-            self.carry_out(id, order);
+        for action in out.actions {
+            self.carry_out(id, action);
         }
         for change in out.propose {
             if self.can_propose(id) {

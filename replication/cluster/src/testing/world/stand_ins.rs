@@ -109,18 +109,21 @@ impl World {
         outcome
     }
 
-    /// Stands in for the masters' drivers: the register gets the `write-ack` by which a master acknowledges.
+    /// Stands in for the masters' drivers: the shard config gets the `write-ack` by which a master
+    /// acknowledges.
     fn record_write_ack(&mut self) {
         let differs = |node: &Node| {
             let Some((shard, epoch, Role::Master)) = node.role else { return None };
-            let register = self.groups[&node.group].registry.shards.get(&shard)?;
-            let is_mine = register.master == node.id && register.epoch == epoch && register.pending.is_none();
-            let (expected, write_ack) = (register.expected(), node.settings.write_ack);
+            let shard_config = self.groups[&node.group].registry.shards.get(&shard)?;
+            let is_mine = shard_config.master == node.id
+                && shard_config.epoch == epoch
+                && shard_config.pending.is_none();
+            let (expected, write_ack) = (shard_config.expected(), node.settings.write_ack);
             let change = Change::SetWriteAck { shard, expected, write_ack };
             let leader = self.groups[&node.group].leader?;
             let can =
                 self.is_up(node.id) && self.connected(node.id, leader) && self.can_commit(leader, node.group);
-            (can && is_mine && register.write_ack != write_ack).then_some((node.group, change))
+            (can && is_mine && shard_config.write_ack != write_ack).then_some((node.group, change))
         };
         let changes: Vec<(ClusterId, Change)> = self.nodes.values().filter_map(differs).collect();
         for (group, change) in changes {

@@ -50,7 +50,7 @@ pub const NEWEST_VERSION: u16 = 2;
 pub const HELLO_TIME_MS: u64 = 10_000;
 
 /// What to do about a refusal.
-const SAME_SECRET: &str = "Set the same cluster-secret on all nodes; without one a node can join only with the password of a user `default` that has all rights";
+const SAME_SECRET: &str = "Set the same cluster-secret on all nodes; without one a node can join only with the password of a user `default` that has all permissions";
 
 const PROOF_OF_DIALER: &[u8] = b"holdfast bus: dialer\0";
 const PROOF_OF_LISTENER: &[u8] = b"holdfast bus: listener\0";
@@ -396,7 +396,7 @@ async fn accept_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         let (oldest, newest) = (hello.oldest_version, hello.newest_version);
         return Err(HelloError::Version { oldest, newest, claimed: Some(claimed) });
     }
-    let kind = FrameKind::of_number(hello.kind)
+    let kind = FrameKind::from_number(hello.kind)
         .filter(|kind| *kind != FrameKind::Hello)
         .ok_or_else(|| HelloError::Malformed(format!("unknown kind of connection {}", hello.kind)))?;
     let is_proven =

@@ -96,10 +96,10 @@ fn dumped() -> (CommandTester, Vec<u8>) {
 }
 
 fn restore(tester: &mut CommandTester, key: &str, ttl: &str, payload: &[u8], options: &str) -> String {
-    let mut words = ["RESTORE", key, ttl].map(|word| word.as_bytes().to_vec()).to_vec();
-    words.push(payload.to_vec());
-    words.extend(options.split_whitespace().map(|word| word.as_bytes().to_vec()));
-    tester.call(&words).to_short_text()
+    let mut args = ["RESTORE", key, ttl].map(|word| word.as_bytes().to_vec()).to_vec();
+    args.push(payload.to_vec());
+    args.extend(options.split_whitespace().map(|word| word.as_bytes().to_vec()));
+    tester.call(&args).to_short_text()
 }
 
 #[test]
@@ -128,8 +128,8 @@ fn a_value_larger_than_a_record_survives_a_restart() {
     let mut tester = CommandTester::new(Protocol::Resp2);
     for first in (0..FIELDS).step_by(10_000) {
         let pairs = (first..first + 10_000).flat_map(|field| [format!("field:{field}"), "x".repeat(60)]);
-        let words = ["HSET".to_owned(), "h".to_owned()].into_iter().chain(pairs);
-        tester.call(&words.map(String::into_bytes).collect::<Vec<_>>());
+        let args = ["HSET".to_owned(), "h".to_owned()].into_iter().chain(pairs);
+        tester.call(&args.map(String::into_bytes).collect::<Vec<_>>());
     }
     let encoded = tester.encoded(&[b"DUMP".to_vec(), b"h".to_vec()]);
     let text = encoded.iter().position(|byte| *byte == b'\n').unwrap() + 1;

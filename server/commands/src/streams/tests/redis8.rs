@@ -163,8 +163,8 @@ fn a_message_that_is_sent_again_adds_no_entry_until_its_name_has_expired() {
     tester.now_ms += 99_999;
     tester.assert_logs_nothing(&["XADD s IDMP p one MAXLEN 0 * other value"]);
     tester.run_dialogue("XADD s IDMPAUTO p * b 2 a 1 => 1000-2");
-    let figures = "pids-tracked 2 iids-tracked 4 iids-added 4 iids-duplicates 2";
-    assert_shows(&mut tester, "XINFO STREAM s", figures);
+    let stats = "pids-tracked 2 iids-tracked 4 iids-added 4 iids-duplicates 2";
+    assert_shows(&mut tester, "XINFO STREAM s", stats);
     tester.now_ms += 1;
     tester.run_dialogue(
         "
@@ -197,8 +197,8 @@ fn a_stream_has_its_own_retention_and_forgets_all_messages_when_that_changes() {
         XADD s IDMP p one * f v => 1000-3
         ",
     );
-    let figures = "idmp-duration 7 idmp-maxsize 2 pids-tracked 1 iids-tracked 1 iids-added 5";
-    assert_shows(&mut restarted(tester), "XINFO STREAM s FULL", figures);
+    let stats = "idmp-duration 7 idmp-maxsize 2 pids-tracked 1 iids-tracked 1 iids-added 5";
+    assert_shows(&mut restarted(tester), "XINFO STREAM s FULL", stats);
 }
 
 #[test]

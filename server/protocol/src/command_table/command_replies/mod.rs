@@ -35,17 +35,17 @@ pub fn command(arguments: Arguments<'_>, reply: &mut ReplyWriter<'_>) -> Result<
             list(reply, Filter::read(kind, value)?)
         }
         (b"list", _) => return Err(CommandError::Syntax),
-        (b"getkeys", words) => {
-            let keys = keys::of_command(words)?;
+        (b"getkeys", args) => {
+            let keys = keys::of_command(args)?;
             reply.array(keys.len());
-            keys.iter().for_each(|key| reply.bulk(words[key.index]));
+            keys.iter().for_each(|key| reply.bulk(args[key.index]));
         }
-        (b"getkeysandflags", words) => {
-            let keys = keys::of_command(words)?;
+        (b"getkeysandflags", args) => {
+            let keys = keys::of_command(args)?;
             reply.array(keys.len());
             for key in keys {
                 reply.array(2);
-                reply.bulk(words[key.index]);
+                reply.bulk(args[key.index]);
                 reply.set(key.flags.len());
                 key.flags.iter().for_each(|flag| reply.simple(flag.name()));
             }

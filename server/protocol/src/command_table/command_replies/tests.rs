@@ -66,9 +66,9 @@ impl Redis {
         Some(Self { client: server.connect(true), _server: server })
     }
 
-    fn ask(&mut self, words: &[&str]) -> Value {
-        let words: Vec<Vec<u8>> = words.iter().map(|word| word.as_bytes().to_vec()).collect();
-        self.client.call(&words).into()
+    fn ask(&mut self, args: &[&str]) -> Value {
+        let args: Vec<Vec<u8>> = args.iter().map(|word| word.as_bytes().to_vec()).collect();
+        self.client.call(&args).into()
     }
 }
 

@@ -118,9 +118,9 @@ fn naive(mut bytes: &[u8], limits: &Limits) -> Outcome {
             Some(_) => {
                 let Some(text) = line(&mut bytes, b"\n") else { return (requests, None) };
                 match quoting::split(text.strip_suffix(b"\r").unwrap_or(text)) {
-                    Ok(words) if words.is_empty() => continue,
-                    Ok(words) => {
-                        requests.push(words);
+                    Ok(args) if args.is_empty() => continue,
+                    Ok(args) => {
+                        requests.push(args);
                         continue;
                     }
                     Err(_) => ProtocolError::UnbalancedQuotes,
@@ -267,26 +267,26 @@ fn a_batch_ends_before_an_incomplete_or_unusual_request() {
                 (0..rng.usize(1..6)).map(|_| vec![b'a'; rng.usize(..longest)]).collect()
             })
             .collect();
-        let whole = requests.iter().map(|words| encoded(words)).collect::<Vec<_>>();
+        let whole = requests.iter().map(|args| encoded(args)).collect::<Vec<_>>();
         let bytes = whole.concat();
         let there = rng.usize(..=bytes.len());
         let (mut parser, mut batch) = (RequestParser::default(), Batch::default());
         let found = parser.batch(&bytes[..there], &mut batch, &Limits::default());
         assert_eq!((found, batch.is_empty()), (batch.all().len() > 0, !found));
         let (mut taken, count) = (0, batch.all().len());
-        for (words, encoded) in requests.iter().zip(&whole).take(count) {
+        for (args, encoded) in requests.iter().zip(&whole).take(count) {
             let (arguments, length) = batch.next_request().unwrap();
             assert_eq!(
                 (arguments, length),
-                (&words.iter().map(Vec::as_slice).collect::<Vec<_>>()[..], encoded.len())
+                (&args.iter().map(Vec::as_slice).collect::<Vec<_>>()[..], encoded.len())
             );
             taken += length;
         }
         assert!(batch.next_request().is_none() && batch.is_empty());
         let next = requests.get(batch.all().len());
-        let is_ordinary = |words: &Vec<Vec<u8>>| words.iter().all(|word| word.len() < 1000);
-        let is_complete = |words: &Vec<Vec<u8>>| taken + encoded(words).len() <= there;
+        let is_ordinary = |args: &Vec<Vec<u8>>| args.iter().all(|word| word.len() < 1000);
+        let is_complete = |args: &Vec<Vec<u8>>| taken + encoded(args).len() <= there;
         let is_full = batch.all().len() == BATCH_MAX || batch.all().map(<[_]>::len).sum::<usize>() >= 64;
-        assert!(is_full || !next.is_some_and(|words| is_ordinary(words) && is_complete(words)));
+        assert!(is_full || !next.is_some_and(|args| is_ordinary(args) && is_complete(args)));
     }
 }

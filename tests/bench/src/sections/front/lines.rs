@@ -34,7 +34,7 @@ impl Table {
     pub fn judge(&mut self, work: &str, of: &str, figures: &[f64], at_most: f64) {
         let better = figures[1..].iter().copied().fold(f64::INFINITY, f64::min);
         let (work, ratio) = (format!("{work}, beside the better peer"), figures[0] / better);
-        self.goals.push(Finding::of_ratio(&work, of, vec![ratio], Bound::AtMost(at_most), ""));
+        self.goals.push(Finding::from_ratio(&work, of, vec![ratio], Bound::AtMost(at_most), ""));
     }
 
     /// The table and its goals.

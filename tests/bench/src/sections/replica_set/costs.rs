@@ -93,7 +93,13 @@ pub fn requests(context: &SectionContext<'_>, findings: &mut Findings) -> Result
         for (ours, other, bound) in [(0, 1, 1.05), (2, 3, 1.0)] {
             let ratios = many[ours].iter().zip(&many[other]).map(|(a, b)| sum(a) / sum(b)).collect();
             let work = format!("{command} at {}, against {}", endpoints[ours].name, endpoints[other].name);
-            findings.rows.push(Finding::of_ratio(&work, "CPU per request", ratios, Bound::AtMost(bound), ""));
+            findings.rows.push(Finding::from_ratio(
+                &work,
+                "CPU per request",
+                ratios,
+                Bound::AtMost(bound),
+                "",
+            ));
         }
         let latency = |index: usize| median(one[index].iter().map(|sample| sample.p50_us));
         let [ours, haproxy] = [latency(2) - latency(0), latency(3) - latency(4)].map(short);
@@ -125,10 +131,10 @@ pub fn jobs(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()>
     let ports = [set.service_address(0).port(), set.service_address(1).port(), peers[0].port];
     let programs =
         [("BullMQ", &["node", "bullmq_rate.js"][..]), ("Sidekiq", &["sidekiq", "-r", "./sidekiq_rate.rb"])];
-    for ((library, words), senders) in programs.into_iter().flat_map(|it| [(it, "1"), (it, "10")]) {
+    for ((library, args), senders) in programs.into_iter().flat_map(|it| [(it, "1"), (it, "10")]) {
         let rates = context.in_turn(&ports, |port| {
             let mut command = Command::new("timeout");
-            command.args(["--foreground", "120"]).args(words).current_dir(format!("{tests}/clients"));
+            command.args(["--foreground", "120"]).args(args).current_dir(format!("{tests}/clients"));
             command.env("NODE_PATH", &modules).env("PORTS", port.to_string()).env("SENDERS", senders);
             let output =
                 command.env("JOBS", context.count(3000).to_string()).stdin(Stdio::null()).output()?;
@@ -145,7 +151,7 @@ pub fn jobs(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()>
                 "{library}, {senders} at a time, at the {member}'s service port, against the peer without WAIT"
             );
             let figures = format!("{ours:.0}/s against {peer:.0}/s");
-            findings.rows.push(Finding::of_ratio(&work, "jobs", ratios, Bound::AtLeast(0.8), &figures));
+            findings.rows.push(Finding::from_ratio(&work, "jobs", ratios, Bound::AtLeast(0.8), &figures));
         }
     }
     Ok(())
@@ -164,6 +170,6 @@ pub fn idle_connections(context: &SectionContext<'_>, findings: &mut Findings) -
     }
     let each_kib = resident_kib().saturating_sub(before_kib) as f64 / count as f64;
     let work = format!("resident memory on both nodes for each of {count} idle forwarded connections");
-    findings.rows.push(Finding::of_largest(&work, &[each_kib], " KB", 64.0));
+    findings.rows.push(Finding::from_largest(&work, &[each_kib], " KB", 64.0));
     Ok(())
 }

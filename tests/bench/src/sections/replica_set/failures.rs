@@ -20,7 +20,7 @@ use crate::sections::context::SectionContext;
 
 const WRITERS: usize = 10;
 /// After this time without a reply, a writer asks the Sentinels again.
-const WRITER_PATIENCE: Duration = Duration::from_secs(1);
+const WRITER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Does something to the master, which is on the first machine. It also gets the address of a Sentinel.
 type Fault = fn(&mut Node, &Network, SocketAddr) -> Result<()>;
@@ -74,7 +74,7 @@ pub fn loss(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()>
 fn master_of(sentinel: SocketAddr) -> Result<(Client, SocketAddr)> {
     let named = Client::connect(sentinel)?.try_call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME])?;
     let address = named.flat().replace(' ', ":").parse()?;
-    Ok((Client::connect_to(address, WRITER_PATIENCE)?, address))
+    Ok((Client::connect_to(address, WRITER_TIMEOUT)?, address))
 }
 
 /// How many acknowledged writes the next master lacks, and how many there were.
@@ -96,7 +96,7 @@ fn lost_by(
             else {
                 continue;
             };
-            client.set_patience(WRITER_PATIENCE);
+            client.set_timeout(WRITER_TIMEOUT);
             if let Ok(Reply::Integer(_)) = client.try_call(&["SADD", "all", &element]) {
                 acknowledged.push(element);
                 connection = Some(client);
@@ -144,7 +144,7 @@ pub fn killed_master(context: &SectionContext<'_>, findings: &mut Findings) -> R
         set.restart(master);
     }
     let work = "from `kill -9` of the master to the next write on another member";
-    findings.rows.push(Finding::of_largest(work, &seconds, " s", 1.5));
+    findings.rows.push(Finding::from_largest(work, &seconds, " s", 1.5));
     Ok(())
 }
 
@@ -178,6 +178,6 @@ pub fn handover(context: &SectionContext<'_>, findings: &mut Findings) -> Result
         set.wait_until_settled();
     }
     let work = format!("longest wait in a handover, {count} connections that all write");
-    findings.rows.push(Finding::of_largest(&work, &seconds, " s", 0.2));
+    findings.rows.push(Finding::from_largest(&work, &seconds, " s", 0.2));
     Ok(())
 }

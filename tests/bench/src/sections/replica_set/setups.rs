@@ -53,12 +53,10 @@ fn move_to(node: &mut Node, network: &Network, machine: usize) {
 }
 
 /// Repeats a command until its reply has this text.
-fn wait_for_text(address: SocketAddr, words: &[&str], text: &str) {
-    wait_for(text, TIMEOUT, || {
-        match Client::connect(address).and_then(|mut client| client.try_call(words)) {
-            Ok(reply) => Some(reply.flat()).filter(|reply| !reply.contains(text)),
-            Err(error) => Some(error.to_string()),
-        }
+fn wait_for_text(address: SocketAddr, args: &[&str], text: &str) {
+    wait_for(text, TIMEOUT, || match Client::connect(address).and_then(|mut client| client.try_call(args)) {
+        Ok(reply) => Some(reply.flat()).filter(|reply| !reply.contains(text)),
+        Err(error) => Some(error.to_string()),
     });
 }
 
@@ -69,7 +67,7 @@ pub fn peers(context: &SectionContext<'_>, count: usize, network: Option<&Networ
     let mut nodes: Vec<Node> = Vec::new();
     for index in 0..count {
         let directory = context.below.join(format!("peer-{}", free_port()));
-        let mut node = Node::of_program(&Kind::FIRST_PEER.program().command(), &directory, &options);
+        let mut node = Node::from_program(&Kind::FIRST_PEER.program().command(), &directory, &options);
         network.inspect(|network| move_to(&mut node, network, index));
         if let Some(master) = nodes.first().map(Node::address) {
             node.add_options(&["--replicaof", &master.ip().to_string(), &master.port().to_string()]);
@@ -97,7 +95,7 @@ pub fn sentinels(master: &Node, network: &Network) -> Result<Vec<Node>> {
     let mut nodes = Vec::new();
     for machine in 0..3 {
         let directory = master.directory().join(format!("sentinel-{machine}"));
-        let mut node = Node::of_program(&Kind::FIRST_PEER.program().command(), &directory, &["--sentinel"]);
+        let mut node = Node::from_program(&Kind::FIRST_PEER.program().command(), &directory, &["--sentinel"]);
         let config = directory.join("sentinel.conf");
         std::fs::write(&config, &text).context("cannot write a Sentinel's configuration")?;
         node.set_config(&config.to_string_lossy());

@@ -76,13 +76,13 @@ impl Events {
             }
             let asked = now();
             let takes_over = caller.rng.u8(..5) == 0;
-            let words: &[&str] = match takes_over {
+            let args: &[&str] = match takes_over {
                 true => &["XAUTOCLAIM", STREAM, "g", &name, "200", "0", "COUNT", "3"],
                 false => {
                     &["XREADGROUP", "GROUP", "g", &name, "COUNT", "2", "BLOCK", "300", "STREAMS", STREAM, ">"]
                 }
             };
-            let got = match caller.send(&tag, words).await {
+            let got = match caller.send(&tag, args).await {
                 Sent::Reply(Reply::Null) => Vec::new(),
                 Sent::Reply(Reply::Array(reply)) if takes_over => entries(&reply[1]),
                 Sent::Reply(Reply::Array(reply)) => entries(&reply[0].clone().array()[1]),

@@ -33,11 +33,11 @@ impl KeyMessages {
             sleep(Duration::from_millis(caller.rng.u64(..60))).await;
             number += 1;
             let key = format!("{PREFIX}{number}");
-            let words: &[&str] = match caller.rng.bool() {
+            let args: &[&str] = match caller.rng.bool() {
                 true => &["SET", &key, "x"],
                 false => &["EVAL", SCRIPT, "1", &key],
             };
-            match caller.send(&tag, words).await {
+            match caller.send(&tag, args).await {
                 Sent::Reply(Reply::Error(text)) => progress.unexpected("writer", &text),
                 Sent::Reply(_) => progress.count_answer(),
                 Sent::NotExecuted | Sent::Unknown => {}
@@ -77,8 +77,8 @@ impl KeyMessages {
         let named_keys: Vec<String> = self.named_keys.borrow().iter().cloned().collect();
         let mut missing = Vec::new();
         for keys in named_keys.chunks(200) {
-            let words: Vec<&str> = std::iter::once("MGET").chain(keys.iter().map(String::as_str)).collect();
-            let values = caller.call_until_answered(&Application::Messages.tag(), &words).await.array();
+            let args: Vec<&str> = std::iter::once("MGET").chain(keys.iter().map(String::as_str)).collect();
+            let values = caller.call_until_answered(&Application::Messages.tag(), &args).await.array();
             let gone = keys.iter().zip(values).filter(|(_, value)| *value == Reply::Null);
             missing.extend(gone.map(|(key, _)| format!("a message named {key}, but it does not exist")));
         }

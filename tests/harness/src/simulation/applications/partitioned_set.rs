@@ -106,17 +106,17 @@ impl PartitionedSet {
     pub(super) async fn is_created(names: &[Arc<str>], caller: &mut Caller) -> bool {
         let first = &names[0];
         for name in names {
-            let words = ["HF.ZPARTITION", name, "ALIAS", first];
-            let words = if name == first { &words[..2] } else { &words };
-            if !matches!(caller.send(name, words).await, Sent::Reply(reply) if reply.is_ok()) {
+            let args = ["HF.ZPARTITION", name, "ALIAS", first];
+            let args = if name == first { &args[..2] } else { &args };
+            if !matches!(caller.send(name, args).await, Sent::Reply(reply) if reply.is_ok()) {
                 return false;
             }
         }
         let score = |number: usize| (FIRST_FIXED + number).to_string();
         let pairs = fixed_members().into_iter().enumerate();
         let pairs: Vec<String> = pairs.flat_map(|(number, member)| [score(number), member]).collect();
-        let words = ["ZADD", first].into_iter().chain(pairs.iter().map(String::as_str));
-        let added = caller.send(first, &words.collect::<Vec<_>>()).await;
+        let args = ["ZADD", first].into_iter().chain(pairs.iter().map(String::as_str));
+        let added = caller.send(first, &args.collect::<Vec<_>>()).await;
         matches!(added, Sent::Reply(Reply::Integer(_)))
     }
 
@@ -287,14 +287,14 @@ impl Client {
     async fn read(&mut self) -> bool {
         let (fixed, [low, high]) = (fixed_members(), FIXED_SCORES);
         let (kind, number) = (self.caller.rng.u8(..5), self.caller.rng.usize(..FIXED));
-        let words: &[&str] = match kind {
+        let args: &[&str] = match kind {
             0 => &["ZCARD"],
             1 => &["ZCOUNT", low, high],
             2 => &["ZREVRANK", &fixed[number]],
             3 => &["ZRANGE", low, high, "BYSCORE"],
             _ => &["ZRANGE", "0", "-1"],
         };
-        let sent = self.send(words[0], &words[1..]).await;
+        let sent = self.send(args[0], &args[1..]).await;
         let is_right = match (&sent, kind) {
             (Sent::Reply(Reply::Integer(count)), 0) => Some(*count >= FIXED as i64),
             (Sent::Reply(Reply::Integer(count)), 1) => Some(*count == FIXED as i64),
@@ -309,7 +309,7 @@ impl Client {
         };
         match is_right {
             Some(true) => {}
-            Some(false) => self.complain(format!("{words:?} shows {sent:?}")),
+            Some(false) => self.complain(format!("{args:?} shows {sent:?}")),
             // An error that no client should get is counted.
             None => drop(self.outcome_of(sent)),
         }

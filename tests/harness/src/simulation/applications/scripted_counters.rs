@@ -43,8 +43,8 @@ impl ScriptedCounters {
             });
             let text = entry.to_string();
             let script = sha.as_deref().map_or(["EVAL", SCRIPT], |sha| ["EVALSHA", sha]);
-            let words = [&script[..], &["3"], &KEYS, &[&text]].concat();
-            match caller.send(&tag, &words).await {
+            let args = [&script[..], &["3"], &KEYS, &[&text]].concat();
+            match caller.send(&tag, &args).await {
                 Sent::Reply(Reply::Array(counts)) => {
                     if counts.iter().any(|count| *count != counts[0]) {
                         let complaint = format!("client {client} sees {counts:?} after {entry}");

@@ -48,8 +48,8 @@ impl Messages {
             while client.goes_on() {
                 let number = self.sent.borrow()[channel].len();
                 self.sent.borrow_mut()[channel].push(false);
-                let words = [CHANNELS[channel].0, &format!("news{channel}"), &number.to_string()];
-                let Ok(_) = client.call(&words).await else { break };
+                let args = [CHANNELS[channel].0, &format!("news{channel}"), &number.to_string()];
+                let Ok(_) = client.call(&args).await else { break };
                 self.sent.borrow_mut()[channel][number] = true;
                 client.pause().await;
             }

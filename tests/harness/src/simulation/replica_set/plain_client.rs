@@ -36,7 +36,7 @@ pub(super) struct Clients {
     pub(super) addresses: Vec<SocketAddr>,
     pub(super) trouble: Trouble,
     /// How long a client waits for a reply.
-    pub(super) patience: Duration,
+    pub(super) timeout: Duration,
     /// The longest pause between two requests of a client.
     pub(super) pause: Duration,
     /// Whether clients are to end after their present request.
@@ -116,7 +116,7 @@ impl PlainClient {
             let member = (self.first_member + self.attempts) % self.all.addresses.len();
             self.attempts += 1;
             self.name = format!("{}.{}", self.role, self.attempts);
-            self.connection = Connection::open(self.all.addresses[member], self.all.patience).await.ok();
+            self.connection = Connection::open(self.all.addresses[member], self.all.timeout).await.ok();
             if self.connection.is_some() && self.begin_session().await.is_ok() {
                 note(format_args!("client {} is connected to n{member}", self.name));
                 return true;
@@ -174,7 +174,7 @@ impl PlainClient {
     /// The next reply, which may take `blocked` longer than others. After an error the client gives its
     /// connection up.
     pub(super) async fn read(&mut self, blocked: Duration) -> Result<Reply, Closed> {
-        let read = self.connection.as_mut().ok_or(Closed)?.read_within(self.all.patience + blocked).await;
+        let read = self.connection.as_mut().ok_or(Closed)?.read_within(self.all.timeout + blocked).await;
         match read.map_err(|error| self.on_closed(&error))? {
             Reply::Error(text) => Err(self.on_error(&text)),
             reply => Ok(reply),
@@ -191,14 +191,14 @@ impl PlainClient {
     }
 
     /// Sends a command and waits for its reply.
-    pub(super) async fn call(&mut self, words: &[&str]) -> Result<Reply, Closed> {
-        self.send(&encode(words)).await?;
+    pub(super) async fn call(&mut self, args: &[&str]) -> Result<Reply, Closed> {
+        self.send(&encode(args)).await?;
         self.read(Duration::ZERO).await
     }
 
     /// Sends a command whose reply follows from the session.
-    pub(super) async fn expect(&mut self, words: &[&str], wanted: &str) -> Result<(), Closed> {
-        self.send(&encode(words)).await?;
+    pub(super) async fn expect(&mut self, args: &[&str], wanted: &str) -> Result<(), Closed> {
+        self.send(&encode(args)).await?;
         self.expect_reply(wanted).await
     }
 

@@ -14,7 +14,7 @@ use super::super::connection::Connection;
 use super::super::faults::{Fault, plan};
 use super::super::findings::Finding;
 use super::super::nodes::SERVICE_PORT;
-use super::super::operators::{ask, words};
+use super::super::operators::{args, ask};
 use super::super::run::Simulation;
 use super::super::scenario::Report;
 use super::super::trace::note;
@@ -23,16 +23,16 @@ use super::messages::{CHANNELS, Messages};
 use super::plain_client::{Clients, PlainClient, Trouble};
 use super::transactions::{DATABASES, KEYS, Transactions, Writer, list_name};
 use crate::client::Reply;
-use crate::simulation::scripted::Scene;
+use crate::simulation::scripted::ScriptedScenario;
 
 /// Number of rounds of faults in a run, on fast and on slow machines.
 const ROUNDS: usize = 4;
 const SLOW_ROUNDS: usize = 2;
-/// Number of handovers in a scene.
+/// Number of handovers in a scenario.
 const HANDOVERS: usize = 6;
 /// How long a client waits for a reply. It is longer than a failover, so that held requests are answered.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// The longest pause between two requests of a client: in a scene, and in a longer run with random faults.
+/// The longest pause between two requests of a client: in a scenario, and in a longer run with random faults.
 const SHORT_PAUSE: Duration = Duration::from_millis(20);
 const LONG_PAUSE: Duration = Duration::from_millis(100);
 
@@ -79,12 +79,15 @@ impl Simulation {
         Ok(Report { answered: load.transactions.committed(), simulated: self.elapsed(), conditions })
     }
 
-    /// Plays a scene of a replica set.
-    pub(in super::super) fn play_on_replica_set(&mut self, scene: Scene) -> Result<String, String> {
+    /// Plays a scenario of a replica set.
+    pub(in super::super) fn play_on_replica_set(
+        &mut self,
+        scripted: ScriptedScenario,
+    ) -> Result<String, String> {
         self.begin();
-        let trouble = match scene {
-            Scene::SetHandovers | Scene::SetHandoversWithWitness => Trouble::Handovers,
-            Scene::SetUpgrade => Trouble::Stops,
+        let trouble = match scripted {
+            ScriptedScenario::SetHandovers | ScriptedScenario::SetHandoversWithWitness => Trouble::Handovers,
+            ScriptedScenario::SetUpgrade => Trouble::Stops,
             _ => Trouble::Faults,
         };
         if self.seed.is_multiple_of(2) {
@@ -98,7 +101,7 @@ impl Simulation {
         match trouble {
             Trouble::Handovers => (0..HANDOVERS).try_for_each(|_| self.hand_over_to_a_replica())?,
             Trouble::Stops => (0..self.nodes.len()).try_for_each(|node| self.stop_and_start(node))?,
-            Trouble::Faults if scene == Scene::SetInterruptedLinks => self.interrupt_links()?,
+            Trouble::Faults if scripted == ScriptedScenario::SetInterruptedLinks => self.interrupt_links()?,
             Trouble::Faults => self.lose_master_twice()?,
         }
         self.check_available()?;
@@ -117,7 +120,7 @@ impl Simulation {
     fn hand_over_to_a_replica(&mut self) -> Result<(), String> {
         let (_, replicas) = self.master_and_replicas()?;
         let successor = self.rng.choice(replicas).ok_or("the master has no replica")?;
-        note(format_args!("SCENE handover to n{successor}"));
+        note(format_args!("SCENARIO handover to n{successor}"));
         self.ask(successor, "CLUSTER FAILOVER")?;
         self.check_available()?;
         if self.master_and_replicas()?.0 != successor {
@@ -170,7 +173,7 @@ impl Simulation {
         let clients = Rc::new(Clients {
             addresses: self.service_addresses(),
             trouble,
-            patience: TIMEOUT + 2 * self.conditions.sync,
+            timeout: TIMEOUT + 2 * self.conditions.sync,
             pause,
             is_over: Cell::new(false),
             running: Cell::new(0),
@@ -178,7 +181,7 @@ impl Simulation {
         });
         let load =
             PlainLoad { clients, transactions: Rc::default(), jobs: Rc::default(), messages: Rc::default() };
-        self.watched = KEYS.iter().map(|key| SlotId::of_key(key.as_bytes())).collect();
+        self.watched = KEYS.iter().map(|key| SlotId::from_key(key.as_bytes())).collect();
         let (mut rng, members) = (self.rng.fork(), self.nodes.len());
         let first = rng.usize(..members);
         let mut client =
@@ -212,15 +215,15 @@ impl Simulation {
 
     /// Checks that a write through the service port of each member is answered in time.
     fn check_every_member_leads_to_the_master(&mut self) -> Result<(), String> {
-        let patience = self.conditions.stretch(WHOLE_AFTER);
+        let timeout = self.conditions.timeline(WHOLE_AFTER);
         for (node, address) in self.service_addresses().into_iter().enumerate() {
             let write = async move {
-                while let Err(error) = ask(address, words("SET served x")).await {
+                while let Err(error) = ask(address, args("SET served x")).await {
                     note(format_args!("no write through n{node} yet: {error}"));
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             };
-            self.run_as_operator(patience, write).ok_or_else(|| {
+            self.run_as_operator(timeout, write).ok_or_else(|| {
                 format!("{}: the service port of n{node} does not lead to the master", Finding::WritesHang)
             })?;
         }

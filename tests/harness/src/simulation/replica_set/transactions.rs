@@ -193,16 +193,12 @@ impl Writer {
     /// The script declares some of its keys, all or none.
     fn call_of_script(&mut self, wishes: &[Wish]) -> Vec<u8> {
         let declared = self.client.rng.usize(..=wishes.len());
-        let mut words = vec!["EVALSHA".to_owned(), self.script.clone(), declared.to_string()];
-        words.extend(wishes[..declared].iter().map(|wish| wish.key.to_owned()));
+        let mut args = vec!["EVALSHA".to_owned(), self.script.clone(), declared.to_string()];
+        args.extend(wishes[..declared].iter().map(|wish| wish.key.to_owned()));
         for wish in wishes {
-            words.extend([
-                wish.database.to_string(),
-                wish.key.into(),
-                wish.value.clone().unwrap_or_default(),
-            ]);
+            args.extend([wish.database.to_string(), wish.key.into(), wish.value.clone().unwrap_or_default()]);
         }
-        encode(&words.iter().map(String::as_str).collect::<Vec<_>>())
+        encode(&args.iter().map(String::as_str).collect::<Vec<_>>())
     }
 
     /// Sends this many transactions before it reads a reply.

@@ -1,5 +1,5 @@
-//! Directed runs: the events are given, and the seed chooses the moments. All scenes must pass as long as no
-//! rule is broken.
+//! Directed runs: the events are given, and the seed chooses the moments. All scenarios must pass as long as
+//! no rule is broken.
 
 use std::time::Duration;
 
@@ -15,14 +15,14 @@ use super::restores::WRITTEN_ONCE;
 use super::run::Simulation;
 use super::trace::note;
 
-/// Scenes in which slots move to other shards, or replicas would move to other masters.
+/// Scenarios in which slots move to other shards, or replicas would move to other masters.
 mod moving;
-/// Scenes in which people do the wrong thing, or a node only half works.
+/// Scenarios in which people do the wrong thing, or a node only half works.
 mod people;
 
 /// What happens to a cluster in a directed run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Scene {
+pub enum ScriptedScenario {
     /// A master is cut off from all other nodes, but clients still reach it. Its replica takes over. Then the
     /// master comes back.
     IsolatedMaster,
@@ -129,51 +129,51 @@ pub enum Scene {
     SetInterruptedLinks,
 }
 
-/// All scenes.
-pub const SCENES: [Scene; 40] = [
-    Scene::IsolatedMaster,
-    Scene::PatientClients,
-    Scene::LoneMaster,
-    Scene::LoneMasterIsBack,
-    Scene::QuickPowerCut,
-    Scene::TakeOver,
-    Scene::AllWithoutPower,
-    Scene::TruncationInCheckpoint,
-    Scene::Laggard,
-    Scene::ReplicaDiesWhileJoining,
-    Scene::LeftAloneWithoutData,
-    Scene::HandOverOfThree,
-    Scene::IsolatedApplications,
-    Scene::PowerCutInScripts,
-    Scene::MovingSlots,
-    Scene::ShortHandovers,
-    Scene::PartsThroughFailovers,
-    Scene::InterruptedParts,
-    Scene::DeletedSets,
-    Scene::SlotThereAndBack,
-    Scene::DelayedMove,
-    Scene::UnheardMove,
-    Scene::PowerCutAfterMove,
-    Scene::CheckpointDuringMove,
-    Scene::NoReplicaToSpare,
-    Scene::CopyBesideMaster,
-    Scene::OlderDirectory,
-    Scene::OlderDirectoryRestarts,
-    Scene::LastCopy,
-    Scene::SlotsGivenUp,
-    Scene::HungMaster,
-    Scene::PasswordChanged,
-    Scene::ArchivedMoves,
-    Scene::ArchivedFailover,
-    Scene::ArchivedLoss,
-    Scene::SetHandovers,
-    Scene::SetHandoversWithWitness,
-    Scene::SetUpgrade,
-    Scene::SetFailovers,
-    Scene::SetInterruptedLinks,
+/// All scenarios.
+pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 40] = [
+    ScriptedScenario::IsolatedMaster,
+    ScriptedScenario::PatientClients,
+    ScriptedScenario::LoneMaster,
+    ScriptedScenario::LoneMasterIsBack,
+    ScriptedScenario::QuickPowerCut,
+    ScriptedScenario::TakeOver,
+    ScriptedScenario::AllWithoutPower,
+    ScriptedScenario::TruncationInCheckpoint,
+    ScriptedScenario::Laggard,
+    ScriptedScenario::ReplicaDiesWhileJoining,
+    ScriptedScenario::LeftAloneWithoutData,
+    ScriptedScenario::HandOverOfThree,
+    ScriptedScenario::IsolatedApplications,
+    ScriptedScenario::PowerCutInScripts,
+    ScriptedScenario::MovingSlots,
+    ScriptedScenario::ShortHandovers,
+    ScriptedScenario::PartsThroughFailovers,
+    ScriptedScenario::InterruptedParts,
+    ScriptedScenario::DeletedSets,
+    ScriptedScenario::SlotThereAndBack,
+    ScriptedScenario::DelayedMove,
+    ScriptedScenario::UnheardMove,
+    ScriptedScenario::PowerCutAfterMove,
+    ScriptedScenario::CheckpointDuringMove,
+    ScriptedScenario::NoReplicaToSpare,
+    ScriptedScenario::CopyBesideMaster,
+    ScriptedScenario::OlderDirectory,
+    ScriptedScenario::OlderDirectoryRestarts,
+    ScriptedScenario::LastCopy,
+    ScriptedScenario::SlotsGivenUp,
+    ScriptedScenario::HungMaster,
+    ScriptedScenario::PasswordChanged,
+    ScriptedScenario::ArchivedMoves,
+    ScriptedScenario::ArchivedFailover,
+    ScriptedScenario::ArchivedLoss,
+    ScriptedScenario::SetHandovers,
+    ScriptedScenario::SetHandoversWithWitness,
+    ScriptedScenario::SetUpgrade,
+    ScriptedScenario::SetFailovers,
+    ScriptedScenario::SetInterruptedLinks,
 ];
 
-impl Scene {
+impl ScriptedScenario {
     /// The layout of the cluster.
     pub fn layout(self) -> Layout {
         match self {
@@ -189,34 +189,37 @@ impl Scene {
 }
 
 impl Simulation {
-    /// Plays a scene. `switch` breaks a rule.
+    /// Plays a scenario. `switch` breaks a rule.
     ///
     /// # Errors
     /// The first check that fails.
-    pub fn play(&mut self, scene: Scene, switch: Option<Switch>) -> Result<String, String> {
+    pub fn play(&mut self, scripted: ScriptedScenario, switch: Option<Switch>) -> Result<String, String> {
         if let Some(switch) = switch {
             sabotage::set(switch, true);
         }
         if self.layout.is_replica_set() {
-            return self.play_on_replica_set(scene);
+            return self.play_on_replica_set(scripted);
         }
-        let may_lose = scene == Scene::ArchivedLoss;
-        if may_lose || matches!(scene, Scene::ArchivedMoves | Scene::ArchivedFailover) {
+        let may_lose = scripted == ScriptedScenario::ArchivedLoss;
+        if may_lose
+            || matches!(scripted, ScriptedScenario::ArchivedMoves | ScriptedScenario::ArchivedFailover)
+        {
             self.archive = Some(Archive::begin(may_lose));
         }
         self.begin();
         if self.archive.is_some() {
             let master = self
-                .master_of(SlotId::of_key(WRITTEN_ONCE.as_bytes()).number())
+                .master_of(SlotId::from_key(WRITTEN_ONCE.as_bytes()).number())
                 .ok_or("a slot has no master")?;
             self.ask(master, &format!("SET {WRITTEN_ONCE} 1"))?;
         }
         let usual = Shape { pause_ms: 10, ..Shape::default() };
-        let shape = match scene {
-            Scene::IsolatedMaster | Scene::TakeOver | Scene::MovingSlots | Scene::ShortHandovers => {
-                Shape { clients: 8, readers: 3, registers: 30, ..usual }
-            }
-            Scene::IsolatedApplications => Shape {
+        let shape = match scripted {
+            ScriptedScenario::IsolatedMaster
+            | ScriptedScenario::TakeOver
+            | ScriptedScenario::MovingSlots
+            | ScriptedScenario::ShortHandovers => Shape { clients: 8, readers: 3, registers: 30, ..usual },
+            ScriptedScenario::IsolatedApplications => Shape {
                 clients: 1,
                 applications: &[
                     Application::Queue,
@@ -227,18 +230,26 @@ impl Simulation {
                 ],
                 ..usual
             },
-            Scene::PartsThroughFailovers | Scene::InterruptedParts => {
+            ScriptedScenario::PartsThroughFailovers | ScriptedScenario::InterruptedParts => {
                 Shape { clients: 1, applications: &[Application::PartitionedSet], ..usual }
             }
-            Scene::DeletedSets => Shape { clients: 1, applications: &[Application::DeletedSets], ..usual },
-            Scene::SlotThereAndBack => Shape { clients: 1, applications: &[Application::Queue], ..usual },
-            // Clients that get no answer soon ask another node.
-            Scene::UnheardMove => {
-                let patience = Duration::from_millis(300);
-                Shape { clients: 8, readers: 3, registers: 30, patience, ..usual }
+            ScriptedScenario::DeletedSets => {
+                Shape { clients: 1, applications: &[Application::DeletedSets], ..usual }
             }
-            Scene::PowerCutInScripts => Shape { clients: 1, applications: &[Application::Scripts], ..usual },
-            Scene::PatientClients => Shape { patience: Duration::from_secs(10), registers: 12, ..usual },
+            ScriptedScenario::SlotThereAndBack => {
+                Shape { clients: 1, applications: &[Application::Queue], ..usual }
+            }
+            // Clients that get no answer soon ask another node.
+            ScriptedScenario::UnheardMove => {
+                let timeout = Duration::from_millis(300);
+                Shape { clients: 8, readers: 3, registers: 30, timeout, ..usual }
+            }
+            ScriptedScenario::PowerCutInScripts => {
+                Shape { clients: 1, applications: &[Application::Scripts], ..usual }
+            }
+            ScriptedScenario::PatientClients => {
+                Shape { timeout: Duration::from_secs(10), registers: 12, ..usual }
+            }
             _ => usual,
         };
         let load = self.start_load(shape);
@@ -246,13 +257,21 @@ impl Simulation {
         self.run_for(Duration::from_millis(millis));
         let mut shards = self.shards();
         // The leader of the metadata group, node 0, always learns its own decisions. So it cannot be the
-        // master in these scenes.
+        // master in these scenarios.
         let needs_the_leader = matches!(
-            scene,
-            Scene::TakeOver | Scene::ReplicaDiesWhileJoining | Scene::DelayedMove | Scene::SlotsGivenUp
+            scripted,
+            ScriptedScenario::TakeOver
+                | ScriptedScenario::ReplicaDiesWhileJoining
+                | ScriptedScenario::DelayedMove
+                | ScriptedScenario::SlotsGivenUp
         );
         shards.retain(|(master, _)| !needs_the_leader || *master != 0);
-        if matches!(scene, Scene::Laggard | Scene::LeftAloneWithoutData | Scene::HandOverOfThree) {
+        if matches!(
+            scripted,
+            ScriptedScenario::Laggard
+                | ScriptedScenario::LeftAloneWithoutData
+                | ScriptedScenario::HandOverOfThree
+        ) {
             // Two members of the shard will die, and a majority of the voters has to stay. So take the shard
             // with the fewest voters.
             let voters = self.voters(0);
@@ -265,31 +284,31 @@ impl Simulation {
         let (master, replicas) = shards[self.rng.usize(..shards.len())].clone();
         let (replica, third) = (replicas[0], replicas.last().copied().unwrap_or(replicas[0]));
         let other = shards.iter().map(|(other, _)| *other).find(|other| *other != master).unwrap_or(master);
-        note(format_args!("SCENE {scene:?}: master n{master}, replica n{replica}"));
-        match scene {
-            Scene::IsolatedMaster
-            | Scene::PatientClients
-            | Scene::IsolatedApplications
-            | Scene::ArchivedFailover => {
+        note(format_args!("SCENARIO {scripted:?}: master n{master}, replica n{replica}"));
+        match scripted {
+            ScriptedScenario::IsolatedMaster
+            | ScriptedScenario::PatientClients
+            | ScriptedScenario::IsolatedApplications
+            | ScriptedScenario::ArchivedFailover => {
                 self.set_isolated_from_nodes(master, true);
                 self.run_for(Duration::from_millis(6000));
                 self.set_isolated_from_nodes(master, false);
             }
-            Scene::SetHandovers
-            | Scene::SetHandoversWithWitness
-            | Scene::SetUpgrade
-            | Scene::SetFailovers
-            | Scene::SetInterruptedLinks => {
+            ScriptedScenario::SetHandovers
+            | ScriptedScenario::SetHandoversWithWitness
+            | ScriptedScenario::SetUpgrade
+            | ScriptedScenario::SetFailovers
+            | ScriptedScenario::SetInterruptedLinks => {
                 unreachable!("a replica set has played it")
             }
-            Scene::ArchivedLoss => {
+            ScriptedScenario::ArchivedLoss => {
                 self.ask(master, "CONFIG SET write-ack local")?;
                 self.set_isolated_from_nodes(master, true);
                 self.run_for(Duration::from_millis(6000));
                 self.set_isolated_from_nodes(master, false);
                 self.ask(master, "CONFIG SET write-ack in-sync")?;
             }
-            Scene::LoneMaster => {
+            ScriptedScenario::LoneMaster => {
                 // Syncs are so slow that what is written is ahead of what is durable.
                 self.set_fault(&Fault::SlowSync(master, Duration::from_millis(400)), true);
                 self.set_isolated(replica, true);
@@ -301,7 +320,7 @@ impl Simulation {
                 self.set_fault(&Fault::SlowSync(master, Duration::ZERO), false);
                 self.restart_machine(self.layout.machine(master));
             }
-            Scene::LoneMasterIsBack => {
+            ScriptedScenario::LoneMasterIsBack => {
                 self.set_isolated(replica, true);
                 let millis = self.rng.u64(4500..6000);
                 self.run_for(Duration::from_millis(millis));
@@ -315,7 +334,7 @@ impl Simulation {
                 self.run_for(Duration::from_millis(millis));
                 self.restart_machine(self.layout.machine(master));
             }
-            Scene::TakeOver => {
+            ScriptedScenario::TakeOver => {
                 self.send_without_waiting(replica, "CLUSTER FAILOVER FORCE");
                 self.run_until_traced(&format!("n{master} INFO Shard"), Duration::from_secs(3));
                 let others = (0..NODES).filter(|node| *node != master).collect();
@@ -324,7 +343,7 @@ impl Simulation {
                 self.run_for(Duration::from_millis(3000));
                 self.set_fault(&deaf, false);
             }
-            Scene::QuickPowerCut => {
+            ScriptedScenario::QuickPowerCut => {
                 for _ in 0..2 {
                     self.cut_power(self.layout.machine(master));
                     let millis = self.rng.u64(20..200);
@@ -333,7 +352,7 @@ impl Simulation {
                     self.check_available()?;
                 }
             }
-            Scene::AllWithoutPower => {
+            ScriptedScenario::AllWithoutPower => {
                 for node in 0..self.nodes.len() {
                     self.ask(node, "CONFIG SET appendfsync always")?;
                 }
@@ -347,7 +366,7 @@ impl Simulation {
                     self.restart_machine(machine);
                 }
             }
-            Scene::PowerCutInScripts => {
+            ScriptedScenario::PowerCutInScripts => {
                 for node in 0..NODES {
                     self.ask(node, "CONFIG SET appendfsync always")?;
                     self.nodes[node].add_option("appendfsync", "always");
@@ -363,15 +382,15 @@ impl Simulation {
                 }
                 (0..NODES).for_each(|node| self.set_fault(&Fault::SlowSync(node, Duration::ZERO), false));
             }
-            Scene::MovingSlots | Scene::ArchivedMoves => {
+            ScriptedScenario::MovingSlots | ScriptedScenario::ArchivedMoves => {
                 for _ in 0..12 {
                     self.set_fault(&Fault::MoveSlots, true);
                     let millis = self.rng.u64(100..500);
                     self.run_for(Duration::from_millis(millis));
                 }
             }
-            Scene::ShortHandovers => self.check_handovers(&load)?,
-            Scene::PartsThroughFailovers => {
+            ScriptedScenario::ShortHandovers => self.check_handovers(&load)?,
+            ScriptedScenario::PartsThroughFailovers => {
                 for replica_hears in [true, false] {
                     self.run_for(Duration::from_millis(2000));
                     let pairs = self.shards().into_iter();
@@ -389,7 +408,7 @@ impl Simulation {
                     self.check_available()?;
                 }
             }
-            Scene::InterruptedParts => {
+            ScriptedScenario::InterruptedParts => {
                 for (master, _) in self.shards() {
                     self.set_isolated_from_nodes(master, true);
                     let millis = self.rng.u64(100..300);
@@ -398,25 +417,25 @@ impl Simulation {
                     self.run_for(Duration::from_millis(3000));
                 }
             }
-            Scene::DeletedSets => {
+            ScriptedScenario::DeletedSets => {
                 self.run_for(Duration::from_millis(4000));
                 self.kill(master);
                 self.run_for(Duration::from_millis(4000));
             }
-            Scene::SlotThereAndBack => self.move_slot_there_and_back(Application::Queue)?,
-            Scene::DelayedMove => self.delay_change_of_owner((master, replica), other),
-            Scene::UnheardMove => self.hide_change_of_owner()?,
-            Scene::PowerCutAfterMove => self.cut_power_after_move(&load, master, other)?,
-            Scene::CheckpointDuringMove => self.take_checkpoint_during_move(other, master)?,
-            Scene::NoReplicaToSpare => self.be_without_replica(master, replica)?,
-            Scene::CopyBesideMaster => self.start_copy_beside(master)?,
-            Scene::OlderDirectory => self.restore_older_directory(master, replica),
-            Scene::OlderDirectoryRestarts => self.restart_on_older_directory(replica)?,
-            Scene::LastCopy => self.reset_last_copy(master, replica)?,
-            Scene::SlotsGivenUp => self.give_up_slots(master, other),
-            Scene::HungMaster => self.hang(master)?,
-            Scene::PasswordChanged => self.change_password(master, replica)?,
-            Scene::TruncationInCheckpoint => {
+            ScriptedScenario::SlotThereAndBack => self.move_slot_there_and_back(Application::Queue)?,
+            ScriptedScenario::DelayedMove => self.delay_change_of_owner((master, replica), other),
+            ScriptedScenario::UnheardMove => self.hide_change_of_owner()?,
+            ScriptedScenario::PowerCutAfterMove => self.cut_power_after_move(&load, master, other)?,
+            ScriptedScenario::CheckpointDuringMove => self.take_checkpoint_during_move(other, master)?,
+            ScriptedScenario::NoReplicaToSpare => self.be_without_replica(master, replica)?,
+            ScriptedScenario::CopyBesideMaster => self.start_copy_beside(master)?,
+            ScriptedScenario::OlderDirectory => self.restore_older_directory(master, replica),
+            ScriptedScenario::OlderDirectoryRestarts => self.restart_on_older_directory(replica)?,
+            ScriptedScenario::LastCopy => self.reset_last_copy(master, replica)?,
+            ScriptedScenario::SlotsGivenUp => self.give_up_slots(master, other),
+            ScriptedScenario::HungMaster => self.hang(master)?,
+            ScriptedScenario::PasswordChanged => self.change_password(master, replica)?,
+            ScriptedScenario::TruncationInCheckpoint => {
                 self.set_job_pause(master, Some(Duration::from_millis(400)));
                 self.set_isolated_from_nodes(master, true);
                 // Until its lease is over, the master writes data that no other node has.
@@ -428,7 +447,7 @@ impl Simulation {
                 self.run_for(Duration::from_millis(6000));
                 self.set_job_pause(master, None);
             }
-            Scene::Laggard => {
+            ScriptedScenario::Laggard => {
                 self.set_isolated(third, true);
                 self.run_until_traced("it is to leave the in-sync set", Duration::from_secs(8));
                 let millis = self.rng.u64(300..1500);
@@ -446,7 +465,7 @@ impl Simulation {
                 self.run_for(Duration::from_millis(4000));
                 self.set_held_between(master, third, false);
             }
-            Scene::ReplicaDiesWhileJoining => {
+            ScriptedScenario::ReplicaDiesWhileJoining => {
                 self.set_isolated(third, true);
                 self.run_until_traced("it is to leave the in-sync set", Duration::from_secs(8));
                 self.set_isolated(third, false);
@@ -461,7 +480,7 @@ impl Simulation {
                 self.run_for(Duration::from_millis(4000));
                 self.check_that_writes_are_answered()?;
             }
-            Scene::LeftAloneWithoutData => {
+            ScriptedScenario::LeftAloneWithoutData => {
                 self.set_cut_between(&[master], &[replica], true);
                 let millis = self.rng.u64(100..400);
                 self.run_for(Duration::from_millis(millis));
@@ -489,7 +508,7 @@ impl Simulation {
                 self.run_for(Duration::from_millis(4000));
                 self.set_held_between(replica, third, false);
             }
-            Scene::HandOverOfThree => {
+            ScriptedScenario::HandOverOfThree => {
                 self.set_held_between(master, third, true);
                 self.set_held_between(replica, third, true);
                 let millis = self.rng.u64(50..500);
@@ -520,15 +539,15 @@ impl Simulation {
     }
 
     /// Lets time pass until this text is in the trace. Returns whether it was found in time.
-    fn run_until_traced(&mut self, what: &str, patience: Duration) -> bool {
-        let (length, end) = (self.trace.length(), self.elapsed() + patience);
+    fn run_until_traced(&mut self, what: &str, timeout: Duration) -> bool {
+        let (length, end) = (self.trace.length(), self.elapsed() + timeout);
         while self.elapsed() < end {
             if self.trace.has_since(length, what) {
                 return true;
             }
             self.step();
         }
-        note(format_args!("SCENE waited {patience:?} in vain for {what:?}"));
+        note(format_args!("SCENARIO waited {timeout:?} in vain for {what:?}"));
         false
     }
 

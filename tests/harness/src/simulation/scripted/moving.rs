@@ -23,7 +23,7 @@ const LEADER: usize = 0;
 impl Simulation {
     /// Moves the slot of an application to another shard and back, again and again.
     pub(super) fn move_slot_there_and_back(&mut self, application: Application) -> Result<(), String> {
-        let slot = SlotId::of_key(application.tag().as_bytes()).number();
+        let slot = SlotId::from_key(application.tag().as_bytes()).number();
         let mut homes = None;
         for number in 0..MOVES {
             let from = self.master_of(slot).ok_or("no master has the application's slot")?;
@@ -90,7 +90,7 @@ impl Simulation {
         let master = own.ok_or("a node is in no shard")?.0;
         let is_other = |other: &usize| ![master, LEADER].contains(other);
         let to = shards.iter().map(|(other, _)| *other).find(is_other).ok_or("there is no third master")?;
-        note(format_args!("SCENE n{from} takes over from n{master}, and gives slots to n{to}"));
+        note(format_args!("SCENARIO n{from} takes over from n{master}, and gives slots to n{to}"));
         if master != from {
             self.send_without_waiting(from, "CLUSTER FAILOVER");
             self.run_until_traced(", no longer by ", STEP);

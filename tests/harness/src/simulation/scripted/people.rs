@@ -8,7 +8,7 @@ use super::super::faults::Fault;
 use super::super::findings::Finding;
 use super::super::run::Simulation;
 use crate::client::Reply;
-use crate::simulation::gray_failures::HalfDeath;
+use crate::simulation::gray_failures::GrayFailure;
 
 /// How soon every node must be back in its shard.
 const SETTLED_AFTER: Duration = Duration::from_secs(60);
@@ -126,10 +126,10 @@ impl Simulation {
 
     /// Lets the workers of a master hang until its slots must be served again.
     pub(super) fn hang(&mut self, master: usize) -> Result<(), String> {
-        self.set_half_death(master, &HalfDeath::WorkersHang, true);
-        self.run_for(HalfDeath::WorkersHang.served_after());
+        self.set_gray_failure(master, &GrayFailure::WorkersHang, true);
+        self.run_for(GrayFailure::WorkersHang.served_after());
         self.check_served()?;
-        self.set_half_death(master, &HalfDeath::WorkersHang, false);
+        self.set_gray_failure(master, &GrayFailure::WorkersHang, false);
         Ok(())
     }
 }

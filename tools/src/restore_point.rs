@@ -1,6 +1,6 @@
-//! `holdfast mark`: names the present moment. All masters hold writes back while the ends of their logs are
-//! read. So if a mark has a write, it has all that were acknowledged before that one was sent, in every
-//! shard.
+//! `holdfast restore-point`: names the present moment. All masters hold writes back while the ends of their
+//! logs are read. So if a restore point has a write, it has all that were acknowledged before that one was
+//! sent, in every shard.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_archive::catalog::Catalog;
-use holdfast_archive::contents::{self, Mark};
-use holdfast_archive::names::{is_mark_name, marks_folder};
+use holdfast_archive::contents::{self, RestorePoint};
+use holdfast_archive::names::{is_restore_point_name, restore_points_folder};
 use holdfast_archive::objects::Objects;
 use holdfast_archive::plan::{Moment, plan};
 use holdfast_ids::{ClusterId, ShardId};
@@ -24,9 +24,9 @@ use crate::print::print_line;
 const PAUSE: Duration = Duration::from_secs(1);
 const TRIES: usize = 3;
 
-/// Arguments of `holdfast mark`.
+/// Arguments of `holdfast restore-point`.
 #[derive(Args)]
-pub struct MarkArguments {
+pub struct RestorePointArguments {
     /// The name for `holdfast restore --until NAME`: a letter, then letters, digits, `-`, `_` and `.`
     pub(crate) name: String,
     /// Keep it for so many days, also beyond `archive-keep`; 0: for ever. It gets a copy of all data, as a
@@ -52,14 +52,14 @@ pub(crate) fn connect_to_masters(node: &str, login: &Login) -> Result<Vec<NodeCl
     all.iter().map(|(host, port)| NodeClient::connect(host, *port, login)).collect()
 }
 
-/// The masters, the answer of the first, and their archive, in which the mark's name is free.
+/// The masters, the answer of the first, and their archive, in which the restore point's name is free.
 pub(crate) fn prepare(
-    arguments: &MarkArguments,
+    arguments: &RestorePointArguments,
 ) -> Result<(Vec<NodeClient>, Position, std::sync::Arc<dyn Objects>)> {
     let name = &arguments.name;
     ensure!(
-        is_mark_name(name),
-        "a mark's name begins with a letter, and has up to 100 letters, digits, `-`, `_` and `.`"
+        is_restore_point_name(name),
+        "a restore point's name begins with a letter, and has up to 100 letters, digits, `-`, `_` and `.`"
     );
     let mut masters = connect_to_masters(&arguments.node, &arguments.login)?;
     let first = Position::ask(&mut masters[0], "POSITION")?;
@@ -74,46 +74,46 @@ pub(crate) fn prepare(
     bring_up_to_date(&mut masters, own_url);
     let objects =
         arguments.keys.open(arguments.archive.as_deref().unwrap_or(own_url), false, Some(&first))?;
-    let is_free = objects.get(&format!("{}/{name}", marks_folder(cluster)), None)?.is_none();
-    ensure!(is_free, "there is a mark {name} already, and it stays: choose another name");
+    let is_free = objects.get(&format!("{}/{name}", restore_points_folder(cluster)), None)?.is_none();
+    ensure!(is_free, "there is a restore point {name} already, and it stays: choose another name");
     Ok((masters, first, objects))
 }
 
-/// Makes the mark, and returns when it can be restored.
+/// Makes the restore point, and returns when it can be restored.
 ///
 /// # Errors
-/// When a master does not answer or has no archive, or the name is taken. There is no mark then.
-pub fn mark(arguments: &MarkArguments) -> Result<()> {
+/// When a master does not answer or has no archive, or the name is taken. There is no restore point then.
+pub fn restore_point(arguments: &RestorePointArguments) -> Result<()> {
     let (name, (mut masters, first, objects)) = (&arguments.name, prepare(arguments)?);
     let (own_url, cluster) = (first.text("url"), first.text("cluster").parse()?);
-    let (mark, waited) = present_moment(&mut masters)?;
+    let (restore_point, waited) = present_moment(&mut masters)?;
     if let Some(trouble) = bring_up_to_date(&mut masters, own_url).first() {
-        bail!("there is no mark, because the archive does not have the present moment: {trouble}");
+        bail!("there is no restore point, because the archive does not have the present moment: {trouble}");
     }
-    store(&objects, cluster, name, &mark)?;
+    store(&objects, cluster, name, &restore_point)?;
     let waited_ms = waited.as_secs_f64() * 1000.0;
     print_line(format!(
         "{name} is {}; writes waited for {waited_ms:.0} ms. To bring keys back: holdfast restore --until {name} --into HOST:PORT",
-        utc(mark.at_ms)
+        utc(restore_point.at_ms)
     ));
     Ok(())
 }
 
-/// Writes a mark, if the archive has all that it needs.
+/// Writes a restore point, if the archive has all that it needs.
 pub(crate) fn store(
     objects: &std::sync::Arc<dyn Objects>,
     cluster: ClusterId,
     name: &str,
-    mark: &Mark,
+    restore_point: &RestorePoint,
 ) -> Result<()> {
     let catalog = Catalog::read(objects.clone(), cluster, &[])?;
-    plan(&catalog, &Moment::Mark(mark.clone())).context("there is no mark")?;
-    let name = format!("{}/{name}", marks_folder(cluster));
-    Ok(objects.put(&name, contents::encode(&name, mark))?)
+    plan(&catalog, &Moment::RestorePoint(restore_point.clone())).context("there is no restore point")?;
+    let name = format!("{}/{name}", restore_points_folder(cluster));
+    Ok(objects.put(&name, contents::encode(&name, restore_point))?)
 }
 
 /// The ends of the masters' logs at one moment, and for how long writes have waited.
-pub(crate) fn present_moment(masters: &mut [NodeClient]) -> Result<(Mark, Duration)> {
+pub(crate) fn present_moment(masters: &mut [NodeClient]) -> Result<(RestorePoint, Duration)> {
     for master in &mut *masters {
         let is_free = Position::ask(master, "POSITION")?.number("paused") == 0;
         ensure!(
@@ -155,7 +155,11 @@ pub(crate) fn present_moment(masters: &mut [NodeClient]) -> Result<(Mark, Durati
             };
             let at_ms = positions.iter().map(|position| position.number("now_ms")).max().unwrap_or_default();
             return Ok((
-                Mark { at_ms, shards: positions.iter().map(place).collect::<Result<_>>()?, backup: None },
+                RestorePoint {
+                    at_ms,
+                    shards: positions.iter().map(place).collect::<Result<_>>()?,
+                    backup: None,
+                },
                 waited,
             ));
         }

@@ -18,28 +18,28 @@ const BATCH: u64 = 100;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A server through which clients reach the set.
-pub struct Entrance {
+pub struct Coordinator {
     /// The server.
     pub server: Server,
     /// The set's name there.
     pub name: String,
 }
 
-/// A sorted set, and all servers that have its members. Each of them is an entrance.
-pub struct Board {
+/// A sorted set, and all servers that have its members. Each of them is a coordinator.
+pub struct Leaderboard {
     /// The servers.
-    pub entrances: Vec<Entrance>,
+    pub coordinators: Vec<Coordinator>,
 }
 
-/// What a load on a [`Board`] gave.
+/// What a load on a [`Leaderboard`] gave.
 pub struct Measured {
     /// Requests per second.
     pub rate: f64,
-    /// Median latency at the slowest entrance.
+    /// Median latency at the slowest coordinator.
     pub p50_us: f64,
     /// The same for the 99th percentile.
     pub p99_us: f64,
-    /// For each server the CPU time that it used, divided by the requests at all entrances.
+    /// For each server the CPU time that it used, divided by the requests at all coordinators.
     pub cpu_us: Vec<f64>,
 }
 
@@ -55,15 +55,15 @@ impl Measured {
     }
 }
 
-impl Entrance {
+impl Coordinator {
     /// The request with these words. The word `board` stands for the set's name.
-    pub fn template(&self, words: &[&str]) -> Template {
+    pub fn template(&self, args: &[&str]) -> Template {
         let own = |word: &&str| if *word == "board" { self.name.clone() } else { (*word).to_owned() };
-        Template::of(&words.iter().map(own).collect::<Vec<String>>())
+        Template::of(&args.iter().map(own).collect::<Vec<String>>())
     }
 }
 
-impl Board {
+impl Leaderboard {
     /// A partitioned sorted set on a new cluster of this many masters, which have no replicas.
     ///
     /// # Errors
@@ -94,19 +94,19 @@ impl Board {
             ensure!(reply.is_ok(), "a master takes no slots: {reply}");
         }
         until_all("cluster_state:ok")?;
-        let mut entrances: Vec<Entrance> = Vec::new();
+        let mut coordinators: Vec<Coordinator> = Vec::new();
         for (master, server) in servers.into_iter().enumerate() {
             let slots = first(master)..first(master + 1);
             let mut names = (0..).map(|number| format!("board{{{number}}}"));
-            let is_here = |name: &String| slots.contains(&SlotId::of_key(name.as_bytes()).index());
+            let is_here = |name: &String| slots.contains(&SlotId::from_key(name.as_bytes()).index());
             let name = names.find(is_here).context("every slot has names")?;
-            let mut words = vec!["HF.ZPARTITION", &name];
-            words.extend(entrances.first().into_iter().flat_map(|first| ["ALIAS", &first.name]));
-            let reply = server.ask(&words)?;
-            ensure!(reply.is_ok(), "{words:?} is answered {reply}");
-            entrances.push(Entrance { server, name });
+            let mut args = vec!["HF.ZPARTITION", &name];
+            args.extend(coordinators.first().into_iter().flat_map(|first| ["ALIAS", &first.name]));
+            let reply = server.ask(&args)?;
+            ensure!(reply.is_ok(), "{args:?} is answered {reply}");
+            coordinators.push(Coordinator { server, name });
         }
-        Ok(Self { entrances })
+        Ok(Self { coordinators })
     }
 
     /// An ordinary sorted set in one peer.
@@ -115,12 +115,14 @@ impl Board {
     /// When the server does not start.
     pub fn ordinary(context: &SectionContext<'_>) -> Result<Self> {
         let launch = Launch::of(Kind::FIRST_PEER).without_rewrites().at(CoreChoice::BothCores);
-        Ok(Self { entrances: vec![Entrance { server: context.start(&launch)?, name: "board".to_owned() }] })
+        Ok(Self {
+            coordinators: vec![Coordinator { server: context.start(&launch)?, name: "board".to_owned() }],
+        })
     }
 
     /// The name of the servers' program.
     pub fn name(&self) -> &'static str {
-        self.entrances[0].server.kind.name()
+        self.coordinators[0].server.kind.name()
     }
 
     /// Adds members with random scores, many with each request.
@@ -128,15 +130,15 @@ impl Board {
     /// # Errors
     /// When a server fails.
     pub fn fill(&self, count: u64) -> Result<()> {
-        let Entrance { server, name } = &self.entrances[0];
+        let Coordinator { server, name } = &self.coordinators[0];
         let (mut number, mut rng) = (0, fastrand::Rng::with_seed(3));
         let next = Box::new(move |out: &mut Vec<u8>| {
-            let mut words = vec!["ZADD".to_owned(), name.clone()];
+            let mut args = vec!["ZADD".to_owned(), name.clone()];
             for _ in 0..BATCH {
-                words.extend([rng.u64(..count).to_string(), format!("member:{:09}", number % count)]);
+                args.extend([rng.u64(..count).to_string(), format!("member:{:09}", number % count)]);
                 number += 1;
             }
-            out.extend_from_slice(&encode(&words));
+            out.extend_from_slice(&encode(&args));
             Request::of(0)
         });
         let class = Class { clients: 8, pipeline: 1, pace: Pace::Closed, next };
@@ -145,20 +147,22 @@ impl Board {
         Ok(())
     }
 
-    /// Runs a load at each entrance, all at the same time. `run` gets the entrance's number and the entrance.
+    /// Runs a load at each coordinator, all at the same time. `run` gets the coordinator's number and the
+    /// coordinator.
     ///
     /// # Errors
     /// When a server fails.
-    pub fn load(&self, run: impl Fn(usize, &Entrance) -> Result<Outcome> + Sync) -> Result<Measured> {
+    pub fn load(&self, run: impl Fn(usize, &Coordinator) -> Result<Outcome> + Sync) -> Result<Measured> {
         let cpu = || -> Result<Vec<f64>> {
-            self.entrances.iter().map(|entrance| cpu_seconds(entrance.server.pid())).collect()
+            self.coordinators.iter().map(|coordinator| cpu_seconds(coordinator.server.pid())).collect()
         };
         let before = cpu()?;
         let outcomes: Vec<Outcome> = std::thread::scope(|scope| {
             let run = &run;
-            let entrances = self.entrances.iter().enumerate();
-            let running: Vec<_> =
-                entrances.map(|(number, entrance)| scope.spawn(move || run(number, entrance))).collect();
+            let coordinators = self.coordinators.iter().enumerate();
+            let running: Vec<_> = coordinators
+                .map(|(number, coordinator)| scope.spawn(move || run(number, coordinator)))
+                .collect();
             let ended = running.into_iter().map(|one| one.join().expect("the load does not panic"));
             ended.collect::<Result<Vec<_>>>()
         })?;
@@ -182,6 +186,6 @@ impl Board {
     /// # Errors
     /// When a server has ended.
     pub fn memory_kib(&self) -> Result<Vec<u64>> {
-        self.entrances.iter().map(|entrance| status_kib(entrance.server.pid(), "VmRSS")).collect()
+        self.coordinators.iter().map(|coordinator| status_kib(coordinator.server.pid(), "VmRSS")).collect()
     }
 }

@@ -124,7 +124,7 @@ fn of_lone_node(node: &Node, own: Fields) -> Option<String> {
         }
     };
     json(
-        ClusterState::of_lone_node("", node.config.snapshot().any_port(), own),
+        ClusterState::for_lone_node("", node.config.snapshot().any_port(), own),
         copies,
         String::new(),
         Vec::new(),

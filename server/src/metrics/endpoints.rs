@@ -9,13 +9,13 @@ use holdfast_net::links::connect::BusConnection;
 use hyper::StatusCode;
 use tokio::sync::Mutex;
 
+use super::dashboard;
 use super::others::{IDLE_MS, Others};
 use super::own::Own;
-use super::page;
 use super::prometheus::{self, Source};
 use crate::node::Node;
 use crate::node::readiness::why_not_serving;
-use crate::node::service_state::Way;
+use crate::node::service_state::ServiceTarget;
 use crate::platform;
 
 /// An answer is given again for this time, and for [`REUSE_MS_PER_NODE`] for each node if that is longer.
@@ -73,7 +73,7 @@ impl Reused {
 
 /// The node, as `metrics-port` sees it.
 #[derive(Default)]
-pub struct Watched {
+pub struct Endpoints {
     /// Set when its data are loaded and its ports are open.
     node: OnceLock<Arc<Node>>,
     is_stopping: AtomicBool,
@@ -83,7 +83,7 @@ pub struct Watched {
     others: Arc<Others>,
 }
 
-impl Watched {
+impl Endpoints {
     /// The node has started.
     pub fn begin(&self, node: Arc<Node>) {
         self.node.get_or_init(|| node);
@@ -118,8 +118,8 @@ impl Watched {
                 .why_not_alive()
                 .or_else(|| why_not_serving(node))
                 .or_else(|| why_of_no_use(node))
-                .or_else(|| match node.service.course.borrow().way {
-                    Way::Closed(why) => node.replica_set().map(|_| why),
+                .or_else(|| match node.service.service_route.borrow().target {
+                    ServiceTarget::Closed(why) => node.replica_set().map(|_| why),
                     _ => node
                         .service
                         .cannot_listen
@@ -158,7 +158,7 @@ impl Watched {
             ("/state.json", None) => check(Some(LOADING)),
             ("/state.json", Some(node)) => {
                 let nodes = node.cluster.as_ref().map_or(1, |cluster| cluster.view().nodes.len() as u64);
-                let make = page::state(node, self.own.clone(), self.others.clone());
+                let make = dashboard::state(node, self.own.clone(), self.others.clone());
                 Reply::of(
                     "application/json",
                     self.state.get(REUSE_MS.max(nodes * REUSE_MS_PER_NODE), make).await,
@@ -177,7 +177,7 @@ fn why_of_no_use(node: &Node) -> Option<&'static str> {
     if node.cluster.is_none() && node.is_replica() {
         return Some("it only reads a member's directory");
     }
-    (node.cluster.as_ref()?.view().figures.slots_assigned == 0).then_some("in no cluster that has slots")
+    (node.cluster.as_ref()?.view().stats.slots_assigned == 0).then_some("in no cluster that has slots")
 }
 
 #[cfg(test)]
@@ -186,9 +186,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_that_loads_its_data_is_alive_and_not_ready() {
-        let watched = Watched::default();
-        assert_eq!(watched.get("/healthz").await.status, StatusCode::OK);
-        let ready = watched.get("/readyz").await;
+        let endpoints = Endpoints::default();
+        assert_eq!(endpoints.get("/healthz").await.status, StatusCode::OK);
+        let ready = endpoints.get("/readyz").await;
         assert_eq!(
             (ready.status, &ready.body[..]),
             (StatusCode::SERVICE_UNAVAILABLE, &b"loading its data\n"[..])

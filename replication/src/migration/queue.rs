@@ -9,18 +9,18 @@ use std::sync::Arc;
 
 use holdfast_cluster::registry::change::Outcome;
 use holdfast_cluster::slots::migration_queue::{
-    Admission, NextStep, OrderError, SlotOrder, SlotOrders, SlotRequest,
+    Admission, MigrationQueue, NextStep, QueueError, QueuedMigration, SlotRequest,
 };
 use holdfast_ids::{Lsn, ShardId, SlotId, SlotRange};
 use holdfast_net::platform;
-use holdfast_storage::migration::{TransferError, delete_orders, note_order, noted_orders};
+use holdfast_storage::migration::{MigrationError, delete_queued, note_queued, noted_queue};
 use holdfast_storage::store::Store;
 use tokio::sync::{Mutex, MutexGuard, watch};
 
 use super::context::MoveContext;
 use super::source::{MoveQueue, SourceError};
 use crate::requests::RequestFailure;
-use crate::status::moves::{MoveName, MoveRequest, new_move_name};
+use crate::status::moves::{MigrationName, MoveRequest, new_migration_name};
 use crate::stream::sender::Mastership;
 
 /// A move begins when no order has come for this time.
@@ -31,9 +31,9 @@ const GATHERING_MS_MAX: u64 = 500;
 const RETRY_MS_MIN: u64 = 250;
 const RETRY_MS_MAX: u64 = 4000;
 
-/// Keeps the notes in the slots and [`Status::orders`](crate::status::Status::orders) equal, and carries the
+/// Keeps the notes in the slots and [`Status::queue`](crate::status::Status::orders) equal, and carries the
 /// orders out.
-pub struct OrderKeeper {
+pub struct QueueKeeper {
     context: Arc<MoveContext>,
     queue: MoveQueue,
     /// The mastership in which the notes were read. Locked while orders are added or removed.
@@ -50,7 +50,7 @@ fn refused(error: impl Into<SourceError>) -> RequestFailure {
     RequestFailure::Refused(format!("ERR {}", error.into()))
 }
 
-fn not_taken(error: OrderError) -> RequestFailure {
+fn not_taken(error: QueueError) -> RequestFailure {
     RequestFailure::Refused(error.to_string())
 }
 
@@ -60,14 +60,14 @@ fn no_longer_master() -> RequestFailure {
     RequestFailure::OutcomeUnknown(text.into())
 }
 
-impl OrderKeeper {
+impl QueueKeeper {
     /// It has no orders until this node leads a shard.
     pub fn new(context: Arc<MoveContext>, queue: MoveQueue) -> Self {
         Self { context, queue, read_in: Mutex::new(None) }
     }
 
-    fn orders(&self) -> &watch::Sender<SlotOrders> {
-        &self.context.status.orders
+    fn queue(&self) -> &watch::Sender<MigrationQueue> {
+        &self.context.status.queue
     }
 
     /// Serves a request for a slot of this node. Returns [`Outcome::Done`] if the slot has moved, and
@@ -80,8 +80,8 @@ impl OrderKeeper {
         let locked = self.lock().await?;
         let (mastership, registry) = (locked.mastership, self.context.registry());
         let mut admitted = Ok(Admission::MoveFirst);
-        self.orders().send_if_modified(|orders| {
-            admitted = orders.admit(&registry, mastership.shard, request);
+        self.queue().send_if_modified(|queue| {
+            admitted = queue.admit(&registry, mastership.shard, request);
             false
         });
         let to = match admitted.map_err(not_taken)? {
@@ -93,33 +93,33 @@ impl OrderKeeper {
             }
         };
         drop(locked);
-        let answer = |orders: &SlotOrders| orders.answer(&self.context.registry(), slot, to);
+        let answer = |queue: &MigrationQueue| queue.answer(&self.context.registry(), slot, to);
         self.wait_for(mastership, answer).await?.map_err(not_taken)?;
         let has_moved = self.context.registry().slots.owner(slot) == Some(to);
         Ok(if has_moved { Outcome::Done } else { Outcome::Unchanged })
     }
 
     async fn take(&self, locked: &Locked<'_>, slot: SlotId, to: ShardId) -> Result<(), RequestFailure> {
-        let (order, end) = self
+        let (queued, end) = self
             .with_store(move |store| {
                 let bytes = store.slots().with(slot, |slot| slot.memory_bytes() as u64);
-                Ok((SlotOrder { to, bytes }, note_order(store, slot, to)?))
+                Ok((QueuedMigration { to, bytes }, note_queued(store, slot, to)?))
             })
             .await?;
         self.wait_until_committed(locked, end).await?;
-        self.orders().send_modify(|orders| orders.add(slot, order));
+        self.queue().send_modify(|queue| queue.add(slot, queued));
         Ok(())
     }
 
     /// Moves one slot, after those that were ordered before it: it may be the shard's last one.
     async fn move_first(&self, mastership: Mastership, request: SlotRequest) -> Result<(), RequestFailure> {
-        let earlier: Vec<SlotId> = self.orders().borrow().all().keys().copied().collect();
-        let are_over = |orders: &SlotOrders| {
-            (orders.is_failing() || !earlier.iter().any(|slot| orders.all().contains_key(slot))).then_some(())
+        let earlier: Vec<SlotId> = self.queue().borrow().all().keys().copied().collect();
+        let are_over = |queue: &MigrationQueue| {
+            (queue.is_failing() || !earlier.iter().any(|slot| queue.all().contains_key(slot))).then_some(())
         };
         self.wait_for(mastership, are_over).await?;
         let slots = SlotRange::fold([request.slot]);
-        self.queue.add(MoveRequest { name: new_move_name(), slots, to: request.to }).await
+        self.queue.add(MoveRequest { name: new_migration_name(), slots, to: request.to }).await
     }
 
     /// Deletes the orders of these slots, and returns when that is committed. A move that has begun goes on.
@@ -134,19 +134,19 @@ impl OrderKeeper {
 
     async fn delete(&self, _locked: &Locked<'_>, slots: Vec<SlotId>) -> Result<Lsn, RequestFailure> {
         let noted = slots.clone();
-        let end = self.with_store(move |store| delete_orders(store, &noted)).await?;
-        self.orders().send_modify(|orders| orders.remove(&self.context.registry(), &slots));
+        let end = self.with_store(move |store| delete_queued(store, &noted)).await?;
+        self.queue().send_modify(|queue| queue.remove(&self.context.registry(), &slots));
         Ok(end)
     }
 
     /// Carries out the orders whenever this node leads a shard, until the driver has stopped.
     pub async fn run(self: Arc<Self>) {
-        let (mut mastership, mut orders) = (self.context.mastership.clone(), self.orders().subscribe());
+        let (mut mastership, mut queue) = (self.context.mastership.clone(), self.queue().subscribe());
         // A move keeps its name when it is tried again, so that it is listed once.
         let (mut name, mut retry_ms) = (None, RETRY_MS_MIN);
         while mastership.has_changed().is_ok() {
             mastership.mark_unchanged();
-            orders.mark_unchanged();
+            queue.mark_unchanged();
             match self.step(&mut name).await {
                 Ok(true) => (name, retry_ms) = (None, RETRY_MS_MIN),
                 Ok(false) => {
@@ -154,13 +154,13 @@ impl OrderKeeper {
                     tokio::select! {
                         biased;
                         _ = mastership.changed() => {}
-                        _ = orders.changed() => {}
+                        _ = queue.changed() => {}
                     }
                 }
                 Err(failure) => {
                     let why = failure.to_string().trim_start_matches("ERR ").to_owned();
-                    self.orders().send_modify(|orders| orders.note_move(Some(why)));
-                    let are_withdrawn = orders.wait_for(|orders| !orders.is_failing());
+                    self.queue().send_modify(|queue| queue.note_move(Some(why)));
+                    let are_withdrawn = queue.wait_for(|queue| !queue.is_failing());
                     platform::within_ms(retry_ms, async { are_withdrawn.await.is_ok() }).await;
                     retry_ms = (2 * retry_ms).min(RETRY_MS_MAX);
                 }
@@ -169,7 +169,7 @@ impl OrderKeeper {
     }
 
     /// Does the next step. Returns `false` if there is nothing to do.
-    async fn step(&self, name: &mut Option<MoveName>) -> Result<bool, RequestFailure> {
+    async fn step(&self, name: &mut Option<MigrationName>) -> Result<bool, RequestFailure> {
         self.gather().await;
         let Ok(locked) = self.lock().await else { return Ok(false) };
         let (slots, to) = match self.next_step(&locked) {
@@ -178,13 +178,14 @@ impl OrderKeeper {
             NextStep::Move { slots, to } => (slots, to),
         };
         // Listed under the lock: a client that has withdrawn the orders then finds the move, and cancels it.
-        let moved = self.queue.add(MoveRequest { name: *name.get_or_insert_with(new_move_name), slots, to });
+        let moved =
+            self.queue.add(MoveRequest { name: *name.get_or_insert_with(new_migration_name), slots, to });
         drop(locked);
         match moved.await {
-            Ok(()) => self.orders().send_modify(|orders| orders.note_move(None)),
+            Ok(()) => self.queue().send_modify(|queue| queue.note_move(None)),
             // A client may have cancelled it at the target.
             Err(RequestFailure::Cancelled) => {
-                let all = self.orders().borrow().all().keys().copied().collect();
+                let all = self.queue().borrow().all().keys().copied().collect();
                 self.withdraw(all).await?;
             }
             Err(failure) => return Err(failure),
@@ -198,16 +199,16 @@ impl OrderKeeper {
     }
 
     fn next_step(&self, locked: &Locked<'_>) -> NextStep {
-        self.orders().borrow().next_step(&self.context.registry(), locked.mastership.shard)
+        self.queue().borrow().next_step(&self.context.registry(), locked.mastership.shard)
     }
 
     /// Waits a little while orders keep coming: a move costs as much as dozens of orders.
     async fn gather(&self) {
-        let (mut orders, began_ms) = (self.orders().subscribe(), platform::now_ms());
-        while orders.borrow_and_update().is_gathering()
+        let (mut queue, began_ms) = (self.queue().subscribe(), platform::now_ms());
+        while queue.borrow_and_update().is_gathering()
             && platform::now_ms().saturating_sub(began_ms) < GATHERING_MS_MAX
         {
-            if platform::within_ms(QUIET_MS, orders.changed()).await.is_none() {
+            if platform::within_ms(QUIET_MS, queue.changed()).await.is_none() {
                 return;
             }
         }
@@ -219,10 +220,10 @@ impl OrderKeeper {
         let mastership = *self.context.mastership.borrow();
         if *guard != mastership {
             let noted = match mastership {
-                Some(_) => self.with_store(|store| Ok(read_orders(store))).await?,
-                None => SlotOrders::default(),
+                Some(_) => self.with_store(|store| Ok(read_queue(store))).await?,
+                None => MigrationQueue::default(),
             };
-            self.orders().send_replace(noted);
+            self.queue().send_replace(noted);
             *guard = mastership;
         }
         Ok(Locked { mastership: mastership.ok_or_else(|| refused(SourceError::NotMaster))?, _guard: guard })
@@ -232,19 +233,19 @@ impl OrderKeeper {
     async fn wait_for<T>(
         &self,
         mastership: Mastership,
-        look: impl Fn(&SlotOrders) -> Option<T>,
+        look: impl Fn(&MigrationQueue) -> Option<T>,
     ) -> Result<T, RequestFailure> {
         // The orders change when the mastership does: they are read again, or forgotten.
-        let mut orders = self.orders().subscribe();
+        let mut queue = self.queue().subscribe();
         loop {
-            let found = look(&orders.borrow_and_update());
+            let found = look(&queue.borrow_and_update());
             if *self.context.mastership.borrow() != Some(mastership) {
                 return Err(no_longer_master());
             }
             if let Some(found) = found {
                 return Ok(found);
             }
-            orders.changed().await.map_err(|_| no_longer_master())?;
+            queue.changed().await.map_err(|_| no_longer_master())?;
         }
     }
 
@@ -258,16 +259,16 @@ impl OrderKeeper {
     /// Runs work that locks slots, on a thread that may wait.
     async fn with_store<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Store) -> Result<T, TransferError> + Send + 'static,
+        work: impl FnOnce(&Store) -> Result<T, MigrationError> + Send + 'static,
     ) -> Result<T, RequestFailure> {
         let store = self.context.member.store.clone();
         platform::spawn_blocking(move || work(&store)).await.map_err(refused)?.map_err(refused)
     }
 }
 
-fn read_orders(store: &Store) -> SlotOrders {
-    let order = |(slot, to)| {
-        (slot, SlotOrder { to, bytes: store.slots().with(slot, |slot| slot.memory_bytes() as u64) })
+fn read_queue(store: &Store) -> MigrationQueue {
+    let queued = |(slot, to)| {
+        (slot, QueuedMigration { to, bytes: store.slots().with(slot, |slot| slot.memory_bytes() as u64) })
     };
-    SlotOrders::new(noted_orders(store).into_iter().map(order).collect())
+    MigrationQueue::new(noted_queue(store).into_iter().map(queued).collect())
 }

@@ -1,73 +1,22 @@
-//! Makes one cluster of the nodes, and waits until it serves.
+//! Waits until a local cluster serves, also when some of its nodes do not answer.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Result, bail};
 use holdfast_cluster::registry::voters::VOTERS;
 
 use super::cluster_file::LocalClusterConfig;
 use super::connect::connect;
-use super::interrupt::check_interrupted;
 use super::processes::{LocalCluster, TIMEOUT};
 use super::terminal::Progress;
+use crate::interrupt::check_interrupted;
 use crate::nodes::NodeLine;
 
 /// How long the cluster may take to serve when some nodes do not answer: without them it may never serve.
 const TIMEOUT_WITHOUT_ALL: Duration = Duration::from_secs(20);
 /// How long to wait until the metadata group has its voters.
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// Makes one cluster of the lone nodes: assigns slots, joins the nodes, assigns replicas. Each step can be
-/// repeated, so the next `up` completes what an interrupted one has begun.
-pub(super) fn form(config: &LocalClusterConfig, progress: &Progress) -> Result<()> {
-    let connect = |port| connect(&config.host, port);
-    progress.show("giving the masters their slots");
-    for (index, port) in config.master_ports().enumerate() {
-        let mut node = connect(port)?;
-        node.set_answer_timeout(TIMEOUT)?;
-        let mine = node.cluster_nodes()?;
-        if mine.iter().any(|line| line.has("myself") && !line.slots.is_empty()) {
-            continue;
-        }
-        let (first, last) = share(index as u32, u32::from(config.masters));
-        node.call::<String>(&["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &last.to_string()])?;
-    }
-    let total = config.ports().count();
-    let first_port = config.first_port.to_string();
-    for (met, port) in config.ports().enumerate().skip(1) {
-        progress.show(&format!("joining the nodes: {met} of {total}"));
-        let mut node = connect(port)?;
-        node.set_answer_timeout(TIMEOUT)?;
-        let known = node.fields(&["CLUSTER", "INFO"])?;
-        if known.get("cluster_known_nodes").is_some_and(|count| count == "1") {
-            node.call::<String>(&["CLUSTER", "MEET", &config.host, &first_port])?;
-        }
-    }
-    progress.show("waiting until every node knows every other");
-    for port in config.ports() {
-        wait_for(&format!("the node on port {port} to know all nodes"), TIMEOUT, || {
-            let nodes = connect(port)?.cluster_nodes()?;
-            Ok(nodes.len() == total)
-        })?;
-    }
-    let ids = connect(config.first_port)?.cluster_nodes()?;
-    let id_of = |port: u16| ids.iter().find(|node| node.port == port).map(|node| node.id.clone());
-    for (replica, master) in config.replica_ports() {
-        progress.show(&format!("making {replica} a replica of {master}"));
-        let master_id = id_of(master).with_context(|| format!("the node on port {master} is unknown"))?;
-        let mut node = connect(replica)?;
-        node.set_answer_timeout(TIMEOUT)?;
-        node.call::<String>(&["CLUSTER", "REPLICATE", &master_id])?;
-    }
-    Ok(())
-}
-
-/// The first and last slot of master `index` of `count`. The masters' shares differ by at most one slot.
-pub(crate) fn share(index: u32, count: u32) -> (u32, u32) {
-    let bound = |index: u32| (16_384 * index + count / 2) / count;
-    (bound(index), bound(index + 1) - 1)
-}
 
 fn wait_for(what: &str, timeout: Duration, mut done: impl FnMut() -> Result<bool>) -> Result<()> {
     let deadline = Instant::now() + timeout;
@@ -168,23 +117,4 @@ fn replicas_of(replication: &BTreeMap<String, String>) -> impl Iterator<Item = &
             .is_some_and(|rest| !rest.is_empty() && rest.bytes().all(|b| b.is_ascii_digit()))
     };
     replication.iter().filter(move |(name, _)| is_replica(name)).map(|(_, value)| value)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_shares_of_slots_cover_all_without_overlap() {
-        for count in 3..20 {
-            let mut next = 0;
-            for index in 0..count {
-                let (first, last) = share(index, count);
-                assert_eq!(first, next);
-                next = last + 1;
-            }
-            assert_eq!(next, 16_384);
-        }
-        assert_eq!(share(0, 3), (0, 5460), "as redis-cli --cluster create deals them");
-    }
 }

@@ -1,13 +1,13 @@
-//! Ctrl-C and SIGTERM.
+//! Ctrl-C and SIGTERM, for `holdfast up`, which stops its nodes before it ends.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Result, ensure};
 
 /// Ctrl-C or SIGTERM has been received. The nodes do not get these signals; this process asks them to stop.
-pub(super) static INTERRUPTED: AtomicBool = AtomicBool::new(false);
+pub(crate) static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
-pub(super) fn handle_interrupt() -> Result<()> {
+pub(crate) fn handle_interrupt() -> Result<()> {
     extern "C" fn note(_: libc::c_int) {
         INTERRUPTED.store(true, Ordering::Release);
     }
@@ -21,7 +21,7 @@ pub(super) fn handle_interrupt() -> Result<()> {
     Ok(())
 }
 
-pub(super) fn check_interrupted() -> Result<()> {
+pub(crate) fn check_interrupted() -> Result<()> {
     ensure!(!INTERRUPTED.load(Ordering::Acquire), "interrupted");
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Carries out the orders of the cluster core.
 
 use holdfast_cluster::interface::Input;
-use holdfast_cluster::interface::actions::{Done, Job, Order, SlotContents, Work};
+use holdfast_cluster::interface::actions::{Action, Done, Job, SlotContents, Work};
 use holdfast_ids::SlotId;
 use holdfast_net::links::connect::connect;
 use holdfast_net::platform;
@@ -13,26 +13,26 @@ use tokio::sync::oneshot;
 
 use super::membership::ended;
 use super::{Driver, TaskResult};
-use crate::status::moves::{MoveRequest, new_move_name};
-use crate::stream::role::RoleOrder;
+use crate::status::moves::{MoveRequest, new_migration_name};
+use crate::stream::role::RoleAction;
 
 /// A node that is asked whether it lives gets the node timeout to answer, but at least this time.
 const PROBE_MS_MIN: u64 = 2000;
 
 impl Driver {
     /// Carries out an order, or passes it to the task that does. Returns what the core has to be told next.
-    pub(super) async fn carry_out(&mut self, order: Order) -> Option<Input> {
-        if order.is_news() {
-            tracing::info!("{order}");
+    pub(super) async fn carry_out(&mut self, action: Action) -> Option<Input> {
+        if action.is_news() {
+            tracing::info!("{action}");
         }
-        match order {
-            Order::Role { shard, epoch, role } => self.pass_on(RoleOrder::Role { shard, epoch, role }),
-            Order::Fence { shard, epoch } => self.pass_on(RoleOrder::Fence { shard, epoch }),
-            Order::PauseWrites { epoch, .. } => self.pass_on(RoleOrder::Pause { epoch }),
-            Order::ResumeWrites { .. } => self.pass_on(RoleOrder::Resume),
-            Order::OpenSlots => self.pass_on(RoleOrder::Reopen),
-            Order::AskToLeaveInSyncSet => self.stream.member.leave_requested.notify_waiters(),
-            Order::PlanInSyncSet { lag_max_ms, away_max_ms } => {
+        match action {
+            Action::Role { shard, epoch, role } => self.pass_on(RoleAction::Role { shard, epoch, role }),
+            Action::Fence { shard, epoch } => self.pass_on(RoleAction::Fence { shard, epoch }),
+            Action::PauseWrites { epoch, .. } => self.pass_on(RoleAction::Pause { epoch }),
+            Action::ResumeWrites { .. } => self.pass_on(RoleAction::Resume),
+            Action::OpenSlots => self.pass_on(RoleAction::Reopen),
+            Action::AskToLeaveInSyncSet => self.stream.member.leave_requested.notify_waiters(),
+            Action::PlanInSyncSet { lag_max_ms, away_max_ms } => {
                 // Without its replica a write would wait for this node's disk, which is as slow. A record may
                 // just miss one sync of the replica, and then needs the next.
                 let log = self.store.log();
@@ -45,20 +45,20 @@ impl Driver {
                     .map(Input::InSyncPlan);
             }
             // The core sees in the registry whether they have moved.
-            Order::MoveSlots { slots, to } => {
-                self.services.move_slots(MoveRequest { name: new_move_name(), slots, to }, None)
+            Action::MoveSlots { slots, to } => {
+                self.services.move_slots(MoveRequest { name: new_migration_name(), slots, to }, None)
             }
-            Order::Do(job, work) => self.begin(job, work),
+            Action::Do(job, work) => self.begin(job, work),
             // These wait for the disk, and nothing else is done meanwhile: the node is between two clusters.
-            Order::Join { cluster, seeds } => return self.join(cluster, &seeds).await,
-            Order::StartAgain { hard } => return Some(self.start_again(hard).await),
-            Order::Found => return Some(self.found_own_cluster().await),
+            Action::Join { cluster, seeds } => return self.join(cluster, &seeds).await,
+            Action::StartAgain { hard } => return Some(self.start_again(hard).await),
+            Action::Found => return Some(self.found_own_cluster().await),
         }
         None
     }
 
-    fn pass_on(&self, order: RoleOrder) {
-        if self.stream.orders.send(order).is_err() {
+    fn pass_on(&self, action: RoleAction) {
+        if self.stream.actions.send(action).is_err() {
             tracing::error!("{}", ended());
         }
     }
@@ -84,7 +84,7 @@ impl Driver {
             }
             Work::CloseSlots => {
                 let ((done, are_closed), store) = (oneshot::channel(), self.store.clone());
-                self.pass_on(RoleOrder::CloseSlots { done });
+                self.pass_on(RoleAction::CloseSlots { done });
                 self.report(job, async move {
                     if are_closed.await.is_err() {
                         return Done::Failed(ended().to_string());

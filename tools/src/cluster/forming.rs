@@ -1,4 +1,4 @@
-//! The nodes that `holdfast cluster create` was given, and the steps that a cluster and a replica set share.
+//! Forms a cluster or a replica set of running nodes, for `holdfast cluster create` and `holdfast up`.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -8,6 +8,7 @@ use holdfast_cluster::registry::voters::VOTERS;
 use holdfast_ids::SLOT_COUNT;
 use holdfast_server::health::state::ClusterState;
 
+use crate::interrupt::check_interrupted;
 use crate::login::Login;
 use crate::nodes::{NodeClient, NodeLine, parse_address};
 
@@ -17,7 +18,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A node that was named, as it is before anything is changed.
-pub(super) struct Named {
+pub(crate) struct NodeToJoin {
     pub client: NodeClient,
     pub own: NodeLine,
     /// The members of its cluster.
@@ -27,7 +28,7 @@ pub(super) struct Named {
     pub replica_set: Option<String>,
 }
 
-impl Named {
+impl NodeToJoin {
     pub fn ask(address: &str, login: &Login) -> Result<Self> {
         let (host, port) = parse_address(address)?;
         let mut client = NodeClient::connect(&host, port, login)?;
@@ -55,13 +56,13 @@ impl Named {
     }
 
     /// Makes it a replica of the master with this id.
-    pub fn replicate(&mut self, master: &str) -> Result<()> {
+    fn replicate(&mut self, master: &str) -> Result<()> {
         // The voters are still changing, so the outcome of a change may not be known.
         retry(STEP_TIMEOUT, || self.client.call(&["CLUSTER", "REPLICATE", master]))
     }
 
     /// Gives it these slots, unless it has some.
-    pub fn take_slots(&mut self, first: u32, last: u32) -> Result<()> {
+    fn take_slots(&mut self, first: u32, last: u32) -> Result<()> {
         retry(STEP_TIMEOUT, || {
             if self.client.cluster_nodes()?.iter().any(|line| line.has("myself") && !line.slots.is_empty()) {
                 return Ok(());
@@ -75,8 +76,74 @@ impl Named {
     }
 }
 
+/// Joins the nodes, assigns the replicas, and gives out the slots last. `shards` has the members of each
+/// shard as indexes into `nodes`, the master first. The master of a replica set is the first node. Every step
+/// can be repeated, so a second call completes an interrupted one.
+///
+/// # Errors
+/// When the nodes are in two clusters, or a step does not succeed within a minute.
+pub(crate) fn form(nodes: &mut [NodeToJoin], shards: &[Vec<usize>]) -> Result<()> {
+    if nodes.iter().any(|node| node.replica_set.is_some()) { meet_master(nodes) } else { meet_all(nodes) }?;
+    wait_until_all_are_known(nodes)?;
+    for members in shards {
+        let master = nodes[members[0]].own.id.clone();
+        for &replica in &members[1..] {
+            if !nodes[replica].own.has("witness") {
+                nodes[replica].replicate(&master)?;
+            }
+        }
+    }
+    for (index, members) in shards.iter().enumerate() {
+        let (first, last) = share(index as u32, shards.len() as u32);
+        nodes[members[0]].take_slots(first, last)?;
+    }
+    Ok(())
+}
+
+/// The first and last slot of master `index` of `count`. The masters' shares differ by at most one slot.
+pub(super) fn share(index: u32, count: u32) -> (u32, u32) {
+    let bound = |index: u32| (16_384 * index + count / 2) / count;
+    (bound(index), bound(index + 1) - 1)
+}
+
+/// Two clusters cannot be merged. So all nodes join the same one, in whichever order they were named.
+fn meet_all(nodes: &mut [NodeToJoin]) -> Result<()> {
+    let mut nodes: Vec<&mut NodeToJoin> = nodes.iter_mut().collect();
+    nodes.sort_by_key(|node| (node.members.len() == 1, node.own.id.clone()));
+    let (first, others) = nodes.split_first_mut().context("no node was named")?;
+    if let Some(apart) =
+        others.iter().find(|other| other.members.len() > 1 && !first.knows(other) && !other.knows(first))
+    {
+        bail!(
+            "{} and {} are in two clusters: run CLUSTER RESET on the nodes of one",
+            first.client.address,
+            apart.client.address
+        );
+    }
+    others
+        .iter_mut()
+        .filter(|other| other.members.len() == 1)
+        .try_for_each(|other| first.client.meet(&mut other.client))
+}
+
+/// Joins the members of a replica set to the first one.
+fn meet_master(nodes: &mut [NodeToJoin]) -> Result<()> {
+    let (master, others) = nodes.split_first_mut().context("no node was named")?;
+    if let Some(apart) =
+        others.iter().find(|other| other.members.len() > 1 && !master.knows(other) && !other.knows(master))
+    {
+        let (master, apart) = (&master.client.address, &apart.client.address);
+        bail!("{master} and {apart} are in two replica sets: run CLUSTER RESET on {apart}");
+    }
+    // The node that asks is the one that joins. So the master keeps its registry, and the users in it.
+    for other in others.iter_mut().filter(|other| other.members.len() == 1) {
+        other.client.meet(&mut master.client)?;
+    }
+    Ok(())
+}
+
 /// Refuses a node that is named twice.
-pub(super) fn check_distinct(nodes: &[Named]) -> Result<()> {
+pub(super) fn check_distinct(nodes: &[NodeToJoin]) -> Result<()> {
     for (at, node) in nodes.iter().enumerate() {
         if let Some(same) = nodes[..at].iter().find(|other| other.own.id == node.own.id) {
             bail!("{} and {} are the same node", same.client.address, node.client.address);
@@ -86,7 +153,7 @@ pub(super) fn check_distinct(nodes: &[Named]) -> Result<()> {
 }
 
 /// Refuses a node that knows another one which was not named.
-pub(super) fn check_no_strangers(nodes: &[Named]) -> Result<()> {
+pub(super) fn check_no_strangers(nodes: &[NodeToJoin]) -> Result<()> {
     for node in nodes {
         let is_stranger = |line: &&NodeLine| nodes.iter().all(|named| named.own.id != line.id);
         if let Some(stranger) = node.members.iter().find(is_stranger) {
@@ -97,7 +164,7 @@ pub(super) fn check_no_strangers(nodes: &[Named]) -> Result<()> {
 }
 
 /// Waits until each node knows all others.
-pub(super) fn wait_until_all_are_known(nodes: &mut [Named]) -> Result<()> {
+fn wait_until_all_are_known(nodes: &mut [NodeToJoin]) -> Result<()> {
     let total = nodes.len();
     for node in nodes {
         retry(STEP_TIMEOUT, || {
@@ -110,7 +177,7 @@ pub(super) fn wait_until_all_are_known(nodes: &mut [Named]) -> Result<()> {
 }
 
 /// Asks the nodes at the addresses that were named: those that they announce may need TLS.
-fn state_of(nodes: &mut [Named]) -> Result<ClusterState> {
+fn state_of(nodes: &mut [NodeToJoin]) -> Result<ClusterState> {
     let (info, lines) = (nodes[0].client.fields(&["CLUSTER", "INFO"])?, nodes[0].client.cluster_nodes()?);
     let mut answers = Vec::new();
     for line in &lines {
@@ -123,7 +190,7 @@ fn state_of(nodes: &mut [Named]) -> Result<ClusterState> {
 }
 
 /// Waits until all nodes are well and vote. A replica may take as long as it needs, while it gets more keys.
-pub(super) fn wait_until_safe(nodes: &mut [Named]) -> Result<ClusterState> {
+pub(super) fn wait_until_safe(nodes: &mut [NodeToJoin]) -> Result<ClusterState> {
     let voters = (nodes.len().min(VOTERS) - 1) | 1;
     let began = Instant::now();
     let (mut copied, mut copied_before) = (0, 0);
@@ -147,13 +214,34 @@ pub(super) fn wait_until_safe(nodes: &mut [Named]) -> Result<ClusterState> {
     }
 }
 
-/// Tries until it succeeds, or the time is up.
+/// Tries until it succeeds, the time is up, or `holdfast up` is interrupted.
 pub(super) fn retry<T>(timeout: Duration, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     let began = Instant::now();
     loop {
         match attempt() {
-            Err(_) if began.elapsed() < timeout => sleep(Duration::from_millis(200)),
+            Err(_) if began.elapsed() < timeout && check_interrupted().is_ok() => {
+                sleep(Duration::from_millis(200))
+            }
             result => return result,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_shares_of_slots_cover_all_without_overlap() {
+        for count in 3..20 {
+            let mut next = 0;
+            for index in 0..count {
+                let (first, last) = share(index, count);
+                assert_eq!(first, next);
+                next = last + 1;
+            }
+            assert_eq!(next, 16_384);
+        }
+        assert_eq!(share(0, 3), (0, 5460), "as redis-cli --cluster create deals them");
     }
 }

@@ -1,4 +1,4 @@
-//! Reads objects again, and finds which moments of a stretch are whole. A master's check and
+//! Reads objects again, and finds which moments of a timeline are whole. A master's check and
 //! `restore --verify` both judge by this file, and so does a restore that chooses its index.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use holdfast_ids::Lsn;
 
-use crate::contents::{self, Complete, ImageObject, Index, LogPiece, Row, Tip};
-use crate::error::{ArchiveError, Result, damaged, if_sound};
-use crate::names::{IndexName, LogName, Object, SetupName, StretchId};
+use crate::contents::{self, Complete, ImageObject, Index, LogChunk, Row, Tip};
+use crate::error::{ArchiveError, Result, damaged, if_valid};
+use crate::names::{IndexName, LogName, Object, SetupName, TimelineId};
 use crate::objects::Objects;
 use crate::platform::ReadAhead;
 use crate::setup::Setup;
-use crate::stretch::Stretch;
+use crate::timeline::Timeline;
 
 /// Objects that are not as they were written, by their names, each with what is wrong.
 pub type Garbled = BTreeMap<String, String>;
@@ -21,7 +21,7 @@ pub type Garbled = BTreeMap<String, String>;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Item {
     Log(LogName),
-    /// Two pieces of one epoch that overlap. The second does not begin before the first.
+    /// Two chunks of one epoch that overlap. The second does not begin before the first.
     Overlap(LogName, LogName),
     Index(IndexName),
     Images(ImageObject),
@@ -40,13 +40,13 @@ impl Item {
     }
 
     /// Reads it. An object that is gone is not garbled: it may have been deleted for its age just now.
-    pub(crate) fn read(&self, objects: &dyn Objects, id: StretchId) -> Result<Garbled> {
+    pub(crate) fn read(&self, objects: &dyn Objects, id: TimelineId) -> Result<Garbled> {
         let with = |name: String, check: &dyn Fn(&str, &[u8]) -> Result<()>| {
             objects.get(&name, None)?.map_or(Ok(()), |bytes| check(&name, &bytes))
         };
         let read = match *self {
             Self::Log(log) => {
-                with(id.name(Object::Log(log)), &|_, bytes| LogPiece::decode(&id, &log, bytes).map(drop))
+                with(id.name(Object::Log(log)), &|_, bytes| LogChunk::decode(&id, &log, bytes).map(drop))
             }
             Self::Index(index) => {
                 with(id.name(Object::Index(index)), &|name, bytes| Index::decode(name, bytes).map(drop))
@@ -57,7 +57,7 @@ impl Item {
             }),
             Self::Overlap(one, other) => {
                 let wrong = |log| (id.name(Object::Log(log)), TWO_LOGS.to_owned());
-                let is_same = if_sound(is_same_log(objects, id, one, other))?.unwrap_or(true);
+                let is_same = if_valid(is_same_log(objects, id, one, other))?.unwrap_or(true);
                 return Ok(if is_same { Garbled::new() } else { [one, other].map(wrong).into() });
             }
         };
@@ -70,13 +70,13 @@ impl Item {
 
 pub(crate) const TWO_LOGS: &str = "it does not fit its neighbours: two nodes have uploaded different logs";
 
-fn is_same_log(objects: &dyn Objects, id: StretchId, one: LogName, other: LogName) -> Result<bool> {
-    let (earlier, later) = (LogPiece::read(objects, &id, &one)?, LogPiece::read(objects, &id, &other)?);
+fn is_same_log(objects: &dyn Objects, id: TimelineId, one: LogName, other: LogName) -> Result<bool> {
+    let (earlier, later) = (LogChunk::read(objects, &id, &one)?, LogChunk::read(objects, &id, &other)?);
     Ok(earlier.from(other.first).iter().zip(later.from(other.first)).all(|(one, other)| one == other))
 }
 
 /// The objects of the indexes that were found whole, so that the next check need not read these indexes.
-pub(crate) type KnownIndexes = BTreeMap<StretchId, (IndexName, Vec<ImageObject>)>;
+pub(crate) type KnownIndexes = BTreeMap<TimelineId, (IndexName, Vec<ImageObject>)>;
 
 impl Complete {
     /// The first moment that its writer promises at `now_ms`.
@@ -85,17 +85,17 @@ impl Complete {
         kept_ms.max(self.given_up_ms)
     }
 
-    /// Up to which time promised moments are lost if the stretch with this tip is gone. `own` is the stretch
-    /// that this describes; a newer one was a timeline that was not chosen. Without `archive-keep` old
-    /// stretches are a bucket rule's to delete.
-    pub(crate) fn lost_with(&self, own: StretchId, tip: &Tip, now_ms: u64) -> Option<u64> {
+    /// Up to which time promised moments are lost if the timeline with this tip is gone. `own` is the
+    /// timeline that this describes; a newer one was a branch that was not chosen. Without `archive-keep` old
+    /// timelines are a bucket rule's to delete.
+    pub(crate) fn lost_with(&self, own: TimelineId, tip: &Tip, now_ms: u64) -> Option<u64> {
         (self.keep_ms.is_some() && tip.number < own.number && tip.last_ms > self.promised_ms(now_ms))
             .then_some(tip.last_ms.saturating_add(1))
     }
 }
 
-impl Stretch {
-    /// The pairs of pieces that must agree. An upload that was repeated leaves one, and so do two writers.
+impl Timeline {
+    /// The pairs of chunks that must agree. An upload that was repeated leaves one, and so do two writers.
     pub(crate) fn overlaps(&self) -> Vec<(LogName, LogName)> {
         let (mut found, mut longest) = (Vec::new(), None::<LogName>);
         for &name in &self.logs {
@@ -112,7 +112,7 @@ impl Stretch {
             // A damaged one is noticed when it is read, if it counts.
             if other.first < end
                 && one.end.max(other.end) > from
-                && if_sound(is_same_log(objects, self.id, one, other))? == Some(false)
+                && if_valid(is_same_log(objects, self.id, one, other))? == Some(false)
             {
                 return Err(damaged(&self.id.name(Object::Log(other)), TWO_LOGS));
             }
@@ -154,7 +154,7 @@ impl Stretch {
                 (middle.from.0, index.began_ms) >= (lost.numbers.0, lost.made_ms())
                     && !index.objects.contains(lost)
             };
-            match if_sound(self.read_index(objects, middle))?.filter(is_after) {
+            match if_valid(self.read_index(objects, middle))?.filter(is_after) {
                 Some(index) => (found, indexes) = (Some(index), &indexes[..indexes.len() / 2]),
                 None => indexes = &indexes[indexes.len() / 2 + 1..],
             }
@@ -196,7 +196,7 @@ impl Stretch {
     /// When the storage does not answer.
     pub fn whole_spans(&self, objects: &dyn Objects) -> Result<Vec<(u64, u64)>> {
         let mut failure = None;
-        let spans = self.spans_from(&mut |name| match if_sound(self.whole_index(objects, name)) {
+        let spans = self.spans_from(&mut |name| match if_valid(self.whole_index(objects, name)) {
             Ok(index) => index.is_some(),
             Err(error) => failure.replace(error).is_none(),
         });
@@ -209,7 +209,7 @@ impl Stretch {
         objects: &dyn Objects,
         known: &mut KnownIndexes,
     ) -> Result<Option<u64>> {
-        let run = self.pieces.chunk_by(|one, next| one.end == next.first).next_back();
+        let run = self.chunks.chunk_by(|one, next| one.end == next.first).next_back();
         let first =
             run.filter(|run| run[run.len() - 1].end == self.end()).map_or(self.end(), |run| run[0].first);
         let candidates = self.indexes.iter().filter(|index| index.from >= first && self.check_end().is_ok());
@@ -230,7 +230,7 @@ impl Stretch {
                 *own == name && images.iter().all(|object| self.has_images(object))
             });
             if !is_known {
-                let Some(index) = if_sound(self.whole_index(objects, name))? else { continue };
+                let Some(index) = if_valid(self.whole_index(objects, name))? else { continue };
                 known.insert(self.id, (name, index.objects));
             }
             return Ok(Some(name.at_ms));
@@ -275,11 +275,11 @@ impl Stretch {
         objects: &Arc<dyn Objects>,
         advance: &mut dyn FnMut(u64),
     ) -> Result<Garbled> {
-        let mut items: BTreeSet<Item> = self.pieces.iter().map(|piece| Item::Log(piece.name)).collect();
+        let mut items: BTreeSet<Item> = self.chunks.iter().map(|chunk| Item::Log(chunk.name)).collect();
         items.extend(self.overlaps().into_iter().map(|(one, other)| Item::Overlap(one, other)));
         items.extend(self.setups.iter().copied().map(Item::Setup));
         for &name in &self.indexes {
-            match if_sound(self.read_index(&**objects, name))? {
+            match if_valid(self.read_index(&**objects, name))? {
                 Some(index) => {
                     let listed = index.objects.into_iter().filter(|object| self.has_images(object));
                     items.extend(listed.map(Item::Images));

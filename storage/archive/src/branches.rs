@@ -1,0 +1,46 @@
+//! Which timelines of a shard follow each other, and which have forked. No clock decides that.
+//!
+//! A master that begins a timeline notes the tips of those that its log follows. Such a timeline is
+//! *succeeded* as long as it stays at that tip: it is no longer when it gets more log, or a new claim. A
+//! timeline that none succeeds is a *head*. A shard with two heads has forked, and only the operator knows
+//! which one is meant.
+
+use crate::contents::Tip;
+use crate::timeline::Timeline;
+
+impl Timeline {
+    /// How far it has come.
+    pub(crate) fn tip(&self) -> Tip {
+        let (lsn, turn) = self.complete.as_ref().map_or((0, 0), |said| (said.lsn, said.claim.turn));
+        let last_ms = self.had_ms().map_or(0, |_| self.last_ms());
+        Tip { number: self.id.number, lsn: lsn.max(self.end().0), turn, last_ms }
+    }
+
+    /// Whether it follows all that `other` has.
+    pub fn succeeds(&self, other: &Self) -> bool {
+        let now = other.tip();
+        let is_as_noted =
+            |noted: &Tip| noted.number == now.number && noted.lsn >= now.lsn && noted.turn >= now.turn;
+        self.id.shard == other.id.shard
+            && self.complete.iter().flat_map(|complete| &complete.succeeds).any(is_as_noted)
+    }
+}
+
+/// The heads among these timelines of one shard, from old to new.
+pub fn heads<'s>(timelines: impl IntoIterator<Item = &'s Timeline>) -> Vec<&'s Timeline> {
+    // Images alone are what an interrupted deletion leaves.
+    let counts = |timeline: &&Timeline| {
+        timeline.complete.is_some() || !timeline.chunks.is_empty() || !timeline.indexes.is_empty()
+    };
+    let all: Vec<&Timeline> = timelines.into_iter().filter(counts).collect();
+    let heads: Vec<&Timeline> =
+        all.iter().copied().filter(|timeline| !all.iter().any(|other| other.succeeds(timeline))).collect();
+    // Timelines succeed each other in a circle only if an old object `complete` was put back.
+    if heads.is_empty() { all } else { heads }
+}
+
+/// Replaces or adds the tip of a timeline.
+pub(crate) fn note(tips: &mut Vec<Tip>, tip: Tip) {
+    tips.retain(|noted| noted.number != tip.number);
+    tips.push(tip);
+}
