@@ -37,7 +37,7 @@ use crate::stream::replicas::Replicas;
 
 /// CLUSTER FAILOVER answers after this time at the latest.
 const FAILOVER_TIMEOUT_MS: u64 = 10_000;
-/// Cancelled moves of slots have to end within this time.
+/// Cancelled slot migrations have to end within this time.
 const CANCELLING_TIMEOUT_MS: u64 = 10_000;
 
 /// The server's handle to the cluster. It is cheap to clone.
@@ -196,12 +196,12 @@ impl Handle {
         self.status.failure_reports(node)
     }
 
-    /// The moves of slots in which this node takes part or took part, oldest first.
+    /// The slot migrations in which this node takes part or took part, oldest first.
     pub fn moves(&self) -> Vec<Migration> {
         self.status.moves.list()
     }
 
-    /// Looks at the slots that this master was ordered to give away.
+    /// Calls `look` with this master's migration queue.
     pub fn with_queue<R>(&self, look: impl FnOnce(&MigrationQueue) -> R) -> R {
         look(&self.status.queue.borrow())
     }
@@ -216,8 +216,8 @@ impl Handle {
 
     // ---- commands for other nodes ----
 
-    /// Connects to another node, so that this node's server can ask that of the other one for commands or
-    /// figures. The connection belongs to the runtime of the caller.
+    /// Connects to another node, so that this node's server can send commands to that node's server, or ask
+    /// it for stats. The connection belongs to the runtime of the caller.
     ///
     /// # Errors
     /// When the other node does not answer, or is of a version that does not know such connections.
@@ -234,7 +234,8 @@ impl Handle {
         work(&mut self.byte_source.blocking())
     }
 
-    /// Notes how much memory is free for slots from other masters. A move whose keys take more is refused.
+    /// Notes how much memory is free for slots from other masters. A migration whose keys take more is
+    /// refused.
     pub fn note_memory_left(&self, bytes: u64) {
         self.status.set_memory_left(bytes);
     }
@@ -309,7 +310,8 @@ impl Handle {
         self.send_request(Request::QueueSlot(request)).await.map(drop)
     }
 
-    /// Deletes this master's orders for the slots that `is_meant` selects. A move that has begun goes on.
+    /// Deletes this master's queued migrations of the slots that `is_meant` selects. A migration that has
+    /// begun goes on.
     pub async fn withdraw_queued(&self, is_meant: impl Fn(&SlotId) -> bool) -> Result<(), String> {
         let slots: Vec<SlotId> =
             self.with_queue(|queue| queue.all().keys().copied().filter(is_meant).collect());
@@ -319,12 +321,12 @@ impl Handle {
         self.send_request(Request::WithdrawQueued(slots)).await.map(drop)
     }
 
-    /// Gives up all moves of slots from and to this node, except one whose change of owner is being decided.
-    /// Returns these moves when they have ended, each with its last stage.
+    /// Gives up all slot migrations from and to this node, except one whose change of owner is being decided.
+    /// Returns these migrations when they have ended, each with its last stage.
     pub async fn cancel_moves(&self) -> Result<Vec<Migration>, String> {
         let names = || self.moves().into_iter().filter(|one| !one.stage.is_over()).map(|one| one.name);
         let mut under_way: BTreeSet<MigrationName> = names().collect();
-        // The orders go first. Otherwise they would begin the next move.
+        // The queue is emptied first. Otherwise it would begin the next migration.
         self.withdraw_queued(|_| true).await?;
         under_way.extend(names());
         self.send_request(Request::CancelMoves).await?;

@@ -6,13 +6,13 @@
 mod log_span;
 /// Repairs damage in the log with bytes from other members of the shard.
 pub mod repair;
-/// What this node shows of itself and its cluster.
+/// Status of this node and its cluster.
 mod status;
 /// The log stream between a master and its replicas.
 mod stream;
 /// Sends messages that clients publish (PUBLISH) to the other nodes.
 mod pubsub;
-/// What the server, and nodes that move slots, ask of the driver.
+/// Requests to the driver, from the server and from nodes that migrate slots.
 mod requests;
 /// Moves slots between shards.
 mod migration;

@@ -1,4 +1,4 @@
-//! What the server, and nodes that move slots, ask of the driver.
+//! Requests to the driver, from the server and from nodes that migrate slots.
 
 use std::collections::BTreeMap;
 
@@ -41,9 +41,9 @@ pub enum Request {
     /// Move one slot, now or together with others. The outcome is [`Outcome::Done`] if it has moved, and
     /// [`Outcome::Unchanged`] if its master has committed the order.
     QueueSlot(SlotRequest),
-    /// Delete this master's orders for these slots.
+    /// Delete this master's queued migrations of these slots.
     WithdrawQueued(Vec<SlotId>),
-    /// Give up all moves of slots, except one whose change of owner is being decided.
+    /// Give up all slot migrations, except one whose change of owner is being decided.
     CancelMoves,
     /// CONFIG SET of a directive that the cluster core uses.
     Settings(Settings),
@@ -149,7 +149,7 @@ async fn answer_of(
     answered.await.unwrap_or_else(|_| Err(RequestFailure::OutcomeUnknown(STOPPING.into())))
 }
 
-/// Those who wait for an answer of the core.
+/// The requests that wait for an answer of the core.
 #[derive(Default)]
 pub struct Askers {
     waiting: BTreeMap<Ticket, Answer>,

@@ -1,8 +1,8 @@
 //! A lone node: one without a cluster and without a replica set. It has no bus and no replicas, and begins
-//! the epochs of its log by itself. They count on as a cluster's do, so that it can become a cluster's first
-//! member.
+//! the epochs of its log by itself. It numbers them as a cluster does, so that it can become a cluster's
+//! first member.
 //!
-//! The directory of a member is only read, until an operator says REPLICAOF NO ONE. From then on its log has
+//! The directory of a member is only read, until an operator sends REPLICAOF NO ONE. From then on its log has
 //! records that no other member has. Its epochs show that, and no cluster takes the directory any more.
 
 use std::io;

@@ -1,5 +1,5 @@
-//! What holdfast's clients use: the Redis protocol, configuration, commands, connections. The modules are in
-//! layer order, lowest first. A module uses only modules above it in this list.
+//! The holdfast server: configuration, connections, and the path of a request. The modules are in layer
+//! order, lowest first. A module uses only modules above it in this list.
 
 /// Clocks, sleep, sockets, the configuration file, facts about the process.
 pub mod platform;
@@ -9,7 +9,7 @@ pub mod config;
 mod logging;
 /// Counters and costs, for INFO, LATENCY, HOTKEYS and CLUSTER SLOT-STATS.
 mod stats;
-/// Judges what the nodes of a cluster report: are we safe?
+/// Evaluates the health of a cluster from its nodes' reports.
 pub mod health;
 /// Users and their permissions (ACL).
 pub mod acl;
@@ -17,29 +17,29 @@ pub mod acl;
 mod cluster;
 /// Uploads the log to the archive, and makes backups.
 mod archive;
-/// What such psync replicas are sent: a file, then the log as commands.
+/// Serves psync replicas: an RDB file, then the log as commands.
 mod psync;
 /// Clients and their state: sessions, subscriptions, caches, pauses and logs of commands.
 pub mod client;
 /// The node: state that all workers share.
 pub mod node;
-/// Clients that are blocked until there is something to take.
+/// Clients that wait in a blocking command, such as BLPOP.
 mod blocking;
-/// The handlers of the commands.
+/// Handlers of the commands about the node, the cluster and connections.
 mod admin;
 /// One command with its arguments, and how it runs under the locks of its slots.
 mod call;
 /// Runs Lua scripts and functions.
 mod scripting;
-/// The one path of a request: admitted, slots locked, called, committed, gated.
+/// The path of every request: admit, lock slots, run, commit, hold the reply for the log.
 pub mod request;
-/// Partitioned sorted sets. Only `worker_loop` names this module.
+/// Partitioned sorted sets. Only `lifecycle::worker_loop` refers to this module.
 pub mod partitioned;
 /// The data port: listeners, TLS and connections.
 pub mod net;
 /// `service-port` and `sentinel-port`, which make a replica set look like one Redis.
 mod replica_set;
-/// `metrics-port`: metrics, health checks and the page.
+/// `metrics-port`: metrics, health checks and the dashboard.
 mod metrics;
 /// Starts and stops the node, and runs its threads and background tasks.
 pub mod lifecycle;

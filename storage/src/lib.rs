@@ -16,7 +16,7 @@ pub mod keyspace;
 mod apply;
 /// The write-ahead log.
 pub mod log;
-/// FORMAT: a value as Redis's DUMP and RESTORE encode it.
+/// FORMAT: Redis's encoding of values (DUMP, RESTORE) and of RDB files.
 pub mod rdb;
 /// The slots, their locks, and how commands change them.
 pub mod slots;
@@ -30,7 +30,7 @@ pub mod checkpoint;
 pub mod repair;
 /// A node's data directory with its slots, log and checkpoints. Upper crates use the storage through it.
 pub mod store;
-/// Moves slots between shards.
+/// The storage side of slot migration between shards.
 pub mod migration;
 
 pub use platform::allocator::Allocator;

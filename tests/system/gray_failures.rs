@@ -1,4 +1,4 @@
-//! Machines that only half work, as three network namespaces (root only).
+//! Gray failures of machines, on three network namespaces (root only).
 
 use std::time::{Duration, Instant};
 

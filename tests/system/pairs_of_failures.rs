@@ -1,6 +1,6 @@
-//! Every two things of the three-machine layout fail at once: processes, machines, and paths between
+//! Every pair of parts of the three-machine layout fails at once: processes, machines, and paths between
 //! machines. docs/safety.md says what happens; this walks its table on three network namespaces (root only),
-//! and prints how long writes were away.
+//! and prints how long writes were unavailable.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,4 +1,5 @@
-//! Thirty real processes. The metadata group has only some of them as members; they feed all others.
+//! Thirty real processes. The metadata group has only some of them as members; all others sync the registry
+//! from them.
 
 use std::time::Instant;
 
@@ -21,7 +22,7 @@ const OPTIONS: &[&str] = &[
     "--cluster-lease-time",
     "3000",
 ];
-/// What a node logs when it is fed from then on.
+/// What a node logs when it begins to use registry sync.
 const USES_SYNC: &str = "another node tells this one what the metadata group decides";
 
 /// Waits until every running node knows as many nodes.

@@ -1,5 +1,5 @@
-//! The words by which `holdfast wal diff` names an accident, and `holdfast undo` finds it again. They name
-//! places in the log, so no clock matters, and a shell needs no quotes for them.
+//! The arguments with which `holdfast wal diff` identifies an accident for `holdfast undo`. They name
+//! positions in the log, so they do not depend on a clock. They need no quoting in a shell.
 
 use std::fmt;
 use std::ops::Range;
@@ -15,7 +15,7 @@ use holdfast_storage::slots::writers::Writer;
 
 use crate::archives::short;
 
-/// What has removed data.
+/// The kind of change that removed data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum Kind {
     /// FLUSHALL or FLUSHDB
@@ -27,7 +27,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The kind of this mutation, if it is one by which a client removes data.
+    /// The kind of this mutation; `None` unless a client removes data with it.
     pub fn of(database: DatabaseId, mutation: &Mutation<'_>) -> Option<Self> {
         match mutation {
             Mutation::FlushSlot if database.is_selectable() => Some(Self::Flush),
@@ -40,7 +40,7 @@ impl Kind {
     }
 }
 
-/// Some records of one shard: `SHARD/TIMELINE:FROM-END`.
+/// A range of one shard's records: `SHARD/TIMELINE:FROM-END`.
 #[derive(Clone, Debug)]
 pub struct Place {
     /// The beginning of the shard's id.
@@ -56,7 +56,7 @@ impl Place {
         Self { shard: short(timeline.shard), timeline: timeline.number, lsns }
     }
 
-    /// Whether it is in this timeline.
+    /// Whether the records are in this timeline.
     pub fn is_in(&self, timeline: TimelineId) -> bool {
         self.timeline == timeline.number && timeline.shard.to_string().starts_with(&self.shard)
     }
@@ -89,7 +89,7 @@ pub fn writer_word(writer: Option<&Writer>) -> String {
     let Some(Writer { address, user, name }) = writer else { return "unknown".to_owned() };
     let escaped = |text: &str| -> String {
         let letter = |(at, byte): (usize, u8)| match byte {
-            // A word that begins with it would be an option.
+            // A leading `-` would make the argument an option.
             b'-' if at > 0 => "-".to_owned(),
             _ if byte.is_ascii_alphanumeric() || b"_.:".contains(&byte) => char::from(byte).to_string(),
             _ => format!("%{byte:02x}"),

@@ -1,5 +1,5 @@
-//! `holdfast archive repair`: each master reads all that the archive has of its shard, and mends it. The work
-//! is the masters', so this program needs no access to the storage.
+//! `holdfast archive repair`: each master reads its shard's whole archive, and repairs it. The masters do the
+//! work, so this program needs no access to the storage.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use crate::nodes::NodeClient;
 use crate::print::print_line;
 use crate::restore_point::connect_to_masters;
 
-/// For so long a master may have an error, or not lead. It retries every few seconds.
+/// How long a master may report an error, or not be master. It retries every few seconds.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Arguments of `holdfast archive`.
@@ -36,7 +36,7 @@ enum Action {
     },
 }
 
-/// Has all masters repair, and waits for them. They go on if this program is ended.
+/// Starts a repair on all masters, and waits for it. The masters continue if this program is stopped.
 ///
 /// # Errors
 /// When a master has no archive, or its archive is not `ok` afterwards.
@@ -58,7 +58,7 @@ pub fn archive(arguments: &ArchiveArguments) -> Result<()> {
     Ok(())
 }
 
-/// Reading takes as long as the archive is large, so only trouble has a time limit.
+/// Reading time grows with the archive's size, so only errors have a timeout.
 fn wait(master: &mut NodeClient) -> Result<()> {
     let mut was_well = Instant::now();
     loop {

@@ -1,4 +1,4 @@
-//! Finds a cluster's archive, has its masters bring it up to date, and says what it has.
+//! Finds a cluster's archive, asks the masters to bring it up to date, and describes its contents.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -23,7 +23,7 @@ use crate::print::human_bytes;
 
 /// The node that is asked when none is named: the first one of `holdfast up`.
 pub const DEFAULT_NODE: &str = "127.0.0.1:7000";
-/// For so long the masters may upload what the archive lacks, before it is read as it is.
+/// How long to wait for the masters' pending uploads before the archive is read as it is.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Which archive a command reads.
@@ -69,7 +69,7 @@ pub struct KeyOption {
 }
 
 impl KeyOption {
-    /// Opens the storage at this URL. `node` is the answer of a node whose key file is meant by default.
+    /// Opens the storage at this URL. `node` is a node's answer, which names the default key file.
     ///
     /// # Errors
     /// When the URL or the key file cannot be used.
@@ -130,7 +130,8 @@ impl Position {
     }
 }
 
-/// Has these masters upload all that they have acknowledged, and waits for it. Returns why each one has not.
+/// Asks these masters to upload all acknowledged writes, and waits. Returns the reason for each master that
+/// has not done so.
 pub fn bring_up_to_date(masters: &mut [NodeClient], url: &str) -> Vec<String> {
     let asked: Vec<_> = masters.iter_mut().map(|master| Position::ask(master, "UPLOAD")).collect();
     let began = Instant::now();
@@ -171,7 +172,7 @@ fn is_same_url(one: &str, other: &str) -> bool {
     one.trim_end_matches('/') == other.trim_end_matches('/')
 }
 
-/// An archive that is open.
+/// An open archive.
 pub struct Archive {
     /// Its URL.
     pub url: String,
@@ -264,8 +265,9 @@ impl Archive {
         Ok(self.catalogs.remove(0))
     }
 
-    /// The cluster whose data are meant. `own` is that of the node that the operator has named. Another one
-    /// is taken without --cluster only if it is alone in the archive, and that node does not upload there.
+    /// The cluster whose data the operator means. `own` is the cluster of the node that the operator named.
+    /// Without --cluster, another cluster is chosen only if it is alone in the archive and that node does not
+    /// upload there.
     ///
     /// # Errors
     /// When the operator has to choose.
@@ -282,7 +284,7 @@ impl Archive {
         }
     }
 
-    /// Forgets the other clusters, if one is like this.
+    /// If a cluster matches `is_meant`, drops the others.
     pub fn prefer(&mut self, is_meant: impl Fn(&Catalog) -> bool) {
         if self.catalogs.iter().any(&is_meant) {
             self.catalogs.retain(is_meant);
@@ -300,7 +302,8 @@ impl Archive {
     }
 }
 
-/// A key from the command line. In double quotes it is read as screens print it, with `\xff`.
+/// Parses a key from the command line. In double quotes it may have the escapes that this program prints,
+/// such as `\xff`.
 pub fn key_of(word: &OsStr) -> Vec<u8> {
     let is_quoted = word.as_bytes().starts_with(b"\"");
     match quoting::split(word.as_bytes()).ok().filter(|args| is_quoted && args.len() == 1) {
@@ -309,7 +312,7 @@ pub fn key_of(word: &OsStr) -> Vec<u8> {
     }
 }
 
-/// The beginning of a shard's id, by which screens name it.
+/// The prefix of a shard's id that is shown in output.
 pub fn short(shard: ShardId) -> String {
     shard.to_string()[..8].to_owned()
 }

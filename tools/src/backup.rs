@@ -1,6 +1,6 @@
-//! `holdfast backup`: an archive that runs once. Each master makes the objects, and this program stores them.
-//! So a folder is one of this machine, and the nodes need no access to the storage. When all have sent their
-//! images, a restore point gives the moment; the log up to it follows.
+//! `holdfast backup`: an archive that is written once. Each master makes the objects, and this program stores
+//! them. So a folder is local to this machine, and the nodes need no access to the storage. When all masters
+//! have sent their images, a restore point fixes the moment, and the log up to it follows.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -22,7 +22,7 @@ use crate::nodes::NodeClient;
 use crate::print::{counted, human_bytes, print_line};
 use crate::restore_point::{RestorePointArguments, connect_to_masters, prepare, present_moment, store};
 
-/// A master may need this long for an answer, and for the log up to the restore point.
+/// Timeout for a master's answer, and for its log up to the restore point.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Arguments of `holdfast backup`.
@@ -39,7 +39,7 @@ pub struct BackupArguments {
     login: Login,
 }
 
-/// What the threads of the masters share.
+/// State shared by the threads, one for each master.
 struct Backup {
     objects: Arc<dyn Objects>,
     bar: ProgressBar,
@@ -52,7 +52,7 @@ struct Backup {
 /// Makes the backup.
 ///
 /// # Errors
-/// When a master or the storage fails. What was written until then is never taken for a backup.
+/// When a master or the storage fails. The objects written until then never count as a backup.
 pub fn backup(arguments: &BackupArguments) -> Result<()> {
     let url = &arguments.url;
     let mut masters = connect_to_masters(&arguments.node, &arguments.login)?;

@@ -7,8 +7,9 @@
 //! --resume   {shard: [timeline, LSN, epoch of the record before it]}
 //! ```
 //!
-//! The shards are merged by time. A shard passes the records of a move only when the others have come as far,
-//! so the changes of a key stay in their order when its slot moves, as far as the masters' clocks agree.
+//! The shards are merged by time. The records of a migration are passed only when the other shards have
+//! reached the same time, so the changes of a key stay in their order when its slot migrates, as far as the
+//! masters' clocks agree.
 
 use std::collections::BTreeMap;
 use std::io::{BufWriter, Write};
@@ -33,7 +34,7 @@ use crate::wal::dump::json;
 
 /// How often the archive is listed, and the positions are saved.
 const PERIOD: Duration = Duration::from_secs(2);
-/// For so long a shard without slots is waited for. It may have been switched off.
+/// How long to wait for a shard without slots. It may have been switched off.
 const GONE_TIMEOUT_MS: u64 = 120_000;
 
 /// Arguments of `holdfast feed`.
@@ -132,7 +133,7 @@ fn read_positions(path: &Path) -> Result<BTreeMap<ShardId, ShardReader>> {
     let read = || -> Result<_> {
         let positions: BTreeMap<String, Position> = match std::fs::read(path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                // Now, before anything is printed that would come again.
+                // Written now, before any output that a later run would repeat.
                 replace_file(path, b"{}")?;
                 BTreeMap::new()
             }
@@ -150,7 +151,7 @@ fn read_positions(path: &Path) -> Result<BTreeMap<ShardId, ShardReader>> {
 
 type Save<'s> = &'s dyn Fn(&BTreeMap<ShardId, ShardReader>, &mut dyn Write) -> Result<()>;
 
-/// Prints what the catalog has. Returns the shard for which a move has to wait, if there is one.
+/// Prints the changes in the catalog. Returns the shard for which a migration has to wait, if there is one.
 fn print_all(
     catalog: &Catalog,
     shard_readers: &mut BTreeMap<ShardId, ShardReader>,
@@ -201,7 +202,7 @@ fn print_all(
 }
 
 impl ShardReader {
-    /// The time of the next record, and whether it is of a move.
+    /// The time of the next record, and whether it belongs to a migration.
     fn head(
         &mut self,
         catalog: &Catalog,
@@ -230,7 +231,7 @@ impl ShardReader {
                 return Ok(None);
             };
             let from = self.place(timeline, since_ms, &mut gap)?;
-            // Of a later timeline, too, which may have no log yet.
+            // Includes later timelines, which may have no log yet.
             self.complete_ms = catalog.of_shard(shard).map(Timeline::last_ms).max().unwrap_or_default();
             let rest = &timeline.chunks[timeline.chunks.partition_point(|chunk| chunk.end <= from)..];
             if let Some(run) = rest.chunk_by(|one, next| one.end == next.first).next() {
@@ -259,7 +260,8 @@ impl ShardReader {
         }
     }
 
-    /// Goes on at this LSN, because the log before it cannot be read. That is a gap, unless it was printed.
+    /// Skips to this LSN, because the log before it cannot be read. That is a gap unless the skipped log was
+    /// printed already.
     fn skip_to(
         &mut self,
         lsn: Lsn,
@@ -270,7 +272,7 @@ impl ShardReader {
             gap(&format!("the changes from LSN {} to {lsn} cannot be read: {why}", position.1))?;
             *position = (position.0, lsn.0, 0);
         }
-        // The notes of writers may be among them.
+        // The skipped records may include writers' notes.
         (self.read, self.changes) = (Some(lsn), ChangeReader::default());
         Ok(())
     }

@@ -1,11 +1,11 @@
-//! The `holdfast` command: a local cluster (`up`, `down`), the state of a cluster (`status`), keys from
-//! elsewhere (`import`), past moments (`restore`, `undo`, `restore_point`, `backup`, `feed`), the offline log
-//! tool (`wal`), slots and recovery of a cluster (`cluster`), damaged logs (`salvage`). It is a library, so
-//! that the tests run the same entry point. Modules in layer order, lowest first.
+//! The `holdfast` command: a local cluster (`up`, `down`), the state of a cluster (`status`), imports from
+//! other servers (`import`), past moments (`restore`, `undo`, `restore_point`, `backup`, `feed`), the offline
+//! log tool (`wal`), slots and recovery of a cluster (`cluster`), damaged logs (`salvage`). It is a library,
+//! so that the tests run the same entry point. Modules in layer order, lowest first.
 
-/// Keeps the files that the program makes from other users.
+/// Makes new files private to their owner.
 mod permissions;
-/// As whom a command talks to nodes, and whether under TLS.
+/// Credentials and TLS options for connections to nodes.
 mod login;
 /// Connections to nodes over their data ports.
 pub mod nodes;
@@ -15,9 +15,9 @@ mod print;
 mod progress;
 /// Notes Ctrl-C and SIGTERM.
 mod interrupt;
-/// Finds a cluster's archive, and has its masters bring it up to date.
+/// Finds a cluster's archive, and asks the masters to bring it up to date.
 mod archives;
-/// The words by which `wal diff` names an accident for `undo`.
+/// The arguments with which `wal diff` identifies an accident for `undo`.
 mod accident;
 /// `holdfast wal`: the offline log tool.
 mod wal;
@@ -31,11 +31,12 @@ mod restore;
 mod restore_point;
 /// `holdfast backup`: one backup of a running cluster.
 mod backup;
-/// `holdfast archive`: has the masters check and mend their archive.
+/// `holdfast archive`: makes the masters check and repair their archive.
 mod archive_repair;
 /// `holdfast feed`: every change as a line of JSON.
 mod feed;
-/// `holdfast cluster`: moves slots between masters, and recovers a cluster that has lost a majority for good.
+/// `holdfast cluster`: migrates slots between masters, and recovers a cluster that has lost a majority for
+/// good.
 mod cluster;
 /// `holdfast up` and `holdfast down`: a local cluster.
 mod up;

@@ -1,4 +1,4 @@
-//! As whom a command talks to nodes, and whether under TLS.
+//! Credentials and TLS options for connections to nodes.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -42,13 +42,13 @@ impl Login {
         }
     }
 
-    /// What connects to one node. It does not log in.
+    /// A client for one node. It does not log in.
     ///
     /// # Errors
     /// When the address is not valid, or a certificate cannot be read.
     pub fn client(&self, address: &str) -> Result<redis::Client> {
-        // The client library's first command is left out: with a node that hangs it would take the whole time
-        // limit, and the first question would take it again.
+        // Skips the client library's first command. With a node that hangs, that command would use up the
+        // timeout, and the first real request would use it up again.
         let wanted =
             self.info(address)?.set_redis_settings(RedisConnectionInfo::default().set_skip_set_lib_name());
         match self.certificates()? {
@@ -59,7 +59,7 @@ impl Login {
         }
     }
 
-    /// What connects to all nodes of a cluster, and logs in.
+    /// A client for all nodes of a cluster. It logs in.
     ///
     /// # Errors
     /// As [`Self::client`].
@@ -103,7 +103,7 @@ impl Login {
         Ok(Some(rustls::ClientConnection::new(Arc::new(config), host.to_owned().try_into()?)?))
     }
 
-    /// Whether connections are under TLS.
+    /// Whether connections use TLS.
     pub fn uses_tls(&self) -> bool {
         self.tls || self.cacert.is_some() || self.cert.is_some()
     }

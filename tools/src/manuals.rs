@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 use clap::Command;
 use clap_complete::Shell;
 
-/// Writes the folders `man` and `completions` into this one.
+/// Writes the folders `man` and `completions` into `folder`.
 ///
 /// # Errors
 /// When a file cannot be written.

@@ -150,7 +150,7 @@ impl NodeClient {
         Ok(self.fields(&["INFO", "cluster"])?.remove("replica_set"))
     }
 
-    /// For commands that are about the members of a replica set.
+    /// Checks that this is a member's own port, for commands about the members of a replica set.
     ///
     /// # Errors
     /// When this is a `service-port` or a `sentinel-port`, and as [`Self::call`].
@@ -179,14 +179,15 @@ impl NodeClient {
         for node in nodes.iter_mut().filter(|node| node.host.is_empty()) {
             node.host.clone_from(&self.host);
         }
-        // Who has come by a name under TLS has certificates for names.
+        // A node that was reached by name over TLS has certificates for names.
         if self.uses_tls && self.host.parse::<IpAddr>().is_err() {
             nodes
                 .iter_mut()
                 .filter(|node| !node.hostname.is_empty())
                 .for_each(|node| node.host.clone_from(&node.hostname));
         }
-        // With `tls-cluster yes` nodes announce only their ports for TLS. The bus is above the other one.
+        // With `tls-cluster yes` nodes announce only their TLS ports. The bus port is offset from the plain
+        // port.
         let plain_port = |node: &NodeLine| node.bus_port.saturating_sub(BUS_PORT_OFFSET);
         let is_other_port =
             |node: &NodeLine| node.has("myself") && node.port != self.port && plain_port(node) == self.port;
@@ -209,12 +210,12 @@ impl NodeClient {
         Ok(parse_fields(&self.call::<String>(args)?))
     }
 
-    /// Has this node meet another one, and returns when both are in one cluster.
+    /// Makes this node meet another one, and returns when both are in one cluster.
     ///
     /// # Errors
     /// As [`Self::call`], and when the other node's host has no address.
     pub fn meet(&mut self, other: &mut Self) -> Result<()> {
-        // Under TLS the clients' port says nothing about that of the bus.
+        // With TLS the bus port cannot be derived from the client port.
         let lines = other.cluster_nodes()?;
         let own = lines.iter().find(|line| line.has("myself"));
         let own =
@@ -243,8 +244,8 @@ pub fn masters(address: &str, login: &Login) -> Result<(Vec<(String, u16)>, bool
     Ok((masters.map(|node| (node.host, node.port)).collect(), true))
 }
 
-/// The master, if this is the own port of a member of a replica set: the others redirect no client. Otherwise
-/// the address itself.
+/// The master's address if `address` is the own port of a replica set's member, because members do not
+/// redirect clients. Otherwise `address` itself.
 ///
 /// # Errors
 /// When the node does not answer, or its replica set has no master.

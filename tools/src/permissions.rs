@@ -1,5 +1,5 @@
-//! Keeps the files that the program makes from other users. Nearly all of them have data: logs, images,
-//! backups, archives, spooled imports. The process's umask also covers those that libraries make.
+//! Makes the files that the program creates private to their owner. Nearly all of them hold data: logs,
+//! images, backups, archives, spooled imports. The process's umask also covers files that libraries create.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -12,13 +12,13 @@ use rustix::process::{geteuid, umask};
 /// The umask with which the process was started.
 static FIRST: OnceLock<Mode> = OnceLock::new();
 
-/// From now on only its owner has permissions for a new file or directory.
+/// Makes all new files and directories accessible only to their owner.
 pub fn keep_new_files_private() {
     FIRST.get_or_init(|| umask(Mode::RWXG | Mode::RWXO));
 }
 
-/// Does `work`, which makes no file with data, under the umask that the user has chosen. No other thread may
-/// make a file meanwhile.
+/// Runs `work` under the user's original umask. `work` must create no file with data, and no other thread may
+/// create a file meanwhile.
 pub fn as_started<T>(work: impl FnOnce() -> T) -> T {
     let Some(&first) = FIRST.get() else { return work() };
     let private = umask(first);

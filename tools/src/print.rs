@@ -10,7 +10,7 @@ pub fn print_line(line: impl std::fmt::Display) {
     writeln!(std::io::stdout(), "{line}").ok();
 }
 
-/// `18,204,113`.
+/// Formats a number with separators: `18,204,113`.
 pub fn grouped(number: u64) -> String {
     if number < 1000 {
         number.to_string()
@@ -19,7 +19,7 @@ pub fn grouped(number: u64) -> String {
     }
 }
 
-/// `1 segment`, `2 segments`.
+/// Formats a count with its noun: `1 segment`, `2 segments`.
 pub fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

@@ -1,5 +1,5 @@
 //! `holdfast restore-point`: names the present moment. All masters hold writes back while the ends of their
-//! logs are read. So if a restore point has a write, it has all that were acknowledged before that one was
+//! logs are read. So if a restore point has a write, it also has every write acknowledged before that one was
 //! sent, in every shard.
 
 use std::collections::BTreeSet;
@@ -52,7 +52,8 @@ pub(crate) fn connect_to_masters(node: &str, login: &Login) -> Result<Vec<NodeCl
     all.iter().map(|(host, port)| NodeClient::connect(host, *port, login)).collect()
 }
 
-/// The masters, the answer of the first, and their archive, in which the restore point's name is free.
+/// The masters, the first master's answer, and their archive. Checks that the restore point's name is free
+/// there.
 pub(crate) fn prepare(
     arguments: &RestorePointArguments,
 ) -> Result<(Vec<NodeClient>, Position, std::sync::Arc<dyn Objects>)> {
@@ -69,8 +70,8 @@ pub(crate) fn prepare(
         "{} has no archive. `holdfast backup URL` keeps one moment without one",
         masters[0].address
     );
-    // Users are not in the log: a moment has those that were uploaded before it. This also waits for a folder
-    // that the node has yet to make. A trouble that lasts is met again afterwards.
+    // Users are not in the log: a moment has the users that were uploaded before it. This also waits for a
+    // folder that the node has yet to create. A lasting error shows up again later.
     bring_up_to_date(&mut masters, own_url);
     let objects =
         arguments.keys.open(arguments.archive.as_deref().unwrap_or(own_url), false, Some(&first))?;
@@ -144,7 +145,7 @@ pub(crate) fn present_moment(masters: &mut [NodeClient]) -> Result<(RestorePoint
             positions.iter().all(is_same),
             "the cluster's masters have changed meanwhile, or one does not serve: try again"
         );
-        // Someone else may have ended the pause.
+        // Another client may have ended the pause.
         if is_in_time && positions.iter().all(|position| position.number("paused") == 1) {
             let place = |position: &Position| {
                 Ok((

@@ -207,7 +207,7 @@ fn repair_from_member(dir: &Path, other: &Path, out: &mut dyn Write) -> Result<(
     for kept in &repaired.kept {
         writeln!(out, "The damaged file is kept: {}", kept.display())?;
     }
-    // The other log mends neither images nor an end that is missing.
+    // The other log repairs neither images nor a missing end.
     ensure!(
         Salvage::examine(dir, threads(), RecordsAfterGap::LeaveOut)?.losses().need_no_salvage(),
         "there is damage that --with does not repair. `holdfast salvage {}`, without --with, shows it",
@@ -259,7 +259,7 @@ fn others(dir: &Path, out: &mut dyn Write) -> Result<Option<Vec<OtherMember>>> {
     Ok(Some(members.map(other).collect()))
 }
 
-/// What is lost, as text.
+/// Describes the losses.
 fn describe_losses(losses: &Losses, keys: u64) -> String {
     let mut lines = Vec::new();
     for lost in &losses.harmless {

@@ -72,7 +72,7 @@ pub fn status(arguments: &StatusArguments) -> Result<ExitCode> {
 /// When that node does not answer.
 pub(crate) fn ask(host: &str, port: u16, login: &Login) -> Result<ClusterState> {
     let mut entry = NodeClient::connect_within(ANSWER_TIMEOUT, host, port, login)?;
-    // A user without the right to ask this would find all nodes dead.
+    // A user without permission for this would see all nodes as dead.
     if !entry.is_in_cluster_mode()? {
         entry.check_own_port()?;
         return Ok(ClusterState::for_lone_node(host, port, entry.fields(&["INFO", "everything"])?));
@@ -180,7 +180,7 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
     }
     let mut rows: Vec<_> = cluster.nodes.iter().map(|node| row(node, wide)).collect();
     if cluster.replica_set.is_some() {
-        // Its users never see slots.
+        // Users of a replica set never see slots.
         head.remove(SLOTS_COLUMN);
         rows.iter_mut().for_each(|row| drop(row.remove(SLOTS_COLUMN)));
     }

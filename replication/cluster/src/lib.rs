@@ -15,36 +15,35 @@
 //!
 //! # The driver's duties
 //!
-//! The driver (the bus thread) owns the sockets and the clock. Around one [`Cluster`] it
-//! does this:
+//! The driver (the bus thread) owns the sockets and the clock. Around one [`Cluster`] it does this:
 //! 1. Start: call `Cluster::new(me, myself, settings, registry, seed)` with the registry from the metadata
-//!    log, then feed a `Tick`. On a fresh data directory, first let the node's own single-voter metadata
+//!    log, then pass in a `Tick`. On a fresh data directory, first let the node's own single-voter metadata
 //!    group commit [`Change::Found`].
-//! 2. Feed `Tick` every 100 ms, [`Input::Received`] for each gossip message, [`Input::Registry`] whenever the
-//!    metadata state machine has applied something, and [`Input::Leader`] when Raft's leader changes. Feed
-//!    the [`Input::Log`] of this node's log every 100 ms, and at once after a fence or role was carried out.
-//!    Feed [`Input::HoldsKeys`] when it changes, and [`Input::OwnRecord`] when this node learns its own
-//!    address (the local address of a bus connection will do). `now_ms` is a monotonic clock that starts well
-//!    above 0 (0 means "never" in [`Liveness`]).
+//! 2. Pass in `Tick` every 100 ms, [`Input::Received`] for each gossip message, [`Input::Registry`] whenever
+//!    the metadata state machine has applied something, and [`Input::Leader`] when Raft's leader changes.
+//!    Pass in the [`Input::Log`] of this node's log every 100 ms, and at once after a fence or role was
+//!    carried out. Pass in [`Input::HoldsKeys`] when it changes, and [`Input::OwnRecord`] when this node
+//!    learns its own address (the local address of a bus connection will do). `now_ms` is a monotonic clock
+//!    that starts well above 0 (0 means "never" in [`Liveness`]).
 //! 3. Act on [`Outputs`] field by field: publish the view, log the events, carry out the [`Action`]s,
 //!    propose, send, answer. A message to a node goes to the address that the registry has for it; a message
 //!    that cannot be sent is dropped. Changes are proposed through the metadata leader (forwarded if that is
 //!    another node).
-//! 4. Pass on what clients ask for as [`Input::Asked`]. The display text of an [`AdminError`] is the text of
-//!    the error reply.
+//! 4. Pass in admin requests as [`Input::Asked`]. The display text of an [`AdminError`] is the text of the
+//!    error reply.
 //!
-//! # Where a judgement is
+//! # Where each decision is made
 //!
 //! | question | module |
 //! |---|---|
-//! | Who may win an election? | [`promotion`] |
-//! | May a master begin to lead after a start? | [`may_begin`]; after an older directory `machine/older_directories.rs` |
-//! | May this node serve now? | [`lease`] |
-//! | May this node rely on its users? When is a change of them answered? | [`users_lease`] |
-//! | Who is in sync? | [`steadiness`], [`in_sync`], [`in_sync_keeper`]; when it is proposed: `machine/in_sync_set.rs` |
-//! | Who may leave, or be forgotten? | [`departure`], step by step in `machine/departures.rs` |
-//! | Who may join? | [`join`] |
-//! | Is this process the node that it claims to be? | [`starts`] |
+//! | Who may win an election? | [`election::promotion`] |
+//! | May a master begin to lead after a start? | [`election::may_begin`]; after an older directory `machine/older_directories.rs` |
+//! | May this node serve now? | [`election::lease`] |
+//! | May this node rely on its users? When is a change of them answered? | [`machine::users_lease`] |
+//! | Who is in sync? | [`in_sync::steadiness`], [`in_sync`], [`in_sync::keeper`]; when it is proposed: `machine/in_sync_set.rs` |
+//! | Who may leave, or be forgotten? | [`membership::departure`], step by step in `machine/departures.rs` |
+//! | Who may join? | [`membership::join`] |
+//! | Is this process the node that it claims to be? | [`membership::starts`] |
 //!
 //! # Raft's membership
 //!
@@ -62,10 +61,10 @@
 //! 2. A majority of voters suspects the node: [`Event::Failed`], which the voters broadcast.
 //! 3. The metadata leader's core proposes [`Change::BeginElection`].
 //! 4. Once that is committed, every member of the shard gets [`Action::Fence`]. Its driver stops taking
-//!    frames of the old epoch and feeds `LogReport` with `fence` at the new one. Gossip carries these
+//!    frames of the old epoch and passes in a `LogReport` with `fence` at the new one. Gossip carries these
 //!    positions to the leader.
 //! 5. When all living members have answered, or after a time limit, the leader proposes [`Change::Promote`]
-//!    of the freshest member. It waits until the old master can no longer serve ([`lease`]).
+//!    of the freshest member. It waits until the old master can no longer serve ([`election::lease`]).
 //! 6. Once that is committed, every member of the shard gets [`Action::Role`].
 //!
 //! Everything needed to go on is in the registry and in the positions that members repeat with each message,
@@ -76,7 +75,7 @@
 //! 1. [`AdminRequest::Failover`] on the replica leads to [`Change::BeginHandover`].
 //! 2. The master gets [`Action::PauseWrites`], answers with [`Input::WritesPaused`] and tells the replica
 //!    where its log ends.
-//! 3. When the replica has applied the log up to that end, as its `LogReport` show, it proposes
+//! 3. When the replica has applied the log up to that end, as its `LogReport` shows, it proposes
 //!    [`Change::Promote`].
 //! 4. Both get [`Action::Role`], and the old master gets [`Action::ResumeWrites`].
 //!
@@ -85,7 +84,7 @@
 //!
 //! # Not here
 //!
-//! The encoding of messages (`replication/net/src/wire`), Raft (`replication/raft/src/lib`), the log.
+//! The encoding of messages (`replication/net/src/wire`), Raft (`replication/raft`), the log.
 extern crate alloc;
 #[cfg(test)]
 extern crate std;
@@ -96,7 +95,7 @@ pub mod in_sync;
 pub mod registry;
 /// Messages between nodes, failure detection, and the view that clients get.
 pub mod gossip;
-/// Who leads a shard: leases, elections and handovers.
+/// Decides which member leads a shard: leases, elections and handovers.
 pub mod election;
 /// Nodes that join, restart and leave.
 pub mod membership;

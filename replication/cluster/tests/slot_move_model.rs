@@ -1,7 +1,7 @@
 //! A model of who owns a slot, checked exhaustively: two shards, one slot that moves between them, and every
 //! order of events within limits. The registry is the real one, and so are the rules by which masters learn
-//! the outcome of a move. Never may both shards serve the slot, and every acknowledged write must be at the
-//! shard that owns it. When any protection is switched off, one of the two must fail.
+//! the outcome of a migration. The two shards must never serve the slot at once, and every acknowledged write
+//! must be at the shard that owns it. When any protection is switched off, one of the two must fail.
 //!
 //! How a shard keeps its writes through failovers is not the subject: `in_sync_model` has that. Here a
 //! shard's next master has what was committed, and nothing else. It leads only when the lease of the old one
@@ -62,7 +62,7 @@ struct Model {
     without: Option<Protection>,
 }
 
-/// A master's part in a move of the slot.
+/// A master's part in a migration of the slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Part {
     Nothing,
@@ -125,11 +125,11 @@ enum Event {
     Reopen,
     /// The target says that it has everything, and the source asks for the change of owner.
     Propose,
-    /// A master leaves a move that is not decided by the registry.
+    /// A master leaves a migration that is not decided by the registry.
     GiveUp,
     /// A master drops keys of the slot, which another shard owns.
     DropLeftovers,
-    /// A master that takes part in no move learns who owns the slot.
+    /// A master that takes part in no migration learns who owns the slot.
     ReadRegistry,
     /// A master that does not know the outcome makes earlier proposals void.
     VoidProposals,
@@ -385,7 +385,7 @@ impl Model {
         Some(())
     }
 
-    /// A master that waits for the outcome of a move does something about it.
+    /// A master that waits for the outcome of a migration does something about it.
     fn end_move(&self, s: &mut State, event: Event, n: usize) -> Option<()> {
         let (is_source, seen) = match s.masters[n]?.part {
             Part::Proposed(seen) => (true, seen),

@@ -108,8 +108,8 @@ async fn news(run: &Run, having: &Having) -> Answer {
         if registry.standbys.is_none() && !is_behind {
             return Answer::NoSync;
         }
-        // A node that is fed itself does not pass on who leads. Otherwise two such nodes could go on telling
-        // each other of a leader that has failed.
+        // A node that uses registry sync itself does not pass on which node leads. Otherwise two such nodes
+        // could go on telling each other of a leader that has failed.
         let leader = run.leader().filter(|_| !run.sync_client.uses_sync() && run.has_leader());
         if let Some(news) = run.sync_client.news_for(having, leader) {
             return Answer::News(Box::new(news));

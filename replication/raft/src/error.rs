@@ -1,4 +1,4 @@
-//! Why a node has no part in the metadata group.
+//! Why a node cannot take part in the metadata group.
 
 use super::log_store::LogStoreError;
 

@@ -1,8 +1,8 @@
 //! The metadata group, on openraft: it puts changes of the registry in one order and stores them. What a
 //! change means is decided by [`holdfast_cluster::Registry::apply`]. In a large cluster only some nodes are
-//! members of the group; they feed all others. Modules in layer order, lowest first.
+//! members of the group; all others sync the registry from them. Modules in layer order, lowest first.
 
-/// The runtime of openraft, on either of them.
+/// openraft's access to tasks, timers and random numbers.
 mod runtime;
 /// FORMAT: changes, registry and requests of the metadata group.
 pub mod messages;
@@ -44,7 +44,7 @@ mod proposals;
 mod forgotten;
 /// Answers requests of other members.
 mod answers;
-/// This node's part in the group: the interface of this module.
+/// This node's part in the group: the interface of this crate.
 mod group;
 
 pub use error::GroupError;

@@ -30,8 +30,8 @@ enum Step {
 }
 
 /// Members of Raft that are not to be in the group any more, each with the time at which that was noticed and
-/// the newest entry then. They should learn that they were forgotten, or that others feed them now. So each
-/// leaves when it knows that entry to be committed, or after [`LEAVING_MS`].
+/// the newest entry then. They should learn that they were forgotten, or that they have to use registry sync
+/// now. So each leaves when it knows that entry to be committed, or after [`LEAVING_MS`].
 type LeavingMembers = BTreeMap<u64, (u64, u64)>;
 
 /// The next step that brings Raft's membership closer to the registry, if one is needed.

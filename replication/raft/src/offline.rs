@@ -29,8 +29,8 @@ pub struct KnownMetadata {
     /// The group whose log this is.
     pub group: Option<Group>,
     /// The registry after every entry in the log, including entries that this node does not know to be
-    /// committed: a committed change must not be left out. Or the one that this node was fed, if that is
-    /// newer.
+    /// committed: a committed change must not be left out. If the synced registry is newer, this is the
+    /// synced one.
     pub registry: Registry,
     /// Term and index of the last entry that is in the registry.
     pub last: Option<(u64, u64)>,

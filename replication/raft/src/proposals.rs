@@ -109,9 +109,9 @@ async fn attempt(run: &Run, change: &LoggedChange) -> Attempt {
     }
 }
 
-/// Asks each voter in turn, except for one that cannot be reached. Those that do not lead pass the change on.
-/// So a master can hand over although its disk hangs and its Raft does not know which node leads, and it can
-/// drop a replica although the path to the leader is cut.
+/// Asks each voter in turn, except for one that cannot be reached. Voters that do not lead pass the change
+/// on. So a master can hand over although its disk hangs and its Raft does not know which node leads, and it
+/// can drop a replica although the path to the leader is cut.
 async fn ask_voters(run: &Run, change: &LoggedChange, unreached: Option<NodeId>) -> Attempt {
     let registry = run.registry();
     let is_other = |voter: &&NodeId| **voter != run.identity.node && Some(**voter) != unreached;

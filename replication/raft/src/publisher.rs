@@ -1,6 +1,5 @@
 //! Publishes the metadata group's decisions to the rest of this node. They come from Raft, or, on a node
-//! outside the group, from a member of the group that feeds it (`registry_sync/client.rs`). What is newer
-//! counts.
+//! outside the group, from registry sync (`registry_sync/client.rs`). The newer of the two counts.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -45,7 +44,7 @@ struct Sources {
 }
 
 impl Sources {
-    /// Whether the feed's decisions are the ones that count.
+    /// Whether the decisions from registry sync are the ones that count.
     fn uses_sync(&self, me: NodeId) -> bool {
         let (raft, synced) = (&self.raft.state.registry, &self.synced.state.registry);
         synced.version > raft.version || (synced.version == raft.version && !synced.is_in_group(me))
@@ -143,7 +142,7 @@ impl Publisher {
         self.sources.lock().newest(self.me)
     }
 
-    /// Whether this node gets the decisions from a feed now.
+    /// Whether this node gets the decisions from registry sync now.
     pub fn uses_sync(&self) -> bool {
         self.sources.lock().uses_sync(self.me)
     }

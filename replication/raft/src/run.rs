@@ -195,7 +195,7 @@ impl Run {
         self.leader_watch.may_have_leader(&self.raft.metrics().borrow(), self.settings)
     }
 
-    /// The node that leads the group. A node outside the group knows it from the member that feeds it.
+    /// The node that leads the group. A node outside the group knows it from its sync source.
     pub fn leader(&self) -> Option<NodeId> {
         match self.publisher.uses_sync() {
             true => self.publisher.newest().state.leader,

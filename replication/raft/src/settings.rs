@@ -7,7 +7,7 @@ use super::disk_time::DiskTime;
 use super::error::GroupError;
 use crate::messages::SNAPSHOT_CHUNK_BYTES;
 
-/// Time limit for a vote, and for a piece of a snapshot, ms. It is long, because neither is sent again.
+/// Time limit for a vote, and for a chunk of a snapshot, ms. It is long, because neither is sent again.
 pub const LONG_REQUEST_MS: u64 = 20_000;
 /// On a slow disk the leader gives Raft this many changes at a time: it syncs one while the others sync one.
 pub const CHANGES_AT_ONCE: usize = 2;
@@ -70,13 +70,12 @@ impl Settings {
         self.heartbeat_ms() + RAFT_LEASE_MORE_MS
     }
 
-    /// A member of the group that feeds a node answers it at least this often, ms. So the node hears of a
-    /// leader often enough.
+    /// A sync source answers a node at least this often, ms. So the node hears of a leader often enough.
     pub fn sync_pause_ms(&self) -> u64 {
         self.lease_ms()
     }
 
-    /// A node that is fed gives a question up after this time, ms.
+    /// A node gives up a sync request after this time, ms.
     pub fn sync_timeout_ms(&self) -> u64 {
         2 * self.sync_pause_ms()
     }
@@ -102,7 +101,7 @@ impl Settings {
         self.node_timeout_ms.max(1000) + COMMIT_SYNCS * disk.sync_ms()
     }
 
-    /// The same settings for openraft.
+    /// These settings in openraft's form.
     ///
     /// # Errors
     /// Never in practice: the values fit each other.

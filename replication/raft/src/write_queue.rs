@@ -1,6 +1,6 @@
 //! Keeps the leader's queue of changes short. Raft syncs each change by itself, and sends nothing before its
 //! queue is empty. Nodes propose a change again every second until they see it. On a slow disk the queue
-//! would so grow faster than it is worked off.
+//! would therefore grow faster than it drains.
 
 use holdfast_cluster::Change;
 use parking_lot::Mutex;

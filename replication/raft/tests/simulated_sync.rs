@@ -1,5 +1,5 @@
-//! A node outside the metadata group notices when what it is told of the registry's changes lacks one of
-//! them. `cargo test -p holdfast-replication --features simulation --test simulated_sync`
+//! A node outside the metadata group notices when registry sync has left out a change. `cargo test -p
+//! holdfast-raft --features simulation --test simulated_sync`
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! How a node takes part in its cluster, what its bus calls in its server, and why the bus does not start.
+//! The bus's configuration, its callbacks into the server, and its startup errors.
 
 use std::io;
 use std::net::IpAddr;

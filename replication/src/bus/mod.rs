@@ -1,13 +1,13 @@
 //! The bus of one node: its thread, its port, and the driver that connects the cluster core to the rest of
 //! the node. Modules in layer order, lowest first.
 
-/// How a node takes part in its cluster, what its bus calls in its server, and why the bus does not start.
+/// The bus's configuration, its callbacks into the server, and its startup errors.
 pub(crate) mod config;
 /// FORMAT: what a voter remembers of the logs of masters that are alone in sync.
 mod remembered_logs;
-/// What serves the bus besides gossip and the metadata group: messages, commands and moving slots.
+/// Services on the bus besides gossip and the metadata group: messages, commands and slot migrations.
 mod services;
-/// Feeds the cluster core with events and carries out what it decides.
+/// Passes inputs to the cluster core and carries out its actions.
 mod driver;
 
 use std::io;

@@ -1,5 +1,5 @@
-//! What serves the bus's connections besides gossip, the metadata group and the log stream: published
-//! messages, commands of other nodes, and moving slots.
+//! Services on the bus besides gossip, the metadata group and the log stream: published messages, commands of
+//! other nodes, and slot migrations.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ pub struct Services {
     pubsub: PubSub,
     /// Takes a connection on which another node asks this one's server to run commands.
     pub accept_server: AcceptServer,
-    /// What moves of slots need, in both directions.
+    /// What slot migrations need, in both directions.
     move_context: Arc<MoveContext>,
     moves: MoveQueue,
     queue: Arc<QueueKeeper>,
@@ -32,7 +32,7 @@ pub struct Services {
 }
 
 impl Services {
-    /// Starts the tasks that move slots.
+    /// Starts the tasks that migration slots.
     pub fn start(
         thread: platform::OwnThread,
         pubsub: PubSub,
@@ -81,7 +81,7 @@ impl Services {
         self.thread.enter(|| platform::spawn(serving));
     }
 
-    /// Deletes this master's orders for these slots.
+    /// Deletes this master's queued migrations of these slots.
     pub fn withdraw_queued(&self, slots: Vec<SlotId>, answer: Answer) {
         let queue = self.queue.clone();
         self.answer_with(Some(answer), async move { queue.withdraw(slots).await });
@@ -105,9 +105,9 @@ impl Services {
         self.thread.enter(|| platform::spawn(answering));
     }
 
-    /// Gives up all moves of slots, except one whose change of owner is being decided.
+    /// Gives up all slot migrations, except one whose change of owner is being decided.
     pub fn cancel_moves(&self) {
-        // In this order: a move that begins meanwhile is either refused, or notices the new number.
+        // In this order: a migration that begins meanwhile is either refused, or notices the new number.
         self.move_context.status.moves.cancel_waiting_arrivals();
         self.move_context.cancellations.send_modify(|count| *count += 1);
     }

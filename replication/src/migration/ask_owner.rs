@@ -20,11 +20,11 @@ use crate::status::moves::{Migration, MigrationName, MigrationStage, MoveRequest
 const DECISION_DELAY_MS_MAX: u64 = 2000;
 
 /// Moves slots to `to`, whichever master has them. The returned future ends when they have moved and this
-/// node knows it. A move to this node is listed before this returns, so that the client that ordered it can
-/// look at it and cancel it.
+/// node knows it. A migration to this node is listed before this returns, so that the client that requested
+/// it can look at it and cancel it.
 ///
 /// # Errors
-/// The future's, when the slots have not moved.
+/// The future fails when the slots have not moved.
 pub fn ask_owner(
     context: Arc<MoveContext>,
     request: MoveRequest,
@@ -65,8 +65,8 @@ async fn move_slots(
     conclude(context, answer.await, slots[0].first, to).await.map(drop)
 }
 
-/// Passes orders for single slots to their masters. A tool gives thousands in a row, so the last connection
-/// is kept.
+/// Passes single-slot migration requests to the slots' masters. A tool sends thousands in a row, so the last
+/// connection is kept.
 #[derive(Default)]
 pub struct OwnerLine(Mutex<Option<BusConnection>>);
 
@@ -97,7 +97,7 @@ impl OwnerLine {
         let kept = self.0.lock().take().filter(|kept| kept.peer == master);
         if let Some(mut kept) = kept {
             match ask(context, &mut kept, question).await {
-                // The master closes a connection that is idle. An order may be given twice.
+                // The master closes a connection that is idle. A request may be sent twice.
                 Err(PeerError::Ended | PeerError::Frame(_) | PeerError::Silent(_)) => {}
                 answer => return answer.inspect(|_| *self.0.lock() = Some(kept)),
             }

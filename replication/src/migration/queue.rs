@@ -1,9 +1,9 @@
-//! At the source: takes orders for single slots, and moves all that have gathered in one move.
+//! At the source: queues requests for single slots, and moves all queued slots in one migration.
 //! [`holdfast_cluster::slots::migration_queue`] has the rules.
 //!
-//! An order is a note in its slot, committed before the client is answered. So the shard's next master, or
-//! this one after a restart, finds it and goes on. A move that fails is tried again, with the target shard's
-//! master of that moment.
+//! A queued migration is a note in its slot, committed before the client is answered. So the shard's next
+//! master, or this one after a restart, finds it and goes on. A migration that fails is tried again, with the
+//! target shard's master of that moment.
 
 use std::sync::Arc;
 
@@ -23,24 +23,24 @@ use crate::requests::RequestFailure;
 use crate::status::moves::{MigrationName, MoveRequest, new_migration_name};
 use crate::stream::sender::Mastership;
 
-/// A move begins when no order has come for this time.
+/// A migration begins when no request has come for this time.
 const QUIET_MS: u64 = 50;
-/// It also begins when orders have kept coming for this time.
+/// It also begins when requests have kept coming for this time.
 const GATHERING_MS_MAX: u64 = 500;
 /// The pause after a failed move. It doubles with each further failure.
 const RETRY_MS_MIN: u64 = 250;
 const RETRY_MS_MAX: u64 = 4000;
 
-/// Keeps the notes in the slots and [`Status::queue`](crate::status::Status::orders) equal, and carries the
-/// orders out.
+/// Keeps the notes in the slots and [`Status::queue`](crate::status::Status::queue) equal, and runs the
+/// queued migrations.
 pub struct QueueKeeper {
     context: Arc<MoveContext>,
     queue: MoveQueue,
-    /// The mastership in which the notes were read. Locked while orders are added or removed.
+    /// The mastership in which the notes were read. Locked while the queue is changed.
     read_in: Mutex<Option<Mastership>>,
 }
 
-/// The right to add and remove orders.
+/// Lock guard for changing the queue.
 struct Locked<'a> {
     mastership: Mastership,
     _guard: MutexGuard<'a, Option<Mastership>>,
@@ -61,7 +61,7 @@ fn no_longer_master() -> RequestFailure {
 }
 
 impl QueueKeeper {
-    /// It has no orders until this node leads a shard.
+    /// The queue is empty until this node leads a shard.
     pub fn new(context: Arc<MoveContext>, queue: MoveQueue) -> Self {
         Self { context, queue, read_in: Mutex::new(None) }
     }
@@ -71,10 +71,10 @@ impl QueueKeeper {
     }
 
     /// Serves a request for a slot of this node. Returns [`Outcome::Done`] if the slot has moved, and
-    /// [`Outcome::Unchanged`] if its order is committed.
+    /// [`Outcome::Unchanged`] if its queued migration is committed.
     ///
     /// # Errors
-    /// When the request is refused, or a move has failed.
+    /// When the request is refused, or a migration has failed.
     pub async fn serve(&self, request: SlotRequest) -> Result<Outcome, RequestFailure> {
         let slot = request.slot;
         let locked = self.lock().await?;
@@ -111,7 +111,7 @@ impl QueueKeeper {
         Ok(())
     }
 
-    /// Moves one slot, after those that were ordered before it: it may be the shard's last one.
+    /// Moves one slot, after the slots that were queued before it: it may be the shard's last one.
     async fn move_first(&self, mastership: Mastership, request: SlotRequest) -> Result<(), RequestFailure> {
         let earlier: Vec<SlotId> = self.queue().borrow().all().keys().copied().collect();
         let are_over = |queue: &MigrationQueue| {
@@ -122,7 +122,8 @@ impl QueueKeeper {
         self.queue.add(MoveRequest { name: new_migration_name(), slots, to: request.to }).await
     }
 
-    /// Deletes the orders of these slots, and returns when that is committed. A move that has begun goes on.
+    /// Deletes the queued migrations of these slots, and returns when that is committed. A migration that has
+    /// begun goes on.
     ///
     /// # Errors
     /// When this node does not lead its shard.
@@ -139,10 +140,10 @@ impl QueueKeeper {
         Ok(end)
     }
 
-    /// Carries out the orders whenever this node leads a shard, until the driver has stopped.
+    /// Runs the queued migrations whenever this node leads a shard, until the driver has stopped.
     pub async fn run(self: Arc<Self>) {
         let (mut mastership, mut queue) = (self.context.mastership.clone(), self.queue().subscribe());
-        // A move keeps its name when it is tried again, so that it is listed once.
+        // A migration keeps its name when it is tried again, so that it is listed once.
         let (mut name, mut retry_ms) = (None, RETRY_MS_MIN);
         while mastership.has_changed().is_ok() {
             mastership.mark_unchanged();
@@ -177,7 +178,8 @@ impl QueueKeeper {
             NextStep::Delete(slots) => return self.delete(&locked, slots).await.map(|_| true),
             NextStep::Move { slots, to } => (slots, to),
         };
-        // Listed under the lock: a client that has withdrawn the orders then finds the move, and cancels it.
+        // Listed under the lock: a client that has withdrawn the queued migrations then finds the migration,
+        // and cancels it.
         let moved =
             self.queue.add(MoveRequest { name: *name.get_or_insert_with(new_migration_name), slots, to });
         drop(locked);
@@ -190,7 +192,7 @@ impl QueueKeeper {
             }
             Err(failure) => return Err(failure),
         }
-        // Clients may be waiting for this, so it comes before the next orders are gathered.
+        // Clients may be waiting for this, so it comes before the next requests are gathered.
         let locked = self.lock().await?;
         if let NextStep::Delete(slots) = self.next_step(&locked) {
             self.delete(&locked, slots).await?;
@@ -202,7 +204,7 @@ impl QueueKeeper {
         self.queue().borrow().next_step(&self.context.registry(), locked.mastership.shard)
     }
 
-    /// Waits a little while orders keep coming: a move costs as much as dozens of orders.
+    /// Waits a little while requests keep coming: a migration costs as much as queuing dozens of slots.
     async fn gather(&self) {
         let (mut queue, began_ms) = (self.queue().subscribe(), platform::now_ms());
         while queue.borrow_and_update().is_gathering()
@@ -214,7 +216,7 @@ impl QueueKeeper {
         }
     }
 
-    /// Locks the orders. Reads them from the slots first if this node has begun to lead since.
+    /// Locks the queue. Reads it from the slots first if this node has begun to lead since.
     async fn lock(&self) -> Result<Locked<'_>, RequestFailure> {
         let mut guard = self.read_in.lock().await;
         let mastership = *self.context.mastership.borrow();
@@ -229,13 +231,13 @@ impl QueueKeeper {
         Ok(Locked { mastership: mastership.ok_or_else(|| refused(SourceError::NotMaster))?, _guard: guard })
     }
 
-    /// Waits until `look` finds something in the orders, or the mastership ends.
+    /// Waits until `look` finds something in the queue, or the mastership ends.
     async fn wait_for<T>(
         &self,
         mastership: Mastership,
         look: impl Fn(&MigrationQueue) -> Option<T>,
     ) -> Result<T, RequestFailure> {
-        // The orders change when the mastership does: they are read again, or forgotten.
+        // The queue changes when the mastership does: it is read again, or forgotten.
         let mut queue = self.queue().subscribe();
         loop {
             let found = look(&queue.borrow_and_update());

@@ -2,7 +2,7 @@
 //! the same bytes. The member that answers verifies them, and the node that asked verifies them again before
 //! it writes them to its log ([`holdfast_storage::repair`]). Modules in layer order, lowest first.
 
-/// What a node says of its damaged log when it asks for bytes.
+/// The request for bytes of a damaged log.
 pub(crate) mod question;
 /// Answers other members.
 pub(crate) mod answer;

@@ -1,10 +1,10 @@
-//! What this node shows of itself and its cluster. The driver and the tasks that copy data fill it; the
-//! server reads it through the [`Handle`](crate::handle::Handle). Nothing here decides anything. Modules in
-//! layer order, lowest first.
+//! Status of this node and its cluster. The driver and the tasks that copy data fill it; the server reads it
+//! through the [`Handle`](crate::handle::Handle). Nothing here decides anything. Modules in layer order,
+//! lowest first.
 
 /// The connections between a master and its replicas.
 pub mod replication;
-/// The moves of slots in which this node takes part, or took part.
+/// The slot migrations in which this node takes part, or took part.
 pub mod moves;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -27,11 +27,11 @@ use replication::{CatchUps, MasterLink, ReplicaInfo};
 /// So many events are kept.
 const EVENTS_MAX: usize = 100;
 
-/// What this node shows of itself and its cluster.
+/// Status of this node and its cluster.
 pub struct Status {
-    /// The moves of slots.
+    /// The slot migrations.
     pub moves: MoveList,
-    /// The slots that this master was ordered to give away.
+    /// This master's queued migrations.
     pub queue: watch::Sender<MigrationQueue>,
     view: ArcSwap<View>,
     routes: Arc<ArcSwap<Routes>>,

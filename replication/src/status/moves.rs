@@ -1,11 +1,11 @@
-//! The moves of slots in which this node takes part, or took part, as clients are shown them (CLUSTER
+//! The slot migrations in which this node takes part, or took part, as shown to clients (CLUSTER
 //! GETSLOTMIGRATIONS).
 
 use holdfast_ids::{NodeId, SlotRange};
 use holdfast_net::platform;
 use parking_lot::Mutex;
 
-/// How far a move of slots has come.
+/// How far a slot migration has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MigrationStage {
     /// Other moves come first.
@@ -20,9 +20,9 @@ pub enum MigrationStage {
     HandingOver,
     /// The slots belong to the other shard.
     Success,
-    /// The move failed; the slots did not change their owner.
+    /// The migration failed; the slots did not change their owner.
     Failed,
-    /// A client cancelled the move; the slots did not change their owner.
+    /// A client cancelled the migration; the slots did not change their owner.
     Cancelled,
 }
 
@@ -47,7 +47,7 @@ impl MigrationStage {
     }
 }
 
-/// The name of a move of slots, the same on both nodes.
+/// The name of a slot migration, the same on both nodes.
 pub type MigrationName = [u8; 20];
 
 /// A random name for a new move.
@@ -55,7 +55,7 @@ pub fn new_migration_name() -> MigrationName {
     std::array::from_fn(|_| fastrand::u8(..))
 }
 
-/// A move of slots in which this node takes part, or took part.
+/// A slot migration in which this node takes part, or took part.
 #[derive(Clone, Debug)]
 pub struct Migration {
     /// Its name.
@@ -68,18 +68,18 @@ pub struct Migration {
     pub from: NodeId,
     /// The target master.
     pub to: NodeId,
-    /// When the move was created (wall clock, ms).
+    /// When the migration was created (wall clock, ms).
     pub created_at_ms: u64,
     /// When its stage last changed (wall clock, ms).
     pub updated_at_ms: u64,
-    /// How far the move has come.
+    /// How far the migration has come.
     pub stage: MigrationStage,
     /// Why it failed; empty if it did not.
     pub last_error: String,
 }
 
 impl Migration {
-    /// A move that begins now.
+    /// A migration that begins now.
     pub fn new(
         name: MigrationName,
         is_source: bool,
@@ -97,7 +97,7 @@ impl Migration {
 /// When more moves than this are remembered, the oldest finished ones are dropped.
 const MOVES_SHOWN: usize = 1000;
 
-/// The moves of slots, oldest first.
+/// The slot migrations, oldest first.
 #[derive(Default)]
 pub struct MoveList(Mutex<Vec<Migration>>);
 
@@ -107,13 +107,13 @@ impl MoveList {
         self.0.lock().clone()
     }
 
-    /// Adds a move that begins.
+    /// Adds a migration that begins.
     pub fn add(&self, begun: Migration) {
         Self::add_to(&mut self.0.lock(), begun);
     }
 
-    /// As [`Self::add`], for a move whose source has connected to this node. Returns `false`, and adds
-    /// nothing, if a client has cancelled the move while it waited for its source.
+    /// As [`Self::add`], for a migration whose source has connected to this node. Returns `false`, and adds
+    /// nothing, if a client has cancelled the migration while it waited for its source.
     pub fn add_arrival(&self, begun: Migration) -> bool {
         let mut moves = self.0.lock();
         let is_cancelled = |old: &Migration| old.name == begun.name && old.stage == MigrationStage::Cancelled;
@@ -124,7 +124,7 @@ impl MoveList {
         may_begin
     }
 
-    /// Cancels the moves to this node whose source has not connected yet.
+    /// Cancels the migrations to this node whose source has not connected yet.
     pub fn cancel_waiting_arrivals(&self) {
         let mut moves = self.0.lock();
         for waiting in moves.iter_mut().filter(|one| !one.is_source && one.stage == MigrationStage::Waiting) {
@@ -143,8 +143,8 @@ impl MoveList {
         moves.push(begun);
     }
 
-    /// Notes that a move has reached a stage. A move that is over stays as it ended: the task that notices
-    /// the end first knows the reason, and others only see that the move does not go on.
+    /// Notes that a migration has reached a stage. A migration that is over stays as it ended: the task that
+    /// notices the end first knows the reason, and others only see that the migration does not go on.
     pub fn set_stage(&self, name: MigrationName, stage: MigrationStage, last_error: &str) {
         let mut moves = self.0.lock();
         if let Some(known) = moves.iter_mut().rev().find(|known| known.name == name)
@@ -196,7 +196,7 @@ mod tests {
 /// Slots that are to move.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MoveRequest {
-    /// The move's name, by which nodes show it.
+    /// The migration's name, by which nodes show it.
     pub name: MigrationName,
     /// The slots, all of one shard.
     pub slots: Vec<SlotRange>,

@@ -1,4 +1,4 @@
-//! The connections between a master and its replicas, as clients are shown them.
+//! The connections between a master and its replicas, as shown to clients.
 
 use std::net::SocketAddr;
 

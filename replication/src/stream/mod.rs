@@ -12,7 +12,7 @@ pub mod sender;
 pub mod copy_in;
 /// At the replica: connects to the master and applies what it sends.
 pub mod receiver;
-/// Makes this node master or replica, as the cluster core orders.
+/// Makes this node master or replica, as the cluster core decides.
 pub mod role;
 /// All of these parts of a node, connected.
 pub mod shard_stream;

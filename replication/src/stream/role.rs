@@ -1,4 +1,4 @@
-//! Makes this node master or replica, as the cluster core orders. One task carries out the orders one after
+//! Makes this node master or replica, as the cluster core decides. One task carries out the actions one after
 //! the other, because some of them wait for the disk. It reports when each is done, and where the log ends
 //! then.
 
@@ -17,7 +17,8 @@ use super::receiver::{FollowTarget, LogReceiver, ReceiverContext};
 use super::replicas::{Replicas, ReplicationRole};
 use super::sender::Mastership;
 
-/// What the driver passes on of an order of the cluster core. [`holdfast_cluster::Order`] explains each.
+/// A [`holdfast_cluster::Action`] that concerns this node's role, as the driver passes it on. See there for
+/// each variant.
 #[derive(Debug)]
 pub enum RoleAction {
     /// An election is under way: accept nothing of older epochs.
@@ -68,7 +69,7 @@ pub enum RoleAction {
     },
 }
 
-/// Reports that an order was carried out.
+/// Reports that an action was carried out.
 #[derive(Debug)]
 pub enum RoleDone {
     /// Writes are held, and the log ends here.
@@ -82,7 +83,7 @@ pub enum RoleDone {
     Settled,
 }
 
-/// Why an order was not carried out.
+/// Why an action was not carried out.
 #[derive(Debug, thiserror::Error)]
 pub enum RoleError {
     /// The log takes no records.
@@ -111,7 +112,7 @@ pub(crate) const ROLE_AGAIN_MS: u64 = 500;
 /// Holds clients' writes (true), or lets them go on (false).
 pub type HoldWrites = Arc<dyn Fn(bool) + Send + Sync>;
 
-/// Carries out the core's orders.
+/// Carries out the core's actions.
 pub struct RoleKeeper {
     context: Arc<ReceiverContext>,
     replicas: Arc<Replicas>,

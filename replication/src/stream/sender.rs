@@ -30,7 +30,7 @@ use crate::repair::source::LogByteSource;
 
 /// Bytes of log in one message, about.
 const CHUNK_BYTES: usize = 256 << 10;
-/// At most this many pieces of a slot's image, of about a megabyte each, wait for the replica to take them.
+/// At most this many chunks of a slot's image, of about a megabyte each, wait for the replica to take them.
 const PIECES_AHEAD_MAX: usize = 2;
 /// If a replica is further behind than this, the log may have to be read from the disk. That is done on
 /// another thread.

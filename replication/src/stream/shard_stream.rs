@@ -44,12 +44,12 @@ pub struct ShardStream {
     pub byte_source: Arc<LogByteSource>,
     /// The shard that this node leads.
     pub mastership: watch::Receiver<Option<Mastership>>,
-    /// Orders for the task that makes this node master or replica.
+    /// Actions for the task that makes this node master or replica.
     pub actions: mpsc::UnboundedSender<RoleAction>,
 }
 
 impl ShardStream {
-    /// Connects the parts and starts the task that carries out orders; call it within the runtime of the
+    /// Connects the parts and starts the task that carries out actions; call it within the runtime of the
     /// streams. Returns the reports of that task, too. No command may change slots before this node is
     /// master.
     pub fn start(

@@ -25,8 +25,8 @@ pub struct Subject<'c> {
     pub database: DatabaseId,
 }
 
-/// What a user lacks. If several selectors refuse a command, the greatest of their reasons is reported: that
-/// selector came nearest to allowing it.
+/// The permission that a user lacks. If several selectors refuse a command, the greatest reason is reported,
+/// because that selector came nearest to allowing it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Denial {
     /// The database with this number; `None`: all of them.
@@ -35,7 +35,7 @@ pub enum Denial {
     Command(&'static str),
     /// The key among the arguments at this index.
     Key(usize),
-    /// The right to read all keys, which this option of SORT needs.
+    /// Permission to read all keys, which this option of SORT needs.
     SortOption(&'static str),
     /// The channel among the arguments at this index.
     Channel(usize),
@@ -58,8 +58,8 @@ impl User {
         Err(nearest)
     }
 
-    /// Whether a quick look shows that [`Self::check`] allows the command, as it does for nearly all
-    /// requests. It asks for the most that a command with one key can do to it.
+    /// Fast path of [`Self::check`], which covers nearly all requests. It requires the widest access that a
+    /// single-key command can need.
     #[inline(always)]
     pub fn allows_at_once(&self, id: CommandId, spec: &CommandSpec, args: Arguments<'_>) -> bool {
         let ([selector, ..], [_, key, ..]) = (&self.selectors[..], args) else { return false };
@@ -77,8 +77,8 @@ impl User {
         self.selectors.iter().any(|selector| selector.allows_command(subject.id, subject.spec, None))
     }
 
-    /// Whether the user may learn that a key of this name has changed. Caches know no databases, so it must
-    /// be allowed to read the key in all.
+    /// Whether the user may be told that this key has changed. Client-side caches ignore databases, so the
+    /// user must be able to read the key in all of them.
     pub fn may_read(&self, key: &[u8]) -> bool {
         self.selectors
             .iter()
@@ -135,8 +135,7 @@ fn check_operands(selector: &Selector, subject: &Subject<'_>) -> Result<(), Deni
             .map(|key| (key.index, access_of(key.flags)))
             .collect();
         if key_indexes_with_spec(spec, args).count() > uses.len() {
-            // The arguments are odd, and it is not known what the command would do with the keys that it
-            // locks.
+            // The arguments are malformed, so the command's access to the keys that it locks is unknown.
             uses.extend(key_indexes_with_spec(spec, args).map(|index| (index, Access::BOTH)));
         }
         if let Some((index, _)) =
@@ -224,7 +223,7 @@ fn check_databases(selector: &Selector, subject: &Subject<'_>) -> Result<(), Den
         return Err(Denial::Database(None));
     }
     let own = (uses_data(spec) && id != CommandId::Swapdb).then_some(i64::from(database.0));
-    // A command refuses what is no number.
+    // The command itself refuses an argument that is not a number.
     let mut all = named.into_iter().filter_map(parse_i64).chain(own);
     all.find(|number| !selector.allows_database(*number))
         .map_or(Ok(()), |number| Err(Denial::Database(Some(number))))

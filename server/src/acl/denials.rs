@@ -1,4 +1,4 @@
-//! The commands and logins that this node has refused last (ACL LOG).
+//! The commands and logins that this node has refused most recently (ACL LOG).
 
 use std::collections::VecDeque;
 
@@ -7,10 +7,10 @@ use parking_lot::Mutex;
 /// The same refusal within this time is counted in one entry, if that is among the newest few.
 const SAME_WITHIN_MS: u64 = 60_000;
 const SAME_AMONG: usize = 10;
-/// Most bytes that are kept of a key, a channel or a name. Strangers choose these.
+/// Most bytes kept of a key, a channel or a name. Untrusted clients choose these.
 const TEXT_BYTES_MAX: usize = 1024;
 
-/// What was refused, to whom.
+/// A denied command or login, and its user.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Refused {
     /// `command`, `key`, `channel`, `database`, `auth` or `tls-cert`.
@@ -35,13 +35,13 @@ pub struct Entry {
     pub refused: Refused,
     /// Counted from 0 since the start.
     pub id: u64,
-    /// How often.
+    /// Number of refusals.
     pub count: u64,
-    /// When first, wall clock, ms.
+    /// Time of the first refusal, wall clock, ms.
     pub first_ms: u64,
-    /// When last.
+    /// Time of the latest refusal.
     pub last_ms: u64,
-    /// The client of the last time, as a line of CLIENT LIST.
+    /// The client of the latest refusal, as a line of CLIENT LIST.
     pub client: Vec<u8>,
 }
 

@@ -66,7 +66,7 @@ fn read(lines: &[Line], config: &Config) -> Result<UserRules, String> {
     let mut origins: BTreeMap<&str, &Origin> = BTreeMap::new();
     for Line { origin, words } in lines {
         let mut read_line = || {
-            // As for any directive, one word may hold all: --user "app on +get".
+            // As for any directive, one argument may hold the whole line: --user "app on +get".
             let words: Vec<&str> = match words.as_slice() {
                 [first, all] => std::iter::once(first.as_str()).chain(all.split_ascii_whitespace()).collect(),
                 words => words.iter().map(String::as_str).collect(),

@@ -1,5 +1,5 @@
-//! Users and their permissions (ACL). The modules are in layer order, lowest first. Above the node,
-//! `permission.rs` checks commands by them, and `user_changes.rs` stores changes.
+//! Users and their permissions (ACL). The modules are in layer order, lowest first. `node/permission.rs`
+//! checks commands against them, and `node/user_changes.rs` stores changes.
 
 /// One set of permissions, and the rules that change it.
 mod selector;
@@ -9,9 +9,9 @@ mod user;
 mod check;
 /// FORMAT: users as lines of text, in files and in the log.
 pub mod lines;
-/// The users that this node goes by.
+/// The users in effect on this node.
 mod table;
-/// What was refused (ACL LOG).
+/// Recent denials (ACL LOG).
 pub(crate) mod denials;
 
 pub use check::{Denial, Subject, uses_data};

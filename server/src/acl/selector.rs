@@ -16,7 +16,8 @@ const AFTER_ALL_KEYS: RuleError = "Adding a pattern after the * pattern changes 
 const AFTER_ALL_CHANNELS: RuleError = "Adding a pattern after the * pattern changes nothing, because all channels are allowed. Put \
     'resetchannels' before it";
 
-/// What may be done with a key, or what a command does with it. Neither: it only learns a type or a length.
+/// The access to a key that a rule grants or a command needs. With neither flag, a command only learns a type
+/// or a length.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Access {
     pub reads: bool,
@@ -41,7 +42,8 @@ struct KeyPattern {
     /// Every key that matches has these bits in its [`head`], under this mask.
     head: u64,
     mask: u64,
-    /// And every key that has them matches. No pattern has a zero, so a key that is too short has others.
+    /// The head alone decides a match. No pattern contains a zero byte, so the padded head of a shorter key
+    /// differs.
     is_all_head: bool,
 }
 
@@ -281,7 +283,7 @@ impl Selector {
     #[inline(always)]
     pub(super) fn allows_key(&self, key: &[u8], wanted: Access) -> bool {
         let head = head(key);
-        // With `any` the compiler keeps the closure apart, which takes a third more instructions.
+        // With `any` the compiler does not inline the closure, which takes a third more instructions.
         for pattern in &self.keys {
             if head & pattern.mask == pattern.head
                 && pattern.access.covers(wanted)

@@ -1,5 +1,5 @@
-//! The users that this node goes by. They come from its own files until any are stored: in a cluster in the
-//! registry, otherwise in the log. The user `default` is made from `requirepass` unless it is among them.
+//! The users in effect on this node. They come from its own files until users are stored: in the registry in
+//! a cluster, otherwise in the log. If they do not include `default`, that user is made from `requirepass`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ struct Entry {
     user: Arc<User>,
     /// The rules that it was made from.
     text: String,
-    /// The version since which there is a user of this name.
+    /// The table version in which this user was created.
     since: u64,
 }
 
@@ -43,8 +43,8 @@ impl UserTable {
         Some(&self.users.get(str::from_utf8(name).ok()?)?.user)
     }
 
-    /// The user who had this name in an earlier version; `None` if it was deleted since, even if there is a
-    /// new one.
+    /// The current state of the user that had this name in `version`. `None` if that user was deleted since,
+    /// even if the name is in use again.
     pub fn same_as_in(&self, version: u64, name: &str) -> Option<&Arc<User>> {
         self.users.get(name).filter(|entry| entry.since <= version).map(|entry| &entry.user)
     }
@@ -109,13 +109,13 @@ impl Users {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Goes by these stored users from now on.
+    /// Switches to these stored users.
     pub fn follow(&self, stored: &Arc<UserRules>) {
         let mut sources = self.sources.lock();
         if sources.stored.as_ref().is_some_and(|known| Arc::ptr_eq(known, stored) || known == stored) {
             return;
         }
-        // All nodes may have been started so, and one of them has stored its users.
+        // All nodes may have been started with `users-from-file`, and one of them has stored its users.
         sources.prefers_files &= sources.stored.is_none();
         let differs = |(name, text): &(&String, &String)| stored.get(*name) != Some(text);
         let ignored: Vec<&String> = sources.files.iter().filter(differs).map(|(name, _)| name).collect();
@@ -133,8 +133,8 @@ impl Users {
         self.rebuild(&sources);
     }
 
-    /// Goes by the users in the log, if it has any. While a replica copies everything again, it keeps those
-    /// that it had. The caller must not hold a slot.
+    /// Switches to the users in the log, if it has any. During a full resync a replica keeps its previous
+    /// users. The caller must not hold a slot.
     pub fn follow_log(&self, slots: &Slots) {
         // Under the slot's lock, so that older users never replace newer ones.
         slots.with(SlotId::default(), |slot| {
@@ -150,7 +150,7 @@ impl Users {
         Some(lines::rules_of(text.bytes(&mut itoa::Buffer::new())))
     }
 
-    /// The users that a change through this node begins with, when these are stored.
+    /// The users to which a change through this node applies, given the stored ones.
     pub fn base_of_change(&self, stored: Option<&UserRules>) -> UserRules {
         match stored {
             Some(stored) if !self.sources.lock().prefers_files => stored.clone(),
@@ -158,12 +158,12 @@ impl Users {
         }
     }
 
-    /// The stored users that this node has followed last.
+    /// The stored users that this node applied last.
     pub fn stored(&self) -> Option<Arc<UserRules>> {
         self.sources.lock().stored.clone()
     }
 
-    /// A change through this node is stored, and followed.
+    /// Called when a change through this node has been stored and applied.
     pub fn prefer_stored(&self) {
         let mut sources = self.sources.lock();
         if std::mem::take(&mut sources.prefers_files) {

@@ -10,7 +10,7 @@ use super::selector::{RuleError, SYNTAX, Selector};
 /// The user that a client is until it logs in as another one.
 pub const DEFAULT: &str = "default";
 
-/// Most rules at once, and most bytes of them. Applying each takes time for all that are there.
+/// Most rules per call, and most bytes of them. The cost of each rule grows with the rules already present.
 const RULES_MAX: usize = 4096;
 const RULES_BYTES_MAX: usize = 128 << 10;
 
@@ -81,8 +81,8 @@ impl User {
         }
     }
 
-    /// Whether this word of ACL SETUSER is a rule, or a part of a selector, and has no password or hash. A
-    /// word that is no rule may be a password whose `>` was forgotten.
+    /// Whether this argument of ACL SETUSER is a rule, or a part of a selector, and has no password or hash.
+    /// Any other argument may be a password whose `>` was forgotten.
     pub fn is_rule_without_password(word: &[u8]) -> bool {
         let word = word.strip_prefix(b"(").unwrap_or(word);
         let is_rule = |rule: &[u8]| Self::new(DEFAULT, false).apply(rule, false).is_ok();
@@ -222,7 +222,7 @@ fn checked_hash(hash: &[u8]) -> Result<String, RuleError> {
     }
 }
 
-/// The rules, with each selector as one. A selector may come as several words.
+/// The rules, with each selector joined into one. A selector may span several arguments.
 fn with_joined_selectors(words: &[&[u8]]) -> Result<Vec<Vec<u8>>, String> {
     let (mut rules, mut rest) = (Vec::new(), words);
     while let [first, ..] = rest {

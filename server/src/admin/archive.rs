@@ -1,4 +1,4 @@
-//! HF.ARCHIVE: what `holdfast restore`, `mark`, `backup` and `wal` ask of a node.
+//! HF.ARCHIVE: the node's side of `holdfast restore`, `restore-point`, `backup` and `wal`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -37,10 +37,10 @@ pub fn archive(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     Ok(Next::Reply)
 }
 
-/// Where the log ends now, and how far the archive is.
+/// The end of the log, and the archive's progress.
 fn position(context: &mut NodeContext<'_, '_, '_>) {
     let (node, log) = (context.node, context.node.store.log());
-    // The role afterwards: if the node leads then, the log was its shard's.
+    // Read the role afterwards: if the node leads then, the log was its shard's.
     let (end, now_ms) = (log.end().lsn, platform::wall_clock_ms());
     let (role, config) = (upload::role(&**node), node.config.snapshot());
     let report = node.archive.report(&config);

@@ -1,4 +1,4 @@
-//! Commands that write checkpoints, and tell of them: SAVE BGSAVE BGREWRITEAOF LASTSAVE SHUTDOWN.
+//! Commands that write checkpoints or report on them: SAVE BGSAVE BGREWRITEAOF LASTSAVE SHUTDOWN.
 
 use holdfast_commands::context::CommandResult;
 use holdfast_protocol::command_table::arguments::is;

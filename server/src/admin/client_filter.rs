@@ -14,13 +14,13 @@ use crate::node::Node;
 
 /// The flags that a filter may name. [`ClientInfo::flags`] has those that a client can have here.
 const FLAGS: &str = "ABEIMNOPRSTUbcdeirtux";
-/// The same for [`ClientInfo::capabilities`].
+/// The capabilities that a filter may name; see [`ClientInfo::capabilities`].
 const CAPABILITIES: &str = "r";
 
 /// Whether a client meets a condition at this time (wall clock, ms).
 type Condition<'a> = Box<dyn Fn(&ClientInfo, u64) -> bool + 'a>;
 
-/// Which clients a command means: those that meet all conditions.
+/// Selects the clients that meet all conditions.
 #[derive(Default)]
 pub struct ClientFilter<'a> {
     /// By the name of the option, in upper case. If an option is repeated, the last one counts.
@@ -62,7 +62,7 @@ impl<'a> ClientFilter<'a> {
         if args.is_empty() { Ok(filter) } else { Err(CommandError::Syntax) }
     }
 
-    /// The connected clients that are meant. `skips_caller` applies if SKIPME is not given.
+    /// The connected clients that match. `skips_caller` applies if SKIPME is not given.
     pub fn choose(&self, context: &NodeContext<'_, '_, '_>, skips_caller: bool) -> Vec<Arc<ClientInfo>> {
         let skipped = self.skips_caller.unwrap_or(skips_caller).then_some(context.session.info.id);
         let now_ms = context.call.data.now_ms();
@@ -81,7 +81,7 @@ impl<'a> ClientFilter<'a> {
 fn condition<'a>(option: &str, value: &'a [u8], node: &Node) -> CommandResult<Condition<'a>> {
     let (name, is_wanted) = option.strip_prefix("NOT-").map_or((option, true), |name| (name, false));
     let shown = || String::from_utf8_lossy(value);
-    // A client without a name does not have the empty one.
+    // An empty name does not match unnamed clients.
     let is_named = move |name: &[u8]| !name.is_empty() && name == value;
     let letters = |known: &str, what: &str| {
         if !value.iter().all(|letter| known.as_bytes().contains(letter)) {

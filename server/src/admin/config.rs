@@ -22,7 +22,8 @@ fn caller(node: &Node, session: &Session) -> Caller {
     let set_user = Subject { id, spec: id.spec_for(args), args, database: session.database() };
     Caller {
         manages_users: session.login.user.check(&set_user).is_ok(),
-        // A node that is cut off may have missed the end of this user. An archive would outlast the doubt.
+        // A node that is cut off may have missed this user's deletion. An archive set up now would stay in
+        // effect afterwards.
         may_set_protected: !session.login.is_in_doubt
             && node.config.snapshot().enable_protected_configs.allows(session.info.address.ip()),
     }
@@ -38,7 +39,7 @@ pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         (b"get", patterns) => get(node, patterns, caller, reply),
         (b"set", pairs) => {
             let is_password = |name: &&[u8]| name.eq_ignore_ascii_case(b"requirepass");
-            // A password that only the master had would leave the replicas open, and end in a failover.
+            // A password set only on the master would leave the replicas open, and be lost in a failover.
             let is_for_all =
                 context.session.info.is_of_service_port || node.users.table().rules.contains_key(DEFAULT);
             let changes_user = is_for_all && pairs.iter().step_by(2).any(is_password);

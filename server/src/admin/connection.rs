@@ -157,7 +157,7 @@ pub fn reset(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     session.write_mail(&mut context.call.reply, false);
     let was_logged_in = session.login.is_authenticated;
     session.reset(node.new_login());
-    // A stranger must not gain time by RESET.
+    // An unauthenticated client must not extend its login timeout with RESET.
     if was_logged_in {
         node.clients.await_login(session.info.id);
     }

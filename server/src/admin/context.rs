@@ -1,4 +1,4 @@
-//! What a command about the node or the client works with, and what happens after it.
+//! The context and the result of a command about the node or the client.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -24,7 +24,7 @@ pub enum Next {
     /// returns the encoded reply. It runs to its end even if the client disconnects.
     ReplyLater(Pin<Box<dyn Future<Output = Vec<u8>>>>),
     /// As `ReplyLater`, for a future that changes data. It also returns the LSN for which its reply must
-    /// wait. That of MIGRATE, or of a command that pops, is dropped if the client disconnects.
+    /// wait. The future of MIGRATE, or of a command that pops, is dropped if the client disconnects.
     AnswerLater(Pin<Box<dyn Future<Output = Answer>>>),
     /// As `ReplyLater`, for a future that only waits. It is dropped if the client disconnects.
     ReplyAfterWait(Pin<Box<dyn Future<Output = Vec<u8>>>>),

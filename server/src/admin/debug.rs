@@ -66,7 +66,7 @@ pub fn debug(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             }
         }
         (b"object", [key]) => {
-            // At this time no key has expired: one that has is shown until it is deleted.
+            // No key has expired at time 0, so an expired key is shown until it is deleted.
             const BEGINNING_MS: u64 = 0;
             let shown = context.call.data.visit(SlotId::from_key(key), |slot| {
                 let mut bytes = Vec::new();

@@ -15,8 +15,8 @@ fn failed(error: HandoverError) -> CommandError {
     CommandError::Text(error.to_string().into())
 }
 
-/// `FAILOVER [TO host port] [TIMEOUT ms]`, `FAILOVER ABORT`. Any member takes them. Unlike Redis, it answers
-/// when the outcome is known.
+/// `FAILOVER [TO host port] [TIMEOUT ms]`, `FAILOVER ABORT`. Any member accepts them. Unlike in Redis, the
+/// reply comes when the outcome is known.
 pub fn failover(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let Some(cluster) = context.node.replica_set().cloned() else {
         return Err(refused(match context.node.cluster {

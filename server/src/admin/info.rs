@@ -305,7 +305,7 @@ fn persistence(node: &Node, text: &mut String) {
     // holdfast never forks.
     zeros(text, &["current_cow_peak", "current_cow_size", "current_cow_size_age", "rdb_last_cow_size"]);
     zeros(text, &["aof_last_cow_size", "module_fork_in_progress", "module_fork_last_cow_size"]);
-    // Left out when the operating system does not say it: then the disk has other troubles, which the log's
+    // Left out when the operating system cannot report it. The disk then has other problems, which the log's
     // health shows.
     if let Ok((free_bytes, needed_bytes)) = node.store.disk_space() {
         fields!(text, "disk_free_bytes": free_bytes, "checkpoint_needs_bytes": needed_bytes);
@@ -437,7 +437,7 @@ fn replication(node: &Node, text: &mut String) {
 }
 
 fn cpu(node: &Node, text: &mut String) {
-    // Redis's main thread runs the commands, so boards take its time for the load of one worker.
+    // Redis's main thread runs the commands, so dashboards read its CPU time as the load of one worker.
     let worker = node.stats.first_worker.get().map(|&thread| platform::cpu_seconds_of(thread));
     let (worker_system, worker_user) = worker.unwrap_or_default();
     let (system, user) = platform::cpu_seconds();

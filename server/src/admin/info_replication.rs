@@ -30,7 +30,7 @@ pub fn write(node: &Node, mut field: impl FnMut(&str, Arguments<'_>)) {
             field("slave_read_only", format_args!("1"));
             field("replica_announced", format_args!("1"));
         }
-        // It only reads the directory of a cluster's node, or is no master that may serve.
+        // The node only reads a cluster node's directory, or may not serve as master.
         None if node.standalone.is_some() && node.is_replica() || node.is_member_out_of_service() => {
             field("role", format_args!("slave"));
             field("master_link_status", format_args!("down"));

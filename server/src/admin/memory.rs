@@ -1,4 +1,4 @@
-//! MEMORY STATS, PURGE, MALLOC-STATS, DOCTOR and HELP, and the figures that INFO memory shows, too.
+//! MEMORY STATS, PURGE, MALLOC-STATS, DOCTOR and HELP, and the stats that they share with INFO memory.
 
 use holdfast_commands::context::CommandResult;
 use holdfast_ids::DatabaseId;
@@ -44,7 +44,7 @@ pub struct MemoryStats {
     pub resident: u64,
 }
 
-/// One amount of memory beside another.
+/// Compares two amounts of memory.
 pub struct Excess {
     /// The first divided by the second.
     pub ratio: f64,
@@ -59,7 +59,7 @@ impl Excess {
 }
 
 impl MemoryStats {
-    /// Measures them.
+    /// Measures the node's memory.
     pub fn of(node: &Node) -> Self {
         let (slots, clients) = (node.store.slots(), client_memory::of_all(&node.clients));
         let (startup, dataset) = (slots.own_bytes(), slots.memory_bytes());
@@ -96,17 +96,17 @@ impl MemoryStats {
         100.0 * Excess::of(self.dataset, self.used - self.startup).ratio
     }
 
-    /// What the allocator has in RAM, beside `used`.
+    /// The allocator's resident memory, compared with `used`.
     pub fn allocator_fragmentation(&self) -> Excess {
         Excess::of(self.allocator_resident, self.used)
     }
 
-    /// What the process has in RAM, beside the allocator's part of that.
+    /// The process's resident memory, compared with the allocator's.
     pub fn rss_overhead(&self) -> Excess {
         Excess::of(self.resident, self.allocator_resident)
     }
 
-    /// What the process has in RAM, beside `used`.
+    /// The process's resident memory, compared with `used`.
     pub fn fragmentation(&self) -> Excess {
         Excess::of(self.resident, self.used)
     }

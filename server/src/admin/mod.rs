@@ -1,7 +1,7 @@
-//! The commands, grouped by what they work on. Each command is a function that takes a context and writes a
-//! reply. The modules are in layer order, lowest first.
+//! Commands about the node, the cluster and connections. Each command is a function that takes a context and
+//! writes a reply. The modules are in layer order, lowest first.
 
-/// What these commands work with.
+/// The context of these commands.
 pub mod context;
 /// Commands about the connection itself.
 pub mod connection;
@@ -17,7 +17,7 @@ pub mod client;
 pub mod acl;
 /// CONFIG.
 pub mod config;
-/// MEMORY, except USAGE, and the figures of INFO memory.
+/// MEMORY, except USAGE, and the stats of INFO memory.
 pub mod memory;
 /// The fields of INFO replication.
 pub mod info_replication;

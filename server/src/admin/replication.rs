@@ -1,4 +1,4 @@
-//! ROLE and REPLICAOF; and REPLCONF, PSYNC and SYNC, with which a Redis server follows this node.
+//! ROLE and REPLICAOF; and REPLCONF, PSYNC and SYNC, which psync replicas send.
 
 use holdfast_commands::context::CommandResult;
 use holdfast_protocol::command_table::arguments::{integer, is};
@@ -44,8 +44,8 @@ pub fn role(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     Ok(Next::Reply)
 }
 
-/// REPLICAOF, SLAVEOF. A node follows no server on command. NO ONE detaches a member's directory that is read
-/// without its cluster, and changes nothing on a master.
+/// REPLICAOF, SLAVEOF. These cannot make a node a replica. NO ONE detaches a member's directory that was
+/// opened without its cluster, and changes nothing on a master.
 pub fn replicaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let node = context.node;
     let refused = |text: &'static str| Err(CommandError::Text(text.into()));

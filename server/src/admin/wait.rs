@@ -1,4 +1,4 @@
-//! WAIT and WAITAOF: waiting until replicas, or disks, have what the log has now.
+//! WAIT and WAITAOF: wait until replicas, or disks, have the log up to its current end.
 
 use std::sync::Arc;
 
@@ -147,7 +147,7 @@ async fn wait_until_enough<R>(
         }
         if node.is_replica() || log.positions().era() != era {
             if client.is_of_service_port {
-                // Its session moves, and it asks the new master. Or its connection is closed.
+                // Either the session moves and asks the new master, or the connection is closed.
                 std::future::pending::<()>().await;
             }
             break Err(CommandError::Text(ROLE_CHANGED.into()));

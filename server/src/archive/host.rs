@@ -1,4 +1,5 @@
-//! What the uploader needs of the node. The node holds the archive's state, so this folder cannot name it.
+//! The uploader's interface to the node. The node holds the archive's state, so this module cannot depend on
+//! `Node`.
 
 use std::sync::Arc;
 

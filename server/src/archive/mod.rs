@@ -1,9 +1,9 @@
 //! Runs the uploader of `holdfast-archive` for this node, and reports its state. Modules in layer order,
 //! lowest first.
 
-/// How far the archive is.
+/// The archive's progress and health.
 pub mod state;
-/// What the uploader needs of the node.
+/// The uploader's interface to the node.
 pub mod host;
 /// Gives the archive the users and the configuration.
 pub mod setup;

@@ -14,7 +14,7 @@ use crate::config::Config;
 pub struct ArchivedSetup(Option<(u64, Arc<Config>, Arc<Setup>)>);
 
 impl ArchivedSetup {
-    /// What the node has now. It is made anew only after a change.
+    /// The node's current setup. It is rebuilt only after a change.
     pub fn current(&mut self, node: &dyn Host) -> Arc<Setup> {
         let (users, config) = (node.users().table(), node.config().snapshot().clone());
         self.0.take_if(|(version, of, _)| *version != users.version || !Arc::ptr_eq(of, &config));

@@ -1,4 +1,4 @@
-//! How far this node's archive is, and which log is kept for it. `upload.rs` does the work.
+//! The progress of this node's archive, and the log that is retained for it. `upload.rs` does the work.
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
@@ -18,14 +18,14 @@ const GRACE_MS: u64 = 5000;
 /// An object of a backup with its name, or why the backup has ended.
 pub type BackupObject = holdfast_archive::Result<(String, Vec<u8>)>;
 
-/// What the archive's thread has said last.
+/// The latest report of the archive's thread.
 #[derive(Clone, Default, Debug)]
 pub struct Report {
-    /// The archive that it is about.
+    /// The archive's URL.
     pub url: String,
-    /// How far that is.
+    /// The upload's progress.
     pub progress: Progress,
-    /// What the checks have found there.
+    /// The result of the archive's checks.
     pub verdict: Verdict,
     /// The last repair that was begun; see [`ArchiveState::repairs`].
     pub repair: u64,
@@ -35,7 +35,7 @@ pub struct Report {
     pub is_replica: bool,
     /// Why the last step has failed; empty if it has not.
     pub error: String,
-    /// It has failed for want of a key, or the last check has. Waiting for the storage does not help then.
+    /// The last step or check failed because a key is missing. Waiting for the storage does not help then.
     pub lacks_key: bool,
     /// Since when this node has had something to upload, wall clock, ms; `None`: it has nothing, or is no
     /// master.
@@ -45,19 +45,19 @@ pub struct Report {
 /// The state of the archive, as INFO shows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Health {
-    /// There is none.
+    /// No archive is configured.
     Off,
-    /// The last look has found all that a restore needs, and it is within `archive-delay`.
+    /// The last check found everything that a restore needs, and the archive is within `archive-delay`.
     Ok,
-    /// This node has not looked yet.
+    /// This node has not checked the archive yet.
     Starting,
-    /// The storage fails or is slow, but this node still has all that it lacks.
+    /// The storage fails or is slow, but this node still has everything that the archive lacks.
     Behind,
-    /// The present moment lacks an object, until the master has mended that. Or a key is missing.
+    /// An object needed to restore the present is missing until the master repairs it, or a key is missing.
     Damaged,
-    /// It has another log of this shard, too.
+    /// The archive has more than one branch of this shard's log.
     Forked,
-    /// This node does not see there what others upload, or cannot decrypt it.
+    /// This node cannot see, or cannot decrypt, the other nodes' uploads.
     Unshared,
     /// The present moment cannot be restored, until the images of all slots are uploaded.
     Gap,
@@ -80,7 +80,7 @@ impl Health {
 }
 
 impl Report {
-    /// Notes what the node is, before a step.
+    /// Records the node's role before a step.
     pub fn note_role(&mut self, leads: bool, is_replica: bool) {
         let is_due = leads || self.progress.timeline.is_some();
         self.due_since_ms = is_due.then(|| self.due_since_ms.unwrap_or_else(platform::wall_clock_ms));
@@ -162,7 +162,7 @@ pub struct ArchiveState {
     pub backup: Mutex<Option<Lsn>>,
     /// The thread that uploads has been started.
     pub has_thread: AtomicBool,
-    /// It is to upload all that is committed, at once.
+    /// Asks that thread to upload all committed records at once.
     pub is_asked: AtomicBool,
     /// Number of repairs that were asked for.
     pub repairs: AtomicU64,
@@ -180,11 +180,12 @@ impl ArchiveState {
         *self.report.lock() = report;
     }
 
-    /// Tells the store which log the archive and a backup lack. As long as that is not known, all of it.
+    /// Tells the store to retain the log that the archive and a backup still need. While that is unknown, the
+    /// whole log is retained.
     pub fn keep_log(&self, store: &Store, config: &Config) {
         let archived = || self.report(config).progress.archived.unwrap_or_default();
         let from = (!config.archive.is_empty()).then(archived).into_iter().chain(*self.backup.lock()).min();
-        // A disk that cannot say it has another problem, which the next write will report.
+        // If the disk cannot report its size, it has another problem, which the next write will report.
         let disk_bytes = from.map_or(0, |_| files::disk_bytes(store.log().directory()).unwrap_or(u64::MAX));
         store.set_needed_by_archive(from, config.archive_backlog.bytes(disk_bytes));
     }

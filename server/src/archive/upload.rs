@@ -27,12 +27,12 @@ pub const PERIOD_MS: u64 = 50;
 const RETRY_MS: u64 = 1000;
 /// How often the node looks for deleted values on its own disk.
 const ERASE_PERIOD_MS: u64 = 600_000;
-/// Requests to a folder have no price, so this many times as much is read again there as in a bucket.
+/// Requests to a folder are free, so checks re-read this many times more there than in a bucket.
 const FOLDER_READING: u64 = 16;
 /// A backup ends when its client has taken nothing for this long.
 const BACKUP_TIMEOUT_MS: u64 = 120_000;
 
-/// What this node is, as far as an archive is concerned.
+/// This node's role for the archive.
 pub fn role(node: &dyn Host) -> Role {
     let (store, shard) = (node.store(), node.store().shard_id());
     let leads = !node.is_replica() && store.slots().are_open_to_commands() && store.is_complete();
@@ -82,8 +82,8 @@ fn keep_ms(config: &Config) -> Option<u64> {
     (!config.archive.is_empty() && config.archive_keep > 0).then_some(config.archive_keep * 86_400_000)
 }
 
-/// Begins to erase from the node's own disk what `archive-keep` does not allow there, if that is due. `last`
-/// is the thread that did it before, with its time and its setting.
+/// Starts erasing data that `archive-keep` no longer allows on the node's own disk, if that is due. `last` is
+/// the previous run's thread, with its time and its setting.
 fn erase_if_due(node: &dyn Host, config: &Config, last: &mut Option<(JoinHandle<()>, u64, u64)>) {
     let (Some(keep_ms), now_ms) = (keep_ms(config), platform::wall_clock_ms()) else { return };
     let is_due = last.as_ref().is_none_or(|(thread, at_ms, with_ms)| {
@@ -353,7 +353,7 @@ fn back_up(node: &dyn Host, client: &Arc<ToClient>) -> Result<()> {
         if uploader.progress.uploaded_objects > uploaded {
             taken_ms = platform::monotonic_ms();
         } else if platform::monotonic_ms() - taken_ms > BACKUP_TIMEOUT_MS {
-            // A quiet shard notices in this way that its client hangs.
+            // Lets an idle shard notice that its client hangs.
             client.put("", Vec::new())?;
             taken_ms = platform::monotonic_ms();
         }

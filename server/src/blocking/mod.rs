@@ -11,7 +11,7 @@
 //!
 //! The modules are in layer order, lowest first.
 
-/// How one wait ends: the first of an element, the timeout, CLIENT UNBLOCK and a disconnect decides.
+/// How a wait ends: with an element, the timeout, CLIENT UNBLOCK or a disconnect, whichever comes first.
 mod wait;
 /// A client in the queues of its keys.
 mod queued;

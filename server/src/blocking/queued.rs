@@ -1,4 +1,4 @@
-//! A blocked client in the queues of its keys: as the slots hold it, and as its connection does.
+//! A blocked client in the queues of its keys: the slots' entry for it, and its connection's handle.
 
 use std::sync::Arc;
 
@@ -48,7 +48,7 @@ impl QueueEntry {
         self.arguments.iter().map(|word| &**word).collect()
     }
 
-    /// Whether a change of the users has taken the right to run the request.
+    /// Whether a change of the users has revoked the permission to run the request.
     fn has_lost_right(&self, database: DatabaseId) -> bool {
         if self.node.users.version() == self.login.version {
             return false;
@@ -79,7 +79,7 @@ impl QueuedClient for QueueEntry {
     }
 
     fn serve(&self, data: &mut LockedSlots<'_>, key: &[u8]) -> Serving {
-        // What an import brings is still at its source, so no client may take it here.
+        // Imported data still exists at its source, so no client may take it here.
         if self.has_lost_right(data.database()) || data.is_import_target() {
             // The client runs its request again, and gets the refusal.
             self.blocked.recheck();

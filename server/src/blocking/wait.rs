@@ -11,12 +11,12 @@ use tokio::sync::Notify;
 
 use crate::client::clients::Unblock;
 
-/// A reply, and how far the log must be before the client may see it.
+/// A reply, and the position that the log must reach before the client may see it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Answer {
     /// Encoded for the client.
     pub bytes: Vec<u8>,
-    /// What it shows.
+    /// The log position that the reply reflects.
     pub point: ReplyPoint,
 }
 

@@ -35,7 +35,8 @@ pub enum Handler {
     Durable(DataHandler),
     /// As `Data`. The command may name more keys by patterns (SORT … GET), and locks their slots as it goes.
     Patterns(DataHandler),
-    /// A container. Subcommands with a key run the first as `Data`, the others the second as `Node`.
+    /// A container command. Subcommands with a key run the first handler as `Data`, the others the second as
+    /// `Node`.
     KeyOrNode(DataHandler, NodeHandler),
     /// HF.FENCED: runs the command in its arguments under the locks of the slots of its keys, if the given
     /// token holds the lock.

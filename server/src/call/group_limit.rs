@@ -11,10 +11,10 @@ use crate::call::Call;
 use crate::config::Config;
 use crate::node::Node;
 
-/// Most bytes of records, besides what the request itself has.
+/// Most bytes of records, on top of the request's own size.
 const RECORD_BYTES_MAX: usize = 512 << 20;
-/// While the data exceed `maxmemory`, the commands may still add this part of it, besides a few times what
-/// the request itself has. So a transaction that began with enough memory is nearly never rolled back.
+/// While the data exceed `maxmemory`, the commands may still add this fraction of it, plus a few times the
+/// request's size. So a transaction that began with enough memory is nearly never rolled back.
 const EXCESS_PART: u64 = 16;
 const REQUEST_TIMES: usize = 4;
 

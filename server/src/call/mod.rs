@@ -1,5 +1,6 @@
 //! One command with its arguments, and how it runs under the locks of its slots: alone, as a part of a
-//! transaction, or called by a script. It stands below `request`, because scripts stand between the two.
+//! transaction, or called by a script. This is a layer below `request`, because `scripting` lies between the
+//! two.
 
 /// Finds the handler of a command.
 pub mod dispatch;
@@ -62,13 +63,13 @@ impl<'c> Call<'c> {
         RowNumber::of(self.id, self.spec)
     }
 
-    /// What a user's permissions are checked for, if it runs in this database.
+    /// The subject of the permission check when the command runs in this database.
     #[inline]
     pub fn subject(&self, database: DatabaseId) -> Subject<'c> {
         Subject { id: self.id, spec: self.spec, args: self.args, database }
     }
 
-    /// The positions of its keys among its words.
+    /// The positions of its keys among its arguments.
     pub fn key_indexes(&self) -> KeyIndexes<'c> {
         key_indexes_with_spec(self.spec, self.args)
     }
@@ -79,7 +80,7 @@ impl<'c> Call<'c> {
         self.key_indexes().map(move |index| args[index])
     }
 
-    /// Bytes of its words.
+    /// Total bytes of its arguments.
     #[inline]
     pub fn bytes(&self) -> usize {
         self.args.iter().map(|word| word.len()).sum()
@@ -170,8 +171,8 @@ impl<'c> Call<'c> {
     /// commands read.
     #[inline(never)]
     fn note_read(&self, node: &Node, session: &Session) {
-        // The cursor of CLUSTERSCAN is routed like a key, but it is none. A script's own calls name
-        // the keys that it reads.
+        // The cursor of CLUSTERSCAN is routed like a key, but is not one. A script's own calls name the keys
+        // that it reads.
         let reads_its_keys = self.id != CommandId::Clusterscan && !matches!(self.handler, Handler::Script(_));
         if session.may_cache_reads() && reads_its_keys {
             node.tracking.note_read(session.info.id, self.keys());
@@ -264,9 +265,9 @@ fn fenced(node: &Arc<Node>, context: &mut DataContext<'_, '_>) -> CommandResult 
 #[inline(never)]
 fn delete_expired(node: &Node, data: &mut LockedSlots<'_>, call: &Call<'_>) {
     let spec = call.spec;
-    // A write was admitted, so it deletes them in any case, even if the disk has become full since. Otherwise
-    // it would treat an expired key as missing, and log a change that does not fit the stored value. A read
-    // does not write to the log while writes are held back.
+    // An admitted write always deletes its expired keys, even if the disk has become full since. Otherwise it
+    // would treat an expired key as missing, and log a change that does not fit the stored value. A read does
+    // not write to the log while writes are held back.
     let is_held_back = spec.has(Flag::Readonly) && node.pause.is_on();
     let may_delete = spec.has(Flag::Write) || node.may_expire() && !is_held_back;
     if !may_delete || !data.may_change() {
@@ -290,7 +291,7 @@ fn delete_expired(node: &Node, data: &mut LockedSlots<'_>, call: &Call<'_>) {
 pub fn check_writable(node: &Node, spec: &CommandSpec, config: &Config) -> CommandResult {
     if spec.has(Flag::Write) {
         node.may_write(config)?;
-        // The memory comes first, because without `maxmemory` that is all to ask.
+        // Check memory first: without `maxmemory` no further check is needed.
         if node.is_over_memory(config)
             && spec.has(Flag::DenyOom)
             && config.maxmemory_policy == MaxmemoryPolicy::Noeviction

@@ -1,5 +1,5 @@
-//! The audit lines of the node's log: who has sent an administrative command and what came of it, and which
-//! logins and commands the users' rules have refused. After an incident the log says who did it.
+//! The audit lines of the node's log: administrative commands with their sender and outcome, and the logins
+//! and commands that ACL rules have refused. They show who did what after an incident.
 
 use std::net::SocketAddr;
 
@@ -16,15 +16,16 @@ use crate::logging::AUDIT;
 
 /// Subcommands of DEBUG that change nothing. The command table has no rows for them.
 const DEBUG_VIEWS: [&str; 5] = ["DIGEST", "DIGEST-VALUE", "SLOT-DIGEST", "OBJECT", "HELP"];
-/// Of ACL SETUSER so many bytes are logged, which is more than the rules of a user can have. So no grant can
-/// hide behind padding.
+/// Most bytes logged of ACL SETUSER. This exceeds the limit on a user's rules, so no grant can hide behind
+/// padding.
 const RULES_BYTES_MAX: usize = 160 << 10;
-/// The same for CONFIG SET: more words than all directives with their values, and so many bytes of each.
+/// The limits for CONFIG SET: more arguments than all directives with their values, and the bytes logged of
+/// each.
 const CONFIG_WORDS_MAX: usize = 1024;
 const CONFIG_WORD_BYTES_MAX: usize = 1024;
-/// So many characters are logged of a command that has failed, and of its error.
+/// Most characters logged of a failed command, and of its error.
 const FAILED_CHARS_MAX: usize = 1024;
-/// Strangers must not fill the log: within this time so many refusals of one kind get a line each.
+/// Unauthenticated clients must not flood the log, so only a few refusals of each kind are logged per period.
 const REFUSALS_PERIOD_MS: u64 = 60_000;
 const REFUSAL_LINES_MAX: u64 = 10;
 
@@ -34,7 +35,7 @@ pub struct AuditedCommand {
     user: String,
     name: String,
     command: String,
-    /// An error may quote a word that is left out.
+    /// An error may quote a redacted argument.
     has_password: bool,
 }
 
@@ -74,7 +75,7 @@ impl AuditedCommand {
         self.log("an administrative command has begun", None);
     }
 
-    /// The command has done what it says.
+    /// Logs that the command has succeeded.
     pub fn log_done(&self) {
         self.log("an administrative command has run", None);
     }
@@ -161,8 +162,8 @@ impl RefusalLog {
         Self { kind, period: Mutex::new(None) }
     }
 
-    /// Notes a refusal. Neither `user` nor `why` may be a stranger's text, which could be a password.
-    /// `now_ms` is of the monotonic clock.
+    /// Records a refusal. `user` and `why` must not be text from an unauthenticated client, which could be a
+    /// password. `now_ms` is monotonic time.
     pub fn add(&self, client: SocketAddr, user: &str, why: &str, now_ms: u64) {
         let mut period = self.period.lock();
         let present = period.get_or_insert(Period { began_ms: now_ms, count: 0, last_client: client });

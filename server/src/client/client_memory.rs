@@ -26,8 +26,8 @@ pub fn keep_to_limit(clients: &Clients, config: &Config, client: &ClientInfo) {
     }
 }
 
-/// The same for all clients. It catches what [`keep_to_limit`] does not: messages from other clients, and a
-/// new limit.
+/// Enforces the limit for all clients. This catches what [`keep_to_limit`] misses: messages from other
+/// clients, and a new limit.
 pub fn keep_all_to_limit(clients: &Clients, config: &Config) {
     let limit = config.maxmemory_clients.bytes(config.maxmemory);
     if limit > 0 && of_all(clients) > limit {

@@ -64,7 +64,7 @@ pub struct ClientInfo {
     pub query_buffer_bytes: AtomicUsize,
     /// Reply bytes not yet sent.
     pub output_buffer_bytes: AtomicUsize,
-    /// Messages that it has published and that nobody may get yet.
+    /// Messages that it has published and that may not be delivered yet.
     pub unheard_messages: AtomicUsize,
     /// Memory of the names of channels and patterns that it is subscribed to, bytes.
     pub subscriptions_bytes: AtomicUsize,
@@ -111,8 +111,8 @@ pub struct ClientInfo {
     pub is_forwarded: AtomicBool,
     /// The member that forwards it has said that it has closed its side.
     pub has_hung_up: AtomicBool,
-    /// The member that it is connected to stops. A blocking command, also one in which it is blocked,
-    /// takes nothing any more: it waits until the connection is closed.
+    /// The member that the client is connected to is stopping. Its blocking commands, including a current
+    /// one, take no more elements and wait until the connection is closed.
     pub gets_no_jobs: AtomicBool,
     /// It gets another client's invalidations (CLIENT TRACKING … REDIRECT).
     pub is_redirect_target: AtomicBool,
@@ -201,8 +201,8 @@ impl ClientInfo {
             || self.socket.get().is_some_and(SocketObserver::is_closed)
     }
 
-    /// Whether its session can move to another master. What that one would have to tell a cache or a monitor
-    /// about the past is lost, and only a closed connection says so.
+    /// Whether its session can move to another master. A cache or a monitor would miss notifications in the
+    /// move, and only a closed connection tells the client so.
     pub fn can_move(&self) -> bool {
         let ties = [&self.is_monitor, &self.is_tracking, &self.is_redirect_target];
         !ties.into_iter().any(|tie| tie.load(Ordering::Relaxed))
@@ -214,7 +214,8 @@ impl ClientInfo {
         self.is_of_service_port && (has_none || self.session_epoch.is_recalled())
     }
 
-    /// Has its session leave its master between two commands, if `is_over` says so of that master's epoch.
+    /// Recalls the session from its master between two commands, if `is_over` is true for that master's
+    /// epoch.
     pub fn recall(&self, is_over: impl Fn(Epoch) -> bool) {
         let recalled =
             |state: u64| SessionEpoch::epoch_of(state).filter(|it| is_over(*it)).map(|_| state | 1);
@@ -242,13 +243,13 @@ impl ClientInfo {
     }
 }
 
-/// A session's stay with one master of a replica set: the master's epoch plus 1, and in the lowest bit
-/// whether the session is recalled. They are one word, so that a late recall cannot hit the next stay.
+/// A session epoch in a replica set: the epoch of the session's master plus 1, and in the lowest bit whether
+/// the session is recalled. Both share one atomic, so that a late recall cannot hit the next session epoch.
 #[derive(Debug, Default)]
 pub struct SessionEpoch(AtomicU64);
 
 impl SessionEpoch {
-    /// Begins a stay with the master of this epoch; `None`: the session is with no master.
+    /// Attaches the session to the master of this epoch; `None`: to no master.
     pub fn set(&self, epoch: Option<Epoch>) {
         self.0.store(epoch.map_or(0, |epoch| (epoch.0 + 1) << 1), Ordering::SeqCst);
     }
@@ -376,12 +377,12 @@ impl Clients {
         Self { next_id: AtomicU64::new(platform::rng().u64(1..900_000) * 10_000_000_000), ..Self::default() }
     }
 
-    /// Enters a client that has just connected.
+    /// Registers a client that has just connected.
     pub fn connect(&self, address: SocketAddr, local_address: SocketAddr, now_ms: u64) -> Arc<ClientInfo> {
         self.enter(self.new_client(address, local_address, now_ms))
     }
 
-    /// The same for `service-port`. `id` is the one that the client has got from another member.
+    /// Registers a client of `service-port`. `id` is the id that another member has given it.
     pub fn connect_to_service(
         &self,
         id: Option<u64>,
@@ -410,7 +411,7 @@ impl Clients {
         self.next_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Begins the time that a client has to log in.
+    /// Starts a client's login timeout.
     pub fn await_login(&self, id: u64) {
         self.awaited_logins.lock().insert(id, platform::monotonic_ms());
     }
@@ -432,8 +433,7 @@ impl Clients {
         late
     }
 
-    /// Stands for the other nodes, when they ask this one to run commands. It is in no list, and cannot be
-    /// killed.
+    /// The pseudo-client that runs commands for other nodes. It is in no list, and cannot be killed.
     pub fn unlisted(&self) -> Arc<ClientInfo> {
         let nowhere = SocketAddr::from(([0, 0, 0, 0], 0));
         Arc::new(self.new_client(nowhere, nowhere, platform::wall_clock_ms()))

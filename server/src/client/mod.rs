@@ -1,4 +1,4 @@
-//! What the node keeps for its clients. A `ClientInfo` is visible to all threads; a `Session` belongs to the
+//! The node's state for its clients. A `ClientInfo` is visible to all threads; a `Session` belongs to the
 //! client's own task. Modules in layer order, lowest first.
 
 /// Messages that wait for a client's own task.
@@ -17,7 +17,7 @@ pub(crate) mod pubsub;
 pub(crate) mod client_line;
 /// Messages that no client's request caused.
 pub(crate) mod key_event_queue;
-/// Messages about keys (`notify-keyspace-events`).
+/// Keyspace notifications (`notify-keyspace-events`).
 pub(crate) mod key_events;
 /// Client-side caches (CLIENT TRACKING).
 pub(crate) mod tracking;

@@ -111,8 +111,8 @@ impl Channels {
         self.deliver_to(|_| true, published, hard_bytes);
     }
 
-    /// The same for a message that was published on another node. A subscriber of `service-port` does not get
-    /// it: its session was with that node then, and has got it there.
+    /// Delivers a message that was published on another node. Subscribers of `service-port` are skipped:
+    /// their sessions were on that node at the time, and received it there.
     pub fn deliver_from_other_node(&self, published: &Published, hard_bytes: usize) {
         self.deliver_to(|client| !client.is_of_service_port, &[published], hard_bytes);
     }

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, ReadBuf};
 use super::forwarding::channel::Channel;
 use crate::platform::{OwnedReadHalf, OwnedWriteHalf};
 
-/// What the client sends.
+/// The client's input.
 pub enum FromClient {
     /// It is connected to this node.
     Socket(OwnedReadHalf),
@@ -42,7 +42,7 @@ impl AsyncRead for FromClient {
     }
 }
 
-/// What the client gets.
+/// The output to the client.
 pub enum ToClient {
     /// It is connected to this node.
     Socket(OwnedWriteHalf),

@@ -11,7 +11,7 @@ use super::clients::ClientInfo;
 /// The index of the number for writers that get none of their own. Each of their records has a note.
 const SHARED: usize = WriterNumber::CLIENTS - 1;
 
-/// A connection's right to use a number without a note.
+/// A connection's permission to use a number without logging a note.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Grant {
     number: WriterNumber,
@@ -26,7 +26,7 @@ pub struct Grant {
 pub struct WriterNumbers(Mutex<Vec<(Vec<u8>, u64)>>);
 
 impl WriterNumbers {
-    /// Says that this client has made the changes. Call it after the last of them.
+    /// Attributes the changes to this client. Call it after the last change.
     #[inline]
     pub fn sign(&self, data: &mut LockedSlots<'_>, client: &ClientInfo, grant: &mut Grant) {
         if data.now_ms().wrapping_sub(grant.noted_ms) >= NOTE_LASTS_MS || data.era() != grant.era {

@@ -8,7 +8,7 @@ use crate::config::Config;
 /// The addresses of a bus without a secret: this machine only.
 const LOOPBACK: [&str; 2] = ["127.0.0.1", "-::1"];
 
-/// What to do when a cluster node has no secret.
+/// The advice shown when a cluster node has no secret.
 const MAKE_ONE: &str = "Without one the bus listens on this machine alone. For a cluster of several machines make a secret with `openssl rand -hex 32` \
      and give it to every node, in its configuration file: cluster-secret SECRET";
 

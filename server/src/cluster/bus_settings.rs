@@ -1,5 +1,4 @@
-//! What replication and the cluster's core take from the configuration: settings that can change while the
-//! node runs, and secrets.
+//! The configuration of replication and the cluster core: settings that can change at run time, and secrets.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -13,7 +12,7 @@ use crate::acl::{Users, hash_of};
 use crate::config::{BUS_PORT_OFFSET, Config, SharedConfig, WriteAck, host_and_port};
 use crate::platform::sabotage::{self, Switch};
 
-/// As `cluster-secret-previous`: there was no secret.
+/// The value of `cluster-secret-previous` that means there was no secret.
 const NO_SECRET: &str = "none";
 
 /// The address from which this node connects to others. They tell a node from its copy by that address, so a

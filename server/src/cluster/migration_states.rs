@@ -1,6 +1,6 @@
-//! Slots that are marked as moving to or from another node (CLUSTER SETSLOT … MIGRATING, IMPORTING), as
-//! `redis-cli --cluster reshard` marks them. A mark moves nothing and changes nothing for clients. It tells
-//! MIGRATE where to move the slot, and CLUSTER NODES shows it. Also the moves that CLUSTER NODES waits for.
+//! The migration states of slots (CLUSTER SETSLOT … MIGRATING, IMPORTING), as `redis-cli --cluster reshard`
+//! sets them. A state moves no data and changes nothing for clients. It tells MIGRATE where to move the slot,
+//! and CLUSTER NODES shows it. This module also tracks the migrations that CLUSTER NODES waits for.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,10 @@ use holdfast_cluster::gossip::view::{Owner, View};
 use holdfast_ids::{NodeId, ShardId, SlotId};
 use parking_lot::Mutex;
 
-/// CLUSTER NODES waits for a move until this long after it was answered.
+/// CLUSTER NODES waits for a migration until this long after it was answered.
 const EXPECTED_MS: u64 = 5000;
 
-/// The mark of a slot.
+/// The migration state of a slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MigrationState {
     /// The slot is to come from that node.
@@ -30,17 +30,17 @@ impl MigrationState {
     }
 }
 
-/// A mark that a client has set.
+/// A migration state that a client has set.
 #[derive(Clone, Copy, Debug)]
 pub struct StateChange {
-    /// The mark.
+    /// The new state.
     pub migration_state: MigrationState,
-    /// How often in a row that client's connection has set this mark, this time included.
+    /// How often in a row that client's connection has set this state, this time included.
     pub position: u64,
 }
 
 impl StateChange {
-    /// The mark of a client whose last one was `last`.
+    /// The next change by a client whose previous change was `last`.
     pub fn after(last: Option<Self>, migration_state: MigrationState) -> Self {
         Self {
             migration_state,
@@ -51,7 +51,7 @@ impl StateChange {
     }
 }
 
-/// A move that this node has answered with OK.
+/// A migration that this node has answered with OK.
 #[derive(Clone, Copy)]
 pub struct ExpectedMove {
     slot: SlotId,
@@ -60,13 +60,13 @@ pub struct ExpectedMove {
 }
 
 impl ExpectedMove {
-    /// Whether the view does not show the move yet, and it is still worth waiting.
+    /// Whether the view does not show the migration yet, and it is still worth waiting.
     pub fn is_awaited(&self, view: &View, now_ms: u64) -> bool {
         now_ms < self.until_ms && view.registry.slots.owner(self.slot) == Some(self.from)
     }
 }
 
-/// The marks of this node. They are lost when its process ends.
+/// This node's migration states. They are lost when its process ends.
 #[derive(Default)]
 pub struct MigrationStates {
     migration_states: Mutex<BTreeMap<SlotId, StateChange>>,
@@ -74,22 +74,22 @@ pub struct MigrationStates {
 }
 
 impl MigrationStates {
-    /// Sets a slot's mark.
+    /// Sets a slot's migration state.
     pub fn migration_state(&self, slot: SlotId, marked: StateChange) {
         self.migration_states.lock().insert(slot, marked);
     }
 
-    /// A slot's mark.
+    /// A slot's migration state.
     pub fn of(&self, slot: SlotId) -> Option<StateChange> {
         self.migration_states.lock().get(&slot).copied()
     }
 
-    /// Removes a slot's mark, and returns it.
+    /// Removes a slot's migration state, and returns it.
     pub fn take(&self, slot: SlotId) -> Option<StateChange> {
         self.migration_states.lock().remove(&slot)
     }
 
-    /// All marks.
+    /// All migration states.
     pub fn all(&self) -> BTreeMap<SlotId, MigrationState> {
         self.migration_states.lock().iter().map(|(slot, marked)| (*slot, marked.migration_state)).collect()
     }
@@ -99,13 +99,14 @@ impl MigrationStates {
         self.expected.lock().insert(slot, ExpectedMove { slot, from, until_ms: now_ms + EXPECTED_MS });
     }
 
-    /// Those moves of [`Self::expect_move`] that are still awaited.
+    /// The migrations from [`Self::expect_move`] that are still awaited.
     pub fn expected_moves(&self, view: &View, now_ms: u64) -> Vec<ExpectedMove> {
         self.expected.lock().values().filter(|one| one.is_awaited(view, now_ms)).copied().collect()
     }
 
-    /// Removes marks that have come true or no longer can, so that a slot that comes back later has no mark.
-    /// A master that has become a replica loses all: they would stop every reshard, and it refuses SETSLOT.
+    /// Removes the states of migrations that have completed or no longer can, so that a slot that comes back
+    /// later has none. A master that has become a replica loses all states: they would stop every reshard,
+    /// and a replica refuses SETSLOT.
     pub fn remove_outdated(&self, view: &View, now_ms: u64) {
         let is_mine = |slot| matches!(view.owner(slot), Owner::Me(_));
         let is_replica = view.myself().is_some_and(|me| me.replica_of.is_some());

@@ -1,11 +1,11 @@
-//! The server's side of the cluster: which node serves a slot, and what the bus takes from the configuration.
-//! The cluster's own rules are in the crate `holdfast-cluster`. Modules in layer order, lowest first.
+//! The server's side of the cluster: routing, and the configuration of the bus. The cluster's own rules are
+//! in the crate `holdfast-cluster`. Modules in layer order, lowest first.
 
-/// What replication and the cluster take from the configuration.
+/// The configuration of replication and the cluster core.
 pub mod bus_settings;
 /// The addresses that the bus listens on.
 pub mod bus_address;
-/// Slots that are marked as migrating or importing (CLUSTER SETSLOT).
+/// The migration states of slots: migrating or importing (CLUSTER SETSLOT).
 pub mod migration_states;
 /// Whether this node serves a slot, or which redirection the client gets.
 pub mod route;

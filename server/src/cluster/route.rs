@@ -132,7 +132,7 @@ pub enum OnOwnPort {
     Refuses(&'static str),
 }
 
-/// Decides that. Clients of a replica set know no MOVED and no CLUSTERDOWN.
+/// Decides how such a request is handled. Clients of a replica set do not understand MOVED or CLUSTERDOWN.
 pub fn on_own_port(routes: &Routes) -> OnOwnPort {
     OnOwnPort::Refuses(match (owner_of_all(routes), routes.down) {
         (Owner::Unassigned, _) | (_, Some(DownReason::SlotUnassigned | DownReason::NotJoined)) => {

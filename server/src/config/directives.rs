@@ -317,7 +317,7 @@ pub static DIRECTIVES: &[Directive] = &[
         .not_needed("SIGINT and SIGTERM hand over, take a checkpoint and stop"),
     row("shutdown-on-sigterm", ValueKind::Words, "default")
         .not_needed("SIGINT and SIGTERM hand over, take a checkpoint and stop"),
-    // Who may do what.
+    // Access control.
     text("requirepass", "").secret(),
     text("masterauth", "").alias("primaryauth").secret(),
     text("masteruser", "").alias("primaryuser").secret().not_needed(CLUSTER_SECRET),
@@ -508,7 +508,7 @@ pub static DIRECTIVES: &[Directive] = &[
         .alias("repl-ping-slave-period")
         .not_needed(STREAMED),
     integer("repl-timeout", 1, i32::MAX as i64, "60").fixed(),
-    // Seeing what happens.
+    // Monitoring.
     integer("slowlog-log-slower-than", -1, i64::MAX, "10000").alias("commandlog-execution-slower-than"),
     integer("slowlog-max-len", 0, i64::MAX, "128").alias("commandlog-slow-execution-max-len"),
     row("metrics-port", ValueKind::PortOrDistance, "0").fixed(),

@@ -1,4 +1,4 @@
-//! `notify-keyspace-events`: which messages about keys are sent.
+//! `notify-keyspace-events`: which keyspace notifications are sent.
 
 use std::fmt;
 

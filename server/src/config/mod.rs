@@ -10,7 +10,7 @@ pub mod value_kind;
 pub(crate) mod setting_types;
 /// The typed configuration that the server reads.
 pub(crate) mod settings;
-/// The directives of a replica set that make no sense together.
+/// Rejects inconsistent directives of a replica set.
 mod replica_set;
 /// The table of all directives: what each may hold, and whether holdfast needs it.
 pub mod directives;

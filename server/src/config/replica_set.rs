@@ -1,4 +1,4 @@
-//! The directives of a replica set that make no sense together.
+//! Rejects inconsistent directives of a replica set.
 
 use super::settings::Config;
 

@@ -34,7 +34,7 @@ pub fn password_positions(arguments: Arguments<'_>) -> Vec<usize> {
         // Any rule may be a password whose `>` was forgotten.
         (2..arguments.len()).collect()
     } else if is(0, "hello") {
-        // Options begin after the version, which may be missing. AUTH takes two words, SETNAME one.
+        // Options begin after the version, which may be missing. AUTH takes two arguments, SETNAME one.
         let mut index = if is(1, "auth") { 1 } else { 2 };
         let mut found = Vec::new();
         while index < arguments.len() {
@@ -59,7 +59,8 @@ pub fn password_positions(arguments: Arguments<'_>) -> Vec<usize> {
     } else if is(0, "acl") && is(1, "dryrun")
         || is(0, "command") && (is(1, "getkeys") || is(1, "getkeysandflags"))
     {
-        // These have a command as their arguments. One more level is not looked into, but hidden.
+        // These have a command as their arguments. A command nested one level deeper is hidden without being
+        // parsed.
         let start = arguments.len().min(if is(0, "acl") { 3 } else { 2 });
         match is(start, "command") || is(start + 1, "dryrun") {
             true => (start..arguments.len()).collect(),

@@ -1,9 +1,9 @@
-//! Are we safe now, and how far from trouble? Judges what the nodes report. `holdfast status`, the page and
-//! the metrics show the result, so they judge by the same rules. Modules in layer order, lowest first.
+//! Evaluates a cluster's health and safety margin from its nodes' reports. `holdfast status`, the dashboard
+//! and the metrics all show this result, so they agree. Modules in layer order, lowest first.
 
 /// Reads the replies of CLUSTER NODES and INFO.
 pub mod node_line;
-/// What is known of a node and of its shard, and what is wrong.
+/// The types of a health report: nodes, shards and problems.
 pub mod report;
 /// Which master a replica should have, so that the copies of a shard are on different machines.
 pub mod placement;

@@ -1,4 +1,4 @@
-//! What is known of a node and of its shard, and what is wrong.
+//! The types of a health report: nodes, shards and problems.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ pub const OTHER_PASSWORD: &str = "other password";
 pub const CUT_OFF: &str = "CUT OFF from this node; its replica hears it";
 /// State of a node at whose address another one answers.
 pub const ANOTHER_NODE: &str = "GONE: another node has its address";
-/// State of a node that runs, and does not give its figures.
+/// State of a node that runs, but does not report its stats.
 pub const HANGS: &str = "HANGS: probably its disk";
 /// The field that such a node gives in place of its INFO.
 pub const HANGS_FIELD: &str = "info_hangs";
@@ -81,7 +81,7 @@ pub struct Node {
     pub writes_wait_for: Option<String>,
 }
 
-/// What a node may run out of, and its load.
+/// A node's resources and load.
 #[derive(Serialize, Default, Debug)]
 pub struct NodeStats {
     /// Bytes of memory that count for `maxmemory`.
@@ -138,7 +138,7 @@ pub struct Archive {
     /// From this time on every moment of the node's shard can be restored, ms since 1970. Only a master says
     /// it.
     pub restorable_from_ms: Option<u64>,
-    /// Moments before this time are lost that `archive-keep` promises, ms since 1970.
+    /// Times before this cannot be restored, although `archive-keep` covers them; ms since 1970.
     pub lost_until_ms: Option<u64>,
     /// Its `archive-delay`, seconds.
     pub delay_s: u64,
@@ -150,7 +150,7 @@ pub struct Archive {
     pub error: String,
     /// Bytes of log that the node keeps for it.
     pub backlog_bytes: u64,
-    /// The most that it would keep.
+    /// Most bytes of log that the node would keep for it.
     pub backlog_max_bytes: u64,
 }
 

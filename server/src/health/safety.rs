@@ -1,4 +1,4 @@
-//! Are we safe now, and how far from trouble? Pure functions of what the nodes report.
+//! Computes a cluster's safety margin and its problems. Pure functions of the nodes' reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use super::report::{
 };
 use crate::platform::time::utc;
 
-/// Memory is a problem from this part of `maxmemory` on, where writes are refused when it is full. Percent.
+/// The percentage of `maxmemory` from which memory is a problem, on nodes that refuse writes when full.
 const MEMORY_PERCENT_MAX: u64 = 90;
 /// A certificate is a problem this long before its end. Those that are renewed by a program are renewed
 /// earlier.
@@ -213,7 +213,7 @@ fn databases(node: &Node, nodes: &[Node]) -> Found {
     })
 }
 
-/// The master's setting counts, so one file that differs takes the promise away with a failover.
+/// Only the master's setting counts, so a replica with another one loses the guarantee after a failover.
 fn write_ack(node: &Node, nodes: &[Node]) -> Found {
     let is_local = |node: &Node| node.stats.as_ref().filter(|_| !node.is_witness)?.acknowledges_locally;
     (node.is_of_replica_set && is_local(node)? && nodes.iter().any(|other| is_local(other) == Some(false))).then(|| {

@@ -288,7 +288,7 @@ fn node(
     }
 }
 
-/// What a node may run out of, and its load.
+/// A node's resources and load.
 pub fn stats(own: &Fields) -> NodeStats {
     let number = |name: &str| own.get(name).and_then(|value| value.parse().ok());
     let text = |name: &str| own.get(name).cloned().unwrap_or_default();

@@ -1,9 +1,9 @@
-//! The state of a cluster in a few lines, for `holdfast status` and for the page.
+//! The state of a cluster in a few lines, for `holdfast status` and the dashboard.
 
 use super::report::{Node, OTHER_PASSWORD};
 use super::state::ClusterState;
 
-/// Are we safe? `OK`, `PROBLEM` or `DOWN`, and a line that says why.
+/// The overall verdict (`OK`, `PROBLEM` or `DOWN`), and a line that says why.
 pub fn headline(cluster: &ClusterState) -> (&'static str, String) {
     let served = match (cluster.slots_assigned, &cluster.replica_set) {
         (16_384, Some(set)) => format!("replica set {} serves", set.name),

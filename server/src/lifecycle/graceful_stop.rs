@@ -147,7 +147,8 @@ pub async fn leave_in_sync_set(node: &Node) {
     tracing::info!(why, "still in the in-sync set: the master will remove this node");
 }
 
-/// Whether those run that take this replica out of the in-sync set: its master, and most voters.
+/// Whether the nodes needed to take this replica out of the in-sync set are running: its master, and a
+/// majority of voters.
 fn can_be_dropped(view: &View) -> bool {
     let runs = |id| view.node(id).is_some_and(|node| node.liveness.health == Health::Fine);
     let voters = &view.registry.voters;

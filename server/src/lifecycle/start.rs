@@ -41,7 +41,7 @@ use crate::replica_set::{sentinel, service};
 /// Connections of other nodes that may wait to be accepted.
 const BUS_BACKLOG: i32 = 511;
 
-/// Entry point of `holdfast server`; `arguments` are the words after these.
+/// Entry point of `holdfast server`. `arguments` excludes the program and the subcommand.
 pub fn main(arguments: Vec<OsString>) -> ExitCode {
     panics::end_process_on_panic();
     match run(arguments) {
@@ -169,7 +169,7 @@ fn refusal_text(config: &Config, error: &StoreError) -> String {
             )
     );
     match error.damage() {
-        // It says itself what can be done, which is less than with other damage.
+        // This error has its own advice, which offers fewer options than for other damage.
         _ if matches!(error, StoreError::Manifest(ManifestError::Rebuild { .. })) => error.to_string(),
         Some(Damage::Log) => format!(
             "{error}. The node does not start with this damage. `holdfast salvage {}` says what would be lost without these bytes, and lets the node go on with the \
@@ -294,7 +294,7 @@ fn serve(
         port => Some(listener::bind(&snapshot.bind, port, backlog, "sentinel-port")?),
     };
     if snapshot.service_port != 0 {
-        // It is opened when it leads somewhere, but a port that is taken should stop the start.
+        // The port opens only once it has a target, but a port that is in use should stop the start.
         listener::bind_service_port(snapshot)?;
     }
     platform::set_source_address(bus_settings::source_address(snapshot));
@@ -324,7 +324,7 @@ fn serve(
     let work = move || block_on(heartbeat.run(housekeeping::expire_keys(expiry)));
     threads::spawn("expiry", work).map_err(|error| format!("cannot start the expiry thread: {error}"))?;
     if let Some(listeners) = sentinel_listeners {
-        // A thread of its own: no client of the data waits for a stranger's questions.
+        // A thread of its own, so that unauthenticated Sentinel clients cannot delay data clients.
         let (node, tls) = (node.clone(), tls.clone().filter(|_| snapshot.tls_port != 0));
         threads::spawn("sentinel", move || block_on(sentinel::serve(node, listeners, tls)))
             .map_err(|error| format!("cannot start the thread of sentinel-port: {error}"))?;
@@ -396,7 +396,7 @@ pub(crate) fn bus_config(
     })
 }
 
-/// What the bus calls in this server. `workers` get the connections of other nodes' servers.
+/// The bus's callbacks into this server. `workers` get the connections of other nodes' servers.
 pub(crate) fn server_callbacks(
     parts: &BusParts,
     config: &SharedConfig,

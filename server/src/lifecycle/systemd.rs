@@ -106,14 +106,14 @@ impl WatchedThread {
     }
 }
 
-/// What the watchdog finds when it looks at the threads.
+/// The result of one watchdog check.
 #[derive(PartialEq, Eq, Debug)]
 enum Finding {
     /// All make progress.
     Well,
     /// This thread runs one command for long. Others may be late because they wait for the command's slots.
     Busy(String),
-    /// This thread makes no progress, and waits for none that works.
+    /// This thread makes no progress, and is not waiting for a busy thread.
     Hung(String),
 }
 

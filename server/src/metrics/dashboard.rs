@@ -1,4 +1,5 @@
-//! `/state.json`: what the page shows. It is the judgement of `holdfast status`, and this node's last events.
+//! `/state.json`: the dashboard's data. It has the verdict of `holdfast status`, and this node's latest
+//! events.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use crate::logging::names::with_names;
 use crate::node::Node;
 use crate::platform;
 
-/// So many events are shown.
+/// Number of events shown.
 const EVENTS_SHOWN: usize = 30;
 
 #[derive(Serialize)]
@@ -47,7 +48,7 @@ pub async fn state(node: Arc<Node>, own: Arc<Own>, others: Arc<Others>) -> Optio
     };
     let (mut answers, silent_ms) = others.ask(handle).await;
     let own = parse_fields(&own.text(&node).await);
-    // After the answers, which may have taken a while: who leads is as new as it can be.
+    // Read after the answers, which may have taken a while, so that the roles are as current as possible.
     let view = handle.view();
     answers.insert(view.routes.me, own.clone());
     let lines = parse_nodes(&show::nodes(&view, platform::wall_clock_ms(), &[]));
@@ -81,8 +82,8 @@ pub async fn state(node: Arc<Node>, own: Arc<Own>, others: Arc<Others>) -> Optio
     json(cluster, copies, view.routes.me.to_string(), events)
 }
 
-/// Whether a replica has heard its master since that fell silent for this node, and lately. A master without
-/// writes sends a heartbeat five times within the node timeout.
+/// Whether a replica has heard its master recently, and after the master fell silent for this node. An idle
+/// master sends five heartbeats per node timeout.
 fn hears_its_master(replica: &Fields, silent_ms: u64, timeout_ms: u64) -> bool {
     let heard_s = replica.get("master_last_io_seconds_ago").and_then(|seconds| seconds.parse::<u64>().ok());
     heard_s.is_some_and(|seconds| (seconds + 1) * 1000 <= silent_ms && seconds * 1000 <= timeout_ms / 4)
@@ -138,7 +139,7 @@ fn json(cluster: ClusterState, copies: String, seen_by: String, events: Vec<Show
         .ok()
 }
 
-/// Words an event for the page; `None` for events that the page leaves out. The log keeps Redis's wording,
+/// Describes an event for the dashboard; `None` for events that it leaves out. The log keeps Redis's wording,
 /// because operators search for it.
 fn in_plain_words(event: &Event, view: &View) -> Option<String> {
     let me = view.routes.me;

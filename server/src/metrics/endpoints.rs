@@ -1,5 +1,5 @@
-//! The paths of `metrics-port`, and their answers. However many ask, an answer is made only a few times a
-//! second.
+//! The paths of `metrics-port`, and their answers. An answer is computed only a few times a second, however
+//! many requests arrive.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -18,9 +18,9 @@ use crate::node::readiness::why_not_serving;
 use crate::node::service_state::ServiceTarget;
 use crate::platform;
 
-/// An answer is given again for this time, and for [`REUSE_MS_PER_NODE`] for each node if that is longer.
+/// An answer is cached for this time, or for [`REUSE_MS_PER_NODE`] per node if that is longer.
 const REUSE_MS: u64 = 200;
-/// The page asks every node.
+/// The dashboard queries every node.
 const REUSE_MS_PER_NODE: u64 = 10;
 /// Why a node is not ready before it exists.
 const LOADING: &str = "loading its data";
@@ -47,13 +47,13 @@ impl Reply {
     }
 }
 
-/// The last answer of a path, and until when it is given again (monotonic, ms).
+/// The cached answer of a path, and when it expires (monotonic, ms).
 #[derive(Default)]
 struct Reused(Arc<Mutex<(Bytes, u64)>>);
 
 impl Reused {
-    /// The last answer if it is new enough, else that of `make`. That runs to its end even if the asker
-    /// leaves, and only once at a time: while a disk hangs, no work piles up behind it.
+    /// The cached answer if it is fresh, else the result of `make`. `make` runs to its end even if the client
+    /// leaves, and only once at a time, so no work piles up while a disk hangs.
     async fn get(
         &self,
         reuse_ms: u64,
@@ -94,8 +94,8 @@ impl Endpoints {
         self.is_stopping.store(true, Ordering::Relaxed);
     }
 
-    /// Answers another node that asks for this one's figures. That is no command: no client sees it, and none
-    /// can delay it.
+    /// Answers another node's request for this node's stats. This is not a command: no client sees it or can
+    /// delay it.
     pub async fn answer_node(self: Arc<Self>, mut connection: BusConnection) {
         while let Some(Ok(Some(_))) = platform::within_ms(2 * IDLE_MS, connection.reader.next()).await {
             let Some(node) = self.node.get() else { return };
@@ -129,7 +129,7 @@ impl Endpoints {
         }
     }
 
-    /// Only what a restart may cure. A node that waits for others is alive.
+    /// Reports only failures that a restart may fix. A node that waits for others is alive.
     fn why_not_alive(&self) -> Option<&'static str> {
         self.node.get()?.cluster.as_ref()?.hangs().then_some("a thread of this node hangs")
     }
@@ -171,8 +171,8 @@ impl Endpoints {
     }
 }
 
-/// Why no client should be sent to a node that has started. systemd must not wait for this: its next command
-/// may be the one that cures it.
+/// Why no client should be sent to a node that has started. systemd must not wait for this, because its next
+/// command may be the fix.
 fn why_of_no_use(node: &Node) -> Option<&'static str> {
     if node.cluster.is_none() && node.is_replica() {
         return Some("it only reads a member's directory");

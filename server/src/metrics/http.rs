@@ -1,5 +1,4 @@
-//! Accepts connections on `metrics-port`, and limits what they can take: their number, their memory and their
-//! time.
+//! Accepts connections on `metrics-port`, and limits their number, memory and duration.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -21,14 +20,14 @@ use super::endpoints::{Endpoints, Reply};
 use crate::config::{Config, host_and_port};
 use crate::platform::{self, Bound, TcpStream};
 
-/// Connections to one address. For one more, the oldest of the host that has most is closed: idle ones must
-/// not keep a health check out.
+/// Most connections per address. Above that, the host with the most connections loses its oldest, so that
+/// idle connections cannot keep a health check out.
 const CONNECTIONS_MAX: usize = 64;
 /// The longest head of a request.
 const HEAD_BYTES_MAX: usize = 32 << 10;
 /// A connection carries one request, and is closed after this time at the latest.
 const CONNECTION_MS_MAX: u64 = 15_000;
-/// The page loads nothing from elsewhere, and is in no frame.
+/// The dashboard loads nothing from other origins, and cannot be framed.
 const POLICY: &str = "default-src 'none'; connect-src 'self'; img-src data:; script-src 'unsafe-inline'; \
     style-src 'unsafe-inline'; frame-ancestors 'none'";
 
@@ -92,7 +91,7 @@ async fn accept(listener: Bound, hosts: Arc<KnownHosts>, endpoints: Arc<Endpoint
             oldest.abort();
         }
         connections.push_back((from.ip(), spawn_local(answer(stream, hosts.clone(), endpoints.clone()))));
-        // The closed connection gives its descriptor back, and those with a request have their turn.
+        // Lets the closed connection release its descriptor, and connections with a request run.
         tokio::task::yield_now().await;
     }
 }

@@ -1,13 +1,13 @@
-//! `metrics-port`: HTTP for those who watch a node. It asks for no password, so it changes nothing, and shows
-//! no key, no value and no client's address. Modules in layer order, lowest first.
+//! `metrics-port`: HTTP endpoints for monitoring. They need no password, so they change nothing, and show no
+//! key, value or client address. Modules in layer order, lowest first.
 
-/// What a node says of itself.
+/// Reads this node's stats.
 mod own;
 /// `/metrics`
 mod prometheus;
-/// Asks the other nodes for their figures.
+/// Asks the other nodes for their stats.
 mod others;
-/// `/state.json`: what the page shows.
+/// `/state.json`: the dashboard's data.
 mod dashboard;
 /// The paths, and their answers.
 mod endpoints;

@@ -1,5 +1,5 @@
-//! Asks the other nodes for their figures, over the bus: they need no `metrics-port`, and no password is
-//! needed. Nothing is asked while no page is open.
+//! Asks the other nodes for their stats over the bus, so they need no `metrics-port` and no password. Nothing
+//! is asked while no dashboard is open.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,9 +14,10 @@ use tokio::task::JoinSet;
 use crate::health::node_line::{Fields, parse_fields};
 use crate::platform;
 
-/// A node that takes longer counts as silent. With the page's own pause, what it shows is less than 2 s old.
+/// A node that takes longer counts as silent. With the dashboard's polling interval, its data is less than 2
+/// s old.
 const ANSWER_MS_MAX: u64 = 800;
-/// Connections are closed when no page has asked for this time.
+/// Connections are closed when no dashboard has polled for this time.
 pub const IDLE_MS: u64 = 10_000;
 
 /// The connections of the last round, for the next one.
@@ -28,8 +29,8 @@ pub struct Others {
 }
 
 impl Others {
-    /// INFO and CLUSTER INFO of those other nodes that answer. For the others, how long they had been silent
-    /// when the question was sent, ms. All are asked at once.
+    /// Asks all other nodes at once for INFO and CLUSTER INFO. For a node that does not answer, returns how
+    /// long it had been silent when the request was sent, ms.
     pub async fn ask(self: Arc<Self>, cluster: &Handle) -> (BTreeMap<NodeId, Fields>, BTreeMap<NodeId, u64>) {
         let asked_ms = platform::monotonic_ms();
         let mut kept = std::mem::take(&mut self.kept.lock().0);

@@ -1,4 +1,4 @@
-//! What a node says of itself. Nothing here locks a slot, so no command waits for it, and it waits for none.
+//! Reads this node's stats. Nothing here locks a slot, so it neither delays commands nor waits for them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,8 +14,8 @@ use crate::platform;
 /// INFO counts as hanging after this time. That is within the 5 s that the shipped Prometheus waits.
 const HANG_MS: u64 = 3000;
 
-/// Reads a node's figures. Some figures need the log's lock, and a write holds that lock while the disk
-/// hangs. So only one reading runs at a time, on a thread of its own. Callers wait at most [`HANG_MS`].
+/// Reads a node's stats. Some need the log's lock, and a write holds that lock while the disk hangs. So only
+/// one reading runs at a time, on a thread of its own. Callers wait at most [`HANG_MS`].
 #[derive(Default)]
 pub struct Own {
     turn: Arc<Mutex<()>>,
@@ -29,7 +29,7 @@ impl Own {
         (1..platform::monotonic_ms()).contains(&self.hangs_at_ms.load(Ordering::Relaxed))
     }
 
-    /// The result of `read`; `None` when it hangs, or one before it.
+    /// The result of `read`; `None` when this reading or an earlier one hangs.
     pub async fn read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         let left_ms = match self.hangs_at_ms.load(Ordering::Relaxed) {
             0 => HANG_MS,

@@ -1,4 +1,4 @@
-//! What a node reads from an X.509 certificate: when it ends, and which user it names.
+//! Reads an X.509 certificate's expiry time and user names.
 
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
@@ -7,7 +7,7 @@ use x509_cert::ext::pkix::name::GeneralName;
 
 use crate::config::CertificateUser;
 
-/// When a certificate (DER) ends, in seconds since 1970; `None` if it cannot be read.
+/// When a certificate (DER) expires, in seconds since 1970; `None` if it cannot be read.
 pub fn end_s(der: &[u8]) -> Option<u64> {
     Some(Certificate::from_der(der).ok()?.tbs_certificate().validity().not_after.to_unix_duration().as_secs())
 }

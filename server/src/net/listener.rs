@@ -82,8 +82,8 @@ pub fn bind_service_port(config: &Config) -> Result<Vec<Bound>, String> {
     bind(&config.bind, config.service_port, backlog, "service-port")
 }
 
-/// Listens on `service-port` whenever it leads somewhere. So a balancer that only connects finds out which
-/// members are of use.
+/// Listens on `service-port` only while it has a target, so that a load balancer's TCP check finds the usable
+/// members.
 pub async fn accept_on_service_port(
     node: Arc<Node>,
     tls: Option<Tls>,

@@ -1,9 +1,9 @@
 //! The data port: accepts clients, and moves bytes between their sockets and `request`. Modules in layer
 //! order, lowest first.
 
-/// What a worker lends to its connections.
+/// State that a worker's connections share.
 pub(crate) mod worker;
-/// What a node reads from a certificate.
+/// Reads a certificate's expiry time and user names.
 pub(crate) mod certificate;
 /// One client's connection.
 pub(crate) mod connection;

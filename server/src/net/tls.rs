@@ -88,7 +88,7 @@ impl Tls {
         }))
     }
 
-    /// What the bus shows and accepts.
+    /// The certificates that the bus presents and accepts.
     pub fn of_bus(&self) -> Certificates {
         self.bus.clone().map(Certificates::following).unwrap_or_default()
     }
@@ -257,7 +257,7 @@ impl Settings {
         };
         let config = builder.with_client_cert_verifier(verifier).with_single_cert(certificates, key);
         let mut config = config.map_err(|error| format!("tls-cert-file and tls-key-file: {error}"))?;
-        // A resumed session would let a client in whose certificate has ended since.
+        // A resumed session would admit a client whose certificate has expired since.
         (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
         Ok(Arc::new(config))
     }

@@ -1,4 +1,4 @@
-//! What a worker lends to its connections. `worker_loop.rs` runs it.
+//! State that a worker's connections share. `lifecycle/worker_loop.rs` runs the worker.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -14,14 +14,14 @@ use crate::request::reply_gate::ReplyGate;
 
 /// A connection on its way to its worker.
 pub enum Accepted {
-    /// That of a client.
+    /// A client's connection.
     Client {
         /// The socket, in non-blocking mode.
         stream: platform::Released,
         /// The client, which is counted already.
         client: ConnectedClient,
     },
-    /// That of another node, which forwards clients or asks for parts of partitioned sorted sets.
+    /// A connection from another node, which forwards clients or asks for parts of partitioned sorted sets.
     Node(Box<BusConnection>),
 }
 
@@ -79,7 +79,7 @@ pub struct Worker {
     pub node: Arc<Node>,
     /// Holds their replies back until the log has what they show.
     pub gate: ReplyGate,
-    /// State that is lent to one request after the other.
+    /// State that is reused for each request.
     pub scratch: RefCell<RunScratch>,
     /// The buffer that one connection after the other reads into.
     pub input: RefCell<Vec<u8>>,

@@ -1,18 +1,19 @@
-//! The node: brings store, cluster, clients and configuration together. `start.rs` starts and stops it.
+//! The node: brings store, cluster, clients and configuration together. `lifecycle/start.rs` starts and stops
+//! it.
 
 /// The node's memory, and what is left of `maxmemory`.
 mod memory;
-/// Shows what commands have cost.
+/// Records the cost of commands.
 mod costs;
-/// What a write needs of the other nodes.
+/// Checks that the other nodes allow a write.
 mod replicas;
 /// Applies changed settings.
 mod settings;
-/// What the archive and psync need of the node.
+/// The node's interfaces for the archive and psync.
 mod hosts;
 /// Why the node does not serve yet.
 pub(crate) mod readiness;
-/// Where `service-port` leads.
+/// The target of `service-port`.
 pub(crate) mod service_state;
 /// Asks the node to stop.
 pub(crate) mod shutdown;
@@ -94,11 +95,11 @@ pub struct Node {
     pub databases: Databases,
     /// The connected clients.
     pub clients: Clients,
-    /// Where `service-port` leads.
+    /// The target of `service-port`.
     pub service: ServiceState,
     /// The users.
     pub users: Arc<Users>,
-    /// What was refused to users (ACL LOG).
+    /// Recent denials (ACL LOG).
     pub denials: Denials,
     /// Logs the logins that it refuses.
     pub refused_logins: RefusalLog,
@@ -118,9 +119,9 @@ pub struct Node {
     pub scripts: Scripts,
     /// Libraries of functions.
     pub libraries: Libraries,
-    /// Redis servers that follow this node.
+    /// This node's psync replicas.
     pub psync_replicas: PsyncReplicas,
-    /// How far the archive is.
+    /// The archive's progress and health.
     pub archive: ArchiveState,
     /// The numbers by which records name their writers.
     pub writer_numbers: WriterNumbers,
@@ -132,7 +133,7 @@ pub struct Node {
     pub tracking: Arc<Tracking>,
     /// Messages that no client's request caused.
     pub key_event_queue: KeyEventQueue,
-    /// Slots that are marked as migrating or importing.
+    /// The migration states of slots (CLUSTER SETSLOT).
     pub migration_states: MigrationStates,
     /// Whether a worker looks after partitioned sorted sets that have ended.
     pub deletes_ended_sets: AtomicBool,
@@ -272,8 +273,8 @@ impl Node {
             .is_some_and(|set| route::served_epoch(&set.view().routes).is_none() || !set.has_lease())
     }
 
-    /// Whether no newer users can be on their way to this node than it has after this call. A node that has
-    /// just started, or is about to join a cluster, does not know that.
+    /// Whether this node's users are known to be current after this call. A node that has just started, or is
+    /// about to join a cluster, cannot know that.
     pub fn is_sure_of_users(&self) -> bool {
         let Some(cluster) = &self.cluster else {
             return !self.is_replica() || self.users.table().stored_since > 0;
@@ -332,8 +333,8 @@ impl Node {
         self.cluster.as_ref()
     }
 
-    /// Whether this node deletes expired keys: a master does, while its log takes records. A replica only
-    /// hides them until its master has deleted them, and so does a node that an import fills.
+    /// Whether this node deletes expired keys. A master does, while its log accepts records. A replica or an
+    /// import target only hides them until its master has deleted them.
     pub fn may_expire(&self) -> bool {
         !self.is_replica()
             && !self.store.slots().is_import_target()

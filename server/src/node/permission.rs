@@ -1,5 +1,5 @@
-//! Checks that a client's user may run a command, or log in. What is refused is counted, logged, and noted
-//! for ACL LOG.
+//! Checks that a client's user may run a command, or log in. Refusals are counted, logged, and recorded for
+//! ACL LOG.
 
 use holdfast_cluster::gossip::view::DownReason;
 use holdfast_protocol::command_table::arguments::is;
@@ -58,7 +58,7 @@ pub fn check(node: &Node, session: &Session, subject: &Subject<'_>, place: Place
     Ok(())
 }
 
-/// Voters that answer confirm nothing to a node whose start is not recorded, and that takes a leader.
+/// Answers from voters confirm nothing until this node's start is recorded, which needs a leader.
 #[cold]
 fn why_in_doubt(node: &Node) -> String {
     let why = match node.cluster.as_ref().and_then(|cluster| cluster.view().routes.down) {
@@ -72,8 +72,8 @@ fn why_in_doubt(node: &Node) -> String {
     format!("{} {why}", if node.is_sharded() { "CLUSTERDOWN" } else { "MASTERDOWN" })
 }
 
-/// A node that is cut off serves no data. But operators must be able to look at it, and to mend it from its
-/// own machine. For that it goes by the users that it knew last.
+/// A node that is cut off serves no data. But operators must be able to inspect it, and to repair it from its
+/// own machine. For that it uses its last known users.
 #[cold]
 fn may_run_in_doubt(node: &Node, session: &Session, Subject { id, spec, args, .. }: &Subject<'_>) -> bool {
     let from = session.info.address.ip();

@@ -1,4 +1,4 @@
-//! What a write needs of the other nodes: enough good replicas, and members that can read its records.
+//! Checks that the other nodes allow a write: enough replicas are good, and the members can read its records.
 
 use holdfast_ids::Lsn;
 use holdfast_protocol::command_table::errors::CommandError;

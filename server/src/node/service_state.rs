@@ -1,5 +1,5 @@
-//! What the tasks of a member share about `service-port`: where it leads, and whether a new master may begin
-//! to run commands. `service/master_watch.rs` keeps it up to date.
+//! The shared state of `service-port`: its target, and whether a new master may begin to run commands.
+//! `replica_set/service/master_watch.rs` keeps it up to date.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -11,26 +11,26 @@ use tokio::sync::{Notify, watch};
 
 use crate::client::forwarding::messages::Handover;
 
-/// Where `service-port` leads.
+/// The target of `service-port`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ServiceTarget {
-    /// Nowhere, for this reason. The port is closed.
+    /// No target, for this reason. The port is closed.
     Closed(&'static str),
     /// There is no master, but there should be one soon. New connections wait.
     Waiting,
-    /// To this member, which may be this node.
+    /// This member, which may be this node.
     To(NodeId, Epoch),
 }
 
 impl ServiceTarget {
-    /// That of a member that stops. It is the last one.
+    /// The final target on a member that is stopping.
     pub const STOPPING: Self = Self::Closed("stopping");
 }
 
-/// What the tasks of `service-port` need to know of the replica set.
+/// The state of the replica set that the tasks of `service-port` need.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ServiceRoute {
-    /// Where the port leads.
+    /// The port's target.
     pub target: ServiceTarget,
     /// The member to which a handover is under way.
     pub successor: Option<NodeId>,
@@ -40,7 +40,7 @@ pub struct ServiceRoute {
 
 /// The state of `service-port`.
 pub struct ServiceState {
-    /// The newest course.
+    /// The newest route.
     pub service_route: watch::Sender<ServiceRoute>,
     /// Whether sessions may run here.
     pub arrivals: Arrivals,
@@ -106,7 +106,7 @@ impl Arrivals {
         }
     }
 
-    /// Takes the predecessor's last word. `None`: its handover was given up.
+    /// Records the predecessor's final message. `None`: its handover was given up.
     pub fn announce(&self, handover: Option<Handover>) {
         self.awaited.lock().announced = handover;
         self.changed.notify_waiters();

@@ -81,7 +81,7 @@ impl TestNode {
         Self::cluster_with(&[])
     }
 
-    /// The same, with more options.
+    /// A single-node cluster with more options.
     pub fn cluster_with(options: &[&str]) -> Self {
         let (port, bus_port) = (free_port().to_string(), free_port().to_string());
         let this = Self::open(
@@ -148,7 +148,7 @@ impl TestNode {
 pub struct TestClient {
     /// Its state.
     pub session: Session,
-    /// What a worker would lend it.
+    /// The scratch state that a worker would provide.
     pub scratch: RunScratch,
     /// What the last request has written.
     pub output: Output,
@@ -156,7 +156,7 @@ pub struct TestClient {
 }
 
 impl TestClient {
-    /// Runs a request, given as words between spaces, as far as it runs at once.
+    /// Runs a request, given as space-separated arguments, until it would have to wait.
     pub fn request(&mut self, command: &str) -> Outcome {
         self.scratch.begin_turn();
         if !self.scratch.follow_users(&self.node, &mut self.session) {

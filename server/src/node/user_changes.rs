@@ -17,7 +17,7 @@ use crate::platform;
 
 /// Most bytes of all users' lines. The metadata group sends dozens of changes in one message.
 const TEXT_BYTES_MAX: usize = 512 << 10;
-/// For so long a change is tried again while other changes come first.
+/// How long a change is retried while it conflicts with other changes.
 const TIMEOUT_MS: u64 = 30_000;
 
 /// A change that is stored.
@@ -28,11 +28,11 @@ pub struct Changed<T> {
     pub point: ReplyPoint,
 }
 
-/// Changes the users by `edit`, which may run more than once. In a cluster this returns when no node goes by
-/// the old users any more.
+/// Changes the users by `edit`, which may run more than once. In a cluster this returns when no node uses the
+/// old users any more.
 ///
 /// # Errors
-/// That of `edit`, or why the change was not stored. After CLUSTERDOWN it may have been.
+/// The error of `edit`, or why the change was not stored. After CLUSTERDOWN it may have been stored.
 pub async fn change<T>(
     node: Arc<Node>,
     edit: impl Fn(&mut UserRules) -> CommandResult<T>,
@@ -131,17 +131,17 @@ fn append<T>(
     Ok(Some(Changed { value, point: ReplyPoint { lsn, era } }))
 }
 
-/// Has the connections of idle clients look at their users, so that those of deleted users end.
+/// Wakes idle clients to recheck their users, so that the connections of deleted users end.
 fn wake_clients(node: &Node) {
     node.clients.all().iter().for_each(|client| client.wake.send());
 }
 
-/// The versions at the last look for changes that other nodes have made.
+/// The versions seen at the last check for changes by other nodes.
 #[derive(Default)]
 pub struct FollowedUsers {
     of_log: u64,
     of_table: u64,
-    /// The cluster without users that this node has found itself in last.
+    /// The last cluster without users that this node was in.
     without_users: Option<ClusterId>,
 }
 
@@ -163,9 +163,9 @@ impl FollowedUsers {
         }
     }
 
-    /// A node with users has come into a cluster that has none: it was reset, or was a lone node before. If
-    /// that is its own, it stores them there, or it would let everybody in after a restart. It imposes them
-    /// on no others.
+    /// Handles a node with users in a cluster that has none, after a reset or after running as a lone node.
+    /// If the cluster is the node's own, it stores its users there; otherwise it would accept any client
+    /// after a restart. It never stores them in another cluster.
     async fn bring_along(&mut self, cluster: &Handle, rules: &UserRules) {
         let registry = cluster.view().registry.clone();
         if registry.users.version > 0

@@ -13,7 +13,7 @@ use holdfast_protocol::resp::Answer;
 pub struct Ask {
     /// The slot of its key.
     pub slot: SlotId,
-    /// The command's words.
+    /// The command's arguments, including its name.
     pub args: Vec<Vec<u8>>,
     /// Whether it may be sent again when its outcome is unknown: it reads, or has the same effect when it
     /// runs twice.
@@ -30,7 +30,8 @@ impl Ask {
         Self { slot, args, may_repeat: true, may_run_late: true }
     }
 
-    /// A command that may be sent again, but would bring something back if it ran after that was deleted.
+    /// A command that may be sent again, but must not run late: it could recreate something that was deleted
+    /// since.
     pub fn creating<W: AsRef<[u8]>>(slot: SlotId, args: &[W]) -> Self {
         Self { may_run_late: false, ..Self::repeatable(slot, args) }
     }
@@ -40,13 +41,13 @@ impl Ask {
 /// so it may be sent again.
 #[derive(Clone, Debug)]
 pub struct JointAsk {
-    /// The command's words before the keys.
+    /// The command's arguments before the keys.
     pub args: Vec<Vec<u8>>,
     /// The slots and the keys of the parts.
     pub parts: Vec<(SlotId, Vec<u8>)>,
 }
 
-/// The masters of a cluster, or what stands for them in a test.
+/// The masters of a cluster, or a test double for them.
 pub trait Masters {
     /// Asks everything at once. The answers are in the order of the questions. An error of a master is an
     /// error here.
@@ -96,7 +97,7 @@ pub trait Masters {
     }
 }
 
-/// The error for an answer of another kind than the command has.
+/// The error for an answer of an unexpected type.
 pub fn unexpected() -> CommandError {
     CommandError::Text("ERR a node of the cluster gave an answer that this version does not know".into())
 }

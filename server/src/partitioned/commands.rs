@@ -172,7 +172,7 @@ pub async fn run<M: Masters>(
     }
 }
 
-/// Checks a command whose words may be sent to masters.
+/// Checks a command whose arguments may be sent to masters.
 ///
 /// # Errors
 /// When it is too long.
@@ -202,7 +202,7 @@ fn sum(answers: Vec<Answer>, protocol: Protocol) -> CommandResult<Vec<u8>> {
     Ok(encoded(protocol, |reply| reply.integer(sum as i64)))
 }
 
-/// What ZCARD, ZCOUNT and ZLEXCOUNT count.
+/// The span that ZCARD, ZCOUNT or ZLEXCOUNT counts.
 fn counted(id: CommandId, args: &[&[u8]]) -> CommandResult<Span> {
     let variant = match id {
         CommandId::Zcount => RangeVariant::of(CommandId::Zrangebyscore),
@@ -231,7 +231,7 @@ async fn by_member<M: Masters>(
     let options: BTreeSet<&[u8]> = options.iter().copied().collect();
     let options: Vec<&[u8]> = options.into_iter().collect();
     let mut parts: BTreeMap<usize, Vec<Vec<u8>>> = BTreeMap::new();
-    // With scores, the member is the second word of each pair.
+    // With scores, the member is the second argument of each pair.
     for args in members.chunks(if has_scores { 2 } else { 1 }) {
         let part = set.directory.part_of(args[args.len() - 1]);
         parts.entry(part).or_insert_with(|| owned(&options)).extend(owned(args));

@@ -1,7 +1,7 @@
 //! Estimates how many members of the whole set come before a place. Each master has sent some of its members
-//! as *marks*, each with its rank in that master's parts. The estimate assumes that the scores of the members
-//! between two marks are spread evenly. A wrong estimate costs a further round of questions, but never gives
-//! a wrong reply.
+//! as *samples*, each with its rank in that master's parts. The estimate assumes that the scores of the
+//! members between two samples are spread evenly. A wrong estimate costs a further round of questions, but
+//! never gives a wrong reply.
 
 use holdfast_commands::context::CommandResult;
 use holdfast_protocol::resp::Answer;
@@ -12,7 +12,7 @@ use super::scored::Scored;
 
 /// Reading begins this many standard deviations before the estimated place of the first wanted member.
 const DEVIATIONS: f64 = 2.5;
-/// How often the distance between two marks is halved to find a place between them.
+/// How often the distance between two samples is halved to find a place between them.
 const HALVINGS: usize = 10;
 
 /// How the members of a master, or of a single part, are spread between two places.
@@ -78,7 +78,7 @@ impl<'a> Curve<'a> {
         }
         let least = next.checked_sub(1).map_or(self.outside, |before| self.samples[before].1 + 1).min(most);
         let (least, most) = (least as f64, most as f64);
-        // Beyond the first or last mark the members go on as between the two marks there.
+        // Beyond the first or last sample, extrapolate from the two nearest samples.
         let nearest = next.clamp(1, self.samples.len().max(2) - 1);
         if let Some([(one, before), (other, after)]) = self.samples.get(nearest - 1..=nearest)
             && by_score
@@ -108,8 +108,8 @@ fn locate<'a>(curves: &[Curve<'_>], place: Scored<'a>, down: bool, by_score: boo
 }
 
 /// The last place that is estimated to have at most `position` members of the whole set before it; `None`
-/// when there is none up to the last mark. With `by_score` the estimate uses scores, and the place nearly
-/// always has at most that many. Without, it certainly has, as long as the set does not change.
+/// when there is none up to the last sample. With `by_score` the estimate uses scores, and the bound nearly
+/// always holds. Without it the bound always holds, as long as the set does not change.
 pub fn last_beginning<'a>(
     curves: &[Curve<'a>],
     position: u64,
@@ -151,7 +151,7 @@ mod tests {
         Scored { member: member.as_bytes(), score: *score }
     }
 
-    /// The curve of a master that has these members. Every fortieth one is a mark.
+    /// The curve of a master that has these members. Every fortieth one is a sample.
     fn curve(members: &[Member]) -> Curve<'_> {
         let samples = members.iter().zip(0..).step_by(40).map(|(member, passed)| (scored(member), passed));
         Curve { outside: 0, inside: members.len() as u64, samples: samples.collect() }

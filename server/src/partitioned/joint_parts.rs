@@ -20,8 +20,8 @@ use super::scored::Scored;
 pub const READ_TOGETHER_MAX: usize = 2000;
 /// A list of members ends when it has this many bytes.
 const LIST_BYTES_MAX: usize = 1 << 20;
-/// Number of marks in an answer. A mark is a member with its rank: it shows where the members of a master
-/// are. More marks give a better estimate, but each is looked up in every part.
+/// Number of samples in an answer. A sample is a member with its rank, and shows how a master's members are
+/// spread. More samples give a better estimate, but each is looked up in every part.
 const SAMPLES: usize = 6;
 
 /// How many members `parts` of the set's `all_parts` parts have to show, so that they nearly always include
@@ -33,8 +33,8 @@ pub fn window_size(wanted: usize, parts: usize, all_parts: usize) -> usize {
     (share + 4.0 * (share * (1.0 - part).max(0.0)).sqrt()).ceil() as usize + 2
 }
 
-/// The indexes at which marks are taken, counted from the beginning of a part's section. The wanted place is
-/// at about `share`; the marks cover the range in which chance may have put it.
+/// The indexes at which samples are taken, counted from the beginning of a part's section. The wanted place
+/// is at about `share`; the samples cover its likely range.
 pub fn sample_indexes(share: usize, samples: usize) -> impl Iterator<Item = usize> {
     const DEVIATIONS: f64 = 6.0;
     let distance = DEVIATIONS / samples as f64 * (share as f64).sqrt();

@@ -158,9 +158,8 @@ async fn find(masters: &impl Masters, database: DatabaseId, key: &[u8]) -> Comma
     })
 }
 
-/// Removes parts. They cannot be used from then on. What is left in a connection that breaks may run much
-/// later, when the parts have come back from a backup. So each request names the opening of its part that it
-/// ends.
+/// Removes parts, which cannot be used from then on. A request on a broken connection may run much later,
+/// after the parts were restored from a backup. So each request names the opening of the part that it closes.
 pub(super) async fn close_parts(
     masters: &impl Masters,
     directory: Directory,

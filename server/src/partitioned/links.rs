@@ -32,11 +32,11 @@ const IDLE_MS: u64 = 60_000;
 /// A command waits for the masters of parts for `cluster-node-timeout`, in which a silent master is noticed,
 /// and this much longer for its successor.
 const FAILOVER_MS: u64 = 5000;
-/// A silent connection is given up this long before the time of the first command that waits for it is up, so
-/// that the command can still ask again. A master whose replica has failed answers earlier: it waits for the
-/// replica little longer than `cluster-node-timeout`.
+/// A silent connection is given up this long before its first waiting command times out, so that the command
+/// can still retry. A master whose replica has failed answers earlier: it waits for the replica only slightly
+/// longer than `cluster-node-timeout`.
 const AGAIN_MS: u64 = 2500;
-/// The longest time between two looks at whether anything has come.
+/// The longest interval between two checks for received data.
 const CHECK_MS_MAX: u64 = 500;
 
 /// How long a command waits for the masters of parts.

@@ -17,7 +17,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// The same, borrowed.
+    /// The entry as a borrowed value.
     pub fn scored(&self) -> Scored<'_> {
         Scored { member: &self.member, score: self.score }
     }
@@ -42,7 +42,7 @@ fn member_and_score(pair: &[Answer]) -> Option<Scored<'_>> {
     split_score(score).map(|(score, _)| Scored { member, score })
 }
 
-/// What a master or a part shows of the members between two places: the first ones in the order of reading.
+/// One master's or part's view of the members between two places: the first ones in the order of reading.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Window<'a> {
     /// Number of members before the first place, in the order of reading.
@@ -93,7 +93,7 @@ pub fn merge(windows: &[Window<'_>], skip: u64, count: u64, down: bool) -> Merge
         return Merged::Complete(Vec::new());
     }
     let mut all: Vec<Scored<'_>> = windows.iter().flat_map(|window| window.entries.iter().copied()).collect();
-    // Each piece is sorted already, and the standard library's stable sort only merges such pieces.
+    // Each window is sorted already, and the standard library's stable sort only merges such runs.
     all.sort_by(|one, other| one.compare(*other, down));
     let last = all.get(end as usize - 1);
     let may_hide_one = |window: &Window<'_>| {

@@ -20,7 +20,7 @@ mod joint_parts;
 mod part_restore;
 /// HF.PART: the command with which nodes ask about parts.
 mod part;
-/// What is asked of the masters.
+/// The questions to the masters of parts.
 mod ask;
 /// Merges the sorted answers of masters.
 mod merge;
@@ -30,15 +30,15 @@ mod estimate;
 mod select;
 /// Connections to other masters.
 mod links;
-/// Brings questions to the masters of their slots.
+/// Sends questions to the masters of their slots.
 mod coordinator;
-/// What each command asks, and the reply it makes.
+/// The commands on partitioned sets, and their replies.
 mod commands;
 /// HF.ZPARTITION, and the end of a set.
 mod lifetime;
 /// HF.ZRESTORE: sets that come back from backups.
 mod restore;
-/// Runs what other nodes ask of the parts that this node has.
+/// Answers other nodes' questions about this node's parts.
 mod part_server;
 
 use std::rc::Rc;
@@ -76,7 +76,7 @@ fn connect(node: &Arc<Node>, scratch: &mut RunScratch) -> Rc<Coordinator> {
     coordinator
 }
 
-/// What the requests of a worker's clients get.
+/// The implementation that serves a worker's clients.
 struct ForClients {
     coordinator: Rc<Coordinator>,
     parts: Rc<PartServer>,

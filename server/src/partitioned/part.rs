@@ -218,7 +218,8 @@ fn create(
         if data.peek(&directory.id.set_key(slot)).is_some() {
             let named = named_among(data, slot, &BTreeSet::from([directory.id]), databases);
             match named.is_empty() {
-                // Also if the key is not free: it must not be deleted for a set that it cannot get.
+                // Refused even if the key is in use: the key must not be deleted for a set that it cannot
+                // get.
                 false => return Err(CommandError::Text("BUSYKEY The set has another name.".into())),
                 // Its parts are being deleted. The node that asks tries again until that is done.
                 true if is_free => return Err(CommandError::TryAgain),
@@ -299,8 +300,7 @@ fn have_ended(data: &mut LockedSlots<'_>, keys: &[&[u8]], databases: Databases) 
     Ok(ids.iter().map(|id| !named.contains(id)).collect())
 }
 
-/// Those of these sets that a key of clients in this slot names. All of them are found in one search through
-/// the slot.
+/// The given sets that a client key in this slot still names. One search through the slot finds all of them.
 fn named_among(
     data: &mut LockedSlots<'_>,
     slot: SlotId,

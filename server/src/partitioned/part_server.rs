@@ -45,7 +45,7 @@ struct Replies {
     era: u64,
 }
 
-/// What the requests of other nodes get: only this node's parts.
+/// The implementation that serves other nodes. It uses only this node's parts.
 struct ForNodes;
 
 impl PartitionedSets for ForNodes {
@@ -72,7 +72,7 @@ impl PartitionedSets for ForNodes {
 pub struct PartServer {
     node: Arc<Node>,
     scratch: RefCell<RunScratch>,
-    /// Stands for all nodes that ask.
+    /// The pseudo-client for all requesting nodes.
     asker: Arc<ClientInfo>,
     /// Notified when a position of the log may have moved.
     log_moved: Arc<Notify>,

@@ -25,14 +25,14 @@ use crate::node::Node;
 pub(super) enum Step {
     /// `DIRECTORY directory`: the key gets this directory, if it does not exist.
     Name(Directory),
-    /// `PART number …`: a step of HF.PART FILL, with its words.
+    /// `PART number …`: a step of HF.PART FILL, with its arguments.
     Load { directory: Directory, part: usize, args: Vec<Vec<u8>> },
     /// `ACCEPTLOSS`: parts that no backup has can be used, without members.
     OpenRest(Directory),
 }
 
 impl Step {
-    /// Reads the words after the key. `present` is the directory that the key has.
+    /// Parses the arguments after the key. `present` is the directory that the key has.
     pub(super) fn parse(args: &[&[u8]], present: Option<Directory>) -> CommandResult<Self> {
         let known = || {
             // An alias cannot be restored by itself: the set does not depend on it.

@@ -36,7 +36,7 @@ const RESERVE: u64 = 50;
 const RESERVE_MAX: u64 = 10_000;
 /// If a client asks for more members than this, they are counted first.
 const UNCOUNTED_MAX: u64 = 10_000;
-/// Number of marks that are taken from each part when masters do not answer for all of their parts at once.
+/// Number of samples that are taken from each part when masters do not answer for all of their parts at once.
 const SAMPLES_OF_PART: usize = 4;
 
 /// A partitioned set, and the masters that have its parts.
@@ -147,7 +147,7 @@ enum Step {
 }
 
 impl<M: Masters> PartitionedSet<'_, M> {
-    /// A command for a part. `name` has the words before the key, `arguments` those after it.
+    /// A command for a part. `name` goes before the key, `arguments` after it.
     pub fn ask(&self, part: usize, name: &[&str], arguments: &[Vec<u8>], may_repeat: bool) -> Ask {
         let mut args: Vec<Vec<u8>> = name.iter().map(|word| word.as_bytes().to_vec()).collect();
         args.push(self.directory.part_key(part));
@@ -258,7 +258,7 @@ impl<M: Masters> PartitionedSet<'_, M> {
         loop {
             let latest = position - start.reserve;
             let Some(found) = last_beginning(&curves, latest, start.span.down, start.reserve == 0) else {
-                // All marks are behind the wanted member. The next round asks for marks half way to it.
+                // All samples come after the wanted member. The next round asks for samples halfway to it.
                 return Ok(Step::Closer(Start { skip: left / 2, ..start }));
             };
             let skip = (position as f64 - found.expected).max(0.0);
@@ -278,8 +278,8 @@ impl<M: Masters> PartitionedSet<'_, M> {
         }
     }
 
-    /// Gets marks from each part, for masters that do not answer for all of their parts at once. Also returns
-    /// the indexes of the marks within each part; there is one answer for each part and index.
+    /// Gets samples from each part, for masters that do not answer for all of their parts at once. Also
+    /// returns the indexes of the samples within each part; there is one answer for each part and index.
     async fn samples_of_parts(&self, span: &Span, share: u64) -> CommandResult<(Vec<Answer>, Vec<u64>)> {
         let indexes: Vec<u64> =
             sample_indexes(share as usize, SAMPLES_OF_PART).map(|index| index as u64).collect();

@@ -105,7 +105,7 @@ pub fn thread_cpu_seconds(thread: ThreadId) -> f64 {
     system + user
 }
 
-/// The same in two parts: system, user.
+/// CPU time of a thread so far, in seconds: system, user.
 pub fn cpu_seconds_of(thread: ThreadId) -> (f64, f64) {
     cpu_seconds_in(&format!("/proc/self/task/{}/stat", thread.number()))
 }

@@ -1,13 +1,13 @@
-//! FORMAT: the commands that do to a Redis server what a group of records has done here. The same group must
-//! always give the same number of bytes, or a psync replica could not go on at another node: a change here
-//! needs a new `STREAM_VERSION` in `replicas.rs`.
+//! FORMAT: the commands that replay a group of records on a Redis server. The same group must always give the
+//! same number of bytes, or a psync replica could not resume at another node. So a change here needs a new
+//! `STREAM_VERSION` in `replicas.rs`.
 //!
 //! ```text
 //! group = PING | command | MULTI command command… EXEC          it begins and ends in database 0
 //! ```
 //!
-//! Where Redis has no command for a mutation, a script stands in. So it does where only newer servers have
-//! one: an unknown command would cost an older server the whole transaction.
+//! A script replaces a mutation for which Redis has no command. It also replaces commands that only newer
+//! servers have, because an unknown command would fail the whole transaction on an older server.
 
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
@@ -30,7 +30,7 @@ const EXPIRE_FIELDS: &str = "for i=1,#ARGV,2 do if ARGV[i]=='0' \
     then redis.pcall('HPEXPIREAT',KEYS[1],'70368744177663','FIELDS',1,ARGV[i+1]) \
     redis.pcall('HPERSIST',KEYS[1],'FIELDS',1,ARGV[i+1]) \
     else redis.pcall('HPEXPIREAT',KEYS[1],ARGV[i],'FIELDS',1,ARGV[i+1]) end end";
-/// ARGV: index, value, mark.
+/// ARGV: index, value, placeholder.
 const INSERT: &str = "local k,old=KEYS[1],redis.call('LINDEX',KEYS[1],ARGV[1]) \
     if not old then return redis.call('RPUSH',k,ARGV[2]) end \
     redis.call('LSET',k,ARGV[1],ARGV[3]) redis.call('LINSERT',k,'AFTER',ARGV[3],old) redis.call('LSET',k,ARGV[1],ARGV[2])";
@@ -60,7 +60,7 @@ const FIELDS_AT_ONCE: usize = 1000;
 /// records, because a key is repeated for each element that is removed or claimed.
 const BYTES_MAX: usize = 256 << 20;
 
-/// Why a psync replica needs a new file: no commands can do what a group has done.
+/// Why a psync replica needs a new file: no commands can replay a group.
 pub type NeedsFile = &'static str;
 
 /// See [`NeedsFile`].
@@ -140,8 +140,8 @@ impl Commands {
         self.add(&[b"FUNCTION", b"LOAD", b"REPLACE", code]);
     }
 
-    /// Adds what a payload that all servers read has no place for: expiry times of fields, the counters of
-    /// streams, and pending entries without a consumer.
+    /// Adds the state that a payload readable by all servers cannot hold: expiry times of fields, the
+    /// counters of streams, and pending entries without a consumer.
     pub fn complete(&mut self, database: DatabaseId, key: &[u8], value: ValueRef<'_>) {
         self.database = database;
         if let ValueRef::Hash(hash) = value
@@ -202,7 +202,7 @@ impl Commands {
             pairs.iter().flat_map(|(name, value)| [name.to_vec(), value.to_vec()]).collect()
         };
         let texts = |ids: &[StreamId]| ids.iter().map(digits).collect::<Vec<_>>();
-        // An element that no list has: it depends on the record that the list's last change is in.
+        // A placeholder that no list contains: it depends on the record of the list's last change.
         let mark = || format!("holdfast:{:032x}", xxhash_rust::xxh3::xxh3_128(record.bytes)).into_bytes();
         match mutation {
             Mutation::SetString { key, value, expiry } => match expiry {
@@ -297,7 +297,7 @@ impl Commands {
                     self.run(RELEASE, key, &[&**group, &digits(id), &deliveries(*count)]);
                 }
             }
-            // What a stream remembers of its producers' messages stays behind.
+            // A stream's idempotency state is not sent.
             Mutation::IdempotencySet { .. }
             | Mutation::IdempotencyAdd { .. }
             | Mutation::IdempotencyExpired { .. } => {}
@@ -361,8 +361,8 @@ pub fn translate(group: &[u8], lsn: holdfast_ids::Lsn, out: &mut Vec<u8>) -> Res
     libraries.iter().for_each(|code| commands.load_library(code));
     let bytes = commands.take()?;
     match commands.count {
-        // So each offset belongs to one place, and the master's notes tell an idle psync replica that it
-        // lives.
+        // PING gives each place its own offset, and the master's notes become heartbeats for an idle psync
+        // replica.
         0 => write_request(out, &["PING"]),
         1 => out.extend_from_slice(&bytes),
         _ => {

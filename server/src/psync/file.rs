@@ -1,5 +1,5 @@
 //! The file with which a psync replica begins. It is written to the node's disk at full speed, and sent from
-//! there: what commands change meanwhile waits in memory until it is written, and must not wait for a slow
+//! there. Concurrent changes stay in memory until the file is written, so writing must not wait for a slow
 //! client.
 
 use std::io;

@@ -1,5 +1,5 @@
-//! What a psync stream needs of the node. The node holds the list of psync replicas, so this folder cannot
-//! name it.
+//! A psync stream's interface to the node. The node holds the list of psync replicas, so this module cannot
+//! depend on `Node`.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ pub trait Host: Send + Sync {
     fn config(&self) -> &SharedConfig;
     /// Its cluster or replica set; `None` for a lone node.
     fn cluster(&self) -> Option<&Handle>;
-    /// The Redis servers that replicate it.
+    /// Its psync replicas.
     fn psync_replicas(&self) -> &PsyncReplicas;
     /// The level that a record must reach before a client may see it.
     fn ack_level(&self) -> AckLevel;

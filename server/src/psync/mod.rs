@@ -1,16 +1,16 @@
-//! What a Redis or Valkey server is sent that follows this node: a file with the data as of one moment, and
-//! from there on the log as commands. `connection/psync.rs` sends them. Everything here may wait for a
-//! slot or a disk. The modules are in layer order, lowest first.
+//! Serves psync replicas, which are Redis or Valkey servers that replicate this node. Each gets a file with a
+//! snapshot of the data, and then the log as commands. `net/connection/psync.rs` sends them. Everything here
+//! may wait for a slot or a disk. The modules are in layer order, lowest first.
 
-/// FORMAT: the commands that do to a Redis server what a group of records has done here.
+/// FORMAT: the commands that replay a group of records on a Redis server.
 mod commands;
-/// FORMAT: Redis servers that follow this node, and where each is in the log.
+/// FORMAT: this node's psync replicas, and their positions in the log.
 pub mod replicas;
-/// What a psync stream needs of the node.
+/// A psync stream's interface to the node.
 pub mod host;
-/// The file.
+/// The file with which a psync replica begins.
 mod file;
-/// The stream, and where a psync replica goes on in it.
+/// The psync stream, and how a replica resumes it.
 mod stream;
 
 pub use file::make_file;

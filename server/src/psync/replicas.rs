@@ -1,8 +1,9 @@
-//! FORMAT: Redis and Valkey servers that follow this node (PSYNC), and where each is in the log.
+//! FORMAT: this node's psync replicas (Redis and Valkey servers), and their positions in the log.
 //!
-//! A psync replica knows a stream's id, and how many of its bytes it has got. The stream is a function of the
-//! log (`psync/commands.rs`). So from one known place on, every member of the shard can count to the psync
-//! replica's. The id has the first such place. Later ones are notes in slot 0 of the system's database.
+//! A psync replica knows a stream's id, and how many of its bytes it has received. The stream is a function
+//! of the log (`psync/commands.rs`). So every member of the shard can compute the replica's place from one
+//! known place. The id contains the first such place. Later ones are notes in slot 0 of the system's
+//! database.
 //!
 //! ```text
 //! id    = LSN, 16 hexadecimal digits | offset, 14 | check, 10
@@ -10,7 +11,7 @@
 //! note  = ":follower " id → offset " " LSN
 //! ```
 //!
-//! An id is good for one epoch, because only within an epoch the same LSN means the same records.
+//! An id is valid for one epoch, because only within an epoch the same LSN means the same records.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,9 +26,10 @@ use holdfast_storage::types::ValueRef;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-/// Raise this when `psync/commands.rs` makes other bytes of the same log. Psync replicas then get a new file.
+/// Raise this when `psync/commands.rs` produces different bytes for the same log. Psync replicas then get a
+/// new file.
 const STREAM_VERSION: u8 = 1;
-/// Most psync replicas at a time, and most places that are kept for those that have left.
+/// Most psync replicas at a time, and most places kept for disconnected ones.
 pub const PSYNC_REPLICAS_MAX: usize = 16;
 
 /// A place between two groups of records.
@@ -110,7 +112,7 @@ pub struct PsyncReplica {
     pub address: SocketAddr,
     /// Its stream; `None` while its file is being made.
     pub id: Option<String>,
-    /// It has said that it has applied the stream up to here, or it will begin here.
+    /// The place that it has acknowledged, or at which it will begin.
     pub place: Place,
     /// It has loaded its file.
     pub is_online: bool,
@@ -122,7 +124,8 @@ pub struct PsyncReplica {
 struct Known {
     /// By the id of their client.
     connected: BTreeMap<u64, PsyncReplica>,
-    /// The last places of those that have left, the newest last. A replica cannot write notes.
+    /// The last places of disconnected psync replicas, newest last. A node that is a replica cannot write
+    /// notes.
     left: Vec<(String, Place)>,
     /// The notes, as they were read last.
     noted: Vec<(String, Place)>,
@@ -133,8 +136,8 @@ pub struct PsyncReplicas {
     known: Mutex<Known>,
     /// One file is made at a time.
     pub making_file: Arc<Semaphore>,
-    /// Why the last file was not made, and until when that is the answer, monotonic clock, ms. A psync
-    /// replica asks again at once, and an attempt may read all data before it fails.
+    /// Why the last file could not be made, and until when that error is reused (monotonic clock, ms). A
+    /// psync replica retries at once, and an attempt may read all data before it fails.
     pub failure: Mutex<(String, u64)>,
 }
 
@@ -161,7 +164,7 @@ impl PsyncReplicas {
         }
     }
 
-    /// Those that are connected.
+    /// The connected psync replicas.
     pub fn connected(&self) -> Vec<PsyncReplica> {
         self.known.lock().connected.values().cloned().collect()
     }

@@ -1,4 +1,4 @@
-//! The stream that follows the file, and where a psync replica that comes back goes on in it.
+//! The psync stream that follows the file, and how a reconnecting replica resumes it.
 
 use std::sync::Arc;
 
@@ -36,8 +36,8 @@ pub enum End {
 pub fn safe_lsn(node: &dyn Host) -> Lsn {
     let positions = node.store().log().positions();
     let reached = positions.reached(node.ack_level());
-    // After a power cut such a master goes on in the same epoch. A psync replica that had more than its disk
-    // would take other records for those that it has.
+    // After a power cut such a master continues in the same epoch. A psync replica that was ahead of the
+    // master's disk would mistake new records for the ones that it has.
     let is_alone = node.cluster().is_some_and(|peers| !peers.is_replica() && peers.replicas().is_empty());
     if is_alone && positions.durable_lsn() < reached {
         node.request_sync();
@@ -80,7 +80,7 @@ impl PsyncStream {
         if stream.place.offset > offset {
             return Err(ELSEWHERE);
         }
-        // What comes next is tried, or the psync replica would come back to the same obstacle for ever.
+        // Try the next read too, or the psync replica would hit the same error on every reconnect.
         loop {
             let place = stream.place;
             match stream.read(end, offset + 1) {
@@ -137,8 +137,8 @@ impl PsyncStream {
         Ok(out)
     }
 
-    /// On a master: notes in the log that the psync replica has come to this place, for the other members of
-    /// the shard. Without the note the psync replica may need a new file after a failover, and nothing worse.
+    /// On a master: logs that the psync replica has reached this place, for the other members of the shard.
+    /// Without the note the psync replica may, at worst, need a new file after a failover.
     pub fn write_note(&self, place: Place) {
         let (node, slot, now_ms) = (&self.node, SlotId::default(), platform::wall_clock_ms());
         // During a handover the log must not grow.

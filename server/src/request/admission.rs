@@ -55,7 +55,7 @@ pub(super) fn admit(
         {
             return Err(Stop::Wait(Box::pin(std::future::pending())));
         }
-        // These say the node's role, which on this port is always master.
+        // These commands report the node's role, which on this port is always master.
         if matches!(call.id, CommandId::Info | CommandId::Hello) && node.is_member_out_of_service() {
             return Err(Stop::TryAgain);
         }
@@ -162,7 +162,7 @@ fn may_write(node: &Node, session: &Session, call: &Call<'_>) -> bool {
     runs_any(session, call, may_write)
 }
 
-/// Whether the request's command, or for EXEC one of the queued commands, is such a one.
+/// Whether the request's command, or for EXEC one of the queued commands, matches the predicate.
 fn runs_any(session: &Session, call: &Call<'_>, is_such: impl Fn(&Call<'_>) -> bool) -> bool {
     match (&session.transaction, call.id) {
         (Some(transaction), CommandId::Exec) => transaction.queue.iter().any(|command| {

@@ -1,5 +1,5 @@
-//! All that requests and workers know of partitioned sorted sets. `worker_loop.rs` has the one line that
-//! connects the folder `partitioned`. Without it, commands refuse such sets.
+//! The interface through which requests and workers use partitioned sorted sets. One line in
+//! `lifecycle/worker_loop.rs` connects the module `partitioned`. Without it, commands refuse such sets.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
 //! FORMAT: HF.IMPORT, by which `holdfast import` makes this master the replica of a foreign one. While the
-//! node is being filled, only the import writes, nothing expires or is evicted, and no slot moves.
+//! node is an import target, only the import writes, nothing expires or is evicted, and no slot migrates.
 //!
 //! The import's state is a hash `:fill` in slot 0 of the system's database. It is written in the same group
 //! of records as the data, so the master's successor knows exactly what has been applied.
@@ -65,7 +65,7 @@ fn is_closed(state: &State) -> bool {
     matches!(field(state, "phase"), b"importing" | b"broken")
 }
 
-/// Checks that this run may write. It may mend a broken state only by starting over.
+/// Checks that this run may write. It may repair a broken state only by starting over.
 fn check_run(state: &State, run: &[u8], may_be_broken: bool) -> CommandResult {
     match field(state, "phase") {
         b"cancelled" => Err(text("ERR The import was cancelled")),
@@ -226,8 +226,8 @@ struct Batch<'c> {
 }
 
 impl<'c> Batch<'c> {
-    /// Reads commands, each as its number of words and the words. SELECT chooses the database of the next
-    /// ones.
+    /// Parses commands, each as an argument count followed by the arguments. SELECT chooses the database of
+    /// the next ones.
     fn read(node: &Node, session: &Session, mut rest: Arguments<'c>) -> CommandResult<Self> {
         let (mut batch, mut database, mut locks_all) = (Self::default(), DatabaseId::ZERO, false);
         while let [count, more @ ..] = rest {
@@ -286,8 +286,8 @@ impl<'c> Batch<'c> {
     }
 }
 
-/// Runs a command at a time at which nothing has expired. The source deletes what has expired by its own
-/// clock; until then it may give a key more time.
+/// Runs a command with a time at which no key has expired. The source deletes expired keys by its own clock,
+/// and may extend a key's life until then.
 fn run(call: &Call<'_>, handler: DataHandler, mut context: DataContext<'_, '_>) -> CommandResult {
     let data = &mut *context.data;
     let now_ms = data.now_ms();
@@ -304,8 +304,8 @@ fn run(call: &Call<'_>, handler: DataHandler, mut context: DataContext<'_, '_>) 
     done
 }
 
-/// HF.IMPORT APPLY run stream from to [count word …]…: if the stream is at `from`, runs the commands, and the
-/// stream is at `to`. Answers with the replies of the commands that only read.
+/// HF.IMPORT APPLY run stream from to [count argument …]…: if the stream is at `from`, runs the commands and
+/// advances the stream to `to`. Answers with the replies of the commands that only read.
 fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>) -> CommandResult {
     let arguments = context.arguments;
     let [_, _, run_name, stream, from, to, commands @ ..] = arguments else {
@@ -398,7 +398,7 @@ mod tests {
             ("SET k v", "OK"),
             ("HF.IMPORT BEGIN one there", "ERR This node is not empty"),
             ("FLUSHALL", "OK"),
-            ("HF.IMPORT BEGIN one there", "phase filling"),
+            ("HF.IMPORT BEGIN one there", "phase importing"),
             ("SET k v", "READONLY this node is importing from there"),
             ("HF.IMPORT BEGIN two elsewhere", "ERR This node is importing from there"),
             ("HF.IMPORT APPLY one 0  a 2 INCR n 2 INCR m", ""),
@@ -411,7 +411,7 @@ mod tests {
             ("HF.IMPORT APPLY two 0 a b 2 INCR n 3 SADD n x", "ERR 'sadd' has failed for the key \"n\""),
             ("HF.IMPORT APPLY two 0 a b 2 INCR n", "STALE"),
             ("HF.IMPORT END two done", "STALE"),
-            ("HF.IMPORT RESTART two", "phase filling"),
+            ("HF.IMPORT RESTART two", "phase importing"),
             ("DBSIZE", "0"),
             ("HF.IMPORT END two done", "phase switched"),
             ("SET k v", "OK"),

@@ -1,29 +1,29 @@
-//! The one path of a request: of a single command, of EXEC, and of a script, which is the work of EVAL.
+//! The path of every request: a single command, EXEC, or a script, which is the work of EVAL.
 //!
 //! | step | where |
 //! |---|---|
-//! | admitted: password and permissions, subscriptions, MULTI, pauses | `admission.rs` |
-//! | may run: route, memory, disk, whether this node may write | `needs.rs` |
-//! | slots locked, still valid, called, blocked clients served, committed, told to others, gated | `under_locks.rs`, top to bottom |
-//! | counted, or refused, or taken back to be tried again | [`run_request`], `retry.rs` |
+//! | admit: password and permissions, subscriptions, MULTI, pauses | `admission.rs` |
+//! | check: route, memory, disk, whether this node may write | `needs.rs` |
+//! | lock slots, revalidate, call, serve blocked clients, commit, notify, gate the reply | `under_locks.rs`, top to bottom |
+//! | count, refuse, or roll back and retry | [`run_request`], `retry.rs` |
 //!
-//! "Called" is [`Call::run`]: once (`command.rs`), for each queued command (`transaction.rs`), or for each
+//! "Call" is [`Call::run`]: once (`command.rs`), for each queued command (`transaction.rs`), or for each
 //! `redis.call` (`scripting/redis_call.rs`). The modules are in layer order, lowest first.
 //!
-//! This code runs for every request. So what only few requests need is behind one cheap question, in a
-//! function of its own that is marked `cold` or `inline(never)`. Then it costs the others hardly anything.
+//! This code runs for every request. So each rare case is behind one cheap check, in a function of its own
+//! that is marked `cold` or `inline(never)`.
 
 /// What the connection's task does after a request, and why one stops early.
 mod outcome;
 /// How long a request is tried again.
 mod retry;
-/// All that requests know of partitioned sorted sets.
+/// The interface to partitioned sorted sets.
 mod hook;
 /// Counts calls.
 mod tally;
 /// The slots of a request's keys, and whether this node may serve them.
 mod routed;
-/// What a worker lends to one request after the other.
+/// A worker's state that is reused for each request.
 mod scratch;
 /// Eviction of keys above `maxmemory`.
 pub(crate) mod eviction;
@@ -31,11 +31,11 @@ pub(crate) mod eviction;
 mod needs;
 /// The first checks.
 mod admission;
-/// Sends replies in order, and holds each back until the log has what it shows.
+/// Sends replies in order, and holds each back until the log has reached its LSN.
 pub mod reply_gate;
 /// From the locks to the gated reply.
 mod under_locks;
-/// FORMAT: HF.IMPORT, by which an import fills this node.
+/// FORMAT: HF.IMPORT, by which an import writes to this node.
 pub(crate) mod import;
 /// One command.
 mod command;
@@ -93,7 +93,7 @@ pub fn run_request(
             output.truncate(start);
             refuse(node, session, args, &error, output, &scratch.turn)
         }
-        // It leaves no trace.
+        // The attempt leaves no trace.
         Err(stop) => {
             output.truncate(start);
             session.select(selected);
@@ -101,7 +101,7 @@ pub fn run_request(
             session.monitor_lines.begin_again();
             match retry::delay(stop, session, scratch.config.load()) {
                 Ok(delay) => return Outcome::RetryAfter(delay),
-                // Its library would hand an error to the application, but connects again after a close.
+                // A client library would pass an error to the application, but reconnects after a close.
                 Err(_) if session.info.is_of_service_port => return Outcome::Close,
                 Err(error) => {
                     scratch.turn.is_called = false;
@@ -180,8 +180,8 @@ fn changes_subscriptions(spec: &CommandSpec) -> bool {
     spec.has(Flag::Pubsub) && spec.has(Flag::AllowSubscribed)
 }
 
-/// Counts a command that has run, and shows it in SLOWLOG, LATENCY and MONITOR. SLOWLOG shows a client that
-/// is blocked now when it is served.
+/// Counts a command that has run, and shows it in SLOWLOG, LATENCY and MONITOR. A blocked command enters
+/// SLOWLOG only when it is served.
 fn count_call(
     node: &Node,
     session: &mut Session,

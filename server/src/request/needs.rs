@@ -1,5 +1,5 @@
-//! Whether a request may run, and what it needs for that: which slots, and what of this node's role. All of
-//! it is asked before any slot is locked, because eviction may have to lock any slot.
+//! Checks whether a request may run, and finds the slots and the role that it needs. All checks come before
+//! any slot is locked, because eviction may have to lock any slot.
 
 use holdfast_ids::SlotId;
 use holdfast_lua::scripts::ScriptCommand;
@@ -26,7 +26,7 @@ use crate::scripting;
 pub(super) enum Reads {
     /// None, although it locks slots: WATCH. So it needs no lease; EXEC does.
     OnlyWatches,
-    /// None that it declares. A script may come to keys all the same.
+    /// No declared keys. A script may still access keys.
     Nothing,
     /// Any slot: which keys exist (KEYS, SCAN), or whether a watched key has changed.
     AnySlot,
@@ -220,8 +220,8 @@ pub(super) fn written_bytes(calls: &[Call<'_>]) -> usize {
     calls.iter().filter(|call| call.may_write()).map(Call::bytes).sum()
 }
 
-/// Checks whether the log's disk has space for a request with this many bytes. Without it a large request
-/// would be executed, but its record could not be written, and everyone who reads what it changed would wait.
+/// Checks whether the log's disk has space for a request with this many bytes. Otherwise a large request
+/// could run although its record cannot be written, and all readers of its changes would wait.
 #[inline]
 fn check_disk_space(node: &Node, bytes: usize) -> CommandResult {
     match node.store.log().has_space_for(bytes as u64) {
@@ -243,7 +243,7 @@ fn make_room(
         return Ok(());
     }
     let needs_memory = |call: &&Call<'_>| call.spec.has(Flag::DenyOom);
-    // The commands that these call check the memory themselves.
+    // These commands call others, which check the memory themselves.
     let calls_others =
         |call: &&Call<'_>| call.handler.runs_writing_script() || call.id == CommandId::HfFenced;
     let adding = calls.iter().filter(|call| needs_memory(call) || calls_others(call));

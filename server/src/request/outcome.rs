@@ -65,7 +65,7 @@ pub(super) enum Stop {
     /// This node is becoming master or replica, a slot moves, or a long script holds it. The request has
     /// changed nothing, and is tried again in a moment, for a limited time (`retry.rs`).
     TryAgain,
-    /// The same, when this future ends.
+    /// Like `TryAgain`, but the request is tried again when this future ends.
     Wait(Delay),
 }
 

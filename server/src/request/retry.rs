@@ -1,8 +1,8 @@
-//! The end of every retry. A request is tried again while this node changes its role, a slot moves, the lease
-//! is missing or a long script holds a slot. All of that should pass soon. If it does not, the client gets an
-//! error.
+//! The time limit for retries. A request is tried again while this node changes its role, a slot migrates,
+//! the lease is missing or a long script holds a slot. All of that should pass soon. If it does not, the
+//! client gets an error.
 //!
-//! Pauses ([`Stop::Wait`]) have ends of their own: the time that CLIENT PAUSE names, the end of a handover or
+//! Pauses ([`Stop::Wait`]) have their own limits: the time that CLIENT PAUSE names, the end of a handover or
 //! of FAILOVER, the end of the checkpoint that frees disk space.
 
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};

@@ -1,4 +1,4 @@
-//! What a worker lends to one request after the other.
+//! A worker's state that is reused for each request.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::config::Config;
 use crate::node::{Node, permission};
 use crate::platform;
 
-/// What a worker lends to one request after the other: memory, random numbers, the newest configuration and
+/// A worker's state that is reused for each request: memory, random numbers, the newest configuration and
 /// routes, and counters.
 pub struct RunScratch {
     pub(super) slots: Scratch,

@@ -183,7 +183,7 @@ fn a_script_that_names_no_key_is_run_again_until_its_slot_has_been_handed_over()
     }
 }
 
-/// A request that runs this script. Its words are separated by spaces, so the script has tabs.
+/// A request that runs this script. Its arguments are separated by spaces, so the script has tabs.
 fn eval(script: &str, rest: &str) -> String {
     format!("EVAL {} {rest}", script.replace(' ', "\t"))
 }

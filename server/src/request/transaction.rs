@@ -167,7 +167,7 @@ fn exec(
         false => exec_queue(node, session, call, &transaction.queue, output, scratch),
     };
     if matches!(result, Err(Stop::TryAgain | Stop::Wait(_))) {
-        // Nothing of it has stayed. The whole transaction is tried again.
+        // Nothing has changed. The whole transaction is tried again.
         session.transaction = Some(transaction);
         session.share_transaction_size();
         return result;

@@ -1,5 +1,5 @@
-//! The way of every request that may run, from the locks of its slots to its gated reply. One command, EXEC
-//! and WATCH differ only in their `work`; a script is the work of EVAL.
+//! The path of every admitted request, from locking its slots to gating its reply. One command, EXEC and
+//! WATCH differ only in their `work`; a script is the work of EVAL.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -60,7 +60,7 @@ pub(super) fn run_under_locks(
     let RunScratch { slots, rng, ids, config, routes, events, turn, .. } = scratch;
     let (Request { call, needs, .. }, config) = (&request, config.load());
 
-    // Slots locked. Waiting for a long script would hold up the worker's other clients.
+    // Lock the slots. Waiting for a long script would hold up the worker's other clients.
     if node.scripts.has_long_running() && !are_unlocked(node, ids, *needs) {
         return Err(Stop::TryAgain);
     }
@@ -70,11 +70,11 @@ pub(super) fn run_under_locks(
         false => node.store.lock(ids, turn.clock.wall_ms(), slots),
     };
 
-    // Still valid: the slots are this node's, and its role is settled.
+    // Revalidate: the slots are this node's, and its role is settled.
     needs.routed.check_unmoved(routes)?;
     check_role(node, session, &data, *needs)?;
 
-    // Called.
+    // Call the command.
     let start = output.bytes.len();
     data.select(session.database());
     let bytes_max = match &turn.partitioned {
@@ -97,7 +97,7 @@ pub(super) fn run_under_locks(
         roll_back(node, session, &mut data, events, error)?;
     }
 
-    // Blocked clients served, in the same group of records.
+    // Serve blocked clients, in the same group of records.
     let served = blocking::serve(&mut data);
     check_lease(node, &data, needs.reads, turn)?;
     // From here on nothing is tried again. So a client that has found nothing to take can be queued now.
@@ -109,7 +109,7 @@ pub(super) fn run_under_locks(
         _ => None,
     };
 
-    // Committed: the records are appended to the log, and the slots are unlocked.
+    // Commit: append the records to the log, and unlock the slots.
     let (era, as_master) = (data.era(), data.may_change());
     let waits_for_disk = matches!(call.handler, Handler::Durable(_)) && data.has_changes();
     if data.has_changes() {
@@ -117,7 +117,7 @@ pub(super) fn run_under_locks(
     }
     let committed = data.commit();
 
-    // Told to others: the served clients, and subscribers.
+    // Notify the served clients and the subscribers.
     served.finish(node, &committed);
     if let Ok(lsn) = committed {
         publish(node, session, output, events, lsn);
@@ -130,7 +130,7 @@ pub(super) fn run_under_locks(
     let lsn = committed.map_err(|error| CommandError::misconf(&error))?;
     turn.shown_lsn = lsn;
 
-    // Gated: the reply leaves when the log is safe up to what it shows.
+    // Gate the reply: it leaves when the log is safe up to its LSN.
     let outcome = match next? {
         Next::Reply => Outcome::Done,
         Next::Close => Outcome::Close,
@@ -196,10 +196,10 @@ fn are_unlocked(node: &Node, ids: &[SlotId], needs: Needs) -> bool {
     }
 }
 
-/// Makes the request wait while this node changes its role. Until that is finished a master does not even
-/// serve reads: it may lack the end of the log, and what it lacks has no LSN here that a reply could wait
-/// for. In a sharded cluster a replica serves only reads of clients that said READONLY: any other client was
-/// routed here when this node was still the master. On `service-port` it serves nothing.
+/// Makes the request wait while this node changes its role. Until then a master does not even serve reads: it
+/// may lack the end of the log, and the missing records have no LSN here that a reply could wait for. In a
+/// sharded cluster a replica serves only reads of clients that said READONLY: any other client was routed
+/// here when this node was still the master. On `service-port` a replica serves nothing.
 #[inline]
 fn check_role(node: &Node, session: &Session, data: &LockedSlots<'_>, needs: Needs) -> Result<(), Stop> {
     if data.may_change() {

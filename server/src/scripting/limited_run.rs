@@ -1,5 +1,5 @@
-//! What scripts and functions have in common when they run: their flags, the limit of their time, what they
-//! may not change for their client.
+//! Rules shared by running scripts and functions: their flags, their time limit, and the client state that
+//! they may not change.
 
 use std::sync::Arc;
 
@@ -53,7 +53,7 @@ pub fn run_limited(
     session.select(selected);
     context.data.select(selected);
     if running.begins_again() {
-        // Whatever the script made of the error.
+        // Returned even if the script has caught the error.
         return Err(CommandError::SlotClosed);
     }
     let error = result.as_ref().err().map(CommandError::to_string);
@@ -90,7 +90,7 @@ fn time_limits(node: &Node, config: &Config) -> [TimeLimit; 2] {
         },
         _ => busy,
     };
-    // In Redis a low `busy-reply-threshold` ends no script, so it stands in many configurations.
+    // In Redis a low `busy-reply-threshold` ends no script, so many configurations have one.
     let rollback = TimeLimit { ms: config.script_rollback_threshold, setting: "script-rollback-threshold" };
     [reading, if busy.ms == 0 || busy.ms > rollback.ms { busy } else { rollback }]
 }

@@ -1,13 +1,13 @@
-//! What every script uses, on Lua's C interface: `redis.call` and `redis.pcall`, KEYS and ARGV, and replies
-//! that are no tables.
+//! The hot path of scripts, on Lua's C interface: `redis.call` and `redis.pcall`, KEYS and ARGV, and replies
+//! other than tables.
 //!
 //! mlua's safe interface makes new closures for each script, and copies each value through a second stack:
 //! EVAL of a lock's release took 7.6 µs of processor time that way, where redis-server takes 3.0
-//! (docs/performance.md has the figures of today).
+//! (docs/performance.md has the current measurements).
 //!
 //! What the unsafe code relies on:
 //! * Lua raises errors by `longjmp`, which skips destructors. So no value that needs dropping is alive across
-//!   a call of Lua's interface that can raise one. Those are all that allocate: `lua_pushlstring`,
+//!   a call of Lua's interface that can raise one. These are the calls that allocate: `lua_pushlstring`,
 //!   `lua_createtable`, `lua_rawset`, `lua_rawseti`, `luaL_checkstack`.
 //! * `exec_raw` runs its closure in protected mode, so an error comes back as a `Result`.
 //! * `CALLS` is set only while `with_calls` has the exclusive borrow of the calls, and only the thread's own
@@ -37,7 +37,7 @@ const ARGUMENT_BYTES_MAX: usize = 512 << 20;
 type AnyCalls = RedisCalls<'static, 'static, 'static>;
 
 thread_local! {
-    /// What the running script's commands work with; null when no script runs.
+    /// The context of the running script's commands; null when no script runs.
     static CALLS: Cell<*mut AnyCalls> = const { Cell::new(ptr::null_mut()) };
 }
 
@@ -217,11 +217,11 @@ unsafe extern "C-unwind" fn is_in_c(state: *mut lua_State) -> c_int {
     1
 }
 
-/// Runs the command whose words are on the stack. Pushes its reply, or, and returns `false`, a table with the
-/// text of the error.
+/// Runs the command whose arguments are on the stack, and pushes its reply. On an error it pushes a table
+/// with the error's text, and returns `false`.
 ///
 /// # Safety
-/// Called by Lua, with the words as arguments. An error skips the caller's destructors.
+/// Called by Lua, with the command's arguments on the stack. An error skips the caller's destructors.
 unsafe fn run_command(state: *mut lua_State) -> bool {
     let calls = CALLS.get();
     let (is_done, output): (bool, &[u8]) = if calls.is_null() {
@@ -235,7 +235,7 @@ unsafe fn run_command(state: *mut lua_State) -> bool {
     };
     // SAFETY: from here on only slices are alive, and none of them is in Lua's memory.
     unsafe {
-        // The words are not needed any more. With thousands of them there would be no room for the reply.
+        // The arguments are not needed any more. With thousands of them there would be no room for the reply.
         ffi::lua_settop(state, 0);
         if is_done {
             push_reply(state, &mut EncodedReply(output));
@@ -246,7 +246,7 @@ unsafe fn run_command(state: *mut lua_State) -> bool {
     is_done
 }
 
-/// Runs the command whose words are on the stack; see [`RedisCalls::call`].
+/// Runs the command whose arguments are on the stack; see [`RedisCalls::call`].
 fn call_words(state: *mut lua_State, calls: &mut RedisCalls<'_, '_, '_>) -> bool {
     enum Word<'s> {
         Text(&'s [u8]),
@@ -255,8 +255,8 @@ fn call_words(state: *mut lua_State, calls: &mut RedisCalls<'_, '_, '_>) -> bool
     }
     let (mut bytes, mut numbers) = (0, SmallVec::<[u8; 32]>::new());
     let mut args = SmallVec::<[Word<'_>; 8]>::new();
-    // SAFETY: none of the functions called on the state raises an error. The words stay on the stack until
-    // this function's caller returns to Lua.
+    // SAFETY: none of the functions called on the state raises an error. The arguments stay on the stack
+    // until this function's caller returns to Lua.
     unsafe {
         for index in 1..=ffi::lua_gettop(state) {
             args.push(match ffi::lua_type(state, index) {

@@ -6,7 +6,7 @@
 
 /// `redis.call`: the commands that a script runs.
 mod redis_call;
-/// What every script uses, on Lua's C interface.
+/// The hot path of scripts, on Lua's C interface.
 mod lua_calls;
 /// `math.random`, with a generator for each script.
 mod random;
@@ -81,8 +81,8 @@ fn flags_of(node: &Node, command: ScriptCommand, request: Arguments<'_>) -> Opti
     }
 }
 
-/// What `server/lua` has changed in Lua itself. Scripts cannot call `load`, so these use a state without a
-/// sandbox.
+/// Tests of the changes that `server/lua` makes to Lua itself. Scripts cannot call `load`, so these use a
+/// state without a sandbox.
 #[cfg(test)]
 mod tests {
     #[test]

@@ -2,9 +2,9 @@
 //! keys that the script has not declared are locked when a command needs them.
 //!
 //! A script that uses several slots needs the multi-slot lock, so that no two scripts wait for each other.
-//! Outside a cluster every script has it from the beginning. In a cluster scripts for different slots run
-//! side by side. So there only those begin with the lock that are likely to need it
-//! (`Scripts::may_use_several_slots`). Another one that comes to a second slot tries to get it then.
+//! Outside a cluster every script takes it at its start. In a cluster scripts for different slots run side by
+//! side, so a script starts with the lock only if it is likely to need it (`Scripts::may_use_several_slots`).
+//! Any other script tries to get the lock when it reaches a second slot.
 
 use std::sync::Arc;
 
@@ -55,7 +55,7 @@ pub struct RedisCalls<'r, 'c, 's> {
     /// The running script. Its time limit and SCRIPT KILL end it through this.
     pub running: &'r Arc<RunningScript>,
     may: Permissions,
-    /// What the client's request says to run the script: its text, its SHA1, or the name of a function.
+    /// How the request names the script: by its text, its SHA1, or the name of a function.
     name: &'c [u8],
     /// Bytes of the script's commands so far that change or publish something.
     written_bytes: usize,
@@ -131,7 +131,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
     /// `redis.acl_check_cmd`: whether the client's user may run the command.
     ///
     /// # Errors
-    /// The text of the error, when the words are no valid command.
+    /// The text of the error, when the arguments are not a valid command.
     pub fn is_allowed(&self, args: Arguments<'_>) -> Result<bool, &'static str> {
         // The check cannot be interrupted.
         if args.iter().map(|word| word.len()).sum::<usize>() > WRITTEN_BYTES_MAX {
@@ -163,7 +163,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         false
     }
 
-    /// What the last call left: a reply, or the text of an error.
+    /// The result of the last call: a reply, or the text of an error.
     pub fn output(&self) -> &[u8] {
         &self.output
     }

@@ -92,28 +92,28 @@ impl Rates {
     }
 }
 
-/// How long a command took, in the steps of LATENCY HISTOGRAM: up to 1, 2, 4 … microseconds. The last step is
-/// for everything that took longer.
+/// A bucket of LATENCY HISTOGRAM: durations up to 1, 2, 4 … microseconds. The last bucket is for all longer
+/// ones.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct DurationBucket(u8);
 
 impl DurationBucket {
-    /// The number of steps.
+    /// The number of buckets.
     const COUNT: usize = 21;
 
-    /// The step for this duration.
+    /// The bucket for this duration.
     pub fn of(nanoseconds: u64) -> Self {
         // Redis's histogram has two digits: 33 and 66 microseconds stand for 2^5 and 2^6.
         let level = (0..Self::COUNT as u8 - 1).find(|&level| nanoseconds <= Self(level).nanoseconds());
         Self(level.unwrap_or(Self::COUNT as u8 - 1))
     }
 
-    /// The longest time of the step, nanoseconds.
+    /// The bucket's upper bound, nanoseconds.
     pub fn nanoseconds(self) -> u64 {
         (1 << (10 + self.0)) + (1 << (3 + self.0)) - 1
     }
 
-    /// The longest time of the step, in whole microseconds.
+    /// The bucket's upper bound, in whole microseconds.
     pub fn microseconds(self) -> u64 {
         self.nanoseconds() / 1000
     }
@@ -147,13 +147,13 @@ impl CommandStats {
         self.by_scripts.get() + self.timed.iter().map(Counter::get).sum::<u64>()
     }
 
-    /// All steps, shortest time first, each with its own executions.
+    /// All buckets, shortest time first, each with its own count.
     pub fn steps(&self) -> impl Iterator<Item = (DurationBucket, u64)> {
         self.timed.iter().zip(0..).map(|(count, level)| (DurationBucket(level), count.get()))
     }
 
-    /// A cumulative histogram, shortest time first: how many executions took at most so long. Steps without
-    /// an execution of their own are left out.
+    /// A cumulative histogram, shortest time first: how many executions took at most each time. Empty buckets
+    /// are left out.
     pub fn histogram(&self) -> Vec<(DurationBucket, u64)> {
         let mut sum = 0;
         let mut cumulated = |(duration, count)| {
@@ -200,7 +200,7 @@ pub struct Stats {
     pub rejected_connections: Counter,
     /// Workers that send the replies of many clients with one system call (io_uring).
     pub io_uring_workers: Counter,
-    /// When the certificate for TLS ends, seconds since 1970; 0 without one.
+    /// When the certificate for TLS expires, seconds since 1970; 0 without one.
     pub certificate_ends_at_s: Counter,
     /// Commands executed.
     pub commands: Counter,
@@ -224,7 +224,7 @@ pub struct Stats {
     pub output_limit_disconnections: Counter,
     /// Wrong passwords.
     pub wrong_passwords: Counter,
-    /// Certificates that name no user who is on.
+    /// Certificates that name no enabled user.
     pub denied_certificates: Counter,
     /// Commands that their user may not run.
     pub denied_commands: Counter,
@@ -254,7 +254,7 @@ pub struct Stats {
     pub redirections: Counter,
     /// Errors that were sent to clients or scripts.
     pub error_replies: Counter,
-    /// The same by error code.
+    /// Errors that were sent, by error code.
     errors: Mutex<BTreeMap<Box<str>, u64>>,
     per_command: PerCommand,
 }
@@ -304,7 +304,7 @@ impl Stats {
         }
     }
 
-    /// Counts the encoded reply with which a command ends that has waited, if it is an error.
+    /// Counts the late reply of a command that has waited, if it is an error.
     pub fn count_late_reply(&self, row: RowNumber, reply: &[u8]) {
         if let Some((b'-', text)) = reply.split_first() {
             self.count_error(&String::from_utf8_lossy(text));

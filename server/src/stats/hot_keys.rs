@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::cost::Cost;
 use crate::platform;
 
-/// The most keys that a ranking holds. A key with more than 2 in so many parts of the total stays in it.
+/// The most keys that a ranking holds. A key with more than 2 / `CANDIDATES_MAX` of the total stays in it.
 const CANDIDATES_MAX: usize = 2048;
 /// Bytes that are kept of a key's name.
 const NAME_BYTES_MAX: usize = 1024;
@@ -66,7 +66,7 @@ pub struct Options {
     pub count: usize,
     /// After how long the search ends by itself.
     pub duration_ms: Option<u64>,
-    /// One command in so many is sampled, at random.
+    /// One in this many commands is sampled, at random.
     pub sample_ratio: u32,
     /// The slots whose keys are ranked, ascending; all if it is empty.
     pub slots: Vec<SlotId>,
@@ -121,7 +121,7 @@ pub struct Search {
     pub all: Total,
     /// The commands of the selected slots.
     pub selected: Total,
-    /// Those of them that were sampled.
+    /// The sampled commands of the selected slots.
     pub sampled: Total,
     /// Keys by nanoseconds.
     pub by_time: Ranking,

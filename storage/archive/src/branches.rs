@@ -1,22 +1,21 @@
-//! Which timelines of a shard follow each other, and which have forked. No clock decides that.
+//! Decides which timelines of a shard follow each other and which have forked, without using a clock.
 //!
-//! A master that begins a timeline notes the tips of those that its log follows. Such a timeline is
-//! *succeeded* as long as it stays at that tip: it is no longer when it gets more log, or a new claim. A
-//! timeline that none succeeds is a *head*. A shard with two heads has forked, and only the operator knows
-//! which one is meant.
+//! A master that begins a timeline records the tips of the timelines that its log follows. Such a timeline is
+//! *succeeded* while it stays at that tip; more log or a new claim ends that. A timeline without a successor
+//! is a *head*. A shard with two heads has forked, and only the operator knows which branch is the right one.
 
 use crate::contents::Tip;
 use crate::timeline::Timeline;
 
 impl Timeline {
-    /// How far it has come.
+    /// The timeline's current tip.
     pub(crate) fn tip(&self) -> Tip {
         let (lsn, turn) = self.complete.as_ref().map_or((0, 0), |said| (said.lsn, said.claim.turn));
         let last_ms = self.had_ms().map_or(0, |_| self.last_ms());
         Tip { number: self.id.number, lsn: lsn.max(self.end().0), turn, last_ms }
     }
 
-    /// Whether it follows all that `other` has.
+    /// Whether this timeline follows `other` up to its current tip.
     pub fn succeeds(&self, other: &Self) -> bool {
         let now = other.tip();
         let is_as_noted =
@@ -28,7 +27,7 @@ impl Timeline {
 
 /// The heads among these timelines of one shard, from old to new.
 pub fn heads<'s>(timelines: impl IntoIterator<Item = &'s Timeline>) -> Vec<&'s Timeline> {
-    // Images alone are what an interrupted deletion leaves.
+    // A timeline with only images is left over from an interrupted deletion.
     let counts = |timeline: &&Timeline| {
         timeline.complete.is_some() || !timeline.chunks.is_empty() || !timeline.indexes.is_empty()
     };

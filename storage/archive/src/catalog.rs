@@ -1,4 +1,4 @@
-//! What an archive has of one cluster: its timelines, its restore points, and which shards a moment needs.
+//! The catalog of one cluster's archive: its timelines, its restore points, and which shards a moment needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,9 +31,9 @@ pub struct Catalog {
     pub timelines: Vec<Timeline>,
     /// The names of its restore points.
     pub restore_points: Vec<String>,
-    /// What the operator means by a time that came twice. Without it such a time is refused.
+    /// Which occurrence the operator means if a time came twice. With `None` such a time is refused.
     pub occurrence: Option<Occurrence>,
-    /// Beginnings of `shard` or `shard/timeline` that the operator wants to do without.
+    /// Prefixes of `shard` or `shard/timeline` that the operator has excluded.
     without: Vec<String>,
 }
 
@@ -47,7 +47,7 @@ pub fn clusters(objects: &dyn Objects) -> Result<Vec<ClusterId>> {
 }
 
 impl Catalog {
-    /// Lists everything of this cluster, but for the shards and timelines whose names begin with one of
+    /// Lists all objects of this cluster, except for the shards and timelines whose names begin with one of
     /// `without`.
     ///
     /// # Errors
@@ -61,7 +61,7 @@ impl Catalog {
             occurrence: None,
             without: without.to_vec(),
         };
-        // These first: the listing then has all that they say.
+        // Read before the listing, so that the listing has every object that they name.
         let completes = catalog.completes()?;
         let listed = catalog.objects.list(&cluster.to_string(), "")?;
         let mut timelines = timeline::of_listing(&listed);
@@ -74,7 +74,7 @@ impl Catalog {
             .collect();
         catalog.timelines = timelines;
         catalog.find_overruled();
-        // What an older timeline says of garbled objects may have been mended since.
+        // Objects that an older timeline reports as garbled may have been repaired since.
         let heads = catalog.shards().into_keys().flat_map(|shard| catalog.heads(shard));
         let garbled: Vec<String> =
             heads.flat_map(|head| &head.complete).flat_map(|said| &said.garbled).cloned().collect();
@@ -136,7 +136,7 @@ impl Catalog {
         !self.is_left_out(&format!("{}/{:013}", id.shard, id.number))
     }
 
-    /// Whether the operator wants to do without the shard or timeline of this name.
+    /// Whether the operator has excluded the shard or timeline with this name.
     pub fn is_left_out(&self, name: &str) -> bool {
         self.without.iter().any(|beginning| name.starts_with(beginning))
     }
@@ -162,7 +162,7 @@ impl Catalog {
     /// All shards that are in the archive or should be, each with the time since which it has had no slots.
     /// That is 0 if it was never seen with any.
     pub fn shards(&self) -> BTreeMap<ShardId, Option<u64>> {
-        // A shard whose master has not said anything yet counts as one with slots.
+        // A shard whose master has reported nothing yet counts as having slots.
         let is_described = |shard| self.of_shard(shard).any(|timeline| timeline.complete.is_some());
         let found =
             self.history().map(|timeline| (timeline.id.shard, is_described(timeline.id.shard).then_some(0)));
@@ -175,7 +175,7 @@ impl Catalog {
             .map(|&(shard, since_ms)| (ShardId(shard), since_ms));
         let mut all: BTreeMap<ShardId, Option<u64>> = BTreeMap::new();
         all.extend(found.chain(said).filter(|(shard, _)| !self.is_left_out(&shard.to_string())));
-        // A master that has seen its last slots go says so only when it has uploaded all its log.
+        // A master reports that its last slots are gone only after it has uploaded all its log.
         for (shard, gone_ms) in &mut all {
             let own = self
                 .of_shard(*shard)

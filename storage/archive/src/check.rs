@@ -1,6 +1,6 @@
-//! A master's check of its shard's archive: it lists all of it, deletes what is too old, reads some objects
-//! again, and says what is missing. It may take longer than `archive-delay`, so it needs nothing of the node
-//! and can run on a thread of its own. `upload/mend.rs` acts on what it finds.
+//! A master's check of its shard's archive. The check lists all objects, deletes expired ones, re-reads some,
+//! and reports missing ones. It may take longer than `archive-delay`, so it does not depend on the node and
+//! can run on its own thread. `upload/mend.rs` acts on the findings.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,16 +17,15 @@ use crate::prune::{Pruned, prune_listed};
 use crate::timeline::{ShardListing, Timeline};
 use crate::validity::{Garbled, Item, KnownIndexes};
 
-/// So many garbled objects are remembered, the newest ones. Their names are uploaded every minute.
+/// Only this many garbled objects are remembered, the newest ones. Their names are uploaded every minute.
 const GARBLED_MAX: usize = 500;
 
-/// What one check hands on to the next.
+/// State carried from one check to the next.
 #[derive(Clone, Default)]
 pub(crate) struct Memory {
-    /// Counts the objects that were read again, from a random number on, and so chooses the next one.
+    /// Counts re-read objects, starting at a random number. It selects the next object.
     pub(crate) turn: u64,
-    /// So many requests may be made to read objects again, and so many bytes read. The last object may
-    /// overdraw the bytes.
+    /// Budget for re-reading objects, in requests and bytes. The last object may exceed the bytes.
     pub(crate) requests: u64,
     pub(crate) bytes: i64,
     pub(crate) indexes: KnownIndexes,
@@ -43,7 +42,7 @@ pub struct Check {
     pub(crate) index: (IndexName, Vec<ImageObject>),
     pub(crate) now_ms: u64,
     pub(crate) prunes: bool,
-    /// The operator has asked for it: all objects are read.
+    /// The operator requested this check, so all objects are read.
     pub(crate) is_repair: bool,
     pub(crate) memory: Memory,
 }
@@ -59,7 +58,7 @@ pub struct Findings {
     /// The shard's other timelines, and the numbers of those that are heads.
     pub(crate) others: Vec<Tip>,
     pub(crate) rivals: Vec<u64>,
-    /// The timelines that this one follows and that are gone, though their moments are promised.
+    /// Predecessors of this timeline that are gone, although their moments are promised.
     pub(crate) missed: Vec<Tip>,
     /// Another timeline says that it follows this one, or this one has log of another master.
     pub(crate) is_succeeded: bool,
@@ -71,17 +70,17 @@ pub struct Findings {
     pub(crate) holes: Vec<(Lsn, Lsn)>,
     /// The images of the newest index that are missing.
     pub(crate) lost_images: Vec<ImageObject>,
-    /// The newest setup that is there, and whether the one is missing that the master has written last.
+    /// The newest stored setup, and whether the setup that the master wrote last is missing.
     pub(crate) setup: Option<SetupName>,
     pub(crate) lacks_setup: bool,
-    /// Why the newest index does not give the newest moment.
+    /// Why the newest moment cannot be restored from the newest index.
     pub(crate) damage: Option<String>,
     pub(crate) restorable_from_ms: Option<u64>,
     pub(crate) lost_until_ms: Option<u64>,
 }
 
 impl Check {
-    /// Makes the check.
+    /// Runs the check.
     ///
     /// # Errors
     /// When the storage fails. Damage is a finding.
@@ -90,7 +89,7 @@ impl Check {
         let ShardListing { mut timelines, mut unreadable, count } =
             ShardListing::read(&*objects, self.own.cluster, self.own.shard)?;
         let mut found = Findings { is_repair: self.is_repair, listed: count, ..Findings::default() };
-        // The uploader looks after its own.
+        // The uploader handles its own `complete`.
         unreadable.retain(|name| *name != self.own.name(Object::Complete));
         if self.is_repair {
             unreadable.drain(..).try_for_each(|name| objects.delete(&name))?;
@@ -136,8 +135,8 @@ impl Check {
         Ok(Findings { memory: self.memory, ..found })
     }
 
-    /// Leaves out what was uploaded since the check was begun, and log that a failover has lost. Returns
-    /// whether log of a newer master hides this one's.
+    /// Excludes objects uploaded since the check began, and log that a failover has lost. Returns whether a
+    /// newer master's log hides this master's.
     fn keep_own_log(&self, timeline: &mut Timeline) -> bool {
         let own_epoch = |lsn: Lsn| epoch_before(&self.history, lsn);
         let newest = self.history.last().map(|(epoch, _)| *epoch).unwrap_or_default();
@@ -159,7 +158,7 @@ impl Check {
     fn read_again(&mut self, timelines: &mut [Timeline]) -> Result<BTreeSet<String>> {
         let (mut garbled, mut fresh) = (BTreeSet::new(), Garbled::new());
         if self.is_repair {
-            // Also those that were garbled: the operator may have put valid ones back.
+            // Includes garbled objects: the operator may have put valid ones back.
             for timeline in &*timelines {
                 fresh.extend(timeline.read_all(&self.objects, &mut |_| ())?);
             }
@@ -181,8 +180,8 @@ impl Check {
         Ok(garbled.into_iter().rev().take(GARBLED_MAX).collect())
     }
 
-    /// Reads as much as the credit allows. It takes turns between the newest images, the log since them, and
-    /// all else, so that two thirds go to what the newest moment needs.
+    /// Reads as much as the budget allows. It rotates between the newest images, the log since them, and
+    /// everything else, so two thirds go to objects that the newest moment needs.
     fn read_some(&mut self, timelines: &[Timeline]) -> Result<Garbled> {
         let (newest, images) = &self.index;
         let of_index = images.iter().map(|object| Item::Images(*object)).chain([Item::Index(*newest)]);
@@ -227,7 +226,7 @@ impl Check {
 
     fn find_damage(&self, timeline: &Timeline, found: &mut Findings) {
         let (name, images) = &self.index;
-        // Without `archive-keep` the oldest log is a bucket rule's to delete.
+        // Without `archive-keep`, a bucket rule may delete the oldest log.
         let oldest = match self.complete.keep_ms {
             Some(_) => timeline.indexes.iter().map(|index| index.from).min(),
             None => timeline.chunks.first().map(|chunk| chunk.first),

@@ -35,7 +35,7 @@ pub struct Index {
     pub rows: Vec<Row>,
     /// The first and the last slot of each range that the shard had when the pass began.
     pub owned: Vec<(u16, u16)>,
-    /// When that was, ms since 1970.
+    /// When the pass began, ms since 1970.
     pub began_ms: u64,
 }
 
@@ -59,7 +59,7 @@ impl ImageObject {
         }
     }
 
-    /// When the pass began that has made it, ms since 1970.
+    /// Start of the pass that made this object, ms since 1970.
     pub(crate) fn made_ms(&self) -> u64 {
         self.numbers.1 / PASSES_PER_MS
     }
@@ -95,25 +95,25 @@ pub struct ImagePart {
     pub bytes: u32,
 }
 
-/// How far a timeline is complete. With it a quiet shard differs from a dead one.
+/// How far a timeline is complete. It lets a reader tell an idle shard from a dead one.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Complete {
     /// The timeline has the log up to here.
     pub lsn: u64,
     /// The epoch of the record before that.
     pub epoch: u64,
-    /// It has all that was acknowledged before this time, ms since 1970.
+    /// The timeline has all writes acknowledged before this time, ms since 1970.
     pub at_ms: u64,
     /// All shards of the cluster that were seen with slots, each with the time since which it has had none.
     pub shards: Vec<(ShardBytes, Option<u64>)>,
-    /// Who writes to the timeline.
+    /// The claim of the timeline's writer.
     pub claim: Claim,
     /// The timelines of its shard that this one follows, as they were then. See `branches.rs`.
     pub succeeds: Vec<Tip>,
-    /// Its writer has lost another timeline to a second writer, and that one's moments are not its own from
-    /// this time on, ms since 1970.
+    /// Set if the writer lost another timeline to a second writer. From this time on, the moments of that
+    /// timeline are not this writer's; ms since 1970.
     pub displaced_ms: Option<u64>,
-    /// The first moment that it has ever had, ms since 1970.
+    /// The earliest moment that the timeline has ever had, ms since 1970.
     pub first_ms: Option<u64>,
     /// The writer's `archive-keep`, ms; `None`: it deletes nothing.
     pub keep_ms: Option<u64>,
@@ -126,18 +126,18 @@ pub struct Complete {
     pub setup: Option<SetupName>,
 }
 
-/// A writer's claim to a timeline. A writer that finds a greater one than its own stops writing there.
+/// A writer's claim to a timeline. A writer that finds a greater claim than its own stops writing there.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug, Serialize, Deserialize)]
 pub struct Claim {
-    /// The epoch in which it leads; 0 without a cluster, where no one hands out epochs.
+    /// The epoch in which the writer is master; 0 without a cluster, where no epochs are assigned.
     pub epoch: u64,
-    /// One more than that of the claim before.
+    /// The previous claim's turn plus one.
     pub turn: u64,
     /// A random number of the writer.
     pub writer: u64,
 }
 
-/// How far a timeline had come at some time.
+/// The end of a timeline at some point in time.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Tip {
     /// The timeline's number.
@@ -146,22 +146,22 @@ pub struct Tip {
     pub lsn: u64,
     /// The turn of its claim.
     pub turn: u64,
-    /// Its last moment, ms since 1970; 0 if it had none. So a timeline that is deleted as a whole is missed.
+    /// Its last moment, ms since 1970; 0 if it had none. This reveals the loss of a whole timeline.
     pub last_ms: u64,
 }
 
-/// One moment, exactly over all shards.
+/// A moment that is exact across all shards.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct RestorePoint {
     /// When it was, ms since 1970.
     pub at_ms: u64,
     /// Each shard with slots, the LSN at which its log ended, and the epoch of the record before that.
     pub shards: Vec<(ShardBytes, u64, u64)>,
-    /// Set if it has timelines of its own.
+    /// Set if the restore point has timelines of its own.
     pub backup: Option<Backup>,
 }
 
-/// What makes a restore point a backup.
+/// The additional fields of a restore point that is a backup.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Backup {
     /// The number of each shard's timeline.
@@ -198,13 +198,13 @@ pub fn decode<T: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<T> {
 /// Reads an index, a restore point or a [`Complete`] that must exist.
 ///
 /// # Errors
-/// As [`decode`], and when the storage does not give it.
+/// As [`decode`], and when the storage does not return it.
 pub fn read<T: DeserializeOwned>(objects: &dyn Objects, name: &str) -> Result<T> {
     decode(name, &objects.read(name, None)?)
 }
 
 impl Index {
-    /// As [`decode`]. Its rows name only slots and objects that there are.
+    /// As [`decode`]. Also checks that the rows name only existing slots and objects.
     ///
     /// # Errors
     /// As [`decode`].
@@ -258,7 +258,7 @@ impl LogChunk {
     pub fn decode(timeline: &TimelineId, name: &LogName, packed: &[u8]) -> Result<Self> {
         let wrong = |what: String| damaged(&timeline.name(Object::Log(*name)), what);
         let length = name.end.since(name.first).saturating_add(SEGMENT_HEADER_SIZE);
-        // LZ4 makes nothing smaller than a 255th.
+        // LZ4 compresses by a factor of 255 at most.
         let mut bytes = Vec::with_capacity(length.min(packed.len() as u64 * 255) as usize);
         let mut frame = lz4_flex::frame::FrameDecoder::new(packed).take(length.saturating_add(1));
         frame.read_to_end(&mut bytes).map_err(|error| wrong(format!("it cannot be unpacked: {error}")))?;
@@ -285,7 +285,7 @@ impl LogChunk {
     /// Reads and unpacks a chunk that must exist.
     ///
     /// # Errors
-    /// As [`Self::decode`], and when the storage does not give it.
+    /// As [`Self::decode`], and when the storage does not return it.
     pub fn read(objects: &dyn Objects, timeline: &TimelineId, name: &LogName) -> Result<Self> {
         Self::decode(timeline, name, &objects.read(&timeline.name(Object::Log(*name)), None)?)
     }

@@ -33,19 +33,18 @@ const HEADER_BYTES: usize = 60;
 const PLAIN_BYTES: u64 = 64 << 10;
 const OVERHEAD_BYTES: u64 = (HEADER_BYTES + MAX_TAG_LEN) as u64;
 const FRAME_BYTES: u64 = PLAIN_BYTES + OVERHEAD_BYTES;
-/// A shorter key is taken for a password, which could be guessed.
+/// A shorter key is assumed to be a password, which could be guessed.
 const KEY_BYTES_MIN: usize = 32;
 
-/// The keys of a key file. The first one encrypts, and each one decrypts.
+/// The keys of a key file. The first key encrypts; any key can decrypt.
 #[derive(Clone)]
 pub struct Keys(Vec<Vec<u8>>);
 
 impl Keys {
-    /// Reads a key file: one key in a line, and comments that begin with `#`. A file that is no text is one
-    /// key.
+    /// Reads a key file: one key per line; comments begin with `#`. A binary file is a single key.
     ///
     /// # Errors
-    /// What is wrong with it. The text quotes no key.
+    /// When the file is invalid. The message quotes no key.
     pub fn parse(file: &[u8]) -> Result<Self, &'static str> {
         let keys: Vec<Vec<u8>> = match std::str::from_utf8(file) {
             Ok(text) => {
@@ -128,7 +127,7 @@ fn cipher(key: &[u8], salt: &[u8], name: &str) -> LessSafeKey {
     LessSafeKey::new(secret.expand(&info, &AES_256_GCM).expect("HKDF can make 32 bytes").into())
 }
 
-/// It is unique, because each object that is written has a cipher's key of its own.
+/// The nonce is unique, because every written object has its own cipher key.
 fn nonce(frame: u64) -> Nonce {
     let mut bytes = [0; NONCE_LEN];
     bytes[NONCE_LEN - 8..].copy_from_slice(&frame.to_be_bytes());
@@ -144,20 +143,20 @@ fn header_of(frames: &[u8]) -> Option<&[u8]> {
     frames.get(..HEADER_BYTES).filter(|header| header.starts_with(MAGIC) && ends_with_its_crc(header))
 }
 
-/// Whether this looks like an object of `contents.rs`. A master replaces damaged objects, but it must leave
-/// an archive alone that is only not encrypted.
+/// Whether this looks like an unencrypted object of `contents.rs`. A master replaces damaged objects, but
+/// must not touch an archive that is merely unencrypted.
 fn is_plain(object: &[u8]) -> bool {
     const LZ4_MAGIC: [u8; 4] = 0x184d_2204_u32.to_le_bytes();
     object.starts_with(&LZ4_MAGIC) || ends_with_its_crc(object)
 }
 
-/// Gives the keys. It is called for each object, so that a key can be changed while a node runs.
+/// Returns the keys. Called for each object, so that a key can be changed while a node runs.
 pub type KeySource = Box<dyn Fn() -> Result<Keys> + Send + Sync>;
 
-/// A storage whose objects are all encrypted, or without keys one of which none is. Sizes and offsets are
-/// those of the plain objects.
+/// A storage in which all objects are encrypted or, without keys, none is. Sizes and offsets refer to the
+/// plain objects.
 pub struct Encryption {
-    /// The storage below.
+    /// The underlying storage.
     pub stored: Arc<dyn Objects>,
     /// The keys, if there are any.
     pub keys: Option<KeySource>,

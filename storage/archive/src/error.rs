@@ -3,7 +3,7 @@
 /// Why the archive cannot be used.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ArchiveError {
-    /// The storage does not do what it is asked to.
+    /// A request to the storage failed.
     #[error("{0}")]
     Storage(String),
     /// An object is missing, or is not as it was written.
@@ -25,7 +25,7 @@ pub enum ArchiveError {
 /// The result of work on an archive.
 pub type Result<T, E = ArchiveError> = std::result::Result<T, E>;
 
-/// `None` in place of damage. Other errors stay: they say nothing about the object.
+/// Turns damage into `None`. Other errors are passed on, because they say nothing about the object.
 pub(crate) fn if_valid<T>(read: Result<T>) -> Result<Option<T>> {
     match read {
         Err(ArchiveError::Damaged { .. }) => Ok(None),

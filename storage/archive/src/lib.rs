@@ -1,14 +1,14 @@
-//! The archive: masters copy their log and slot images to a folder or to S3, and any past moment is made from
-//! them. docs/design/decisions/0019-the-archive.md says why it is built so. The modules are listed in layer
-//! order, lowest first.
+//! The archive: masters copy their log and slot images to a folder or to S3, and any past moment can be
+//! restored from them. docs/design/decisions/0019-the-archive.md explains the design. The modules are listed
+//! in layer order, lowest first.
 
-/// Why the archive cannot be used.
+/// Errors of the archive.
 mod error;
-/// What the archive needs of a storage.
+/// The interface to an object storage.
 pub mod objects;
 /// FORMAT: encrypted objects, and the file with their keys.
 mod encryption;
-/// A folder or an S3 bucket as that storage.
+/// Object storage in a folder or an S3 bucket.
 pub mod platform;
 /// FORMAT: the names of the objects.
 pub mod names;
@@ -20,23 +20,23 @@ pub mod setup;
 pub mod timeline;
 /// Which timelines of a shard follow each other, and which have forked.
 mod branches;
-/// Deletes what no moment needs any more.
+/// Deletes objects that no kept moment needs.
 pub mod prune;
-/// Reads objects again, and finds which moments are whole.
+/// Re-reads objects, and finds which moments can be restored.
 mod validity;
 /// A master's check of its shard's archive.
 pub mod check;
-/// Uploads one shard, and mends what a check has found.
+/// Uploads one shard, and repairs the damage that a check has found.
 pub mod upload;
-/// What an archive has of one cluster.
+/// The timelines and restore points of one cluster.
 pub mod catalog;
 /// Reads the records of a timeline.
 pub mod records;
 /// Finds the place of a moment in each shard's log.
 pub mod plan;
-/// Makes the slots of a moment.
+/// Rebuilds the slots as of a moment.
 pub mod restore;
-/// Checks all that an archive promises, without a node.
+/// Verifies a whole archive, without a node.
 pub mod verify;
 
 #[cfg(test)]

@@ -3,17 +3,17 @@
 //!
 //! ```text
 //! <cluster>/complete/<shard>-<timeline>                            the only object whose contents change
-//! <cluster>/marks/<name>
+//! <cluster>/marks/<name>                                           a restore point
 //! <cluster>/<shard>/<timeline>/log/<epoch>-<first>-<end>-<ms>.lz4  records of one epoch; ms: the latest of their times
 //! <cluster>/<shard>/<timeline>/images/<from>-<pass>-<number>.img   slot images, made for an index
 //! <cluster>/<shard>/<timeline>/index/<end>-<from>-<epoch>-<ms>     where each slot's image is
 //! <cluster>/<shard>/<timeline>/setup/<number>-<ms>                 users and configuration; numbers have no gaps
 //!
-//! cluster  the cluster's id; of a node without a cluster, the id of its shard
+//! cluster   the cluster's id; of a node without a cluster, the id of its shard
 //! timeline  when it began, ms since 1970, or one more than the timeline before; of a backup with `backup-` before it
-//! pass     when the making of that index began, ms since 1970, and six random digits
-//! from     the images lack only records from this LSN on
-//! end      they have no record beyond this LSN; epoch is that of the record before it
+//! pass      when the pass for that index began, ms since 1970, and six random digits
+//! from      the images lack only records from this LSN on
+//! end       they have no record beyond this LSN; epoch is that of the record before it
 //! ```
 
 use holdfast_ids::{ClusterId, Epoch, Lsn, ShardId};
@@ -26,15 +26,15 @@ pub struct TimelineId {
     pub cluster: ClusterId,
     /// The shard.
     pub shard: ShardId,
-    /// A later timeline has a higher one.
+    /// A later timeline has a higher number.
     pub number: u64,
-    /// It belongs to a backup: no master continues it, and `archive-keep` does not apply to it.
+    /// The timeline belongs to a backup: no master continues it, and `archive-keep` does not apply.
     pub is_backup: bool,
 }
 
-/// What the name of a backup's timeline begins with.
+/// Prefix of the name of a backup's timeline.
 const BACKUP: &str = "backup-";
-/// The number of a pass is its time in ms times this, plus a random number below this.
+/// A pass's number is its time in ms multiplied by this constant, plus a random number below it.
 pub(crate) const PASSES_PER_MS: u64 = 1_000_000;
 
 /// The name of a chunk of log.
@@ -55,7 +55,7 @@ pub struct LogName {
 pub struct IndexName {
     /// Its images have no record beyond this LSN.
     pub end: Lsn,
-    /// They lack only records from this LSN on.
+    /// Its images lack only records from this LSN on.
     pub from: Lsn,
     /// The epoch of the record before `end`.
     pub epoch: Epoch,
@@ -72,7 +72,7 @@ pub struct SetupName {
     pub at_ms: u64,
 }
 
-/// What an object of a timeline is.
+/// The kinds of objects in a timeline.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Object {
     /// A chunk of log.
@@ -169,7 +169,8 @@ pub fn restore_points_folder(cluster: ClusterId) -> String {
     format!("{cluster}/marks")
 }
 
-/// Whether a restore point can have this name. It begins with a letter, so it is not taken for a time.
+/// Whether this is a valid name for a restore point. A name begins with a letter, so it cannot be mistaken
+/// for a time.
 pub fn is_restore_point_name(name: &str) -> bool {
     name.len() <= 100
         && name.starts_with(|letter: char| letter.is_ascii_alphabetic())

@@ -1,4 +1,4 @@
-//! What the archive needs of a storage: objects with names, each written as a whole. Every call waits.
+//! The interface to an object storage: named objects, each written as a whole. Every call blocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -19,7 +19,7 @@ pub struct Listed {
     pub written_ms: Option<u64>,
 }
 
-/// A storage. An error means that it has not answered, or has refused.
+/// An object storage. An error means that the storage did not answer, or refused the request.
 pub trait Objects: Send + Sync {
     /// Writes an object. It is durable, and in every listing, when this returns.
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<()>;
@@ -36,8 +36,8 @@ pub trait Objects: Send + Sync {
     /// Deletes an object, if it exists.
     fn delete(&self, name: &str) -> Result<()>;
 
-    /// Deletes what uploads have left below a folder that were cut off before this time, ms since 1970. No
-    /// listing shows that, but it has data.
+    /// Deletes the remains of uploads below a folder that were interrupted before this time, ms since 1970.
+    /// They hold data but appear in no listing.
     fn delete_unfinished(&self, _folder: &str, _before_ms: u64) -> Result<()> {
         Ok(())
     }

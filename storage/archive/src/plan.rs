@@ -1,5 +1,5 @@
-//! Finds the place of a moment in each shard's log, the cut, and the index from which it is reached. Within a
-//! shard a moment is exact. Between shards a time is as exact as the clocks of their masters agree.
+//! Finds the cut, which is the position of a moment in a shard's log, and the index from which to reach it.
+//! Within a shard a moment is exact. Across shards a time is only as exact as their masters' clocks agree.
 
 use holdfast_ids::{Epoch, Lsn, ShardId};
 
@@ -11,10 +11,10 @@ use crate::names::{IndexName, Object, TimelineId};
 use crate::records::Records;
 use crate::timeline::{CLOCKS_DIFFER_MS_MAX, Chunk, DISORDER_MS_MAX, Timeline};
 
-/// What is to be restored.
+/// The moment to restore.
 #[derive(Clone, Debug)]
 pub enum Moment {
-    /// All that the archive has. Its shards end at different times.
+    /// Everything in the archive. The shards end at different times.
     Newest,
     /// Each shard up to its first record that is later than this time, ms since 1970.
     Time(u64),
@@ -53,7 +53,7 @@ pub struct Cut {
     pub index: Index,
     /// The log from there to the cut.
     pub log: Vec<Chunk>,
-    /// For a time: the log behind the cut that another shard's clock may put before it.
+    /// For a time: the log after the cut that another shard's clock may place before the cut.
     pub later_log: Vec<Chunk>,
     /// The cut.
     pub lsn: Lsn,
@@ -61,9 +61,9 @@ pub struct Cut {
     pub newest_epoch: Epoch,
     /// The time of the cut, ms since 1970.
     pub at_ms: u64,
-    /// The shard had no slots any more. Only those count that were just leaving it.
+    /// The shard had no slots any more. Only slots that were just leaving it count.
     pub is_gone: bool,
-    /// Log behind the cut is not later than the moment, so a master's clock went back.
+    /// Some log after the cut is not later than the moment, so a master's clock went back.
     pub clock_went_back: bool,
 }
 
@@ -116,7 +116,7 @@ pub fn plan(catalog: &Catalog, moment: &Moment) -> Result<Vec<Cut>, PlanError> {
             timeline.check_end()?;
         }
         let mut cut = cut_at(catalog, timeline, lsn, at_ms.unwrap_or(first_end_ms))?;
-        // Others may have seen its slots go before it has uploaded that.
+        // Other masters may have seen the shard's slots go before its own master uploaded that.
         (cut.at_ms, cut.is_gone) = (cut_ms, gone_ms.is_some_and(|gone_ms| (1..=cut_ms).contains(&gone_ms)));
         cut.clock_went_back = at_ms.is_some_and(|at_ms| {
             timeline.chunks.iter().any(|chunk| chunk.first > lsn && chunk.name.newest_ms < at_ms)
@@ -124,7 +124,7 @@ pub fn plan(catalog: &Catalog, moment: &Moment) -> Result<Vec<Cut>, PlanError> {
         if let Some(at_ms) = at_ms {
             let later = &timeline.chunks[timeline.chunks.partition_point(|chunk| chunk.end <= lsn)..];
             let is_near = |chunk: &Chunk| chunk.name.newest_ms < at_ms.saturating_add(CLOCKS_DIFFER_MS_MAX);
-            // The first chunk that ends later may begin in time.
+            // The first chunk that ends after the time may still begin before it.
             let count = later.iter().position(|chunk| !is_near(chunk)).map_or(later.len(), |at| at + 1);
             cut.later_log = later[..count].to_vec();
         }
@@ -168,7 +168,7 @@ fn only(heads: Vec<&Timeline>) -> Result<Option<&Timeline>, PlanError> {
     }
 }
 
-/// Where the first group of records in this chunk begins that is later than this time, and its time.
+/// Position and time of the chunk's first group of records that is later than this time.
 fn first_later(
     catalog: &Catalog,
     timeline: &Timeline,
@@ -194,11 +194,12 @@ fn place_of_time(catalog: &Catalog, timeline: &Timeline, at_ms: u64) -> Result<L
     let chunks = timeline.chunks.iter().filter(|chunk| chunk.end > from);
     // The places where the log gets later than the time, and whether it is later now.
     let (mut places, mut is_later, mut before_ms, mut is_near) = (Vec::new(), false, 0, false);
-    // The time of the record at the last place. If the clock goes back behind it, no one knows when it was.
+    // Time of the record at the last place. If the clock goes back after that record, its true time is
+    // unknown.
     let mut place_ms = 0;
     for chunk in chunks.map(|chunk| Chunk { first: chunk.first.max(from), ..*chunk }) {
         let newest_ms = chunk.name.newest_ms;
-        // Where a clock goes back, a chunk ends. The next one may get later again before its own end.
+        // A chunk ends where a clock goes back. The next chunk may pass the time again before it ends.
         if is_later && (std::mem::take(&mut is_near) || newest_ms < before_ms) {
             let mut records = Records::new(&catalog.objects, timeline.id, &[chunk]);
             let first_ms = records.take()?.map_or(newest_ms, |record| record.header.wall_clock_ms);
@@ -219,7 +220,7 @@ fn place_of_time(catalog: &Catalog, timeline: &Timeline, at_ms: u64) -> Result<L
         (_, last, Some(Occurrence::Last)) => last,
         (first, ..) => first,
     };
-    // A chunk that is missing may have had the place.
+    // The place may have been in a missing chunk.
     let known = timeline.indexes.iter().rfind(|index| index.at_ms <= at_ms && index.end <= place);
     timeline.between(known.map_or(from, |index| index.end), place)?;
     Ok(place)

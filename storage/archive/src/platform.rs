@@ -38,7 +38,8 @@ impl<'u> Location<'u> {
     /// Reads a URL.
     ///
     /// # Errors
-    /// What a URL must look like. The text does not quote it, because it may have a password.
+    /// When the URL is invalid. The message describes the format and omits the URL, which may contain a
+    /// password.
     pub fn parse(url: &'u str) -> Result<Self, &'static str> {
         match url.split_once("://") {
             _ if url.contains(char::is_control) => Err("a URL has no control characters"),
@@ -92,7 +93,7 @@ pub(crate) fn new_salt() -> Result<[u8; 32]> {
 pub fn open(url: &str, creates: bool, key_file: &str) -> Result<Arc<dyn Objects>> {
     let source = |path: String| -> Result<KeySource> {
         let keys = read_keys(&path)?;
-        // A pipe, as from a store of secrets, can be read only once.
+        // A pipe, for example from a secret store, can be read only once.
         let is_file = std::path::Path::new(&path).is_file();
         Ok(Box::new(move || if is_file { read_keys(&path) } else { Ok(keys.clone()) }))
     };
@@ -157,7 +158,7 @@ pub fn open_as_stored(url: &str, creates: bool) -> Result<Arc<dyn Objects>> {
                 ));
             }
             let bucket = builder
-                // An operator who names an endpoint without TLS means it.
+                // An endpoint without TLS is taken as the operator's deliberate choice.
                 .with_allow_http(endpoint.is_none_or(|endpoint| endpoint.starts_with("http://")))
                 .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), "1day")
                 .with_config(AmazonS3ConfigKey::DisableBulkDelete, "true")
@@ -171,7 +172,7 @@ pub fn open_as_stored(url: &str, creates: bool) -> Result<Arc<dyn Objects>> {
     Ok(Arc::new(Storage { store, root, runtime: Some(runtime.map_err(|error| failed("open", &error))?) }))
 }
 
-/// An error with its first cause, which says most, in one line.
+/// Formats an error in one line with its root cause, which is the most informative.
 fn failed(action: &str, error: &(dyn std::error::Error + 'static)) -> ArchiveError {
     let cause =
         std::iter::successors(Some(error), |error| error.source()).last().unwrap_or(error).to_string();
@@ -290,10 +291,10 @@ impl Drop for Storage {
 
 type Fetch<T> = Box<dyn FnOnce() -> Result<T> + Send>;
 
-/// Fetches several objects at a time, and returns them in their order. Most of the time for a small object is
-/// the way to the storage and back.
+/// Fetches several objects at a time, and returns them in order. For a small object, most of the time is the
+/// round trip to the storage.
 pub(crate) struct ReadAhead<T> {
-    /// Each with the bytes of memory that its result takes.
+    /// Queued fetches, each with the bytes of memory that its result takes.
     waiting: VecDeque<(u64, Fetch<T>)>,
     running: VecDeque<(u64, std::io::Result<JoinHandle<Result<T>>>)>,
 }

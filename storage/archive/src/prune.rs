@@ -1,4 +1,4 @@
-//! Deletes what no moment within `archive-keep` needs. Backups stay, unless they were given an end.
+//! Deletes objects that no moment within `archive-keep` needs. Backups stay unless they have an expiry time.
 
 use std::collections::BTreeSet;
 
@@ -12,8 +12,8 @@ use crate::names::{self, Object, PASSES_PER_MS, TimelineId};
 use crate::objects::Objects;
 use crate::timeline::{CLOCKS_DIFFER_MS_MAX, ShardListing, Timeline};
 
-/// An index uses images of the one before it, and no older ones. When two masters have overlapped, either may
-/// be that one. So the images of this many of the oldest indexes are kept.
+/// Number of oldest indexes whose images are kept. An index reuses images only from its predecessor, but when
+/// two masters have overlapped, either one's index may be that predecessor.
 const INDEXES_READ: usize = 3;
 
 /// What a pass has done.
@@ -25,8 +25,8 @@ pub struct Pruned {
     pub horizon_ms: u64,
 }
 
-/// Deletes what is not needed for the last `keep_ms` before `now_ms`: in the shard whose master writes the
-/// timeline `own`, of shards that have left the cluster, and restore points.
+/// Deletes objects that are not needed for the last `keep_ms` before `now_ms`. This covers the shard of the
+/// timeline `own`, shards that have left the cluster, and restore points.
 ///
 /// # Errors
 /// When the storage fails, or the timeline's object `complete` is damaged.
@@ -35,8 +35,8 @@ pub fn prune(objects: &dyn Objects, own: TimelineId, now_ms: u64, keep_ms: u64) 
     prune_listed(objects, own, &mut listing.timelines, now_ms, keep_ms, &mut pruned).map(|()| pruned)
 }
 
-/// As [`prune`], with the shard's timelines, from which it takes what it deletes. `pruned` is right after an
-/// error, too.
+/// As [`prune`], with the shard's timelines already listed. Deleted objects are removed from them. `pruned`
+/// is correct even after an error.
 pub(crate) fn prune_listed(
     objects: &dyn Objects,
     own: TimelineId,
@@ -45,7 +45,7 @@ pub(crate) fn prune_listed(
     keep_ms: u64,
     pruned: &mut Pruned,
 ) -> Result<()> {
-    // This may be a copy that someone has started for a test, with a shorter `archive-keep`.
+    // This node may be a copy that was started for a test, with a shorter `archive-keep`.
     if heads(&*timelines).iter().any(|head| head.id != own) {
         return Ok(());
     }
@@ -125,7 +125,7 @@ fn prune_restore_points(
             let id = TimelineId { cluster, shard: ShardId(shard), number, is_backup: true };
             unneeded.extend(objects.list(&id.folder(), "")?);
         }
-        // The restore point is the last, so that the next pass finds what an interrupted one has left.
+        // The restore point is deleted last, so that the next pass can finish an interrupted deletion.
         for object in unneeded.iter().chain([&listed]) {
             objects.delete(&object.name)?;
             pruned.deleted += 1;
@@ -134,8 +134,8 @@ fn prune_restore_points(
     Ok(())
 }
 
-/// Which of these times is the last one before they pass `horizon_ms`. One from a clock that was far ahead
-/// does not count, or nothing would be deleted until that time has come.
+/// Finds the last of these times before they pass `horizon_ms`. A time from a clock that was far ahead is
+/// ignored; otherwise nothing would be deleted until that time.
 fn last_before(times: impl Iterator<Item = u64>, horizon_ms: u64, now_ms: u64) -> Option<usize> {
     let past = times.enumerate().filter(|(_, at_ms)| *at_ms <= now_ms.saturating_add(CLOCKS_DIFFER_MS_MAX));
     past.take_while(|(_, at_ms)| *at_ms <= horizon_ms).last().map(|(at, _)| at)

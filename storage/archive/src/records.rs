@@ -17,7 +17,7 @@ use crate::validity::TWO_LOGS;
 pub struct Records {
     timeline: TimelineId,
     coming: ReadAhead<(Chunk, LogChunk)>,
-    /// What is left of the chunk that is being read.
+    /// The unread rest of the current chunk.
     open: Option<(Chunk, LogChunk)>,
 }
 
@@ -52,7 +52,7 @@ impl Records {
         Self { timeline, coming, open: None }
     }
 
-    /// The next record, which stays the next one. `None` at the end.
+    /// Returns the next record without consuming it. `None` at the end.
     ///
     /// # Errors
     /// When an object is missing or damaged, or the storage does not answer.

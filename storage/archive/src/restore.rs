@@ -1,5 +1,6 @@
-//! Makes the slots of a moment: each shard's images and then its log up to the cut, with the code that a
-//! restart uses. A slot that moved near the cut may be in two shards then, or in none. [`Claim`] decides.
+//! Rebuilds the slots as of a moment: loads each shard's images and replays its log up to the cut, with the
+//! code that a restart uses. A slot that migrated near the cut may then be in two shards, or in none.
+//! [`Claim`] decides.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,19 +33,19 @@ const MEMORY_PER_BYTE: u64 = 2;
 pub struct Restored {
     /// The clients' data of each slot.
     pub slots: BTreeMap<SlotId, Slot>,
-    /// The strings of the system's database that are no notes, as libraries of functions: slot and value by
-    /// key.
+    /// Strings of the system database other than notes, such as function libraries. Maps key to slot and
+    /// value.
     pub system: BTreeMap<Vec<u8>, (SlotId, Vec<u8>)>,
     /// The highest fencing token that the shards could give next, in their newest epochs.
     pub next_token: i64,
-    /// Slots whose keys were on their way, from a shard that the archive does not have at this moment.
+    /// Slots that were migrating from a shard that the archive lacks at this moment.
     pub on_their_way: Vec<SlotId>,
 }
 
-/// Why a shard's keys of a slot may be those of the moment. The highest one counts.
+/// How strong a shard's claim to a slot is at the restored moment. The highest claim wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Claim {
-    /// It has keys, but the slot was taken from it without them.
+    /// The shard has keys, but the slot was taken from it without them.
     Leftover,
     /// The slot had just left, and these were its keys until then. If the other shard's cut is before their
     /// arrival, no client has changed them since.
@@ -61,7 +62,7 @@ struct Traced {
     data: Slot,
     /// The last time at which the shard is known to have had the slot, unless it has left since.
     owned_ms: Option<u64>,
-    /// The log shows that, and not only the index.
+    /// The log proves this ownership, not only the index.
     is_proven: bool,
     /// The keys with which the slot left last, and when.
     left: Option<(Box<Slot>, u64)>,
@@ -112,7 +113,7 @@ fn changes_keys(record: &RecordView<'_>) -> bool {
     read.is_ok() && changes
 }
 
-/// Divides slots into rounds whose data take about this much memory at most. Each round reads the log again.
+/// Divides slots into rounds whose data take at most about this much memory. Each round reads the log again.
 pub fn rounds(cuts: &[Cut], slots: &[SlotId], memory_bytes: u64) -> Vec<Vec<SlotId>> {
     let log_bytes: u64 = cuts.iter().map(log_bytes).sum();
     let (mut rounds, mut taken) = (vec![Vec::new()], 0);
@@ -143,7 +144,8 @@ pub fn bytes_to_read(cuts: &[Cut], slots: &[SlotId]) -> u64 {
     cuts.iter().map(|cut| images(cut) + log_bytes(cut)).sum()
 }
 
-/// Makes these slots, which must be ascending. `advance` gets the bytes that were read since its last call.
+/// Restores these slots, which must be ascending. `advance` gets the bytes that were read since its last
+/// call.
 ///
 /// # Errors
 /// When an object is missing or damaged, or the storage does not answer.
@@ -184,8 +186,8 @@ pub fn restore(
     }
     restored.on_their_way.retain(|slot| !claims.contains_key(slot));
     // A shard whose archive has just begun anew lacks the keys of slots that left it shortly before. If the
-    // target's clock is ahead, they have not arrived there at its cut either. Keys with which the slot left
-    // another shard earlier are outdated then.
+    // target's clock is ahead, those keys have not arrived at the target's cut either. The keys with which
+    // the slot left another shard earlier are then outdated.
     let is_young = |cut: &&Cut| {
         !cut.index.owned.is_empty() && cut.index.began_ms.saturating_add(CLOCKS_DIFFER_MS_MAX) > cut.at_ms
     };
@@ -205,7 +207,7 @@ pub fn restore(
     Ok(restored)
 }
 
-/// Adds the slots that begin to come from one of `sources` shortly after the cut to `found`.
+/// Adds to `found` the slots that begin to arrive from one of `sources` shortly after the cut.
 fn find_arrivals(
     objects: &Arc<dyn Objects>,
     cut: &Cut,
@@ -243,7 +245,7 @@ pub fn shard_at(objects: &Arc<dyn Objects>, cut: &Cut, slots: &[SlotId]) -> Resu
     Ok(replay(objects, cut, slots, None, &mut |_| ())?.into_iter().map(|traced| traced.data).collect())
 }
 
-/// One shard's slots at its cut. With `up_to` each ends at the record that this index has of it.
+/// One shard's slots at its cut. With `up_to`, each slot ends at its newest record in that index.
 fn replay(
     objects: &Arc<dyn Objects>,
     cut: &Cut,
@@ -293,7 +295,7 @@ fn load_images(
     advance: &mut dyn FnMut(u64),
     each: &mut dyn FnMut(usize, Slot) -> Result<()>,
 ) -> Result<()> {
-    // In the order in which they were written: the parts of an image follow each other then.
+    // Sorted in the order of writing, so that the parts of an image follow each other.
     let mut wanted: BTreeMap<_, Vec<(ImagePart, usize, u64)>> = BTreeMap::new();
     for (place, row) in
         slots.iter().enumerate().filter_map(|(place, slot)| Some((place, index.row(slot.number())?)))
@@ -314,7 +316,7 @@ fn load_images(
         let (objects, name) = (objects.clone(), object.name(&timeline));
         coming.push(end - first, move || {
             let bytes = objects.read(&name, Some(first..end))?;
-            // Each chunk has a CRC of its own, but another writer's image of the slot would have a right one.
+            // Each chunk has its own CRC, but another writer's image of the slot would pass that check.
             if end - first == object.bytes {
                 object.check(&name, &bytes)?;
             }
@@ -365,7 +367,7 @@ fn load_images(
     if decoder.stamp().is_some() { Err(damaged(&name, "its last image is not complete")) } else { Ok(()) }
 }
 
-/// The way from a timeline's index before the newest to the newest one.
+/// A trial restore from a timeline's second newest index to its newest.
 pub struct Rehearsal {
     /// From the older index to the end of the newer one.
     pub cut: Cut,
@@ -387,7 +389,7 @@ impl Rehearsal {
         Ok(Some(Self { cut, newer: timeline.read_index(&*catalog.objects, newer)?, name }))
     }
 
-    /// Makes these slots from the older images and the log, and compares them with the newer images, which
+    /// Rebuilds these slots from the older images and the log, and compares them with the newer images, which
     /// the master has made from its memory. Returns how many it has compared.
     ///
     /// # Errors

@@ -8,7 +8,7 @@ use crate::error::{Result, damaged};
 use crate::names::{self, Object, SetupName, TimelineId};
 use crate::objects::{Listed, Objects};
 
-/// What a node has besides its data.
+/// A node's users and configuration.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Setup {
     /// The users as ACL LIST shows them, with the hashes of their passwords. A `default` that is made from
@@ -38,7 +38,7 @@ impl Entry {
     /// Reads it.
     ///
     /// # Errors
-    /// When it is damaged, or the storage does not give it.
+    /// When it is damaged, or the storage does not return it.
     pub fn read(&self, objects: &dyn Objects) -> Result<Setup> {
         contents::read(objects, &self.object.name)
     }
@@ -60,14 +60,14 @@ pub fn list(objects: &dyn Objects, timeline: TimelineId) -> Result<Vec<Entry>> {
     Ok(objects.list(&folder(timeline), "")?.into_iter().filter_map(entry).collect())
 }
 
-/// The setup of a timeline at this time, or its first one if that came later; with `None` its newest. Also
-/// returns when it was written, ms since 1970.
+/// The setup of a timeline at this time, or its first setup if that came later; with `None` its newest. Also
+/// returns when the setup was written, ms since 1970.
 ///
 /// # Errors
-/// When it is damaged, or one is missing that may be the right one: another one could bring back a user that
-/// was deleted. Also when the storage does not answer.
+/// When the setup is damaged, or the storage does not answer. Also when a setup is missing that may be the
+/// right one, because using another could bring back a deleted user.
 pub fn at(objects: &dyn Objects, timeline: TimelineId, at_ms: Option<u64>) -> Result<(u64, Setup)> {
-    // This first: the listing then has all that it says.
+    // Read before the listing, so that the listing has every object that `complete` names.
     let complete = timeline.name(Object::Complete);
     let said = if timeline.is_backup { None } else { objects.get(&complete, None)? };
     let said = said.map(|bytes| contents::decode::<Complete>(&complete, &bytes));
@@ -84,12 +84,14 @@ pub fn at(objects: &dyn Objects, timeline: TimelineId, at_ms: Option<u64>) -> Re
 }
 
 impl SetupName {
-    /// The first moment for which it counts. The first one of a timeline also counts for the log before it.
+    /// The first moment to which this setup applies. A timeline's first setup also applies to the log before
+    /// it.
     pub(crate) fn covers_from_ms(&self) -> u64 {
         if self.number == 0 { 0 } else { self.at_ms }
     }
 
-    /// Whether none is missing between `before` and this. Two masters that overlap may take the same number.
+    /// Whether no setup is missing between `before` and this one. Two masters that overlap may take the same
+    /// number.
     pub(crate) fn follows(&self, before: &Self) -> bool {
         self.number <= before.number.saturating_add(1)
     }

@@ -1,9 +1,10 @@
-//! One unbroken timeline of a shard's log, with its indexes. A master begins a new timeline when it cannot
-//! continue the last one: it has released log that the archive lacks, or its log is another one.
+//! A timeline: an unbroken run of a shard's log, with its indexes. A master begins a new timeline when it
+//! cannot continue the last one: it has released log that the archive lacks, or its log differs.
 //!
 //! Chunks may overlap, because an old master may still upload while its successor begins. Within an epoch the
-//! same LSN means the same bytes. A newer epoch counts from its start: what an older one has beyond that was
-//! lost in a way that docs/safety.md allows. Every other difference begins a new timeline (`branches.rs`).
+//! same LSN means the same bytes. A newer epoch counts from its start: an older epoch's records beyond that
+//! were lost in a way that docs/safety.md allows. Every other difference begins a new timeline
+//! (`branches.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,12 +16,12 @@ use crate::error::{ArchiveError, Result, damaged, if_valid};
 use crate::names::{self, IndexName, LogName, Object, SetupName, TimelineId};
 use crate::objects::{Listed, Objects};
 
-/// Clocks are assumed to differ by less than this. An index that is this much older than the moment is
-/// kept and preferred, so that a move near the cut is in the log that is read.
+/// Clocks are assumed to differ by less than this. An index that is this much older than the moment is kept
+/// and preferred, so that a migration near the cut is in the log that is read.
 pub const CLOCKS_DIFFER_MS_MAX: u64 = 60_000;
 
 /// A record's time is taken before it gets its place in the log, so times are not quite in order. A greater
-/// step back than this is one of the clock. A chunk ends there, so that a reader finds it.
+/// step back than this means that the clock went back. A chunk ends there, so that a reader finds it.
 pub const DISORDER_MS_MAX: u64 = 5000;
 
 /// The part of an object that counts.
@@ -34,7 +35,7 @@ pub struct Chunk {
     pub end: Lsn,
 }
 
-/// What a listing says of a timeline.
+/// A timeline as found in a listing.
 #[derive(Clone, Default, Debug)]
 pub struct Timeline {
     /// Its name.
@@ -43,9 +44,9 @@ pub struct Timeline {
     pub chunks: Vec<Chunk>,
     /// The indexes that fit this log, ascending.
     pub indexes: Vec<IndexName>,
-    /// How far it is complete; a backup does not say that.
+    /// How far the timeline is complete; `None` for a backup.
     pub complete: Option<Complete>,
-    /// It is a fork, and the operator has chosen an older timeline.
+    /// This timeline is a branch, and the operator has chosen an older timeline.
     pub is_overruled: bool,
     /// Bytes of all objects.
     pub bytes: u64,
@@ -79,7 +80,7 @@ pub(crate) fn describe(timelines: &mut Vec<Timeline>, completes: BTreeMap<Timeli
     }
 }
 
-/// What a storage has of one shard, but for backups.
+/// The stored timelines of one shard, without backups.
 #[derive(Default)]
 pub(crate) struct ShardListing {
     /// From old to new.
@@ -107,7 +108,7 @@ impl ShardListing {
 
     /// Lists the shard's folder, too.
     pub(crate) fn read(objects: &dyn Objects, cluster: ClusterId, shard: ShardId) -> Result<Self> {
-        // These first: the listing then has all that they say.
+        // Read before the listing, so that the listing has every object that they name.
         let completes = objects.list(&names::complete_folder(cluster), "")?;
         let Self { timelines: described, unreadable, .. } = Self::from_completes(objects, &completes, shard)?;
         let listed = objects.list(&format!("{cluster}/{shard}"), "")?;
@@ -120,8 +121,8 @@ impl ShardListing {
 }
 
 impl Timeline {
-    /// All its objects. Indexes come first, so that a deletion that is interrupted leaves none whose objects
-    /// are missing.
+    /// All objects of the timeline. Indexes come first, so that an interrupted deletion leaves no index with
+    /// missing objects.
     pub(crate) fn objects(&self) -> impl Iterator<Item = Object> {
         let indexes = self.all_indexes.iter().map(|name| Object::Index(*name));
         let images = self.images.keys().map(|&(from, pass, number)| Object::Images(Lsn(from), pass, number));
@@ -129,7 +130,7 @@ impl Timeline {
         indexes.chain(images).chain(logs).chain(self.setups.iter().map(|name| Object::Setup(*name)))
     }
 
-    /// Takes these objects as missing.
+    /// Treats these objects as missing.
     pub(crate) fn forget(&mut self, unwanted: impl IntoIterator<Item = Object>) {
         let mut has_changed = false;
         for object in unwanted {
@@ -146,7 +147,7 @@ impl Timeline {
         }
     }
 
-    /// Takes the objects with these names as missing, as far as they are its own.
+    /// Treats the objects with these names as missing, if they belong to this timeline.
     pub(crate) fn forget_named<'n>(&mut self, names: impl IntoIterator<Item = &'n String>) {
         let own = self.id;
         let parsed = names.into_iter().filter_map(|name| names::parse(name));
@@ -199,7 +200,7 @@ impl Timeline {
         self.chunks = chunks;
         let fits = |index: &&IndexName| match self.epoch_before(index.end) {
             Some(epoch) => epoch == index.epoch,
-            // The log begins behind it, or a chunk is missing. A restore finds out.
+            // The log begins after the index, or a chunk is missing. A restore finds out which.
             None => {
                 self.chunks.last().is_none_or(|last| last.end > index.end || last.name.epoch <= index.epoch)
                     && (index.from == index.end
@@ -247,8 +248,8 @@ impl Timeline {
         self.complete.as_ref().and_then(|complete| complete.first_ms).or(self.first_ms())
     }
 
-    /// The first and the last moment of each part that it can restore, ms since 1970. There is one, unless
-    /// chunks are missing.
+    /// The first and the last moment of each restorable span, ms since 1970. There is one span unless chunks
+    /// are missing.
     pub fn spans(&self) -> Vec<(u64, u64)> {
         self.spans_from(&mut |_| true)
     }
@@ -286,7 +287,7 @@ impl Timeline {
         of_log.filter(is_right).max(said).max(self.first_ms()).unwrap_or_default()
     }
 
-    /// Whether the master has told a much earlier time than this one after it had written all the log.
+    /// Whether the master reported a much earlier time than this one after it had written all the log.
     pub(crate) fn was_ahead(&self, record_ms: u64) -> bool {
         self.complete.as_ref().is_some_and(|complete| {
             Lsn(complete.lsn) >= self.end()
@@ -336,7 +337,7 @@ impl Timeline {
     /// Reads one of its indexes.
     ///
     /// # Errors
-    /// When it is damaged, or the storage does not give it.
+    /// When it is damaged, or the storage does not return it.
     pub fn read_index(&self, objects: &dyn Objects, name: IndexName) -> Result<Index> {
         let name = self.id.name(Object::Index(name));
         Index::decode(&name, &objects.read(&name, None)?)

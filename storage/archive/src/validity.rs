@@ -1,5 +1,5 @@
-//! Reads objects again, and finds which moments of a timeline are whole. A master's check and
-//! `restore --verify` both judge by this file, and so does a restore that chooses its index.
+//! Re-reads objects, and finds which moments of a timeline can be restored. A master's check, `restore
+//! --verify`, and a restore's choice of index all use these rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use crate::platform::ReadAhead;
 use crate::setup::Setup;
 use crate::timeline::Timeline;
 
-/// Objects that are not as they were written, by their names, each with what is wrong.
+/// Objects that have changed since they were written: maps the name to a description of the damage.
 pub type Garbled = BTreeMap<String, String>;
 
-/// Something to read again.
+/// An item to re-read.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Item {
     Log(LogName),
@@ -86,8 +86,8 @@ impl Complete {
     }
 
     /// Up to which time promised moments are lost if the timeline with this tip is gone. `own` is the
-    /// timeline that this describes; a newer one was a branch that was not chosen. Without `archive-keep` old
-    /// timelines are a bucket rule's to delete.
+    /// timeline of this `complete`; a newer timeline was a branch that was not chosen. Without
+    /// `archive-keep`, a bucket rule may delete old timelines.
     pub(crate) fn lost_with(&self, own: TimelineId, tip: &Tip, now_ms: u64) -> Option<u64> {
         (self.keep_ms.is_some() && tip.number < own.number && tip.last_ms > self.promised_ms(now_ms))
             .then_some(tip.last_ms.saturating_add(1))
@@ -95,7 +95,7 @@ impl Complete {
 }
 
 impl Timeline {
-    /// The pairs of chunks that must agree. An upload that was repeated leaves one, and so do two writers.
+    /// The pairs of chunks that must agree. They result from a repeated upload, or from two writers.
     pub(crate) fn overlaps(&self) -> Vec<(LogName, LogName)> {
         let (mut found, mut longest) = (Vec::new(), None::<LogName>);
         for &name in &self.logs {
@@ -109,7 +109,7 @@ impl Timeline {
     /// Checks that the log from `from` to `end` is that of one writer.
     pub(crate) fn check_overlaps(&self, objects: &dyn Objects, from: Lsn, end: Lsn) -> Result<()> {
         for (one, other) in self.overlaps() {
-            // A damaged one is noticed when it is read, if it counts.
+            // A damaged chunk that matters is noticed when it is read.
             if other.first < end
                 && one.end.max(other.end) > from
                 && if_valid(is_same_log(objects, self.id, one, other))? == Some(false)
@@ -120,11 +120,11 @@ impl Timeline {
         Ok(())
     }
 
-    /// Reads an index. Images that are missing are taken from a later index, which the master has made when
-    /// it found that, if their slots have had no record in between.
+    /// Reads an index. Missing images are taken from a later index, which the master made when it noticed the
+    /// loss, if their slots had no record in between.
     ///
     /// # Errors
-    /// When it is damaged, or lacks images all the same.
+    /// When the index is damaged, or still lacks images.
     pub fn whole_index(&self, objects: &dyn Objects, name: IndexName) -> Result<Index> {
         let mut index = self.read_index(objects, name)?;
         let Err(failure) = self.check_images(&index) else { return Ok(index) };
@@ -162,8 +162,8 @@ impl Timeline {
         Ok(found)
     }
 
-    /// Replaces the rows whose objects are missing by those of `lender`, where these are the same moment of
-    /// the slot.
+    /// Replaces rows whose objects are missing by the rows of `lender`, if those hold the same state of the
+    /// slot.
     fn borrow(&self, index: &mut Index, lender: &Index, lost: &ImageObject) {
         let mut rows = Vec::with_capacity(index.rows.len());
         for row in &index.rows {
@@ -203,7 +203,7 @@ impl Timeline {
         failure.map_or(Ok(spans), Err)
     }
 
-    /// The first moment from which on nothing is missing, ms since 1970. It reads indexes, but no images.
+    /// The moment since which nothing is missing, ms since 1970. It reads indexes, but no images.
     pub(crate) fn whole_since_ms(
         &self,
         objects: &dyn Objects,
@@ -238,14 +238,14 @@ impl Timeline {
         Ok(None)
     }
 
-    /// Whether the setup is missing that its master has named last.
+    /// Whether the setup that the master named last is missing.
     pub(crate) fn lacks_newest_setup(&self) -> bool {
         let said = self.complete.as_ref().and_then(|complete| complete.setup);
         said.is_some_and(|said| !self.setups.contains(&said))
     }
 
-    /// Up to which time moments are lost that `newest`, the last word of the shard's master, promises at
-    /// `now_ms`. `since_ms` is what [`Self::whole_since_ms`] has returned.
+    /// Up to which time moments are lost that `newest`, the shard's newest `complete`, promises at `now_ms`.
+    /// `since_ms` is the result of [`Self::whole_since_ms`].
     pub(crate) fn lost_until_ms(
         &self,
         objects: &dyn Objects,

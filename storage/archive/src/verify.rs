@@ -1,5 +1,5 @@
-//! Checks all that an archive promises, without a node: it reads every object, and finds the moments and
-//! restore points that cannot be restored.
+//! Verifies a whole archive without a node: reads every object, and finds the moments and restore points that
+//! cannot be restored.
 
 use holdfast_ids::ShardId;
 
@@ -9,7 +9,7 @@ use crate::names::TimelineId;
 use crate::plan::{Moment, PlanError, plan};
 use crate::validity::{Garbled, KnownIndexes};
 
-/// What was found.
+/// The result of a verification.
 #[derive(Default, Debug)]
 pub struct Verified {
     /// Garbled objects that no master knows of.
@@ -18,7 +18,7 @@ pub struct Verified {
     pub lost: Vec<(ShardId, u64)>,
     /// The first and the last moment of each timeline between which nothing is missing, ms since 1970.
     pub whole: Vec<(ShardId, u64, u64)>,
-    /// The restore points that cannot be restored though they should, and why.
+    /// Restore points that should be restorable but are not, each with the reason.
     pub lost_restore_points: Vec<(String, String)>,
 }
 

@@ -76,7 +76,7 @@ fn parse_hex(text: &[u8]) -> Result<[u8; 20], ParseIdError> {
 
 number! {
     /// Number of a node's start. Each start of a process on a data directory gets a higher one. The step is
-    /// random: so two copies of a directory never get the same.
+    /// random, so two copies of a directory never get the same number.
     Incarnation
 }
 

@@ -61,8 +61,8 @@ pub fn hash_tag(key: &[u8]) -> &[u8] {
     }
 }
 
-/// Where the first `{` is. Every command waits for this, and hardly any key has one. So it looks at eight
-/// bytes at once: without a branch for each of them, the compiler makes one comparison of all.
+/// Position of the first `{`. This runs for every command, and hardly any key has one. So it tests eight
+/// bytes at once without a branch per byte, which the compiler turns into one comparison.
 fn first_open_brace(key: &[u8]) -> Option<usize> {
     let is_open = |&byte: &u8| byte == b'{';
     let has_one = |step: &[u8; 8]| step.iter().fold(false, |found, byte| found | is_open(byte));

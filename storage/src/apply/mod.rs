@@ -10,7 +10,7 @@
 
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
-/// What applying a mutation results in.
+/// The result of applying a mutation.
 mod outcome;
 /// Mutations of streams.
 mod stream;

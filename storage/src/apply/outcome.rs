@@ -1,4 +1,4 @@
-//! What applying a mutation results in.
+//! The result of applying a mutation.
 
 use crate::types::value_format::ValueFault;
 

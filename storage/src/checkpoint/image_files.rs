@@ -329,7 +329,7 @@ impl Drop for ImageFileWriter {
     }
 }
 
-/// The place of a chunk of an image that is read piece by piece.
+/// The place of a chunk of an image that is read chunk by chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChunkPlace {
     /// Offset of the chunk in the file.

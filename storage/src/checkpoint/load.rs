@@ -52,7 +52,7 @@ pub enum LoadError {
     Thread(std::io::Error),
 }
 
-/// Figures of what was loaded.
+/// Stats of a load.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct LoadReport {
     /// Number of slots with an image.

@@ -11,7 +11,7 @@ use crate::platform::{clock, threads};
 /// Processor time between two rests. A request waits for the pass about this long, unless the system lets the
 /// pass continue.
 const WORK_US: u64 = 200;
-/// Rest per unit of work; a pass so gets a quarter of a core.
+/// Rest per unit of work, which gives a pass a quarter of a core.
 const REST_PER_WORK: u64 = 3;
 /// The longest single rest, however long the work before it took.
 const REST_US_MAX: u64 = 20_000;

@@ -12,8 +12,7 @@ use crate::types::value_format::{self, VALUE_FORMAT_VERSION};
 
 /// A slot that takes at most this many bytes of memory is copied in one step.
 const COPY_WHOLE_BYTES: usize = 128 << 10;
-/// Of a larger slot this many bytes are copied under its lock at a time; the lock is released between the
-/// steps.
+/// A larger slot is copied in steps of this many bytes; its lock is released between the steps.
 pub(crate) const COPY_STEP_BYTES: usize = 64 << 10;
 
 /// Makes images of slots.

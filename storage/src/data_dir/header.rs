@@ -90,13 +90,13 @@ pub struct Identity {
     pub in_group: bool,
     /// The node has begun a log. If `wal/` is empty nevertheless, the log is lost.
     pub has_log: bool,
-    /// The images that there are at least.
+    /// A lower bound for the images that exist.
     pub images: ImageTally,
 }
 
-/// Sums up the newest images of all slots. A newer image is in a file with a higher number, so both figures
-/// only grow, until all images are void. An index with lower figures than the header's is stale; image files
-/// with lower figures are incomplete.
+/// A summary of the newest images of all slots. A newer image is in a file with a higher number, so both
+/// numbers only grow, until all images are void. An index with a lower tally than the header's is stale;
+/// image files with a lower tally are incomplete.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ImageTally {
     /// Number of slots with an image.
@@ -112,20 +112,20 @@ impl ImageTally {
     }
 }
 
-/// The starts from which a start follows: they show the cluster that the directory is not a copy from before
-/// its node's last start.
+/// The starts that preceded a start. They prove to the cluster that the directory is not a copy from before
+/// the node's last start.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct EarlierStarts([Incarnation; EARLIER_STARTS]);
 
 impl EarlierStarts {
-    /// Only this start.
+    /// A list with only this start.
     pub fn only(start: Incarnation) -> Self {
         let mut starts = Self::default();
         starts.0[0] = start;
         starts
     }
 
-    /// These and a newer start. The oldest one always stays.
+    /// Adds a newer start. The oldest start is always kept.
     pub(super) fn with(mut self, newer: Incarnation) -> Self {
         let moving = match self.iter().count() {
             EARLIER_STARTS => EARLIER_STARTS - 2,

@@ -1,6 +1,6 @@
-//! Sets the data of a whole directory aside, as a data directory of their own: when the node was removed from
-//! its cluster, or when a copy from a master replaces data from before the node's last start. No limit
-//! removes them. They can be read without a cluster.
+//! Quarantines the data of a whole directory, as a data directory of their own. This happens when the node
+//! was removed from its cluster, or when a copy from a master replaces data from before the node's last
+//! start. No size limit removes these data. They can be read without a cluster.
 
 use std::path::{Path, PathBuf};
 

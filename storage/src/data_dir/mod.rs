@@ -7,16 +7,16 @@
 //! images/      image files: checkpoints of slots
 //! state/       node_state/mod.rs (sled): where the images are; rebuilt from images/ when it is stale or broken
 //! metadata/    the metadata group's Raft log
-//! set-aside/   data that were moved away instead of deleted: truncated log tails, broken states
+//! set-aside/   quarantined data, moved here instead of deleted: truncated log tails, broken states
 //! ```
 //!
 //! Every start takes a higher incarnation before it does anything else.
 
 /// FORMAT: the header, which names node and shard.
 mod header;
-/// Sets the data of a whole directory aside.
+/// Quarantines the data of a whole directory.
 mod kept;
-/// Limits the disk space of data that were quarantined.
+/// Limits the disk space of quarantined data.
 pub(crate) mod quarantine_limit;
 
 use std::io;
@@ -218,7 +218,7 @@ impl DataDir {
         self.root.join(METADATA)
     }
 
-    /// Path of the data that were quarantined.
+    /// Path of the quarantined data.
     pub fn quarantine_dir(&self) -> PathBuf {
         self.root.join(QUARANTINE)
     }
@@ -452,8 +452,8 @@ fn lock(root: &Path) -> Result<files::File, DataDirError> {
         return Err(DataDirError::Locked { path: root.to_owned(), pid });
     }
     let pid = format!("{}\n", machine::process_id());
-    // In place of the old pid. If the file were emptied first, a full disk might have no space for the new
-    // one.
+    // Overwrites the old pid in place. If the file were emptied first, a full disk might have no space for
+    // the new pid.
     match file.write_all_at(pid.as_bytes(), 0).and_then(|()| file.set_len(pid.len() as u64)) {
         // The pid is only for the message above. A start on a full disk gets space from the logs' reserve,
         // which needs this lock.

@@ -1,5 +1,5 @@
-//! Limits the disk space of data that were quarantined instead of deleted: the truncated tails of logs after
-//! a failover, logs that a full copy replaced, and damaged segments. Beyond a limit the oldest are removed.
+//! Limits the disk space of quarantined data: the truncated tails of logs after a failover, logs that a full
+//! copy replaced, and damaged segments. Beyond a limit the oldest are removed.
 
 use std::io;
 use std::path::{Path, PathBuf};

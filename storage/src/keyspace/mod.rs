@@ -198,7 +198,7 @@ impl Keyspace {
         self.next_expiry_ms().is_some_and(is_past) || of_fields.is_some_and(|(at_ms, _)| is_past(at_ms))
     }
 
-    /// Adds expired keys to `out`, those that expired first in front, until it has `limit`.
+    /// Adds expired keys to `out`, earliest expiry first, until it has `limit` keys.
     pub fn collect_expired(&self, now_ms: u64, limit: usize, out: &mut Vec<Box<[u8]>>) {
         let room = limit.saturating_sub(out.len());
         let due = self.expiries.iter_from(0).take_while(|(at_ms, _)| *at_ms <= now_ms);

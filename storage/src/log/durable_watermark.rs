@@ -1,12 +1,12 @@
 //! Decides when the durable watermark is written: the position in a segment's header up to which the log is
 //! known to be durable. Every explicit sync writes it. When syncs follow each other as fast as the disk
-//! allows, it is written only once in [`WATERMARK_PERIOD`]. The reason is that the mark is in the header
+//! allows, it is written only once in [`WATERMARK_PERIOD`]. The reason is that the watermark is in the header
 //! block of the segment, so that the next sync has to write a second place in the file. Measured in a virtual
 //! machine (ext4, 4000 bytes and an fdatasync, over and over): 290 µs, of which 52 µs of processor time,
-//! without a mark; 420 µs and 85 µs with a mark each time.
+//! without a watermark; 420 µs and 85 µs with a watermark each time.
 //!
-//! So the records that were made durable last may lie above the mark for that long. If they are damaged and
-//! the machine loses its power at the same moment, the damage is taken for a torn tail.
+//! So the records that were made durable last may lie above the watermark for that long. If they are damaged
+//! and the machine loses its power at the same moment, the damage is taken for a torn tail.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -19,13 +19,13 @@ use super::format::Watermark;
 use super::state::Log;
 use crate::platform::clock;
 
-/// Time between two marks while syncs follow each other. Also the time from a sync to its mark when no other
-/// sync follows.
+/// Time between two watermarks while syncs follow each other. Also the time from a sync to its watermark when
+/// no other sync follows.
 pub(super) const WATERMARK_PERIOD: Duration = Duration::from_millis(10);
 
 impl Log {
     /// Writes the durable watermark into the active segment, or into the full one before it while the active
-    /// one is not durable itself. The next sync makes the mark durable.
+    /// one is not durable itself. The next sync makes the watermark durable.
     pub(super) fn write_watermark(&self, durable: Lsn) -> io::Result<()> {
         let mut writer = self.writer.lock();
         writer.watermark =
@@ -35,12 +35,13 @@ impl Log {
         Ok(())
     }
 
-    /// How long until the mark has to be written; `None` when it already covers everything that is durable.
+    /// How long until the watermark has to be written; `None` when it already covers everything that is
+    /// durable.
     pub(super) fn until_watermark_due(&self) -> Option<Duration> {
         self.is_watermark_behind().then(|| self.until_watermark_allowed())
     }
 
-    /// How long until the next mark may be written.
+    /// How long until the next watermark may be written.
     pub(super) fn until_watermark_allowed(&self) -> Duration {
         let since_us =
             clock::monotonic_us().saturating_sub(self.commit.watermark_at_us.load(Ordering::Relaxed));
@@ -51,12 +52,12 @@ impl Log {
         self.writer.lock().watermark.durable_lsn < self.positions.durable_lsn()
     }
 
-    /// Writes the mark if it does not cover everything that is durable.
+    /// Writes the watermark if it does not cover everything that is durable.
     ///
     /// # Errors
     /// When the disk fails. The log accepts nothing more then.
     pub(super) fn write_watermark_if_behind(&self) -> Result<(), AppendError> {
-        // The log must not be truncated between reading what is durable and writing the mark.
+        // The log must not be truncated between reading what is durable and writing the watermark.
         let _exclusive = self.commit.exclusive.lock();
         if self.is_watermark_behind() {
             self.write_watermark_or_fail(self.positions.durable_lsn())

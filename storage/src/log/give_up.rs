@@ -3,8 +3,8 @@
 //! copies everything.
 //!
 //! If the damage reaches into the segment with the first record that is still needed, a new segment takes the
-//! needed records over. It begins where the images end. From the moment at which it has its name, a start
-//! goes on there, whatever is left of the older files: so it does no harm if this is interrupted.
+//! needed records over. It begins where the images end. Once the new segment has its name, a start continues
+//! there, whatever is left of the older files. So an interruption does no harm.
 
 use std::io;
 use std::path::Path;
@@ -19,8 +19,8 @@ use super::segment_scan::{FoundSegment, rescan};
 use super::truncate::{QUARANTINE, unused_directory};
 use crate::platform::files;
 
-/// Sets the files aside that [`FoundLog::given_up`] names, and begins a new first segment if the first one is
-/// damaged.
+/// Quarantines the files that [`FoundLog::given_up`] names, and begins a new first segment if the first one
+/// is damaged.
 ///
 /// # Errors
 /// When the operating system reports an error. The next start then does the rest.

@@ -35,8 +35,9 @@ const NO_SPACE_PERIOD: Duration = Duration::from_millis(200);
 /// The disk is told to begin writing when this many bytes wait for it. Each time takes some 200 µs of
 /// processor time.
 const WRITE_OUT_BYTES: u64 = 1 << 20;
-/// The most records in bytes that are left to the log's thread. More are written by the worker, which so
-/// becomes as slow as the disk: clients that wait for no replies would fill the memory during a long sync.
+/// The most bytes of records that are left to the log's thread. Beyond that the worker writes, and so slows
+/// down to the disk's speed. Otherwise clients that do not wait for replies would fill the memory during a
+/// long sync.
 pub(super) const LEFT_TO_THREAD_MAX: u64 = 16 << 20;
 
 /// Starts the log's thread, or its task in a simulated world. It ends when the log is dropped.
@@ -113,7 +114,7 @@ mod simulated {
     pub(super) async fn run(commit: Arc<SyncState>, log: Weak<Log>) {
         let mut period = Some(PERIOD);
         while wait_for_work(&commit, period).await {
-            // What is written while the disk works on the sync is not part of it.
+            // Records written while the disk works on the sync are not part of that sync.
             let Some((target, era, delay)) = log.upgrade().map(|log| begin(&log)) else { return };
             if !delay.is_zero()
                 && let Some(world) = simulation::world()
@@ -139,7 +140,7 @@ mod simulated {
         while log.disk_hangs()
             && let Some(world) = simulation::world()
         {
-            // A sync that another task asked for has ended the time.
+            // A sync that another task requested has stopped the timer.
             if log.syncing.running_ms() == 0 {
                 drop(busy.take());
                 busy = Some(log.syncing.begin());

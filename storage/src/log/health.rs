@@ -37,8 +37,8 @@ impl Log {
         self.health.load(Ordering::Acquire) == POISONED
     }
 
-    /// Ends the state of a full disk, if there is enough space for the reserve and for more writes. A log
-    /// that has failed for good stays so.
+    /// Leaves the full-disk state if there is enough space for the reserve and for more writes. A log that
+    /// has failed for good stays failed.
     pub(super) fn accept_writes_if_space(&self) {
         if self.health.load(Ordering::Acquire) != NO_SPACE
             || !self.complete_reserve()
@@ -60,7 +60,7 @@ impl Log {
         if !is_written && self.reserve.release().is_ok() {
             is_written = self.write_up_to(end).is_ok();
         }
-        // One large value may need more than the reserve: all that the log can do without.
+        // One large value may need more than the reserve, so free everything that the log can do without.
         if !is_written && (self.remove_prepared() | self.remove_spares()) {
             is_written = self.write_up_to(end).is_ok();
         }
@@ -106,7 +106,7 @@ impl Log {
         is_there
     }
 
-    /// Whether the disk has space for a change of this many bytes. For a short one the log keeps a reserve.
+    /// Whether the disk has space for a change of this many bytes. The log's reserve covers short changes.
     /// Records that wait to be written come first.
     #[inline]
     pub fn has_space_for(&self, bytes: u64) -> bool {
@@ -116,8 +116,8 @@ impl Log {
         }
     }
 
-    /// Takes the disk for full until it has this many free bytes: the log may not use the last of them,
-    /// because a checkpoint needs them to release log. With 0, the log decides by itself again.
+    /// Treats the disk as full until it has this many free bytes, because a checkpoint needs that space to
+    /// release log. With 0, the log decides by itself again.
     pub(crate) fn refuse_until_free(&self, bytes: u64) {
         self.wanted_free_bytes.store(bytes, Ordering::Relaxed);
         if bytes > 0 {

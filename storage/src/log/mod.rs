@@ -41,11 +41,11 @@ mod sync_state;
 mod operation_timer;
 /// The records in memory and the segments of an open log.
 mod writer;
-/// An open log, its settings and figures.
+/// An open log, its settings and stats.
 mod state;
 /// Whether the log accepts records.
 mod health;
-/// The mark in a segment's header that says what is durable, and when it is written.
+/// Decides when the durable watermark is written to a segment's header.
 mod durable_watermark;
 /// Switches from a full segment to the next one.
 mod rotate;

@@ -158,7 +158,7 @@ impl Log {
         };
         let end = active.end_lsn;
         let epoch = history.last().map_or(Epoch::ZERO, |&(epoch, _)| epoch);
-        // Makes everything that was found durable, so that the mark written below is true.
+        // Makes everything that was found durable, so that the watermark written below is true.
         for segment in sealed.iter().filter(|segment| segment.end_lsn > recovery.durable_lsn) {
             let length = segment.file.len().map_err(io_error)?;
             make_durable(&segment.file, segment.first_lsn, recovery.durable_lsn, length).map_err(io_error)?;

@@ -8,7 +8,7 @@ use holdfast_ids::{CommitLimit, Lsn};
 use crate::platform::sabotage::{self, Switch};
 use crate::platform::sync::{AtomicBool, AtomicU64, AtomicUsize, Ordering, RwLock};
 
-/// The part of the log that a reply shows, or a message tells of. It is sent when the log is safe up to
+/// The part of the log that a reply or a message depends on. The reply is sent when the log is safe up to
 /// `lsn`, and never once `era` is over ([`Positions::era`]).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReplyPoint {
@@ -32,8 +32,8 @@ pub enum AckLevel {
 
 type Subscriber = Box<dyn Fn() + Send + Sync>;
 
-/// A subscriber that sleeps through moves of the positions while it waits for none. Waking a thread costs
-/// about as much as a request.
+/// A subscriber that is woken only while it waits for a position. Waking a thread costs about as much as a
+/// request.
 pub struct Waiter {
     /// Only ever swapped: so either the thread that moves a position sees that the waiter waits, or the
     /// waiter sees the new position.

@@ -10,12 +10,13 @@ use super::state::Log;
 impl Log {
     /// Appends whole groups of records to `out`, from `from` on: about `max_bytes` at most, but at least one
     /// group. Appends nothing when `from` is the end of the written log. Returns the LSN after what was read.
-    /// Of a group longer than the configured group size only the first records are read;
+    /// If a group is longer than the configured group size, only its first records are read;
     /// [`Self::read_records`] reads the rest.
     ///
     /// # Errors
     /// `TooOld` when the log begins after `from`, `Beyond` when it ends before `from`, `File` when the bytes
-    /// cannot be read or the first group is damaged. What stands before later damage is returned.
+    /// cannot be read or the first group is damaged. If later records are damaged, the records before them
+    /// are returned.
     pub fn read_chunk(&self, from: Lsn, max_bytes: usize, out: &mut Vec<u8>) -> Result<Lsn, ReadError> {
         self.read(from, max_bytes, self.group_size, out)
     }

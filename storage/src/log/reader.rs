@@ -144,7 +144,7 @@ pub fn read_past_damage(
     Ok(found)
 }
 
-/// LSN up to which the marks of these segments say that the log was durable.
+/// LSN up to which the watermarks of these segments say that the log was durable.
 pub(crate) fn newest_watermark(segments: &[FoundSegment]) -> Lsn {
     segments.iter().map(|segment| segment.watermark.durable_lsn).max().unwrap_or_default()
 }

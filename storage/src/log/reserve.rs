@@ -16,7 +16,7 @@ pub(super) const RESERVE: &str = "reserve";
 const RESERVE_BYTES: u64 = 16 << 20;
 /// The part of it that only a start may use; at most half of the reserve.
 const START_BYTES: u64 = 4 << 20;
-/// The reserve grows in as many steps, so that a nearly full disk gives at least a part of it.
+/// The reserve grows in this many steps, so that a nearly full disk gives at least a part of it.
 const STEPS: u64 = 8;
 
 pub(super) struct Reserve {

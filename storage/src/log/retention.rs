@@ -34,7 +34,7 @@ pub fn oldest_to_keep(users: &LogUsers) -> Lsn {
     let archive = users.archive.map(|lsn| lsn.max(back(users.archive_bytes)));
     let kept_for_replicas =
         copies.chain(lagging_replicas).chain(archive).min().unwrap_or(users.checkpoint_lsn);
-    // What no checkpoint covers must be kept, even if no replica needs it.
+    // Log that no checkpoint covers must be kept, even if no replica needs it.
     users.checkpoint_lsn.min(kept_for_replicas)
 }
 

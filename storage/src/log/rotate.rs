@@ -9,7 +9,7 @@
 //!    segment survives a power cut.
 //! 2. It seals the full segment durably. From now on a missing or damaged next segment is damage, and not the
 //!    result of a crash (rows G and I of [`super::recovery`]).
-//! 3. Only then marks are written into the new segment, and the durable position moves into it.
+//! 3. Only then are watermarks written into the new segment, and the durable position moves into it.
 //!
 //! At most one rotation is unfinished. If no segment has been prepared, the writer does all of these steps
 //! itself, and waits for the disk.

@@ -13,11 +13,11 @@ use super::format::{
 use super::reserve::is_full;
 use crate::platform::files::{self, File};
 
-/// End of the file name of a segment whose header is not durable yet.
+/// File name suffix of a segment whose header is not durable yet.
 pub(super) const NEW_SUFFIX: &str = ".wal.new";
-/// End of the file name of a released segment that is kept to be overwritten.
+/// File name suffix of a released segment that is kept to be overwritten.
 pub(super) const SPARE_SUFFIX: &str = ".wal.spare";
-/// End of the file name of a repaired segment until it replaces the damaged one.
+/// File name suffix of a repaired segment until it replaces the damaged one.
 pub(crate) const REPAIR_SUFFIX: &str = ".wal.mend";
 /// Space for records in the short segments that are made on a full disk.
 pub(super) const SHORT_BYTES: u64 = 1 << 20;
@@ -229,8 +229,8 @@ impl ActiveSegment {
     }
 
     /// Makes a prepared segment the active one, beginning with this header. This does not wait for the disk:
-    /// neither the file name nor the sector with the first LSN is durable yet. Until they are, no mark may be
-    /// written into the segment, and nothing in it counts as durable.
+    /// neither the file name nor the sector with the first LSN is durable yet. Until they are, no watermark
+    /// may be written into the segment, and nothing in it counts as durable.
     ///
     /// # Errors
     /// When the operating system reports an error. The file cannot be used then.

@@ -18,7 +18,7 @@ use crate::platform::files::File;
 
 /// Number of bytes read at once.
 const READ_BYTES: usize = 1 << 20;
-/// Compared with what is read: much faster than looking at each byte.
+/// Read bytes are compared with this block, which is much faster than testing each byte.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 /// How far a valid record is searched for at once.
 const SEARCHED_BYTES: usize = 4 << 20;
@@ -136,8 +136,8 @@ impl<'s> SegmentScan<'s> {
         }
     }
 
-    /// The same, but the records end where the next segment begins, even if this one has no valid seal, or
-    /// has records beyond that.
+    /// Makes the records end where the next segment begins, even if this segment has no valid seal, or has
+    /// records beyond that.
     pub(super) fn before(mut self, next: Option<Lsn>) -> Self {
         let first_lsn = self.segment.header.first_lsn;
         if let Some(next) = next.filter(|next| *next >= first_lsn) {
@@ -146,7 +146,7 @@ impl<'s> SegmentScan<'s> {
         self
     }
 
-    /// The same, but zeros below this LSN count as damage, and not as space that was never used.
+    /// Makes zeros below this LSN count as damage, and not as unused space.
     pub(super) fn written_up_to(mut self, lsn: Lsn) -> Self {
         self.written_end = self.segment.offset_of(lsn).min(self.records_end);
         self

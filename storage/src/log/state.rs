@@ -1,4 +1,4 @@
-//! [`Log`]: an open log, its settings and figures. What it does is in the modules that follow.
+//! [`Log`]: an open log, its settings and stats. Its operations are in the modules that follow.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -49,7 +49,7 @@ impl Default for LogConfig {
     }
 }
 
-/// Figures for INFO.
+/// Stats for INFO.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogStats {
     /// Number of segment files, including the active one.
@@ -152,7 +152,7 @@ impl Log {
         self.writer.lock().owner
     }
 
-    /// Figures for INFO.
+    /// Stats for INFO.
     pub fn stats(&self) -> LogStats {
         let writer = self.writer.lock();
         let first = writer.sealed.front().map_or(writer.active.first_lsn, |segment| segment.first_lsn);

@@ -108,7 +108,7 @@ impl SyncState {
 
     /// Counts a sync that has taken this long.
     pub(super) fn count_sync(&self, took_us: u64) {
-        // After this time Redis counts `aof_delayed_fsync`.
+        // A sync that takes longer counts as delayed, as for Redis's `aof_delayed_fsync`.
         const SLOW_US: u64 = 2_000_000;
         let previous_us = self.last_fsync_us.swap(took_us, Ordering::Relaxed);
         self.previous_fsync_us.store(previous_us, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Truncates and replaces the log, and keeps the removed parts in its set-aside folder.
+//! Truncates and replaces the log, and quarantines the removed parts in its `set-aside` folder.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -89,13 +89,13 @@ impl Log {
         );
         let first = writer.sealed.front().map_or(writer.active.first_lsn, |segment| segment.first_lsn);
         assert!(at >= first, "the log cannot be truncated at {at}: it begins at {first}");
-        // What remains counts as durable from here on, so it must be durable before any mark says so.
+        // What remains counts as durable from here on, so it must be durable before any watermark says so.
         for file in std::mem::take(&mut writer.unsynced) {
             file.sync_data()?;
         }
         writer.active.file.sync_data()?;
-        // A prepared segment has the mark of the time when it was made. If the log went on there, a start
-        // would miss records up to that mark, and take that for damage.
+        // A prepared segment has the watermark from when it was made. If the log continued there, a start
+        // would miss records up to that watermark, and report damage.
         if writer.prepared.as_ref().is_some_and(|prepared| prepared.watermark.durable_lsn > at) {
             Self::drop_prepared(writer)?;
         }
@@ -126,8 +126,8 @@ impl Log {
             };
             *active = rescan(&sealed, at)?;
         }
-        // The mark comes first: if a crash interrupts the truncation, the rest is a torn tail at worst, not
-        // damage.
+        // The watermark comes first: if a crash interrupts the truncation, the rest is a torn tail at worst,
+        // not damage.
         let mut block = vec![0; SEGMENT_HEADER_SIZE as usize];
         writer.active.file.read_exact_at(&mut block, 0)?;
         let (_, own) = SegmentHeader::decode(&block).map_err(io::Error::other)?;
@@ -180,8 +180,8 @@ impl Log {
     /// Makes the first segment of a new log. On a full disk it is a short one, in the space of the reserve.
     fn prepare_first(&self, writer: &mut Writer, header: &SegmentHeader) -> io::Result<PreparedSegment> {
         self.finish_rotation(writer)?;
-        // Old bytes in an overwritten file are no records because their LSNs do not fit. In a log with
-        // another history they may fit, so no old file may be used.
+        // Old bytes in an overwritten file are not valid records, because their LSNs do not fit. In a log
+        // with another history they may fit, so no old file may be used.
         while let Some(spare) = writer.spares.last() {
             files::remove_file(spare)?;
             writer.spares.pop();
@@ -257,7 +257,7 @@ impl Log {
     }
 }
 
-/// Moves a file that does not belong to the log any more to the set-aside folder.
+/// Quarantines a file that no longer belongs to the log.
 pub(super) fn quarantine_file(directory: &Path, path: &Path) -> io::Result<()> {
     let kept = unused_directory(&directory.join(QUARANTINE), "surplus")?;
     let name = path.file_name().map(PathBuf::from).unwrap_or_default();
@@ -267,8 +267,8 @@ pub(super) fn quarantine_file(directory: &Path, path: &Path) -> io::Result<()> {
     files::sync_directory(directory)
 }
 
-/// Copies the records behind the log's end, which are about to be removed, to the set-aside folder. The copy
-/// can be read like any log. Returns its path; `None` when there are no such records.
+/// Copies the records behind the log's end, which are about to be removed, to the `set-aside` folder. The
+/// copy can be read like any log. Returns its path; `None` when there are no such records.
 ///
 /// # Errors
 /// When valid records cannot be copied. A full disk does not prevent the start for a record that was never

@@ -1,4 +1,4 @@
-//! What an open log is writing: the records in memory, and the segments.
+//! The write state of an open log: the records in memory, and the segments.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -63,7 +63,7 @@ pub(super) struct Writer {
 pub(super) struct UnfinishedRotation {
     /// The segment before the active one, which is full and not sealed.
     pub(super) full: ActiveSegment,
-    /// The only mark in the active segment's header block, which the next mark must not overwrite.
+    /// The only watermark in the active segment's header block, which the next watermark must not overwrite.
     pub(super) watermark: Watermark,
 }
 

@@ -1,5 +1,5 @@
-//! Moves of slots that a node knows nothing of, because an unclean failover has taken them out of its log.
-//! The registry still has them.
+//! Migrations that a node knows nothing of, because an unclean failover has removed them from its log. The
+//! registry still has them.
 
 use std::io;
 use std::path::PathBuf;
@@ -19,9 +19,9 @@ use crate::store::Store;
 const NAME: &str = "moved-slots";
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Deletes the keys of those of `slots` that have moved to another shard. They are quarantined first, because
-/// that shard may have lost them, too. `has_moved_out` is asked again while the slot is held. Returns the
-/// emptied slots and the RDB file with their keys; `None` if there was nothing to do.
+/// Deletes the keys of each of `slots` that has migrated to another shard. The keys are quarantined first,
+/// because that shard may have lost them, too. `has_moved_out` is asked again while the slot is held. Returns
+/// the emptied slots and the RDB file with their keys; `None` if there was nothing to do.
 ///
 /// # Errors
 /// When this node cannot write. The next call continues.
@@ -38,7 +38,7 @@ pub fn finish_missed_moves(
         return Ok(None);
     }
     let mut scratch = Scratch::default();
-    // A node that cannot go on would otherwise make a new file with each try.
+    // Otherwise a node that cannot write would create a new file at every attempt.
     change_as(store, slots[0], &mut scratch, |_| Ok(WriterNumber::MOVED_AWAY))?;
     let file = quarantine(store, &slots).map_err(MigrationError::Quarantine)?;
     for &id in &slots {
@@ -87,17 +87,17 @@ fn quarantine(store: &Store, slots: &[SlotId]) -> io::Result<PathBuf> {
     store.directory().quarantine(&unfinished, NAME).map_err(io::Error::other)
 }
 
-/// What a node lacks of slots that have moved to its shard.
+/// Slots that have migrated to this node's shard, but whose data the node lacks.
 #[derive(Default, PartialEq, Eq, Debug)]
 pub struct LackingSlots {
-    /// It has not received these, or only a part of them.
+    /// Slots that the node has not received, or only in part.
     pub not_received: Vec<SlotId>,
-    /// It has records of these, but no keys. They were empty, or have come back after an earlier time here.
+    /// Slots with records but no keys. They were empty, or have come back after an earlier time here.
     pub empty: Vec<SlotId>,
 }
 
 impl LackingSlots {
-    /// Looks at these slots, which have moved to this node's shard. Waits for commands that hold them.
+    /// Examines these slots, which have migrated to this node's shard. Waits for commands that hold them.
     pub fn among(store: &Store, moved_in: &[SlotId]) -> Self {
         let mut lacking = Self::default();
         for &id in moved_in {

@@ -1,11 +1,11 @@
-//! Moves slots between two shards, as far as the data of one node are concerned. Data that come in are
-//! written as records of this shard's log, like any other change, so that replicas, restarts and images need
-//! no special handling. Data that have left are deleted in the same way.
+//! One node's storage side of a slot migration between two shards. Incoming data are written as records of
+//! this shard's log, like any other change, so that replicas, restarts and images need no special handling.
+//! Data that have left are deleted in the same way.
 //!
 //! This module does not decide who owns a slot. It makes sure that clients neither see nor change a slot
 //! while its owner is being decided. It deletes a slot's keys only when two conditions hold: a note among the
-//! slot's data says that it was moving ([`crate::slots::notes`]), and the caller's function, called while the
-//! slot is held, says that another shard owns it.
+//! slot's data says that it was migrating ([`crate::slots::notes`]), and the caller's function, called while
+//! the slot is held, says that another shard owns it.
 
 pub mod missed;
 
@@ -27,10 +27,10 @@ use crate::slots::{LockedSlots, MoveState, Scratch, Slot};
 use crate::store::Store;
 use crate::types::value_format::VALUE_FORMAT_VERSION;
 
-/// Why a slot cannot move.
+/// Why a slot cannot migrate.
 #[derive(Debug, thiserror::Error)]
 pub enum MigrationError {
-    /// The slot is moving already.
+    /// The slot is migrating already.
     #[error("slot {0} is on its way already")]
     Busy(SlotId),
     /// The slot does not belong to the shard that offers it.
@@ -45,7 +45,7 @@ pub enum MigrationError {
     /// A command holds the slot for long, for example a script.
     #[error("slot {0} is in use by a command that takes long")]
     InUse(SlotId),
-    /// An import fills this node, and relies on its slots.
+    /// This node is the target of an import, which relies on its slots.
     #[error("slots cannot move while holdfast import runs: switch or cancel the import first")]
     ImportRunning,
     /// This node is not the master of its shard, or a new master is being chosen.
@@ -100,11 +100,11 @@ pub enum SlotOwner {
     Another(ShardId),
     /// No shard.
     NoShard,
-    /// This node is moving the slot right now.
+    /// This node is migrating the slot right now.
     Undecided,
 }
 
-/// What happens to a slot's keys after a move has ended, by the slot's note and its owner.
+/// What happens to a slot's keys after a migration has ended, depending on the slot's note and its owner.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum MoveCleanup {
     /// The keys stay, the note is deleted.
@@ -133,7 +133,7 @@ fn cleanup_for(noted: Option<MigrationNote>, owner: SlotOwner) -> MoveCleanup {
     }
 }
 
-/// Slots that come in from another shard; the target's side of a move.
+/// Slots that come in from another shard; the target's side of a migration.
 pub struct IncomingSlots {
     from: ShardId,
     /// By slot, the sequence of the source shard's newest record whose effect is here.
@@ -146,13 +146,13 @@ pub struct IncomingSlots {
 }
 
 impl IncomingSlots {
-    /// Deletes the keys that an earlier move has left in the slots, and hides the incoming ones from clients.
-    /// `is_theirs` says whether a slot belongs to `from`. It is asked while the slot is locked: an offer may
-    /// come late, and the slot may have moved here meanwhile.
+    /// Deletes the keys that an earlier migration has left in the slots, and hides the incoming ones from
+    /// clients. `is_theirs` says whether a slot belongs to `from`. It is asked while the slot is locked: an
+    /// offer may come late, and the slot may have moved here meanwhile.
     ///
     /// # Errors
-    /// When one of the slots is moving already, is not theirs, or has other keys here, or this node cannot
-    /// write.
+    /// When one of the slots is migrating already, does not belong to `from`, or has other keys here, or this
+    /// node cannot write.
     pub fn begin(
         store: &Store,
         from: ShardId,
@@ -184,7 +184,7 @@ impl IncomingSlots {
         for &slot in slots {
             let begun = change(store, slot, &mut arrival.scratch, |set| {
                 set.flush_moving_data(slot);
-                // An order from the slot's last time here must not send it away again.
+                // A migration queued during the slot's last time here must not send it away again.
                 delete_note(set, slot, ORDERED)?;
                 note_move(set, slot, MigrationNote::In(from))
             });
@@ -196,7 +196,7 @@ impl IncomingSlots {
         Ok(arrival)
     }
 
-    /// The slots of this move.
+    /// The slots of this migration.
     pub fn slots(&self) -> impl Iterator<Item = SlotId> + '_ {
         self.newest.keys().copied()
     }
@@ -318,7 +318,7 @@ impl IncomingSlots {
         self.slots().for_each(|slot| store.slots().set_move_state(slot, MoveState::Arriving));
     }
 
-    /// Ends the move when it is certain that the slots stay with the source: deletes the data that came.
+    /// Ends the migration when it is certain that the slots stay with the source: deletes the data that came.
     ///
     /// # Errors
     /// When this node cannot write. [`finish_old_moves`] deletes the data later.
@@ -340,14 +340,14 @@ impl IncomingSlots {
         self.slots().for_each(|slot| store.slots().open_arrived(slot));
     }
 
-    /// Ends the move of slots that stay with the source. Their notes go on hiding what could not be deleted
-    /// here.
+    /// Ends the migration of slots that stay with the source. Their notes go on hiding what could not be
+    /// deleted here.
     fn leave(&self, store: &Store) {
         self.slots().for_each(|slot| store.slots().set_move_state(slot, MoveState::None));
     }
 }
 
-/// Slots that go to another shard; the source's side of a move.
+/// Slots that go to another shard; the source's side of a migration.
 pub struct OutgoingSlots {
     slots: Vec<SlotId>,
     /// How many of `slots` are closed, counted from the first. Opening touches only these, because a long
@@ -356,12 +356,12 @@ pub struct OutgoingSlots {
 }
 
 impl OutgoingSlots {
-    /// Notes that the slots are moving. Clients continue to use them. Also returns the LSN up to which the
+    /// Notes that the slots are migrating. Clients continue to use them. Also returns the LSN up to which the
     /// log has to be committed before the slots may be handed over, so that a successor of this master knows
-    /// of the move.
+    /// of the migration.
     ///
     /// # Errors
-    /// When one of the slots is moving already, or this node cannot write.
+    /// When one of the slots is migrating already, or this node cannot write.
     pub fn begin(store: &Store, to: ShardId, slots: Vec<SlotId>) -> Result<(Self, Lsn), MigrationError> {
         let mut scratch = Scratch::default();
         for &slot in &slots {
@@ -409,9 +409,9 @@ impl OutgoingSlots {
         self.slots.iter().map(|&id| (id, store.slots().with(id, |slot| slot.next_token(epoch)))).collect()
     }
 
-    /// Ends the move. Call this when its result is known and requests are routed accordingly. Calls `is_gone`
-    /// for each slot while the slot is held, and deletes the slot's keys when it returns `true`. Other slots
-    /// stay as they are.
+    /// Ends the migration. Call this when its result is known and requests are routed accordingly. Calls
+    /// `is_gone` for each slot while the slot is held, and deletes the slot's keys when it returns `true`.
+    /// Other slots stay as they are.
     ///
     /// # Errors
     /// When this node cannot write. The slots are open nevertheless, and [`finish_old_moves`] does the rest
@@ -441,12 +441,12 @@ impl OutgoingSlots {
     }
 }
 
-/// Ends moves that an earlier master did not finish, for all slots that are not moving now. `owner` is called
-/// while the slot is held. It has to know every decision after which a slot was opened to commands here.
-/// Returns the number of slots that were emptied.
+/// Ends migrations that an earlier master did not finish, for all slots that are not migrating now. `owner`
+/// is called while the slot is held. It has to know every decision after which a slot was opened to commands
+/// here. Returns the number of slots that were emptied.
 ///
 /// # Errors
-/// When this node cannot write. Some moves may be ended then; the next call continues.
+/// When this node cannot write. Some migrations may be ended then; the next call continues.
 pub fn finish_old_moves(store: &Store, owner: &dyn Fn(SlotId) -> SlotOwner) -> Result<usize, MigrationError> {
     let (mut scratch, mut emptied) = (Scratch::default(), 0);
     let is_over = |slot: &Slot| {
@@ -479,8 +479,8 @@ pub fn finish_old_moves(store: &Store, owner: &dyn Fn(SlotId) -> SlotOwner) -> R
     Ok(emptied)
 }
 
-/// Notes that the slot is to move to the shard `to`. Returns the LSN up to which the log has to be committed
-/// so that every later master finds the order.
+/// Queues the slot's migration to the shard `to`. Returns the LSN up to which the log has to be committed so
+/// that every later master finds the queued migration.
 ///
 /// # Errors
 /// When this node cannot write.
@@ -517,7 +517,7 @@ pub(crate) fn write_log(store: &Store) -> Result<Lsn, MigrationError> {
     Ok(end)
 }
 
-/// Changes a slot that is moving. Commits what was changed even when `work` fails, so that memory and log
+/// Changes a slot that is migrating. Commits what was changed even when `work` fails, so that memory and log
 /// agree.
 fn change(
     store: &Store,
@@ -556,7 +556,7 @@ fn write_note(
     noted.map(|_| ()).map_err(|source| MigrationError::Apply { slot, source })
 }
 
-/// Writes the note that says how the slot moves.
+/// Writes the note with the slot's migration state.
 fn note_move(set: &mut LockedSlots<'_>, slot: SlotId, moving: MigrationNote) -> Result<(), MigrationError> {
     let value = moving.text().into_bytes().into();
     write_note(set, slot, &Mutation::SetString { key: MOVING.into(), value, expiry: Expiry::Clear })

@@ -1,4 +1,4 @@
-//! Tests of a slot that moves from one store to another while it is written to, and of moves that fail.
+//! Tests of a slot that migrates between two stores while it is written to, and of migrations that fail.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -127,7 +127,7 @@ fn a_moved_slot_has_the_writes_made_meanwhile_and_its_old_shard_deletes_it() {
     let (from, to) = (open(one.path()), open(two.path()));
     (0..300).for_each(|number: u32| push(&from, KEY, &number.to_le_bytes()));
     push(&to, b"{slot}left", b"of an earlier stay");
-    // The move that took the slot away has left its note.
+    // The migration that took the slot away has left its note.
     OutgoingSlots::begin(&to, FROM, vec![slot()]).unwrap();
     to.slots().set_move_state(slot(), MoveState::None);
     let departure = OutgoingSlots::begin(&from, TO, vec![slot()]).unwrap().0;
@@ -256,7 +256,7 @@ impl ChangeObserver for Reported {
 }
 
 /// Clients read a replica as soon as the registry gives the slot to its shard. The replica may lack the end
-/// of the move then, so they may have cached what comes before it.
+/// of the migration then, so they may have cached what comes before it.
 #[test]
 fn a_replica_reports_changes_also_before_the_end_of_a_move_has_reached_it() {
     let directories = [(); 3].map(|()| tempfile::tempdir().unwrap());

@@ -39,15 +39,15 @@ impl BodyBuilder {
     /// Adds a mutation.
     pub fn push(&mut self, mutation: &Mutation<'_>) {
         if self.count == 0 {
-            // Nearly always this only shortens the last record: whoever finishes this one writes all bytes in
-            // front.
+            // This nearly always just shortens the last record's bytes. Finishing the new record overwrites
+            // all bytes in front.
             self.bytes.resize(self.header_space + 1, 0);
         }
         self.count += 1;
         mutation.encode(&mut Encoder(&mut self.bytes));
     }
 
-    /// Bytes of the mutations so far, including the free space in front. Without mutations it says nothing.
+    /// Bytes of the mutations so far, including the free space in front. Meaningless without mutations.
     pub(crate) fn len(&self) -> usize {
         self.bytes.len()
     }
@@ -87,8 +87,8 @@ impl BodyBuilder {
         self.finish_with_header_space().get(header_space..).unwrap_or_default()
     }
 
-    /// As [`Self::finish`], with the free space in front of the body, whose bytes can be any; empty when the
-    /// body has no mutations.
+    /// As [`Self::finish`], with the free space in front of the body, whose contents are arbitrary; empty
+    /// when the body has no mutations.
     #[inline]
     pub fn finish_with_header_space(&mut self) -> &mut [u8] {
         match self.count {

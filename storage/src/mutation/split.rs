@@ -11,7 +11,7 @@ use crate::types::value_format::{self, Item};
 /// and elements.
 const OVERHEAD: usize = 32;
 
-/// Is called with one mutation after the other.
+/// A callback for each mutation in turn.
 type Each<'e> = &'e mut dyn FnMut(&Mutation<'_>);
 
 /// Calls `each` with mutations that together have the same effect as `mutation`. Each takes at most about

@@ -34,7 +34,7 @@ const TIME_MAX: Duration = Duration::from_secs(60);
 
 const STAMP_KEY: &[u8] = b"stamp";
 
-/// Why the node's small state cannot be used. It is only an index: set it aside and rebuild it.
+/// Why the node's small state cannot be used. It is only an index: quarantine it and rebuild it.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum NodeStateError {
     /// sled, or a file operation on its files, failed.
@@ -81,7 +81,7 @@ impl NodeState {
     ///
     /// # Errors
     /// When sled fails, panics, or takes longer than a minute, or when the rows differ from those that were
-    /// last written. Nothing is lost, because the image files have the same data: set the directory aside
+    /// last written. Nothing is lost, because the image files have the same data: quarantine the directory
     /// (the failed state may still be open), open again, and write the rows anew.
     pub fn open(path: &Path) -> Result<(Self, ImageRows), NodeStateError> {
         #[cfg(feature = "simulation")]

@@ -1,4 +1,4 @@
-//! What the simulation is told of each command.
+//! The report that the simulation gets for each command.
 
 use holdfast_ids::{Epoch, Lsn, ShardId};
 

@@ -343,7 +343,7 @@ pub fn create_dir_all(path: &Path) -> io::Result<()> {
     std::fs::create_dir_all(path)
 }
 
-/// Takes all permissions for a file or directory from its group and from other users.
+/// Removes all permissions of the group and of other users from a file or directory.
 pub fn make_private(path: &Path) -> io::Result<()> {
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt};
     #[cfg(feature = "simulation")]

@@ -68,7 +68,7 @@ mod tests {
             let id = super::boot_id(&path).unwrap();
             assert_eq!(super::boot_id(&path).unwrap(), id);
             std::fs::remove_dir(&path).unwrap();
-            // The clock of files has ticks of some milliseconds.
+            // File timestamps have a resolution of some milliseconds.
             std::thread::sleep(std::time::Duration::from_millis(20));
             id
         });

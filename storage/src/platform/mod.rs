@@ -3,7 +3,7 @@
 
 /// Switches that break single safety rules, to test that the simulation notices.
 pub mod sabotage;
-/// What the simulation is told of each command.
+/// The report that the simulation gets for each command.
 mod executed_command;
 /// Simulated clock, disks and tasks, which replace the real ones.
 #[cfg(feature = "simulation")]
@@ -22,7 +22,7 @@ pub mod files;
 pub(crate) mod machine;
 /// Memory of the machine and of the process.
 pub mod memory;
-/// What the allocator holds, and returning free memory to the system.
+/// The allocator's report, and returning free memory to the system.
 pub mod heap;
 /// Ends the process when a thread panics.
 pub mod panics;

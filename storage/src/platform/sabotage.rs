@@ -66,9 +66,10 @@ pub enum Switch {
     MovingSlotsServed,
     /// The old master of slots still answers reads while it does not know whether they have been handed over.
     ReadsDuringHandOver,
-    /// What a slot held when it left for another shard is there again when it comes back.
+    /// A slot's old contents reappear when it migrates back from another shard.
     LeftoversKept,
-    /// A request to move slots takes effect although a shard's register has changed since it was made.
+    /// A request to migrate slots takes effect although a shard config has changed since the request was
+    /// made.
     ShardConfigsNotCompared,
     /// Slots are deleted at their old shard before the new one has them on a disk.
     ReleasedBeforeSettled,
@@ -79,7 +80,7 @@ pub enum Switch {
     /// A checkpoint leaves out slots that are coming in from another shard, and counts their records as
     /// covered.
     CoveredPastArrival,
-    /// What a node outside the metadata group is told of the registry's changes lacks one of them.
+    /// The registry sync to a node outside the metadata group omits one change.
     DeltaLeftOut,
     /// The master of a part of a partitioned sorted set answers before its change is committed.
     PartsNotGated,
@@ -104,7 +105,7 @@ pub enum Switch {
     HangsIgnored,
     /// The index of the images is believed although it is older than the directory's header.
     StaleIndexTrusted,
-    /// A node that is cut off goes on serving by the users that it knew last.
+    /// A node that is cut off keeps serving with the users that it knew last.
     OldUsersTrusted,
     /// Records are archived although they are not committed.
     UncommittedArchived,

@@ -168,7 +168,7 @@ impl<R: Read> FileReader<R> {
         }
     }
 
-    /// What follows the end.
+    /// The bytes after the end of the file.
     pub fn into_rest(mut self) -> impl Read {
         self.buffer.drain(..self.used);
         io::Cursor::new(self.buffer).chain(self.input)
@@ -249,7 +249,7 @@ impl<R: Read> FileReader<R> {
     }
 }
 
-/// Passes over a module's data, and returns the name that they have.
+/// Skips a module's data, and returns the name stored with them.
 fn skip_module(reader: &mut Reader<'_>) -> Option<String> {
     const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     let id = reader.number()?;
@@ -266,7 +266,7 @@ fn skip_module(reader: &mut Reader<'_>) -> Option<String> {
     Some((0..9).map(|index| char::from(LETTERS[(id >> (58 - 6 * index)) as usize & 63])).collect())
 }
 
-/// Passes over an array of Redis 8.8.
+/// Skips an array of Redis 8.8.
 fn skip_array(reader: &mut Reader<'_>) -> Option<()> {
     let count = reader.number()?;
     if reader.number()? == 1 {

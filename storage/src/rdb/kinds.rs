@@ -25,21 +25,21 @@ pub(super) const STREAM_8_6: u8 = 26;
 pub(super) const STREAM_8_8: u8 = 27;
 pub(super) const ARRAY: u8 = 28;
 
-/// Only in Valkey's payloads. Their kinds from this number on are other ones than Redis's.
+/// Only in Valkey's payloads. From this number on, Valkey's kinds differ from Redis's.
 pub(super) const VALKEY_EXPIRING_HASH: u8 = 22;
 
 /// The version of Redis 5 to 6.2.
 pub(super) const VERSION: u16 = 9;
-/// That of Redis 7.0.
+/// The version of Redis 7.0.
 pub(super) const VERSION_7_0: u16 = 10;
-/// That of Redis 7.4.
+/// The version of Redis 7.4.
 const VERSION_7_4: u16 = 12;
-/// That of Redis 8.8. A higher version is refused, unless it is Valkey's.
+/// The version of Redis 8.8. A higher version is refused, unless it is Valkey's.
 pub(super) const VERSION_MAX: u16 = 14;
-/// That of Valkey 9.
+/// The version of Valkey 9.
 pub(super) const VERSION_OF_VALKEY: u16 = 80;
 
-/// The oldest version that has this kind, of those that are written.
+/// The oldest version that has this kind, among the versions that holdfast writes.
 pub(super) fn first_version(kind: u8) -> u16 {
     match kind {
         STREAM_7_0 => VERSION_7_0,

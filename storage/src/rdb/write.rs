@@ -10,7 +10,7 @@ use crate::types::{Hash, ValueRef};
 pub enum Dialect {
     /// Fields that expire are written as by Redis 7.4.
     Redis,
-    /// They are written as by Valkey 9.
+    /// Fields that expire are written as by Valkey 9.
     Valkey,
     /// For all servers from Redis 5 on: without the expiry times of fields, and the counters of streams.
     Oldest,

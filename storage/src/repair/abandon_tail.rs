@@ -18,8 +18,8 @@ use crate::log::segment::SealedSegment;
 use crate::log::segment_scan::SegmentScan;
 use crate::platform::files;
 
-/// Where a log can end of which everything from `from` on is given up: there, or before the group of records
-/// that is incomplete there. A start refuses a log that was durable up to the middle of a group. (A group is
+/// Where a log can end if everything from `from` on is given up: at `from`, or before a group of records that
+/// is incomplete there. A start refuses a log that was durable up to the middle of a group. (A group is
 /// always in one segment.)
 ///
 /// # Errors
@@ -66,10 +66,11 @@ pub fn abandon_tail(
             Some(KeptCopy::of(directory, &segment).map_err(io_error(&found.path))?.keep())
         }
     };
-    // Every mark, because a start also counts what was written after a mark of the present boot.
+    // Every watermark is changed, because a start also counts records written after a watermark of the
+    // present boot.
     for segment in &segments {
         let file = files::open_read_write(&segment.path).map_err(io_error(&segment.path))?;
-        // Both marks, because the older one counts when the newer one cannot be read.
+        // Both watermarks are written, because the older one counts when the newer one cannot be read.
         for step in 1..=2 {
             let durable_lsn = segment.watermark.durable_lsn.min(from);
             let watermark =

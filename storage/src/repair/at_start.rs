@@ -30,7 +30,7 @@ pub enum RepairLogError {
 pub enum Extent {
     /// All of it.
     WholeLog,
-    /// Only what no slot image holds. If all images can be read, a start does without the rest.
+    /// Only damage that no slot image covers. If all images can be read, a start does without the rest.
     BehindImages,
 }
 

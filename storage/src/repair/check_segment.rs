@@ -27,7 +27,7 @@ pub struct CheckedSlice {
 }
 
 /// Verifies about `max_bytes` of a segment, from `from` on. The first slice also verifies the header, the
-/// marks and the seal.
+/// watermarks and the seal.
 ///
 /// # Errors
 /// When the file cannot be read.

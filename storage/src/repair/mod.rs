@@ -7,13 +7,13 @@
 //! | in a slot image of a running node | the [`scrub`] | the next checkpoint makes new images from memory |
 //! | in the log, at a start, in a part that slot images hold | `Log::open_covered` | that part is quarantined: nothing is lost without it |
 //! | in the rest of the log, at a start | `Log::open`: bytes below the durable watermark are not what was written | [`at_start`]: other members give the lost records, before the node serves anything |
-//! | in a slot image, or its file is lost, at a start | `Store::open` | `Store::open_damaged`: the node leads nothing, and copies everything from its master |
+//! | in a slot image, or its file is lost, at a start | `Store::open` | `Store::open_damaged`: the node cannot be master, and copies everything from its master |
 //! | in the log, at a start, where the shard's master has other records | the same | [`abandon_tail`] gives up the end of the log: this node was replaced as master before any member had it |
 //! | no member has the bytes | all of these | an operator decides: [`salvage`] says what would be lost, and lets the node go on with the rest |
 //!
 //! What another member sends is verified before it is used (CRC, LSN, epoch). A repaired file is written
 //! beside the damaged one, verified and synced, and only then takes its name; a copy of the damaged file is
-//! kept. So a repair that is interrupted changes nothing. The questions and answers between members are in
+//! kept. So a repair that is interrupted changes nothing. The messages between members are in
 //! `holdfast-replication` (`replication/src/repair/`).
 //!
 //! The modules are listed in layer order, lowest first.

@@ -18,7 +18,7 @@ use crate::log::segment::SealedSegment;
 use crate::node_state::{ImageOf, ImageRow};
 use crate::platform::clock;
 
-/// Figures of the scrub for INFO.
+/// Stats of the scrub for INFO.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ScrubStats {
     /// A pass is in progress.
@@ -85,7 +85,7 @@ pub struct Step {
 }
 
 impl Scrub {
-    /// Figures for INFO.
+    /// Stats for INFO.
     pub fn stats(&self) -> &ScrubStats {
         &self.stats
     }

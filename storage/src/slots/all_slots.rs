@@ -241,26 +241,26 @@ impl Slots {
         !self.closed.load(Ordering::SeqCst)
     }
 
-    /// Sets whether and how the slot moves between two shards. When this returns, every command that was
-    /// admitted before has appended its record.
+    /// Sets the slot's migration state. When this returns, every command that was admitted before has
+    /// appended its record.
     pub fn set_move_state(&self, id: SlotId, move_state: MoveState) {
         let before = self.with(id, |slot| {
-            // If this move ends without success, its note is still there.
+            // If this migration fails, its note is still there.
             slot.heeds_note |= move_state != MoveState::None;
             std::mem::replace(&mut slot.move_state, move_state)
         });
         self.count_undecided(before, move_state);
     }
 
-    /// Those of these slots that have records. Waits for commands that hold them, so call it on a thread that
-    /// may wait.
+    /// The slots among `ids` that have records. Waits for commands that hold them, so call it on a thread
+    /// that may wait.
     pub fn with_records(&self, ids: impl IntoIterator<Item = SlotId>) -> Vec<SlotId> {
         let has_records = |id: &SlotId| self.with(*id, |slot| slot.sequence() != SlotSequence::ZERO);
         ids.into_iter().filter(has_records).collect()
     }
 
-    /// Has a slot begin to come in from another shard, unless `check` finds a reason against it. `check` is
-    /// called while the slot is locked.
+    /// Marks a slot as arriving from another shard, unless `check` fails. `check` is called while the slot is
+    /// locked.
     ///
     /// # Errors
     /// What `check` returns. Nothing has changed then.
@@ -366,13 +366,13 @@ impl Slots {
         }
     }
 
-    /// Whether an import fills this node. Then nothing else may change its data.
+    /// Whether this node is an import target. Nothing but the import may then change its data.
     #[inline]
     pub fn is_import_target(&self) -> bool {
         self.is_import_target.load(Ordering::Relaxed)
     }
 
-    /// Whether Redis servers have followed this shard.
+    /// Whether this shard has had psync replicas.
     pub fn has_psync_replica_notes(&self) -> bool {
         let mut has_any = false;
         self.with(SlotId::default(), |slot| {
@@ -382,7 +382,7 @@ impl Slots {
         has_any
     }
 
-    /// The source of the import that fills this node.
+    /// The source of the import into this node.
     pub fn import_source(&self) -> Option<String> {
         self.import_source.lock().clone()
     }

@@ -6,8 +6,8 @@ use holdfast_ids::DatabaseId;
 use crate::keyspace::Keyspace;
 use crate::slots::{MoveState, Slot};
 
-/// The slot's databases that have expired keys or fields. None while the slot moves between two shards:
-/// nothing expires then.
+/// The slot's databases that have expired keys or fields. Empty while the slot migrates, because nothing
+/// expires then.
 pub fn due_databases(slot: &Slot, now_ms: u64) -> impl Iterator<Item = DatabaseId> {
     let is_here = slot.move_state() == MoveState::None;
     let is_due = move |keys: &Keyspace| is_here && keys.is_due(now_ms);

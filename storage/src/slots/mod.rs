@@ -13,17 +13,17 @@ mod counts;
 mod watch;
 /// Copies a slot as of one moment, step by step, while commands change it.
 pub(crate) mod copy;
-/// FORMAT: notes that a slot has because it moves between shards.
+/// FORMAT: the notes that a slot has because it migrates between shards.
 pub(crate) mod notes;
 /// One slot.
 mod slot;
 /// All slots of a node.
 mod all_slots;
-/// Figures for INFO that no total keeps.
+/// Stats for INFO that have no running total.
 mod survey;
-/// FORMAT: who has made a record.
+/// FORMAT: the writer of a record.
 pub mod writers;
-/// What a command has changed and not committed yet.
+/// A command's uncommitted changes.
 mod uncommitted;
 /// The changes of one command in one slot, encoded as log records.
 pub(crate) mod records;
@@ -59,10 +59,11 @@ pub trait QueuedClient: Send + Sync {
     /// Whether the client must also be notified when the key is deleted.
     fn wants_deletion(&self) -> bool;
 
-    /// Whether it may be able to take something from this value, or must be told about it.
+    /// Whether the client may be able to take something from this value, or must be told about it.
     fn can_take(&self, value: Option<ValueRef<'_>>) -> bool;
 
-    /// The slot to which it moves the element, if it moves one (BLMOVE). That slot has to be held, too.
+    /// The slot to which the client moves the element, if it moves one (BLMOVE). That slot has to be held,
+    /// too.
     fn destination(&self) -> Option<SlotId>;
 
     /// Takes from `key` what the client waits for. After [`Serving::Taken`] the caller must call
@@ -73,14 +74,14 @@ pub trait QueuedClient: Send + Sync {
     fn finish(&self, committed: &Result<Lsn, AppendError>, era: u64);
 }
 
-/// What came of [`QueuedClient::serve`].
+/// The result of [`QueuedClient::serve`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Serving {
     /// The client has its reply, which may be an error.
     Taken,
-    /// There was nothing for it. It waits on.
+    /// There was nothing for the client. It keeps waiting.
     Nothing,
-    /// It no longer waits.
+    /// The client no longer waits.
     Gone,
 }
 

@@ -1,14 +1,14 @@
-//! FORMAT: the notes that a slot has while it moves between shards, and afterwards. A note is a string in
+//! FORMAT: the notes that a slot has while it migrates between shards, and afterwards. A note is a string in
 //! [`DatabaseId::SYSTEM`], with a name that no function library can have. So notes are in the log, on the
-//! replicas and in the images, and a successor of the master can continue a move.
+//! replicas and in the images, and a successor of the master can continue a migration.
 //!
 //! ```text
-//! :moving   "out " shard        the slot is moving to that shard; its keys here are deleted when that shard owns it
+//! :moving   "out " shard        the slot is migrating to that shard; its keys here are deleted when that shard owns it
 //!           "in " shard         some of its data have come from that shard; they are deleted unless the rest comes
 //!           "whole " shard      all of its data but the latest writes have come from that shard; they are deleted if it stays there
-//! :ordered  shard               a client was told that the slot will move to that shard; the master sees to it
+//! :ordered  shard               a client was told that the slot will migrate to that shard: a queued migration
 //! :tokens   integer, as text    added to this shard's own numbers, so that fencing tokens exceed those of earlier shards
-//! :filling  text                only in slot 0: an import from this source fills the node, and no slot moves
+//! :filling  text                only in slot 0: the node is the target of an import from this source; no slot migrates
 //! ```
 //!
 //! [`DatabaseId::SYSTEM`]: holdfast_ids::DatabaseId::SYSTEM
@@ -20,23 +20,24 @@ use crate::number::parse_i64;
 use crate::platform::sabotage::{self, Switch};
 use crate::types::ValueRef;
 
-/// Key of the note that the slot is moving between two shards.
+/// Key of the note that the slot is migrating between two shards.
 pub const MOVING: &[u8] = b":moving";
-/// Key of the note that the slot is to move to another shard.
+/// Key of the note for a queued migration of the slot.
 pub(crate) const ORDERED: &[u8] = b":ordered";
 /// Key of the number that is added to the slot's fencing tokens.
 pub(crate) const TOKENS: &[u8] = b":tokens";
 
-/// Key of the note that an import fills the node (`server/src/request/import.rs`). No slot moves meanwhile.
+/// Key of the note that the node is an import target (`server/src/request/import.rs`). No slot migrates
+/// meanwhile.
 pub const IMPORT_NOTE: &[u8] = b":filling";
 
-/// How the keys of notes about Redis servers that follow the shard begin (`server/src/psync/replicas.rs`).
+/// Key prefix of the notes about the shard's psync replicas (`server/src/psync/replicas.rs`).
 pub const PSYNC_NOTE: &str = ":follower ";
 
 /// The value of the note [`MOVING`]. A shard's id is written as its 40 digits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MigrationNote {
-    /// The slot moves to that shard.
+    /// The slot migrates to that shard.
     Out(ShardId),
     /// The slot comes from that shard; some of its data are here.
     In(ShardId),
@@ -54,7 +55,7 @@ impl MigrationNote {
         }
     }
 
-    /// Reads the note [`MOVING`]. `None` when the slot is not moving, or the note cannot be read.
+    /// Reads the note [`MOVING`]. `None` when the slot is not migrating, or the note cannot be read.
     pub fn of(notes: &Keyspace) -> Option<Self> {
         let Some(ValueRef::String(text)) = notes.peek(MOVING, 0) else { return None };
         let mut buffer = itoa::Buffer::new();
@@ -69,14 +70,14 @@ impl MigrationNote {
     }
 }
 
-/// Reads the note [`ORDERED`]: the shard to which the slot is to move.
+/// Reads the note [`ORDERED`]: the shard to which the slot is to migrate.
 pub(crate) fn ordered_to(notes: &Keyspace) -> Option<ShardId> {
     let Some(ValueRef::String(text)) = notes.peek(ORDERED, 0) else { return None };
     std::str::from_utf8(text.bytes(&mut itoa::Buffer::new())).ok()?.parse().ok()
 }
 
-/// Whether this key of [`holdfast_ids::DatabaseId::SYSTEM`] is a note about a slot's move, not a function
-/// library.
+/// Whether this key of [`holdfast_ids::DatabaseId::SYSTEM`] is a note about a slot's migration, not a
+/// function library.
 pub fn is_note(key: &[u8]) -> bool {
     key.starts_with(b":")
 }
@@ -95,7 +96,7 @@ pub(crate) fn tokens_above(notes: &Keyspace, newest: SlotSequence, epoch: Epoch,
 
 /// The epoch in the upper bits, the record's sequence in the lower 32.
 fn own_number(sequence: SlotSequence, epoch: Epoch) -> i64 {
-    /// Exceeds the number of a slot's records that a new master can lack of those its predecessor wrote.
+    /// More than the number of a slot's records that a new master can lack from its predecessor.
     const LOST_MAX: i64 = 1 << 32;
     // A directory that was detached from its cluster counts its epochs in the upper 32 bits.
     let epoch = match epoch.0 {

@@ -5,7 +5,7 @@ use holdfast_ids::{DatabaseId, SlotId};
 use crate::mutation::Mutation;
 
 /// A subscriber to every change of the slots, whether a command of this node made it or a record of another
-/// node's log. Only the master that a slot moves to does not report what comes in.
+/// node's log. The one exception: the target master of a migration does not report incoming data.
 pub trait ChangeObserver: Send + Sync {
     /// This mutation has changed the slot, whose lock is held.
     fn changed(&self, slot: SlotId, mutation: &Mutation<'_>);

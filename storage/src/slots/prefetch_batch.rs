@@ -14,17 +14,17 @@ use crate::types::ValueRef;
 pub use crate::types::key_hash::BATCH_MAX;
 use crate::types::key_hash::hash_of;
 
-/// The words of a request that may name a member of the key's value: a hash's field and a set's member follow
-/// the key, a sorted set's member is the last word.
+/// The arguments of a request that may name a member of the key's value: a hash's field and a set's member
+/// follow the key, a sorted set's member is the last argument.
 #[derive(Clone, Copy, Debug)]
 pub struct MemberWords<'r> {
-    /// The word after the key.
+    /// The argument after the key.
     pub next: &'r [u8],
-    /// The last word of the request.
+    /// The last argument of the request.
     pub last: &'r [u8],
 }
 
-/// The member words of consecutive requests on one key.
+/// The member arguments of consecutive requests on one key.
 pub type Members<'r> = SmallVec<[MemberWords<'r>; BATCH_MAX]>;
 
 /// Prefetches the members that these requests on `key` need, when the key holds a large collection. Does

@@ -27,7 +27,7 @@ impl Default for SlotRecords {
     }
 }
 
-/// How far the last record was before a mutation was added.
+/// The state of the last record before a mutation was added.
 #[derive(Clone, Copy)]
 struct Savepoint {
     length: usize,

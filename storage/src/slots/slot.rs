@@ -17,12 +17,11 @@ use crate::mutation::{DecodeError, Mutation, decode_body};
 use crate::mutations_of;
 use crate::platform::sabotage::{self, Switch};
 
-/// Whether and how a slot moves between two shards. Only the masters know it, in memory. What replicas have
-/// to know, and what has to survive a master, is kept as a note among the slot's data
-/// ([`crate::slots::notes`]).
+/// A slot's migration state. Only the masters know it, in memory. State that replicas need, or that must
+/// survive a master, is kept as a note among the slot's data ([`crate::slots::notes`]).
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum MoveState {
-    /// The slot is not moving.
+    /// The slot is not migrating.
     #[default]
     None,
     /// The slot's data are coming in from another shard. Clients do not see them, and they are neither
@@ -64,12 +63,12 @@ pub struct Slot {
     pub(super) sequence: SlotSequence,
     /// End of the slot's newest record. A reply that shows the slot's state waits for this LSN.
     pub(super) newest_lsn: Lsn,
-    /// Where the oldest record begins that no checkpoint image covers, or below that, plus one. `None` while
-    /// an image has everything.
+    /// A lower bound for the start of the oldest record that no checkpoint image covers, plus one. `None`
+    /// while an image covers everything.
     unimaged_from: Option<NonZeroU64>,
     pub(super) move_state: MoveState,
-    /// The slot's note decides whether its keys are hidden. It does unless this node, as master, has just
-    /// taken the slot over: then the note is only not deleted yet.
+    /// Whether the slot's note decides if its keys are hidden. False only when this node, as master, has just
+    /// taken the slot over and has not deleted the note yet.
     pub(super) heeds_note: bool,
     /// Something in [`DatabaseId::SYSTEM`] has changed since the last [`Self::take_system_change`].
     has_system_change: bool,
@@ -149,7 +148,7 @@ impl Slot {
         matches!(note, Some(MigrationNote::In(_) | MigrationNote::Whole(_)))
     }
 
-    /// Whether the slot is on its way to or from another shard.
+    /// The slot's migration state.
     pub fn move_state(&self) -> MoveState {
         self.move_state
     }
@@ -557,7 +556,7 @@ fn is_note(mutation: &Mutation<'_>) -> bool {
     mutation.key().is_some_and(|key| notes::is_note(key) && key != notes::IMPORT_NOTE)
 }
 
-/// Applies a mutation to keys some of which clients watch or are blocked on.
+/// Applies a mutation to a keyspace that has watched keys or blocked clients.
 fn apply_watched(
     keys: &mut Keyspace,
     watchers: &mut Watchers,
@@ -582,7 +581,7 @@ fn touch(watchers: &mut Watchers, mutation: &Mutation<'_>) {
             watchers.touch(to);
         }
         Mutation::Copy { to, .. } => watchers.touch(to),
-        // As in Redis, WATCH notices changes of a stream's entries, and not who has read them.
+        // As in Redis, WATCH notices changes of a stream's entries, but not deliveries to consumers.
         Mutation::GroupSet { key, .. }
         | Mutation::GroupDelete { key, .. }
         | Mutation::ConsumerSet { key, .. }

@@ -1,12 +1,12 @@
-//! Figures for INFO that no total keeps, because keeping it would cost every command something. They are
-//! collected from all slots when a client asks.
+//! Stats for INFO that have no running total, because one would cost every command time. They are collected
+//! from all slots on request.
 
 use holdfast_ids::{DatabaseId, SlotId};
 
 use super::all_slots::Slots;
 use crate::keyspace::Keyspace;
 
-/// Of a database's keys that expire, at least so many are sampled, and fewer than twice as many.
+/// At least this many of a database's expiring keys are sampled, and fewer than twice as many.
 const SAMPLES: u64 = 256;
 
 /// What [`Slots::survey`] has found.
@@ -16,7 +16,7 @@ pub struct Survey {
     pub watched_keys: usize,
     /// Keys on which clients are blocked.
     pub awaited_keys: usize,
-    /// Those of them whose deletion ends a client's wait.
+    /// Keys with blocked clients whose deletion ends a client's wait.
     pub keys_with_awaited_deletion: usize,
     /// The databases that clients can select, by number.
     pub databases: Vec<DatabaseSurvey>,
@@ -29,9 +29,9 @@ pub struct DatabaseSurvey {
     pub table_bytes: u64,
     /// Memory of the indexes of keys that expire, bytes.
     pub expiries_bytes: u64,
-    /// Of the keys that expire, one in so many is sampled.
+    /// One in this many expiring keys is sampled.
     step: usize,
-    /// How many of them are passed over before the next sample.
+    /// Number of expiring keys to skip before the next sample.
     to_skip: usize,
     live_samples: u64,
     expired_samples: u64,
@@ -66,7 +66,7 @@ impl Slots {
 }
 
 impl Survey {
-    /// Of the keys that expire, the percentage that has expired and is not deleted yet. An estimate.
+    /// Estimated percentage of the keys with an expiry that have expired and are not deleted yet.
     pub fn expired_percent(&self) -> f64 {
         let (mut expired, mut all) = (0, 0);
         for database in &self.databases {

@@ -1,4 +1,4 @@
-//! What a command has changed and not committed yet, and why it may change nothing more.
+//! A command's uncommitted changes, and why further changes may be refused.
 
 use super::writers::WriterNumber;
 
@@ -18,11 +18,11 @@ pub enum Refusal {
 pub(super) struct Uncommitted {
     /// The most bytes that its records take.
     pub(super) record_bytes: usize,
-    /// For this many bytes of records there is space.
+    /// Bytes of records for which there is space.
     pub(super) room_bytes: usize,
     /// By how many bytes the data have grown, as of the last `LockedSlots::count_memory`.
     pub(super) grown_bytes: i64,
-    /// Who has made the changes.
+    /// The writer of the changes.
     pub(super) writer: WriterNumber,
 }
 

@@ -65,7 +65,7 @@ impl LockedSlots<'_> {
     /// order of the changes. The caller serves those clients.
     #[inline]
     pub fn take_changed_key(&mut self) -> Option<DatabaseKey> {
-        // Nearly no command has one.
+        // Hardly any command has such a key.
         if self.scratch.changed_keys.is_empty() { None } else { self.take_first_changed_key() }
     }
 
@@ -73,7 +73,7 @@ impl LockedSlots<'_> {
     fn take_first_changed_key(&mut self) -> Option<DatabaseKey> {
         let (database, key) = self.scratch.changed_keys.pop_front()?;
         if self.scratch.changed_keys.is_empty() {
-            // The worker keeps no memory of a transaction that changed very many.
+            // The worker does not keep the memory of a transaction that changed very many keys.
             self.scratch.changed_keys.shrink_to(KEPT_KEYS);
         }
         let position = self.position_of_key(&key);

@@ -141,8 +141,8 @@ impl Watchers {
         }
     }
 
-    /// Reports the key for its blocked clients alone: its value is the same, but what a client may get of it
-    /// is not.
+    /// Reports the key only to its blocked clients: its value is unchanged, but what a client may take from
+    /// it has changed.
     pub fn touch_for_blocked(&mut self, key: &[u8]) {
         if let Some(queue) = self.queues.get_mut(key)
             && !std::mem::replace(&mut queue.has_changed, true)

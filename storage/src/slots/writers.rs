@@ -1,15 +1,15 @@
-//! FORMAT: who has made a record. The upper seven bits of its flags are the number of its writer.
+//! FORMAT: the writer of a record. The upper seven bits of its flags are the number of its writer.
 //!
 //! ```text
 //!   0        not known, or the node itself: expiry, eviction
-//!   1        the move of a slot        2  the move has ended, the slot is here        3  the slot has left
+//!   1        a slot migration          2  the migration has ended, the slot is here        3  the slot has left
 //!   4 to 127 a client
 //!
 //! note = the deletion of the key ":writer " address " " user " " name in the system's database
 //! ```
 //!
-//! A note says whom the number of its own record stands for, in this record and the following ones. No such
-//! key ever exists, so the note leaves no data. A connection repeats its note after [`NOTE_LASTS_MS`].
+//! A note says which client its record's writer number stands for, in this record and the following ones. No
+//! such key ever exists, so the note leaves no data. A connection repeats its note after [`NOTE_LASTS_MS`].
 
 use std::fmt;
 use std::sync::Arc;
@@ -32,9 +32,9 @@ const NAME_CHARACTERS_MAX: usize = 100;
 pub struct WriterNumber(u8);
 
 impl WriterNumber {
-    /// The record belongs to a move: it has a note, or data that another shard's clients have written.
+    /// The record belongs to a migration: it has a note, or data that another shard's clients have written.
     pub const MOVING: Self = Self(1);
-    /// The record ends the move by which the slot has come to this shard.
+    /// The record ends the migration by which the slot has come to this shard.
     pub const MOVED_HERE: Self = Self(2);
     /// The record deletes the slot's keys, because another shard has them now.
     pub const MOVED_AWAY: Self = Self(3);
@@ -52,7 +52,7 @@ impl WriterNumber {
         Self(header.flags >> 1)
     }
 
-    /// Whether the record was made by the move of a slot.
+    /// Whether the record was made by a slot migration.
     pub fn is_move(self) -> bool {
         (Self::MOVING.0..=Self::MOVED_AWAY.0).contains(&self.0)
     }
@@ -70,7 +70,7 @@ pub struct Writer {
     pub address: String,
     /// Its user.
     pub user: String,
-    /// What it has said with CLIENT SETNAME; may be empty.
+    /// The name set with CLIENT SETNAME; may be empty.
     pub name: String,
 }
 

@@ -33,9 +33,9 @@ pub(super) struct Source<'s> {
 /// How long a checkpoint waits until the in-sync replicas have the log. Then it fails, and another one is
 /// tried later.
 const COMMIT_MS_MAX: u64 = 10_000;
-/// The same while the node stops: its replicas may be stopping, too, and its log has everything.
+/// The timeout while the node stops: its replicas may be stopping too, and its log has everything.
 const COMMIT_MS_MAX_AT_STOP: u64 = 1000;
-/// How often it checks whether they have it.
+/// How often a checkpoint checks whether the replicas have the log.
 const COMMIT_PERIOD: Duration = Duration::from_millis(5);
 
 impl<'s> Source<'s> {
@@ -136,7 +136,7 @@ impl SlotSource for Source<'_> {
         let mut dirty: Vec<SlotId> =
             SlotId::all().filter(|&id| self.store.slots.with(id, |slot| needs_image(slot))).collect();
         if self.stage_bytes().is_some() {
-            // Those that keep the oldest part of the log come first.
+            // Slots that pin the oldest part of the log come first.
             dirty.sort_by_cached_key(|&id| self.store.slots.with(id, |slot| slot.unimaged_from()));
         }
         dirty

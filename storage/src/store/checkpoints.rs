@@ -15,7 +15,7 @@ use crate::platform::{clock, files};
 /// The most bytes of log that are kept for a full copy, for each byte of data.
 const COPY_LOG_PER_DATA: u64 = 4;
 
-/// Figures of checkpoints for INFO.
+/// Stats of checkpoints for INFO.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CheckpointStats {
     /// A checkpoint is running.
@@ -142,7 +142,7 @@ impl Store {
         }
     }
 
-    /// From where on the archive lacks the log, and how many bytes are kept for it at most. That is less than
+    /// The first LSN that the archive lacks, and how many bytes are kept for it at most. That is less than
     /// `archive-backlog` when the disk is needed for the log and the images of the next two checkpoints.
     pub fn kept_for_archive(&self) -> (Option<Lsn>, u64) {
         let needed = *self.needed_by_archive.lock();
@@ -152,7 +152,7 @@ impl Store {
         let wanted =
             2 * (self.slots.memory_bytes() + self.log_bytes_per_checkpoint() + 2 * self.log.segment_size());
         let held = self.log.positions().written_lsn().since(self.log.first_lsn());
-        // A disk that cannot say it has another problem, which the next write will report.
+        // A disk that cannot report its free space has another problem, which the next write will report.
         let free = files::free_bytes(self.log.directory()).unwrap_or(u64::MAX);
         (needed.from, needed.backlog_bytes.min(held.saturating_add(free).saturating_sub(wanted)))
     }
@@ -235,7 +235,7 @@ impl Store {
         self.keys_at_start
     }
 
-    /// Figures of checkpoints for INFO.
+    /// Stats of checkpoints for INFO.
     pub fn checkpoint_stats(&self) -> CheckpointStats {
         let progress = self.checkpointer.progress();
         let covered_lsn = self.manifest().covered_lsn();

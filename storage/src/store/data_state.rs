@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicU8, Ordering};
 /// Whether log and slots have the shard's complete data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum DataState {
-    /// They have.
+    /// The data are complete.
     Complete,
     /// A copy of a master's data has begun, or has to begin.
     Copying,
     /// The start found damaged images, and the slots are empty, although the log says otherwise; or the data
-    /// are from before the node's last start and may lack acknowledged writes. The node must neither lead nor
-    /// follow.
+    /// are from before the node's last start and may lack acknowledged writes. The node must act neither as
+    /// master nor as replica.
     Damaged,
     /// As `Copying`; the copy replaces damaged images.
     ReplacingDamaged,
@@ -39,7 +39,7 @@ impl SharedDataState {
 
     /// Goes from one state to another; stays in any other state.
     pub(super) fn change(&self, from: DataState, to: DataState) {
-        // It fails when the state is another one, which then stays.
+        // The exchange fails in any other state, which then stays.
         let _stays = self.0.compare_exchange(from as u8, to as u8, Ordering::AcqRel, Ordering::Acquire);
     }
 }

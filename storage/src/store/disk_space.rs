@@ -50,7 +50,7 @@ impl Store {
         waits
     }
 
-    /// Has the next write decided about anew, because a checkpoint has ended.
+    /// Forces a new decision at the next write, because a checkpoint has ended.
     pub(super) fn decide_on_writes_anew(&self) {
         self.disk_decision.holds_up_to.store(0, Ordering::Relaxed);
         self.disk_decision.waits_until_ms.store(0, Ordering::Relaxed);
@@ -75,7 +75,7 @@ impl Store {
             false => all,
         };
         DiskUse {
-            // A disk that cannot say it has another problem, which the next write will report.
+            // A disk that cannot report its free space has another problem, which the next write will report.
             free: files::free_bytes(self.log.directory()).unwrap_or(u64::MAX),
             log: self.log.positions().written_lsn().since(self.manifest().covered_lsn()),
             images,

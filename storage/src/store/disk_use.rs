@@ -18,11 +18,11 @@ pub(super) struct DiskUse {
 /// What writes have to do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Decision {
-    /// They go on.
+    /// Writes go on.
     Run,
-    /// They wait until a checkpoint has freed log.
+    /// Writes wait until a checkpoint has freed log.
     Wait,
-    /// They are refused: no checkpoint can free log before someone frees space.
+    /// Writes are refused: no checkpoint can free log until the operator frees space.
     Refuse,
 }
 
@@ -35,8 +35,8 @@ impl DiskUse {
 
     /// `has_failed`: the newest checkpoint has failed, and the next one is not due yet.
     pub(super) fn decide(&self, has_failed: bool) -> Decision {
-        // A checkpoint writes up to all images again. So it has to be worth it, or on a small disk each write
-        // would wait for one.
+        // A checkpoint may rewrite all images, so it must free enough to be worth it. Otherwise every write
+        // on a small disk would wait for one.
         let is_worth_it = self.log > self.segment.max(self.images / 4);
         match self.free < self.wanted() && is_worth_it {
             false => Decision::Run,

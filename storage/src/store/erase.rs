@@ -12,10 +12,10 @@ use crate::log::{ReadError, view_checked_record};
 use crate::platform::{clock, files};
 
 impl Store {
-    /// Sees to it that no value is on the disk for longer than `keep_ms` after its deletion, if it is called
-    /// several times within a third of that. A value may pass through the log, a spare segment and the unused
-    /// end of an overwritten one, so each has that third. What was quarantined stays, and so does log that
-    /// the archive lacks. This may take as long as a checkpoint.
+    /// Ensures that no value stays on the disk for longer than `keep_ms` after its deletion. Must be called
+    /// several times within a third of that time. A value may pass through the log, a spare segment and the
+    /// unused end of an overwritten one, so each stage gets a third. Quarantined data stay, and so does log
+    /// that the archive lacks. This may take as long as a checkpoint.
     ///
     /// # Errors
     /// When the log cannot be read, or the checkpoint or the new image files cannot be made.

@@ -106,8 +106,9 @@ impl Store {
     }
 
     /// Removes all data and makes this node, as `node`, an empty member of `shard`, whose log it will receive
-    /// from `first_lsn` on. The old log is kept in the log's set-aside folder. The data count as incomplete
-    /// until [`Store::mark_complete`]. After a crash before that, the next start removes the partial data.
+    /// from `first_lsn` on. The old log is quarantined in the log's `set-aside` folder. The data count as
+    /// incomplete until [`Store::mark_complete`]. After a crash before that, the next start removes the
+    /// partial data.
     ///
     /// # Errors
     /// When the directory cannot be changed. The log may be poisoned then.
@@ -118,7 +119,7 @@ impl Store {
         first_lsn: Lsn,
         history: EpochHistory,
     ) -> Result<(), StoreError> {
-        // No other member has to have what is newest in outdated data.
+        // The newest writes in outdated data may exist on no other member.
         let keeps_all = self.directory.identity().outdated;
         self.start_over(node, shard, first_lsn, history, keeps_all)
     }
@@ -192,8 +193,8 @@ impl Store {
     /// Whether the log was given up ([`crate::repair::salvage`]) and the new one is still empty: any member
     /// of the shard that has a record has more than this node.
     pub fn has_abandoned_log(&self) -> bool {
-        // Hardly any log has no epoch. Of the others `first_lsn` is not asked, because it waits for a write
-        // that hangs.
+        // Hardly any log lacks an epoch. `first_lsn` is called only for such a log, because it would wait for
+        // a write that hangs.
         self.log.epoch() == Epoch::ZERO && {
             let first_lsn = self.log.first_lsn();
             was_started_over(first_lsn) && self.log.end().lsn == first_lsn
@@ -255,8 +256,8 @@ impl Store {
     /// When the note cannot be made durable.
     ///
     /// # Panics
-    /// When the images were damaged and have not been replaced. That is a bug: a node with such data must
-    /// neither lead nor follow.
+    /// When the images were damaged and have not been replaced. That is a bug: a node with such data must act
+    /// neither as master nor as replica.
     pub fn mark_complete(&self) -> Result<(), StoreError> {
         assert!(!self.is_damaged(), "images are damaged, so the data cannot be marked as complete");
         self.directory.mark_complete()?;
@@ -280,7 +281,7 @@ impl Store {
             // would be in no log.
             let _applying = self.applying.lock();
             let mut received = self.receiving.lock();
-            // What could not be applied goes with the old log.
+            // Records that could not be applied are dropped with the old log.
             received.waiting.clear();
             self.manifest().void_all()?;
             let newest = SlotId::all().map(|id| {

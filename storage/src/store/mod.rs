@@ -21,7 +21,7 @@ mod receive;
 pub(crate) mod replay;
 /// Truncates the log and loads the slots again.
 mod truncate;
-/// Takes back what a transaction or script has changed.
+/// Rolls back the changes of a transaction or script.
 mod roll_back;
 /// What a checkpoint pass needs of the store.
 mod checkpoint_source;

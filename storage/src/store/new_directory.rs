@@ -29,7 +29,7 @@ pub struct NewDirectory {
 }
 
 impl NewDirectory {
-    /// The folder within a directory in which that is made. No node starts while it exists.
+    /// The subfolder in which a new directory is built. No node starts while it exists.
     pub const UNFINISHED: &str = "unfinished-restore";
 
     /// Begins the directory of a new node. `root` must be missing or empty.
@@ -113,7 +113,7 @@ impl NewDirectory {
         }
     }
 
-    /// Makes everything durable, and closes the directory as a node does that stops.
+    /// Makes everything durable, and closes the directory as a stopping node does.
     ///
     /// # Errors
     /// When the log or the directory's header cannot be written.

@@ -183,7 +183,7 @@ impl Store {
         if let Some(damage) = &restart.recovery.given_up {
             store.with_scrub(|scrub| scrub.note_given_up(damage.clone()));
         }
-        // Limits the data that were quarantined: the recovery after a crash may have added segments.
+        // Limits the quarantined data: the recovery after a crash may have added segments.
         store.limit_quarantine();
         Ok((Arc::new(store), restart))
     }

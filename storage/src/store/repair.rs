@@ -47,12 +47,12 @@ impl Store {
         self.with_scrub(|scrub| scrub.verify_segment_now(&self.log, &segment, from))
     }
 
-    /// Tells INFO's figures that the start found damage in the log and repaired it.
+    /// Records in INFO's stats that the start found damage in the log and repaired it.
     pub fn note_repaired_at_start(&self, damage: &[SegmentDamage]) {
         self.with_scrub(|scrub| scrub.note_repaired_at_start(damage));
     }
 
-    /// Figures of the scrub for INFO.
+    /// Stats of the scrub for INFO.
     pub fn scrub_stats(&self) -> ScrubStats {
         self.scrub_stats.lock().clone()
     }

@@ -1,6 +1,6 @@
-//! Takes back what a transaction or script has changed and not committed. No old values are kept for that,
-//! because every command would pay for them. The changed slots are loaded again from their images and the
-//! log, which takes about as long as reading the log since the last checkpoint twice.
+//! Rolls back the uncommitted changes of a transaction or script. No old values are kept for that, because
+//! every command would pay for them. The changed slots are loaded again from their images and the log, which
+//! takes about as long as reading the log since the last checkpoint twice.
 //!
 //! A checkpoint may run meanwhile. It cannot release a record that a locked slot still needs, because it has
 //! to lock the slot to mark it as imaged. But it can replace the slot's image, and release log that has no
@@ -24,14 +24,14 @@ use crate::slots::{LockedSlots, ReplayError, Slot};
 const CHUNK_BYTES: usize = 1 << 20;
 
 impl Store {
-    /// Takes back all changes of `data`, which stays locked. Clients that watch keys of the changed slots are
+    /// Rolls back all changes of `data`, which stays locked. Clients that watch keys of the changed slots are
     /// told of a change, and copies of these slots begin anew.
     ///
     /// # Errors
     /// When an image or the log cannot be read. `data` keeps its changes then.
     ///
     /// # Panics
-    /// When what has just been read and checked cannot be loaded. The slots are of no use then.
+    /// When data that were just read and checked cannot be loaded. The slots are of no use then.
     pub fn roll_back(&self, data: &mut LockedSlots<'_>) -> Result<(), RebuildError> {
         data.take_back(|changed| {
             // Checked first and then loaded in place: a second copy of the slots might not fit into memory.
@@ -124,7 +124,7 @@ impl Store {
     }
 }
 
-/// Has an image's checksums verified, and keeps its sequence.
+/// A visitor that only verifies an image's checksums, and keeps its sequence.
 #[derive(Default)]
 struct FindsSequence(Mutex<SlotSequence>);
 

@@ -16,7 +16,7 @@ use crate::types::ValueRef;
 /// Why there is no snapshot now.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// This replica does not have all that its log has.
+    /// This replica's slots lack some records of its log.
     #[error("this node is catching up with its master")]
     Incomplete,
     /// The same keys may be in two shards.
@@ -25,7 +25,7 @@ pub enum SnapshotError {
     /// A slot was emptied, so what it held is gone.
     #[error("the data were flushed or replaced meanwhile")]
     Replaced,
-    /// Memory may have changes that the log has not.
+    /// Memory may have changes that the log lacks.
     #[error(transparent)]
     Log(#[from] AppendError),
     /// A part of a value cannot be read. That is a bug.
@@ -36,7 +36,8 @@ pub enum SnapshotError {
     File(#[from] io::Error),
 }
 
-/// The data as of one moment. What commands change before it was read is kept in memory until then.
+/// The data as of one moment. If a command changes data that were not read yet, the old data are kept in
+/// memory until they are read.
 pub struct Snapshot<'s> {
     store: &'s Store,
     /// The slots that were not read to their end.
@@ -52,7 +53,7 @@ impl Store {
     /// When the data are not settled.
     pub fn snapshot(&self) -> Result<Snapshot<'_>, SnapshotError> {
         let (all, mut scratch): (Vec<SlotId>, _) = (SlotId::all().collect(), Scratch::default());
-        // A long command is waited for first, because a replica's log stands still during the second wait.
+        // Waits for long commands first, because a replica's log stands still during the second wait.
         drop(self.lock(&all, 0, &mut scratch));
         let received = self.receiving.lock();
         let mut held = self.lock(&all, 0, &mut scratch);
@@ -91,7 +92,7 @@ impl Snapshot<'_> {
     /// that have expired. No slot is locked during a call.
     ///
     /// # Errors
-    /// The first of `each`, or when a slot was emptied before it was read.
+    /// The first error of `each`, or when a slot was emptied before it was read.
     pub fn read<E: From<SnapshotError>>(
         mut self,
         mut each: impl FnMut(DatabaseId, &[u8], ValueRef<'_>, Option<u64>) -> Result<(), E>,

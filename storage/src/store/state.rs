@@ -1,4 +1,4 @@
-//! [`Store`]: the open data of a node. What it does is in the modules that follow.
+//! [`Store`]: the open data of a node. Its operations are in the modules that follow.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -55,7 +55,7 @@ pub struct NeededByReplicas {
 /// What the archive needs of the log.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct NeededByArchive {
-    /// It lacks the log from here on.
+    /// The archive lacks the log from here on.
     pub(super) from: Option<Lsn>,
     /// `archive-backlog`, bytes.
     pub(super) backlog_bytes: u64,
@@ -73,7 +73,7 @@ pub(super) struct CheckpointPause {
     pub(super) is_full: bool,
 }
 
-/// What a master has sent and the slots do not have yet.
+/// Records from a master that the slots do not have yet.
 #[derive(Default)]
 pub(super) struct Received {
     /// The beginning of a group of records. It is not in the log yet either.
@@ -109,7 +109,7 @@ pub struct Store {
     /// Whether writes wait for a checkpoint that frees disk space.
     pub(super) disk_decision: NewestDecision,
     pub(super) scrub: LongMutex<Scrub>,
-    /// A copy of the scrub's figures for INFO, so that INFO does not wait for a step of the scrub.
+    /// A copy of the scrub's stats for INFO, so that INFO does not wait for a step of the scrub.
     pub(super) scrub_stats: parking_lot::Mutex<ScrubStats>,
     /// Held while received records are written to the log, and until they are in the slots or noted as
     /// waiting.
@@ -175,7 +175,7 @@ impl Store {
         self.slots.lock_for_script(ids, now_ms, &self.log, scratch)
     }
 
-    /// Locks a slot for the code that moves it between two shards ([`crate::migration`]).
+    /// Locks a slot for the migration code ([`crate::migration`]).
     pub(crate) fn lock_moving<'a>(
         &'a self,
         id: SlotId,
@@ -206,12 +206,12 @@ impl Store {
         *self.needed_by_replicas.lock() = needed;
     }
 
-    /// Sets which part of the log is needed by Redis servers that follow this shard.
+    /// Sets which part of the log the psync replicas still need.
     pub fn set_needed_by_psync_replicas(&self, needed: NeededByReplicas) {
         *self.needed_by_psync_replicas.lock() = needed;
     }
 
-    /// Sets from where on the archive lacks the log, and how many bytes of it are kept for that at most.
+    /// Sets the first LSN that the archive lacks, and the most bytes of log that are kept for the archive.
     pub fn set_needed_by_archive(&self, from: Option<Lsn>, backlog_bytes: u64) {
         let mut needed = self.needed_by_archive.lock();
         (needed.from, needed.backlog_bytes) = (from, backlog_bytes);
@@ -221,7 +221,7 @@ impl Store {
     /// it appends it. A replica appends first, but notes before that where the records begin. Waits for no
     /// disk.
     pub fn applied_lsn(&self) -> Lsn {
-        // In this order: if the log already has records that are not applied, that is noted by now.
+        // The order matters: if the log already has unapplied records, that has been noted by now.
         let end = self.log.end().lsn;
         end.min(self.unapplied_from.get())
     }
@@ -245,7 +245,7 @@ impl Store {
         self.slots.with(slot, |slot| slot.digest())
     }
 
-    /// Number of log tails and old logs that are quarantined.
+    /// Number of quarantined log tails and old logs.
     ///
     /// # Errors
     /// When the directory cannot be read.
@@ -254,7 +254,7 @@ impl Store {
         if files::exists(&path)? { Ok(files::list(&path)?.len()) } else { Ok(0) }
     }
 
-    /// The folders in which something is quarantined. Deleted values may be there for any time.
+    /// The folders with quarantined data. Deleted values may stay there indefinitely.
     ///
     /// # Errors
     /// When a folder cannot be read.
@@ -268,7 +268,7 @@ impl Store {
         Ok(folders)
     }
 
-    /// Limits the disk space of what truncations, full copies and repairs of segments have quarantined.
+    /// Limits the disk space of the data quarantined by truncations, full copies and repairs of segments.
     pub(super) fn limit_quarantine(&self) {
         let folder = self.log.directory().join(QUARANTINE);
         if let Err(error) =

@@ -65,8 +65,8 @@ impl Store {
         lsn >= self.log.first_lsn() && newest_imaged(self.manifest()) <= lsn
     }
 
-    /// Truncates the log at `lsn`, quarantines the tail in a directory of its own, whose path is returned,
-    /// and loads the slots again.
+    /// Truncates the log at `lsn`, quarantines the tail in a directory of its own, and loads the slots again.
+    /// Returns that directory's path.
     ///
     /// # Errors
     /// When images cover a part of the tail, or the disk has no space to keep it; nothing was changed then.
@@ -111,8 +111,8 @@ impl Store {
         Ok(())
     }
 
-    /// Takes data that are from before this node's last start for the shard's data, because there are no
-    /// better ones. Does nothing with other data, and returns `false` then.
+    /// Accepts data from before this node's last start as the shard's data, because there are no better ones.
+    /// Does nothing with other data, and returns `false` then.
     ///
     /// # Errors
     /// When images or log cannot be read, or the header cannot be written. The node must not lead then.

@@ -60,7 +60,7 @@ impl WaitingRecords {
         self.batches.is_empty()
     }
 
-    /// Whether there are so many that the log has to wait for them.
+    /// Whether so many records wait that the log has to wait, too.
     pub(super) fn is_full(&self) -> bool {
         self.bytes > self.bytes_max
     }
@@ -73,7 +73,7 @@ impl WaitingRecords {
         }
     }
 
-    /// Notes that the slots have all of the log but what waits here.
+    /// Notes that the slots have the whole log except the waiting records.
     pub(super) fn settle(&self) {
         self.unapplied_from.set(self.first().map_or(UnappliedFrom::NOWHERE, |batch| batch.at));
     }
@@ -94,7 +94,7 @@ impl WaitingRecords {
         self.settle();
     }
 
-    /// Forgets all of them, because the slots are loaded anew.
+    /// Drops all waiting records, because the slots are loaded anew.
     pub(super) fn clear(&mut self) {
         self.batches = VecDeque::new();
         self.bytes = 0;

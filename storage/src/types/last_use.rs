@@ -35,7 +35,7 @@ thread_local! {
     static RNG: RefCell<fastrand::Rng> = const { RefCell::new(fastrand::Rng::with_seed(1)) };
 }
 
-/// Counts uses from now on, or no longer, in the whole process.
+/// Switches the counting of uses on or off, for the whole process.
 pub fn count_uses(is_counted: bool) {
     IS_COUNTED.store(is_counted, Ordering::Relaxed);
 }

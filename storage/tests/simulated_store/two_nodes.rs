@@ -1,7 +1,8 @@
-//! Two nodes of one shard, each on a machine of its own. One writes and sends its log, the other follows.
-//! They change roles, truncate records that they do not have in common, copy all data when the log does not
-//! reach back far enough, and die in the middle of any of this. Each node must always contain exactly what
-//! its own log says, and keep what was durable. As long as no disk has a fault, no operation may be refused.
+//! Two nodes of one shard, each on a machine of its own. One writes and sends its log, the other is its
+//! replica. They change roles, truncate records that they do not have in common, copy all data when the log
+//! does not reach back far enough, and die in the middle of any of this. Each node must always contain
+//! exactly what its own log says, and keep what was durable. As long as no disk has a fault, no operation may
+//! be refused.
 
 use std::path::PathBuf;
 use std::rc::Rc;

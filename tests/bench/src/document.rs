@@ -1,5 +1,5 @@
 //! The report of all sections, as Markdown. It goes to standard output and into docs/performance.md, between
-//! two marks, with its plots beside it.
+//! two markers, with its plots beside it.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -13,7 +13,8 @@ use crate::programs::Kind;
 use crate::sections::Section;
 use crate::servers;
 
-/// `holdfast-bench --all` replaces the text between these marks and leaves the rest of the document as it is.
+/// `holdfast-bench --all` replaces the text between these markers and leaves the rest of the document as it
+/// is.
 const BEGIN: &str = "<!-- holdfast-bench --all writes from here -->";
 const END: &str = "<!-- to here -->";
 /// File name of the document; [`PLOTS`] is the directory of its plots.
@@ -97,7 +98,7 @@ fn conditions(options: &Options, cores: &Cores, versions: &str) -> String {
 /// Writes the report and its plots into this directory.
 ///
 /// # Errors
-/// When a file cannot be read or written, or when the document has only one of the two marks or has them in
+/// When a file cannot be read or written, or when the document has only one of the two markers or has them in
 /// the wrong order. The plots are written first and stay.
 pub fn write(directory: &Path, report: &str, chapters: &[Chapter]) -> Result<()> {
     let plots = directory.join(PLOTS);
@@ -120,7 +121,7 @@ pub fn write(directory: &Path, report: &str, chapters: &[Chapter]) -> Result<()>
     std::fs::write(&path, new).with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// The document with this report between its marks. A document without marks gets them at its end.
+/// The document with this report between its markers. A document without markers gets them at its end.
 fn replaced(document: &str, report: &str) -> Result<String> {
     match (document.find(BEGIN), document.find(END)) {
         (Some(begin), Some(end)) if begin < end => {

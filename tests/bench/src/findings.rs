@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use crate::statistics::Spread;
 
-/// How a measured figure compares with its goal.
+/// How a measurement compares with its goal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
     /// Reached.
@@ -30,7 +30,7 @@ impl Verdict {
     }
 }
 
-/// The limit that a figure has to keep to reach its goal.
+/// The limit that a measurement has to keep to reach its goal.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Bound {
     /// At least this.
@@ -62,7 +62,7 @@ impl Bound {
 pub struct Finding {
     /// The work that was measured.
     pub work: String,
-    /// The measured figures, as text.
+    /// The measurements, as text.
     pub measured: String,
     /// The goal, as text.
     pub goal: String,
@@ -83,7 +83,7 @@ impl Finding {
         Self { work: work.to_owned(), measured, goal, verdict: Verdict::of(bound.holds(spread.median)) }
     }
 
-    /// Judges the largest of these figures.
+    /// Judges the largest of these measurements.
     pub fn from_largest(work: &str, figures: &[f64], unit: &str, at_most: f64) -> Self {
         let Spread { smallest, median, largest } = Spread::of(figures.to_vec()).expect("there is a figure");
         let range = if figures.len() > 1 { format!(" ({smallest:.2}..{largest:.2})") } else { String::new() };
@@ -118,7 +118,7 @@ pub struct Plot {
 pub struct Findings {
     /// Rows of the table.
     pub rows: Vec<Finding>,
-    /// Markdown: how the section measured, and the figures behind the rows.
+    /// Markdown: how the section measured, and the measurements behind the rows.
     pub details: String,
     /// Plots; each becomes a file.
     pub plots: Vec<Plot>,

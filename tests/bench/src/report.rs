@@ -9,7 +9,7 @@ use crate::programs::{self, Kind};
 use crate::servers;
 use crate::statistics::{Spread, median};
 
-/// A figure of a run.
+/// A measurement of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Figure {
     /// Requests per second. Higher is better.

@@ -1,10 +1,10 @@
-//! The benchmark command measures all servers in turn and prints the table. The figures are of no interest
-//! here, because the runs are far too short.
+//! The benchmark command measures all servers in turn and prints the table. The measurements are of no
+//! interest here, because the runs are far too short.
 
 use std::process::Command;
 
-use holdfast_tests::peers;
-use holdfast_tests::skip::skip_test;
+use holdfast_harness::peers;
+use holdfast_test_support::skip::skip_test;
 
 fn bench(options: &[&str]) -> Option<String> {
     if Command::new("redis-benchmark").arg("--version").output().is_err() {

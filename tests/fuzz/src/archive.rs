@@ -1,4 +1,4 @@
-//! The objects of an archive: names, indexes, marks and pieces of log.
+//! The objects of an archive: names, indexes, restore points and log chunks.
 
 use holdfast_archive::contents::{
     self, Complete, ImageObject, ImagePart, Index, LogChunk, RestorePoint, Row, encode_log,

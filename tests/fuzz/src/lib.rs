@@ -1,8 +1,8 @@
 //! Fuzz targets for every reader of bytes that come from outside: files, other nodes, clients, redis.conf. A
 //! target takes any bytes. It panics when the reader does, or when the result is not what it should be. Two
-//! callers feed the targets: `tests/corpus.rs` with the kept corpus and random changes of it, on any
-//! toolchain and in CI; and libFuzzer (`main.rs`, started by `tests/fuzz/run`), which sees what code the
-//! bytes reach. Modules in layer order, lowest first.
+//! callers run the targets: `tests/corpus.rs` with the kept corpus and random changes of it, on any toolchain
+//! and in CI; and libFuzzer (`main.rs`, started by `tests/fuzz/run`), which sees what code the bytes reach.
+//! Modules in layer order, lowest first.
 
 /// Makes checksums right, so that the readers go on to what follows them.
 mod checksums;

@@ -1,5 +1,5 @@
-//! The target for scripts: EVAL_RO on a node without workers. It finds panics and crashes. The suite
-//! `script_safety` runs scripts of the same grammar under AddressSanitizer, which finds more.
+//! The target for scripts: EVAL_RO on a node without workers. It finds panics and crashes. The integration
+//! tests in `scripts::safety` run scripts of the same grammar under AddressSanitizer, which finds more.
 
 use std::net::Ipv4Addr;
 use std::sync::{Arc, LazyLock};

@@ -1,7 +1,7 @@
-//! Feeds every target with its kept corpus, then for a moment with random changes of it; `.ci/long` takes
-//! longer. The changes are the same in every run. `HOLDFAST_TEST_SECONDS` (for each target) or
-//! `HOLDFAST_TEST_SEED` make a run with others. An input that breaks a target is written to the test's
-//! directory. Add it to the corpus together with the repair.
+//! Runs every target on its kept corpus, then for a moment on random changes of it; `.ci/long` takes longer.
+//! The changes are the same in every run. `HOLDFAST_TEST_SECONDS` (for each target) or `HOLDFAST_TEST_SEED`
+//! make a run with others. An input that breaks a target is written to the test's directory. Add it to the
+//! corpus together with the fix.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use holdfast_test_support::long_run::is_long_run;
 
 /// How long each target gets random changes in `.ci/long`.
 const LONG_RUN: Duration = Duration::from_secs(2);
-/// The same in an ordinary run.
+/// That time in an ordinary run.
 const SHORT_RUN: Duration = Duration::from_millis(300);
 const SEED: u64 = 1;
 
@@ -33,7 +33,7 @@ fn corpus(name: &str) -> Vec<Vec<u8>> {
     seeds::inputs(name).into_iter().chain(kept).collect()
 }
 
-/// Feeds a target. An input that breaks it is written to a file, whose path is printed.
+/// Runs a target on one input. An input that breaks it is written to a file, whose path is printed.
 fn run_target(name: &str, target: Target, input: &[u8]) {
     let result = std::panic::catch_unwind(|| target(input));
     if let Err(panic) = result {

@@ -62,7 +62,7 @@ fn install_once(place: &Path, install: impl FnOnce() -> Result<Output, String>) 
     std::fs::create_dir_all(place).map_err(at_path)?;
     let lock = File::create(place.join("lock")).map_err(at_path)?;
     lock.lock().map_err(at_path)?;
-    // The mark is written last, so that an aborted installation is repeated.
+    // The marker file is written last, so that an aborted installation is repeated.
     let mark = place.join("installed");
     if !mark.exists() {
         install()?;

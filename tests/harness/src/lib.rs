@@ -34,7 +34,7 @@ pub mod replica_set;
 pub mod balancer;
 /// Certificates for tests of TLS.
 pub mod certificates;
-/// Asks web servers, with curl.
+/// Sends HTTP requests with curl.
 pub mod web;
 /// A real Prometheus with the shipped alert rules.
 pub mod prometheus;
@@ -69,5 +69,5 @@ pub mod simulation;
 pub mod recorded_clients;
 /// The faults of a cluster, planned from a seed.
 pub mod fault_plan;
-/// Data of all types, and how they are compared.
+/// Sample data of all types, for comparing versions.
 pub mod sample_data;

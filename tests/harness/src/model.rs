@@ -26,7 +26,7 @@ pub struct Model {
     keys: BTreeMap<String, Value>,
 }
 
-/// A command of the model: its words.
+/// A command of the model: its arguments.
 pub type Words = Vec<String>;
 
 /// A random command on one of the keys that begin with `prefix`; each key name is bound to one type.

@@ -1,6 +1,6 @@
 //! Three machines as network namespaces, joined by a bridge to which this machine is connected, too. Needs
-//! root. All names contain the id of this process. What a killed process has left behind is removed by the
-//! next one.
+//! root. All names contain the id of this process. The next process removes what a killed one has left
+//! behind.
 //!
 //! A cut is a neighbour entry with a wrong hardware address. Packets in that direction are lost without an
 //! error, while clients on this machine still reach both sides.

@@ -75,7 +75,7 @@ impl Peer {
         }
     }
 
-    /// The words that start a node. Its options follow them.
+    /// The command line that starts a node. The node's options follow it.
     pub fn command(&self) -> Vec<&str> {
         let is_server = self.family != Family::Holdfast || self.program.ends_with("holdfast-server");
         if is_server { vec![&self.program] } else { vec![&self.program, "server"] }

@@ -15,7 +15,7 @@ use crate::ports::free_port;
 /// How long a node may take to serve after its start, or to stop.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Path of the binary under test. The test suites pass `env!("CARGO_BIN_EXE_holdfast-under-test")`.
+/// Path of the binary under test. The test programs pass `env!("CARGO_BIN_EXE_holdfast-under-test")`.
 pub type Binary = &'static str;
 
 /// Environment variable that makes a node end when its standard input is closed. `programs/under_test.rs`

@@ -1,4 +1,4 @@
-//! Asks web servers. curl does it, as for the people who follow the documents.
+//! Sends HTTP requests with curl, as readers of the documents do.
 
 use std::process::{Command, Stdio};
 

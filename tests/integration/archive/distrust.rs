@@ -1,4 +1,5 @@
-//! What an operator tries who distrusts backups. The screens must be true, and a restore right or refused.
+//! Checks that an operator who distrusts backups would make. The tools' output must be true, and a restore
+//! must be correct or refused.
 
 use super::*;
 
@@ -43,7 +44,7 @@ fn a_copy_of_a_directory_forks_the_archive_and_a_repair_chooses_and_mends() {
     storage.documented("holdfast restore-point year-end", &[("10.0.0.1:7000", &node)]);
     succeeded(&storage.holdfast(&["restore", "--verify", "--archive", &url, "--until", "year-end"]));
 
-    // The first chunk of log is garbled while no master could mend it.
+    // The first chunk of log is garbled while no master could repair it.
     assert!(real.terminate().success());
     let mut chunks = files_in(&path("up"));
     chunks.retain(|chunk| chunk.extension().is_some_and(|extension| extension == "lz4"));

@@ -134,7 +134,7 @@ fn an_undo_is_not_misled_by_a_backup_or_a_later_flush_and_its_line_has_the_login
     );
     run(&mut purge, &["CLIENT SETNAME purge", "DEL {k}a {k}gone {k}newer {k}renamed"]);
     // It has the same records once more.
-    succeeded(&storage.line(&format!("restore point careful --keep 1 --node {node}")));
+    succeeded(&storage.line(&format!("restore-point careful --keep 1 --node {node}")));
     let undo = storage.remedy(&node, "keys deleted by purge");
     let keys = |client: &mut Client| {
         BTreeSet::from_iter(run(client, &["KEYS *"]).array().iter().map(|key| key.text()[3..].to_owned()))
@@ -155,10 +155,10 @@ fn a_restore_point_has_the_users_of_its_moment() {
     let storage = Storage::folder();
     let (server, node) = storage.node("node", &["--archive", &storage.url(), "--archive-delay", "3600"]);
     let mut client = server.client();
-    succeeded(&storage.line(&format!("restore point first --node {node}")));
+    succeeded(&storage.line(&format!("restore-point first --node {node}")));
     run(&mut client, &["ACL SETUSER app on >pw +get (~other +set)"]);
     let rules = run(&mut client, &["ACL LIST"]);
-    succeeded(&storage.line(&format!("restore point second --node {node}")));
+    succeeded(&storage.line(&format!("restore-point second --node {node}")));
     run(&mut client, &["ACL DELUSER app"]);
     succeeded(&storage.line(&format!("restore --users --until second --into {node}")));
     assert_eq!(run(&mut client, &["ACL LIST"]), rules);
@@ -170,7 +170,7 @@ fn another_clusters_data_come_only_when_it_is_named_and_only_into_databases_that
     let url = storage.url();
     let (staging, test) = storage.node("staging", &["--archive", &url]);
     run(&mut staging.client(), &["SET price 0", "SELECT 9", "SET gone 1", "SET ninth 1", "DEL gone"]);
-    succeeded(&storage.line(&format!("restore point upgrade --node {test}")));
+    succeeded(&storage.line(&format!("restore-point upgrade --node {test}")));
     let (early, undo) = (moment(), storage.remedy(&test, "deleted by"));
     moment();
     let (shop, live) = storage.node("shop", &["--archive", &url, "--databases", "4"]);
@@ -205,7 +205,7 @@ fn the_archive_alone_has_the_users_and_the_configuration_without_secrets() {
     let (mut admin, node) = (cluster.client(0), cluster.addresses()[0].clone());
     run(&mut admin, &[&format!("CONFIG SET archive {url} masterauth hunter2"), "SET key v"]);
     run(&mut admin, &["ACL SETUSER app on >hunter3 ~key +get", "CONFIG SET maxmemory 3000000000"]);
-    succeeded(&storage.line(&format!("restore point now --node {node}")));
+    succeeded(&storage.line(&format!("restore-point now --node {node}")));
     succeeded(&storage.line(&format!("backup {backups} --node {node}")));
     cluster.kill9_all();
 
@@ -233,7 +233,7 @@ fn the_feed_names_log_that_is_missing_or_damaged_and_goes_on() {
     let (mut server, node) = storage.node("node", &["--archive", &url, "--archive-delay", "3600"]);
     for number in 0..6 {
         run(&mut server.client(), &[&format!("SET k{number} v")]);
-        succeeded(&storage.line(&format!("restore point m{number} --node {node}")));
+        succeeded(&storage.line(&format!("restore-point m{number} --node {node}")));
     }
     assert!(server.terminate().success());
     let mut chunks = files_in(&storage.root.path().join("up"));

@@ -1,5 +1,5 @@
-//! Masters die and replicas take over, in a cluster of six real processes. All tests share one cluster, which
-//! is lent to one test at a time. `HOLDFAST_TEST_KEYS=100000` writes more keys than the usual 20,000.
+//! Masters die and replicas take over, in a cluster of six real processes. Each test borrows a cluster from a
+//! pool. `HOLDFAST_TEST_KEYS=100000` writes more keys than the usual 20,000.
 
 use std::time::{Duration, Instant};
 

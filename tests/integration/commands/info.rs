@@ -1,4 +1,4 @@
-//! The figures of INFO that exporters and boards calculate with.
+//! The stats in INFO that exporters and dashboards use.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! All that servers hold, as clients see it. It is read with plain commands, and shares no code with the
-//! comparison of `holdfast import`.
+//! The whole contents of servers, as clients see it. It is read with plain commands, and shares no code with
+//! the comparison of `holdfast import`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Moving in from real Redis and Valkey servers, and out to them again.
+//! Imports from real Redis and Valkey servers, and replication back to them.
 
 mod contents;
 mod support;

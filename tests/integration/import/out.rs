@@ -1,4 +1,5 @@
-//! Real servers follow holdfast with REPLICAOF, and load what `redis-cli --rdb` has fetched.
+//! Real servers become psync replicas of holdfast with REPLICAOF, and load what `redis-cli --rdb` has
+//! fetched.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;

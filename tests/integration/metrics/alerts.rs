@@ -54,7 +54,7 @@ fn metrics_in(text: &str) -> BTreeSet<&str> {
         .collect()
 }
 
-/// Rules, board and documents name only metrics that nodes have, and each panel has something to draw.
+/// Rules, dashboard and documents name only metrics that nodes have, and each panel has something to draw.
 fn assert_all_queries_find_something(prometheus: &Prometheus) {
     let texts = [read("alerts.yml"), read("grafana.json"), read("../../docs/monitoring.md")].concat();
     let mut queries: Vec<String> =

@@ -1,8 +1,8 @@
-//! `metrics-port` of real nodes, with those who use it: curl, Prometheus and a browser.
+//! `metrics-port` of real nodes, with its consumers: curl, Prometheus and a browser.
 
-/// The alert rules and the board.
+/// The alert rules and the Grafana dashboard.
 mod alerts;
-/// The page.
+/// The built-in dashboard.
 mod page;
 /// Clusters whose nodes have a `metrics-port`.
 mod watched;

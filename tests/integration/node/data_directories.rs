@@ -1,4 +1,4 @@
-//! What people do with data directories: a copy is started beside its node, an older copy is put back, and
+//! Operator errors with data directories: a copy is started beside its node, an older copy is put back, and
 //! nodes are removed too early.
 
 use std::path::Path;

@@ -158,7 +158,7 @@ fn import_copies_a_partitioned_sorted_set_and_the_keys_beside_it() {
     assert_eq!(alone.call(&["ZSCORE", &leaderboard, "bob"]).text(), "2");
 }
 
-/// The target takes no argument longer than a megabyte, so that longer values come in pieces.
+/// The target takes no argument longer than a megabyte, so that longer values come in chunks.
 #[test]
 fn import_copies_long_keys_in_pieces_and_changes_nothing_when_some_are_missing() {
     const ELEMENTS: u32 = 1_000_000;
@@ -207,7 +207,7 @@ fn import_copies_long_keys_in_pieces_and_changes_nothing_when_some_are_missing()
     assert_eq!(to.call(&["GET", "long"]).text(), "old", "half a key has replaced a whole one");
     assert!(from.call(&["RENAME", "away", "long"]).is_ok());
 
-    // The target has no room for all pieces, and evicts the first ones.
+    // The target has no room for all chunks, and evicts the first ones.
     let used = ["used_memory_startup", "used_memory_dataset"]
         .map(|name| cluster_view::info_number(port + 1, name).expect("a number"));
     let limit = (used[0] + used[1] + 3_000_000).to_string();

@@ -1,4 +1,4 @@
-//! Carries out the remedies of failure-modes.md and operations.md that no other suite does: each test causes
+//! Carries out the remedies of failure-modes.md and operations.md that no other test does: each test causes
 //! the trouble, finds the message that the document quotes, does what it says, and looks at the data.
 //! `tests/tidy/remedies.txt` names the test of every remedy.
 

@@ -1,5 +1,5 @@
 //! A node under a supervisor: what it reports to systemd through NOTIFY_SOCKET, and how well the systemd unit
-//! confines it. The suite three_machines has real machines under systemd.
+//! confines it. The system tests in `three_machines` have real machines under systemd.
 
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;

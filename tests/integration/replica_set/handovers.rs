@@ -290,7 +290,7 @@ fn a_session_whose_user_is_off_does_not_move() {
 fn a_successor_does_not_wait_for_a_subscriber_that_has_disconnected() {
     let set = ReplicaSet::formed(SUITE, "gone", &[]);
     let waits = |member: usize| set.nodes[member].log().matches("have not all arrived").count();
-    // On a busy machine the successor's patience may end for other reasons.
+    // On a busy machine the successor may time out for other reasons.
     let has_not_waited = (0..6).any(|round| {
         let (master, successor) = (round % 3, (round + 1) % 3);
         let (mut slow, waits_before) = (set.service_client(master), waits(successor));

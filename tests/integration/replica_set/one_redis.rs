@@ -13,13 +13,13 @@ use holdfast_test_support::wait::TIMEOUT;
 
 use super::SUITE;
 
-/// Sends a command whose words are separated by spaces. Within a word `~~` stands for a space.
+/// Sends a command whose arguments are separated by spaces. Within an argument `~~` stands for a space.
 pub fn say(client: &mut Client, command: &str) -> String {
     send(client, command);
     client.read().unwrap_or_else(|error| panic!("{command}: {error}")).flat()
 }
 
-/// The same without waiting for the reply.
+/// Like `say`, without waiting for the reply.
 pub fn send(client: &mut Client, command: &str) {
     let words: Vec<String> = command.split(' ').map(|word| word.replace("~~", " ")).collect();
     client.send(&words).expect("the connection is open");

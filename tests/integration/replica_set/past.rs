@@ -50,7 +50,7 @@ fn a_past_moment_comes_back_after_a_failover_whichever_member_is_named() {
     let then = contents(&mut client);
     assert_eq!(then, ["1 1", "x y z", "299", "1"]);
     run(&mut set.client(2), &["AUTH app pw"]);
-    tool(&format!("mark then --node {witness}")).unwrap();
+    tool(&format!("restore-point then --node {witness}")).unwrap();
     tool(&format!("backup file://{root}/backup --node {}", set.service_address(1))).unwrap();
 
     set.kill9(0);

@@ -1,5 +1,5 @@
 //! Inputs of the kinds that have broken Redis or Valkey. SECURITY.md lists the advisories; those about Lua
-//! are in `script_safety`.
+//! are in `scripts::safety`.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! The node's log says who has changed it, what came of that, and who was refused.
+//! The node's log says which user changed the node, with what result, and which clients were refused.
 
 use holdfast_harness::client::Client;
 use holdfast_harness::process::Node;

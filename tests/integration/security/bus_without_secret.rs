@@ -1,5 +1,5 @@
-//! A cluster on one machine without `cluster-secret`: whom the users keep out gets nothing from the bus, and
-//! the members go on.
+//! A cluster on one machine without `cluster-secret`: a client that the ACL keeps out gets nothing from the
+//! bus, and the members go on.
 
 use std::path::Path;
 

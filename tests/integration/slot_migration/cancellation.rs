@@ -1,4 +1,4 @@
-//! Clients cancel moves at each step, at the source and at the target, while others write to the slots.
+//! Clients cancel migrations at each step, at the source and at the target, while others write to the slots.
 
 use holdfast_harness::background_writers::BackgroundWriters;
 use holdfast_harness::client::Reply;
@@ -17,14 +17,14 @@ use super::moves::{
 const KEYS: usize = 100;
 const VALUE_BYTES: usize = 50_000;
 
-/// Where a move is ordered and cancelled.
+/// Where a migration is requested and cancelled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum CancelledAt {
     Source,
     Target,
 }
 
-/// What became of a move that a client wanted to cancel.
+/// What became of a migration that a client wanted to cancel.
 #[derive(PartialEq, Eq, Debug)]
 enum Outcome {
     Cancelled,
@@ -33,8 +33,8 @@ enum Outcome {
 }
 
 impl CancelledAt {
-    /// Orders a move and cancels it as soon as it has reached the step. Returns what the reply says; `None`
-    /// if the step was not seen.
+    /// Requests a migration and cancels it as soon as it has reached the step. Returns what the reply says;
+    /// `None` if the step was not seen.
     fn cancel(
         self,
         cluster: &ClusterUnderTest,
@@ -61,7 +61,7 @@ impl CancelledAt {
         let id = target.call(&["CLUSTER", "MIGRATION", "IMPORT", &first, &last]).text();
         wait_for_step(&mut target, step).then_some(())?;
         let cancelled = target.call(&["CLUSTER", "MIGRATION", "CANCEL", "ID", &id]).integer();
-        // The source may get the order only after the target has cancelled the move.
+        // The source may get the request only after the target has cancelled the migration.
         wait_until_known_as_over(cluster, from, &id);
         Some(if cancelled == 0 { Outcome::Moved } else { Outcome::Cancelled })
     }

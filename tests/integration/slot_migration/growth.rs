@@ -1,6 +1,6 @@
 //! A cluster of three shards grows to four and shrinks again, while clients read and write. A fourth shard
 //! joins and gets a quarter of the slots. Then slots move again and again, and a node is killed at a step of
-//! each move. At last the shard is drained and leaves.
+//! each migration. At last the shard is drained and leaves.
 //!
 //! Each of five nodes is killed at each of five steps in a long run. The run that guards main has five of
 //! these 25 rounds: each step and each node once.
@@ -26,7 +26,7 @@ const OLD_NODES: usize = 6;
 const MOVING: (u16, u16) = (4200, 5199);
 const USUAL_SEED: u64 = 1;
 
-/// The node that is killed during a move.
+/// The node that is killed during a migration.
 #[derive(Clone, Copy, Debug)]
 enum Victim {
     Source,
@@ -90,8 +90,8 @@ fn wait_for_masters(cluster: &ClusterUnderTest, count: usize) {
     });
 }
 
-/// Kills a node when a move of the slots has reached a step. Returns when the node is back, the cluster is
-/// whole and the move is over.
+/// Kills a node when a migration of the slots has reached a step. Returns when the node is back, the cluster
+/// is whole and the migration is over.
 fn kill_during_move(cluster: &mut ClusterUnderTest, step: &str, victim: Victim) {
     let shards = cluster.shards(0).len();
     // Otherwise a killed master whose replica has just come back is not replaced.

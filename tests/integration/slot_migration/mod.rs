@@ -1,22 +1,22 @@
 //! Slots move between shards while clients use them, by every command and tool that moves them, while nodes
-//! die, and until a client cancels the move. What clients see must be what one register per key would have
-//! shown them.
+//! die, and until a client cancels the migration. What clients see must be what one register per key would
+//! have shown them.
 //!
-//! `HOLDFAST_TEST_ROUNDS=25` lets `growth::` kill each node at each step of a move, as `.ci/long` does.
+//! `HOLDFAST_TEST_ROUNDS=25` lets `growth::` kill each node at each step of a migration, as `.ci/long` does.
 //! `HOLDFAST_TEST_SEED` determines the order.
 
-/// Orders moves, and waits until they have reached a step.
+/// Requests migrations, and waits until they have reached a step.
 mod moves;
 use holdfast_harness::sample_data;
-/// Moves that a client orders by the commands of Valkey 9 and Redis 8.4.
+/// Migrations that a client requests by the commands of Valkey 9 and Redis 8.4.
 mod by_command;
-/// Moves that a client cancels.
+/// Migrations that a client cancels.
 mod cancellation;
 /// A shard joins, nodes die while slots move, and the shard leaves.
 mod growth;
 /// `redis-cli --cluster reshard`, `rebalance`, `fix` and `import`.
 mod redis_cli;
-/// Orders for one slot after the other, which are answered before the slots have moved.
+/// Requests for one slot after the other, which are answered before the slots have moved.
 mod orders;
 /// `holdfast cluster rebalance`, and slots that move by themselves.
 mod rebalance;

@@ -1,4 +1,4 @@
-//! Orders moves of slots, and waits until they have reached a step.
+//! Requests slot migrations, and waits until they have reached a step.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -11,12 +11,12 @@ use holdfast_test_support::wait::TIMEOUT;
 
 use super::SUITE;
 
-/// The steps of a move, as its source shows them.
+/// The steps of a migration, as its source shows them.
 pub static STEPS: [&str; 5] = ["connecting", "snapshotting", "streaming-buffer", "failover", "success"];
 /// A step may be over before it was seen. Then the slots are moved again, at most this often.
 pub const MOVES_MAX: u32 = 20;
 
-/// The moves that a node knows, newest first, each with its fields.
+/// The migrations that a node knows, newest first, each with its fields.
 pub fn moves_seen_by(client: &mut Client) -> Vec<BTreeMap<String, String>> {
     let fields = |one: Reply| {
         let args: Vec<String> = one.array().iter().map(Reply::flat).collect();
@@ -31,7 +31,7 @@ pub fn newest_move(client: &mut Client) -> (String, String) {
     (newest["state"].clone(), newest["message"].clone())
 }
 
-/// Waits until a node knows that the move with this name has ended.
+/// Waits until a node knows that the migration with this name has ended.
 pub fn wait_until_known_as_over(cluster: &ClusterUnderTest, index: usize, name: &str) {
     cluster.wait_until(&format!("node {index} to end the move {name}"), TIMEOUT, || {
         let moves = moves_seen_by(&mut cluster.client(index));
@@ -44,7 +44,7 @@ fn is_over(state: &str) -> bool {
     ["success", "failed", "cancelled"].contains(&state)
 }
 
-/// Orders a move of the slots from `first` to `last`, and does not wait for its end.
+/// Requests a migration of the slots from `first` to `last`, and does not wait for its end.
 pub fn begin_move(cluster: &ClusterUnderTest, from: usize, to: usize, first: u16, last: u16) {
     let (first, last, to) = (first.to_string(), last.to_string(), cluster.id(to));
     let args = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &first, &last, "NODE", &to];
@@ -71,7 +71,8 @@ pub fn move_slots(cluster: &ClusterUnderTest, from: usize, to: usize, first: u16
     began.elapsed()
 }
 
-/// Waits until a move has reached a step. Returns whether that was seen; otherwise the move is over.
+/// Waits until a migration has reached a step. Returns whether that was seen; otherwise the migration is
+/// over.
 pub fn wait_for_step(client: &mut Client, step: &str) -> bool {
     let deadline = Instant::now() + TIMEOUT;
     loop {

@@ -1,5 +1,5 @@
 //! A client moves one slot after the other, as `redis-cli --cluster reshard` does. The source answers when it
-//! has committed the order, and moves many slots together.
+//! has committed the queued migration, and moves many slots together.
 
 use std::path::Path;
 use std::process::Command;
@@ -41,7 +41,7 @@ impl<'c> Series<'c> {
         key
     }
 
-    /// Marks the key's slot at both masters, and sends MIGRATE.
+    /// Sets the migration state of the key's slot at both masters, and sends MIGRATE.
     fn migrate(&mut self, key: &str) -> Reply {
         let (from, to) = (self.cluster.id(self.from), self.cluster.id(self.to));
         assert!(self.target.call(&["CLUSTER", "SETSLOT", &slot(key), "IMPORTING", &from]).is_ok());
@@ -50,7 +50,7 @@ impl<'c> Series<'c> {
         self.source.call(&["MIGRATE", "127.0.0.1", &port, "", "0", "60000", "KEYS", key])
     }
 
-    /// Orders a slot, and waits until its move has failed. Returns the slot's key.
+    /// Queues a slot, and waits until its migration has failed. Returns the slot's key.
     fn order_in_vain(&mut self, prefix: &str) -> String {
         let key = self.write(prefix);
         let reply = self.migrate(&key);
@@ -63,7 +63,7 @@ impl<'c> Series<'c> {
         key
     }
 
-    /// Lets the target take keys again, and removes the marks of these keys' slots.
+    /// Lets the target take keys again, and clears the migration state of these keys' slots.
     fn end(&mut self, keys: &[&str]) {
         assert!(self.target.call(&["CONFIG", "SET", "maxmemory", "0"]).is_ok());
         for key in keys {
@@ -87,7 +87,7 @@ fn wait_until_served_by(cluster: &ClusterUnderTest, key: &str, nodes: &[usize]) 
     assert!(nodes.contains(&only_server(cluster, key)));
 }
 
-/// The words of a reshard between two masters.
+/// The arguments of a reshard between two masters.
 fn reshard_words(cluster: &ClusterUnderTest, from: usize, to: usize, count: usize) -> Vec<String> {
     let (address, from, to) = (cluster.nodes[from].address(), cluster.id(from), cluster.id(to));
     let line = format!(
@@ -228,7 +228,7 @@ fn valkey_cli_moves_slots_atomically() {
     );
     assert_eq!(wait_for_end(&cluster, from).0, "success");
     assert_eq!(moves_seen_by(&mut cluster.client(from))[0]["slot_ranges"], "7000-7000");
-    // The words above are those of this tool. Debian has no version with the option.
+    // The arguments above are those of this tool. Debian has no version with the option.
     let program = "/opt/valkey/bin/valkey-cli";
     if !Path::new(program).exists() {
         return;

@@ -84,7 +84,7 @@ impl CommandGenerator {
         args
     }
 
-    /// Changes the words as a client might that makes a mistake.
+    /// Changes the arguments as a mistaken client might.
     fn add_mistake(&mut self, args: &mut Vec<Vec<u8>>) {
         let index = self.rng.usize(1..=args.len());
         match self.rng.u8(..3) {

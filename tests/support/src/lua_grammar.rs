@@ -1,6 +1,5 @@
 //! Makes a Lua script from any bytes. Random text is hardly ever valid Lua, so the bytes choose the rules of
-//! a grammar instead. This file uses nothing else of the crate, because the suite `script_safety` includes it
-//! by its path.
+//! a grammar instead.
 //!
 //! In a rule, `$` and a letter stand for one of the rules that [`rules`] has for the letter. The first rule
 //! of each list leads to an end; it is taken when the bytes are used up, or when rules are nested deeply.

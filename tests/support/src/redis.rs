@@ -88,7 +88,7 @@ impl RedisClient {
         Self::new(connected.expect("a server listens within ten seconds"))
     }
 
-    /// Sends a command, given as words between spaces, and waits for its reply.
+    /// Sends a command, given as arguments separated by spaces, and waits for its reply.
     pub fn run(&mut self, command: &str) -> Reply {
         self.call(&args(command))
     }
@@ -120,7 +120,7 @@ impl RedisClient {
     }
 }
 
-/// Splits a command into its words. `''` is an empty word.
+/// Splits a command into its arguments. `''` is an empty argument.
 pub fn args(command: &str) -> Vec<Vec<u8>> {
     command.split_whitespace().map(|word| word.replace("''", "").into_bytes()).collect()
 }

@@ -36,14 +36,14 @@ impl Application {
         Some(Self::new(python, vec![("PYTHONDONTWRITEBYTECODE", "1".into())]))
     }
 
-    /// The same on Node.js.
+    /// An application on Node.js.
     pub fn in_javascript() -> Option<Self> {
         let modules =
             node_modules_with("applications-node", TARGET, &NODE_PACKAGES).map_err(skip_test).ok()?;
         Some(Self::new("node".into(), vec![("NODE_PATH", modules.into())]))
     }
 
-    /// The same in Ruby, with the packages of the system.
+    /// An application in Ruby, with the packages of the system.
     pub fn in_ruby() -> Option<Self> {
         if Command::new("sidekiq").arg("--version").output().is_err() {
             skip_test("Sidekiq is missing: install ruby-sidekiq");
@@ -52,13 +52,13 @@ impl Application {
         Some(Self::new("ruby".into(), Vec::new()))
     }
 
-    /// The same on Node.js with node-redis.
+    /// An application on Node.js with node-redis.
     pub fn with_node_redis() -> Option<Self> {
         let modules = node_modules_with("node-redis", TARGET, &[NODE_REDIS]).map_err(skip_test).ok()?;
         Some(Self::new("node".into(), vec![("NODE_PATH", modules.into())]))
     }
 
-    /// The same in PHP, with the packages of the system.
+    /// An application in PHP, with the packages of the system.
     pub fn in_php() -> Option<Self> {
         let found = Command::new("php").args(["-r", "require 'Predis/Autoloader.php';"]).output();
         if !found.is_ok_and(|output| output.status.success()) {

@@ -1,4 +1,4 @@
-//! Clients without the password, and browsers. No password gets to where others could read it.
+//! Clients without the password, and browsers. No password is written where others could read it.
 
 use std::io::Write;
 use std::net::TcpStream;

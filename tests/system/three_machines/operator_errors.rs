@@ -1,5 +1,5 @@
-//! What people do to nodes on three machines: a backup is started beside its node, an older directory is put
-//! back, the wrong node is forgotten, and all machines get new addresses.
+//! Operator errors on three machines: a backup is started beside its node, an older directory is put back,
+//! the wrong node is forgotten, and all machines get new addresses.
 
 use std::net::SocketAddr;
 use std::time::Instant;

@@ -1,4 +1,4 @@
-//! What every file has: a head, reasons for what it excepts itself from, and a size that one can read.
+//! Rules for every file: it has a head, gives a reason for each exception, and is short enough to read.
 
 use crate::findings::Finding;
 use crate::source::{Files, Source, attribute};

@@ -1,4 +1,4 @@
-//! The order of packages and modules: who may import from whom.
+//! The order of packages and modules: which may import which.
 
 use std::collections::{BTreeMap, BTreeSet};
 

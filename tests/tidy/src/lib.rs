@@ -1,6 +1,6 @@
-//! Rules of the code's layout: who may import whom, where the system may be called, that formats and
-//! documents are true, that files can be read. The suite reads the sources and needs no other crate. As a
-//! package of its own it runs within seconds, without a build of holdfast:
+//! Rules of the code's layout: which module may import which, where the system may be called, that formats
+//! and documents are true, that files can be read. The checks read the sources and need no other crate. As a
+//! package of their own they run within seconds, without a build of holdfast:
 //!
 //! ```text
 //! cargo test -p holdfast-tidy

@@ -1,6 +1,6 @@
-//! `holdfast cluster accept-loss`: when every member of a shard that had all writes is lost for good, lets
-//! one lead that lacks the newest ones. The cluster decides whether that is so; this file finds out how much
-//! may be lost, and asks.
+//! `holdfast cluster accept-loss`: promotes a member that lacks the newest writes, when every member of the
+//! shard that had them is lost for good. The cluster decides whether that is the case. This file estimates
+//! the loss, and asks the operator.
 
 use std::io::{BufRead, Write};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::nodes::{NodeClient, NodeLine, parse_address};
 
 /// CLUSTER FAILOVER answers within ten seconds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
-/// The command of the nodes. Without YES it only says what would be lost.
+/// The command that is sent to the node. Without YES it only reports what would be lost.
 const COMMAND: [&str; 5] = ["CLUSTER", "FAILOVER", "TAKEOVER", "ACCEPT-LOSS", "YES"];
 
 /// Arguments of `holdfast cluster accept-loss`.
@@ -32,7 +32,7 @@ pub struct AcceptLossArguments {
     yes: bool,
 }
 
-/// Says what may be lost, asks, and lets the node lead.
+/// Shows what may be lost, asks for confirmation, and promotes the node.
 ///
 /// # Errors
 /// When a member that may have every write can be reached, the node cannot lead, or the answer is not yes.
@@ -102,7 +102,7 @@ pub fn accept_loss(
     Ok(())
 }
 
-/// When any node that answers last heard from this one.
+/// The last time at which any reachable node heard from this one.
 fn last_heard_ms(nodes: &[NodeLine], lost: &str, login: &Login) -> Option<u64> {
     let heard = |line: &NodeLine| -> Option<u64> {
         let mut node =

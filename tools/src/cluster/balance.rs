@@ -1,5 +1,5 @@
-//! `holdfast cluster rebalance`, `add` and `drain`: move slots from masters with too many to masters with too
-//! few, while all of them serve.
+//! `holdfast cluster rebalance`, `add` and `drain`: migrate slots from masters with too many to masters with
+//! too few, while all of them serve.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -18,13 +18,13 @@ use crate::login::Login;
 use crate::nodes::{NodeClient, NodeLine, parse_address};
 use crate::status;
 
-/// Slots that are moved by one CLUSTER MIGRATESLOTS. The progress bar advances after each.
+/// Slots per CLUSTER MIGRATESLOTS. The progress bar advances after each.
 const SLOTS_AT_ONCE: usize = 1024;
 /// Slots that one letter of the drawing stands for.
 const SLOTS_PER_LETTER: usize = 256;
 /// Number of slots of a cluster.
 const SLOTS: usize = holdfast_ids::SLOT_COUNT as usize;
-/// Time between two questions about a move.
+/// Time between two polls of a migration.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a new node may take to become a member of the cluster.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -102,12 +102,12 @@ impl Master {
 /// Spreads the slots over the masters by their weights.
 ///
 /// # Errors
-/// When a node does not answer or a move fails. Slots that were moved before stay where they are.
+/// When a node does not answer or a migration fails. Slots that were migrated before stay where they are.
 pub fn rebalance(arguments: &RebalanceArguments, out: &mut dyn Write) -> Result<()> {
     balance(&arguments.cluster, &arguments.weight, arguments.dry_run, out)
 }
 
-/// Makes a node a member of the cluster, and gives it its share of the slots, or a master to follow.
+/// Makes a node a member of the cluster, and gives it its share of the slots, or a master to replicate.
 ///
 /// # Errors
 /// As [`rebalance`], and when the node does not join.
@@ -119,7 +119,7 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
     )?;
     new.check_own_port()?;
     let id: String = new.call(&["CLUSTER", "MYID"])?;
-    // What follows waits for its disk, and for the metadata group.
+    // The next commands wait for the node's disk, and for the metadata group.
     new.set_answer_timeout(JOIN_TIMEOUT)?;
     let mut known = connect(cluster)?;
     ensure!(
@@ -167,8 +167,8 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
             !is_replica_set || new.cluster_nodes()?.iter().all(|line| line.id != id || line.slots.is_empty()),
             "{node} is the master of a replica set of its own. Nothing was changed. Start the new member with an empty directory"
         );
-        // Every master must have the same functions. Otherwise clients of a slot that moves could not call
-        // theirs any more.
+        // Every master must have the same functions. Otherwise clients could no longer call theirs after a
+        // slot has migrated.
         if !is_replica_set && new.replica_set()?.is_none() {
             let functions: Vec<u8> = known.call(&["FUNCTION", "DUMP"])?;
             new.call_with::<()>(&["FUNCTION", "RESTORE"], &[&functions])?;
@@ -220,7 +220,7 @@ fn serves(node: &mut NodeClient, node_count: usize) -> Result<bool> {
     Ok(is_ok && node.cluster_nodes()?.len() >= node_count)
 }
 
-/// Moves all slots of a master to the others.
+/// Migrates all slots of a master to the others.
 ///
 /// # Errors
 /// As [`rebalance`].
@@ -292,7 +292,7 @@ fn balance(
     Ok(())
 }
 
-/// Moves slots, and waits until the target has them.
+/// Migrates slots, and waits until the target has them.
 fn move_slots(source: &mut NodeClient, to: &str, slots: &[u16]) -> Result<()> {
     let ranges = ranges(slots);
     let mut args = vec!["CLUSTER".to_owned(), "MIGRATESLOTS".to_owned(), "SLOTSRANGE".to_owned()];
@@ -302,7 +302,7 @@ fn move_slots(source: &mut NodeClient, to: &str, slots: &[u16]) -> Result<()> {
     let shown = ranges.iter().map(|(first, last)| format!("{first}-{last}")).collect::<Vec<_>>().join(" ");
     loop {
         let moves: Vec<BTreeMap<String, String>> = source.call(&["CLUSTER", "GETSLOTMIGRATIONS"])?;
-        // The newest move comes first.
+        // The newest migration comes first.
         let is_this =
             |one: &&BTreeMap<String, String>| one["slot_ranges"] == shown && one["target_node"] == to;
         let this = moves.iter().find(is_this).context("the node does not know of the move any more")?;
@@ -339,14 +339,14 @@ fn masters(known: &mut NodeClient, weights: &[(String, f64)]) -> Result<Vec<Mast
     Ok(masters)
 }
 
-/// The fewest moves after which each master has its share.
+/// The fewest migrations after which each master has its share.
 fn plan(masters: &[Master]) -> Vec<Move> {
     let owners: Vec<(&[u16], f64)> =
         masters.iter().map(|master| (master.slots.as_slice(), master.weight)).collect();
     slot_plan::plan(&owners)
 }
 
-/// The owner of each slot before and after the moves, as an index in the list of masters.
+/// The owner of each slot before and after the migrations, as an index in the list of masters.
 fn after(masters: &[Master], moves: &[Move]) -> [Vec<Option<usize>>; 2] {
     let mut owners = vec![None; SLOTS];
     for (index, master) in masters.iter().enumerate() {
@@ -364,8 +364,8 @@ fn letter(master: usize) -> char {
     letters.clone().cycle().nth(master % letters.count()).unwrap_or('?')
 }
 
-/// Prints the slots as rows of letters, before and after the moves. Each letter is the master that has most
-/// of these slots.
+/// Prints the slots as rows of letters, before and after the migrations. Each letter is the master that has
+/// most of these slots.
 fn print_distribution(
     masters: &[Master],
     [before, after]: &[Vec<Option<usize>>; 2],

@@ -1,6 +1,6 @@
-//! `holdfast cluster create`: makes one cluster of empty nodes. The slots are given out last. So a cluster in
-//! which all slots have a master is finished and is not touched, and any other state can be completed by the
-//! same command: a container's start may run it every time.
+//! `holdfast cluster create`: forms a cluster from empty nodes. The slots are assigned last. So a cluster in
+//! which every slot has a master is finished, and is left alone. The same command completes any other state,
+//! so a container may run it at every start.
 
 use std::io::Write;
 use std::time::Duration;
@@ -117,7 +117,8 @@ fn plan(machines: &[&str], copies: usize) -> Vec<Vec<usize>> {
     lined_up.sort_by_key(|&node| machines.iter().position(|machine| *machine == machines[node]));
     let mut shards: Vec<Vec<usize>> =
         (0..count).map(|shard| lined_up.iter().copied().skip(shard).step_by(count).collect()).collect();
-    // Each master goes to the machine that has fewest so far, and there to the node that was named first.
+    // Each master goes to the machine with the fewest masters so far, and there to the node that was named
+    // first.
     let mut led: Vec<&str> = Vec::new();
     for members in &mut shards {
         members.sort_unstable();

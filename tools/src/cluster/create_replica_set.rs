@@ -1,6 +1,6 @@
-//! `holdfast cluster create` for the members of a replica set. One of them may have keys: a lone node that
-//! grows. It becomes the master, and serves throughout. Every step can be repeated, so the same command
-//! completes an interrupted run.
+//! `holdfast cluster create` for the members of a replica set. One member may have keys, because a lone node
+//! is being extended. That member becomes the master, and serves throughout. Every step can be repeated, so
+//! the same command completes an interrupted run.
 
 use std::io::Write;
 
@@ -69,7 +69,7 @@ fn check_counts(nodes: &[NodeToJoin]) -> Result<()> {
     Ok(())
 }
 
-/// Whether there is a master, and all nodes have their parts.
+/// Whether there is a master, and all nodes have their roles.
 fn is_formed(nodes: &[NodeToJoin]) -> Result<bool> {
     let has_master = |node: &&NodeToJoin| node.members.iter().any(|line| !line.slots.is_empty());
     let Some(member) = nodes.iter().filter(has_master).max_by_key(|node| node.members.len()) else {
@@ -79,7 +79,7 @@ fn is_formed(nodes: &[NodeToJoin]) -> Result<bool> {
         member.knows(node) && (is_witness(node) || node.own.master.is_some() || !node.own.slots.is_empty())
     };
     let Some(outside) = nodes.iter().find(|node| !has_part(node)) else { return Ok(true) };
-    // As a container that has lost its volume. Its predecessor is still a member.
+    // For example a container that has lost its volume. Its predecessor is still a member.
     ensure!(
         member.members.iter().all(|line| nodes.iter().any(|node| node.own.id == line.id)),
         "{} is in a replica set that has a master, and {} has no part in it. Nothing was changed; to add that node: holdfast cluster add",
@@ -89,8 +89,8 @@ fn is_formed(nodes: &[NodeToJoin]) -> Result<bool> {
     Ok(false)
 }
 
-/// The index of the node that has the data, or that an interrupted run has chosen. Else of the first one that
-/// can hold data.
+/// The index of the node that has the data, or that an interrupted run has chosen. Otherwise the index of the
+/// first node that can hold data.
 fn choose_master(nodes: &mut [NodeToJoin]) -> Result<usize> {
     let mut owners = Vec::new();
     for (at, node) in nodes.iter_mut().enumerate().filter(|(_, node)| node.own.master.is_none()) {

@@ -14,10 +14,10 @@ use crate::nodes::{NodeClient, NodeLine, parse_address};
 
 /// How long one step may take once all nodes answer.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long to wait for all voters. Some layouts have fewer, and serve as well.
+/// How long to wait for all voters. Some layouts have fewer voters, and still serve.
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A node that was named, as it is before anything is changed.
+/// A node from the command line, in its state before any change.
 pub(crate) struct NodeToJoin {
     pub client: NodeClient,
     pub own: NodeLine,
@@ -55,13 +55,13 @@ impl NodeToJoin {
         Ok(())
     }
 
-    /// Makes it a replica of the master with this id.
+    /// Makes the node a replica of the master with this id.
     fn replicate(&mut self, master: &str) -> Result<()> {
         // The voters are still changing, so the outcome of a change may not be known.
         retry(STEP_TIMEOUT, || self.client.call(&["CLUSTER", "REPLICATE", master]))
     }
 
-    /// Gives it these slots, unless it has some.
+    /// Assigns these slots to the node, unless it already has slots.
     fn take_slots(&mut self, first: u32, last: u32) -> Result<()> {
         retry(STEP_TIMEOUT, || {
             if self.client.cluster_nodes()?.iter().any(|line| line.has("myself") && !line.slots.is_empty()) {
@@ -135,7 +135,7 @@ fn meet_master(nodes: &mut [NodeToJoin]) -> Result<()> {
         let (master, apart) = (&master.client.address, &apart.client.address);
         bail!("{master} and {apart} are in two replica sets: run CLUSTER RESET on {apart}");
     }
-    // The node that asks is the one that joins. So the master keeps its registry, and the users in it.
+    // The node that sends MEET is the one that joins. So the master keeps its registry, and the users in it.
     for other in others.iter_mut().filter(|other| other.members.len() == 1) {
         other.client.meet(&mut master.client)?;
     }
@@ -152,7 +152,7 @@ pub(super) fn check_distinct(nodes: &[NodeToJoin]) -> Result<()> {
     Ok(())
 }
 
-/// Refuses a node that knows another one which was not named.
+/// Refuses a node that knows a node which was not named.
 pub(super) fn check_no_strangers(nodes: &[NodeToJoin]) -> Result<()> {
     for node in nodes {
         let is_stranger = |line: &&NodeLine| nodes.iter().all(|named| named.own.id != line.id);
@@ -176,7 +176,7 @@ fn wait_until_all_are_known(nodes: &mut [NodeToJoin]) -> Result<()> {
     Ok(())
 }
 
-/// Asks the nodes at the addresses that were named: those that they announce may need TLS.
+/// Uses the addresses from the command line, because the announced addresses may need TLS.
 fn state_of(nodes: &mut [NodeToJoin]) -> Result<ClusterState> {
     let (info, lines) = (nodes[0].client.fields(&["CLUSTER", "INFO"])?, nodes[0].client.cluster_nodes()?);
     let mut answers = Vec::new();
@@ -189,7 +189,7 @@ fn state_of(nodes: &mut [NodeToJoin]) -> Result<ClusterState> {
     Ok(ClusterState::of(&info, lines, answers))
 }
 
-/// Waits until all nodes are well and vote. A replica may take as long as it needs, while it gets more keys.
+/// Waits until all nodes are healthy and vote. A replica has no timeout as long as its number of keys grows.
 pub(super) fn wait_until_safe(nodes: &mut [NodeToJoin]) -> Result<ClusterState> {
     let voters = (nodes.len().min(VOTERS) - 1) | 1;
     let began = Instant::now();

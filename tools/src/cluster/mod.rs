@@ -1,20 +1,20 @@
 //! `holdfast cluster`: commands for a whole cluster.
 
-/// `accept-loss`: lets a member lead that lacks its shard's newest writes.
+/// `accept-loss`: promotes a member that lacks its shard's newest writes.
 mod accept_loss;
-/// `rebalance`, `add` and `drain`: move slots between masters.
+/// `rebalance`, `add` and `drain`: migrate slots between masters.
 mod balance;
-/// `remove`: takes a member out.
+/// `remove`: removes a member.
 mod remove;
 /// Forms a cluster or a replica set of running nodes.
 pub(crate) mod forming;
 /// `create` for the members of a replica set.
 mod create_replica_set;
-/// `create`: makes one cluster of empty nodes.
+/// `create`: forms a cluster from empty nodes.
 mod create;
 /// `recover`: makes a new cluster of the surviving nodes when a majority of voters is lost for good.
 mod recover;
-/// What a node's directory knows of its cluster, as text.
+/// Describes the cluster as a node's directory records it.
 pub(crate) mod show;
 
 use std::io::{BufRead, Write};
@@ -51,10 +51,10 @@ enum ClusterVerb {
     Recover(recover::RecoverArguments),
 }
 
-/// Runs the verb. Reads the answers to its questions from `input` and prints to `out`.
+/// Runs the subcommand. Reads the answers to its questions from `input` and prints to `out`.
 ///
 /// # Errors
-/// When the verb refuses or fails; the message says why.
+/// When the subcommand refuses or fails; the message says why.
 pub fn cluster(arguments: &ClusterArguments, input: &mut dyn BufRead, out: &mut dyn Write) -> Result<()> {
     match &arguments.verb {
         ClusterVerb::Create(arguments) => create::create(arguments, out),

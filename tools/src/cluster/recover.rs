@@ -132,7 +132,7 @@ fn join(
     Ok(())
 }
 
-/// The nodes that are left, by `--keep` or `--lost`. An error when a name fits no node, or more than one.
+/// The surviving nodes, according to `--keep` or `--lost`. Fails when a name matches no node, or several.
 fn surviving(registry: &Registry, me: NodeId, arguments: &RecoverArguments) -> Result<BTreeSet<NodeId>> {
     ensure!(
         registry.nodes.contains_key(&me),

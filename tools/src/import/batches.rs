@@ -1,5 +1,5 @@
-//! FORMAT: collects one stream's commands for each master of the target, and knows which of them a master has
-//! applied already. A stream is one input: a shard of the source, or a file.
+//! FORMAT: batches an import stream's commands for each master of the target, and tracks which commands each
+//! master has applied. An import stream is one input: a shard of the source, or a file.
 //!
 //! ```text
 //! position = "copy " name                            within a file; the stream cannot be continued
@@ -51,10 +51,10 @@ impl Position {
     }
 }
 
-/// What goes to one master.
+/// The commands for one master.
 struct Outlet {
     master: Master,
-    /// Its position after all that was sent.
+    /// The master's position after everything that was sent.
     at: String,
     /// Steps before this one were applied by an earlier process.
     done: (u64, u64),
@@ -83,14 +83,14 @@ pub(super) struct Batches {
     pub target: Arc<Target>,
     stream: String,
     outlets: Vec<Outlet>,
-    /// That of the next step; `None` within a file.
+    /// Position of the next step; `None` within a file.
     pub position: Option<Position>,
     /// The database of the next command.
     pub database: u64,
 }
 
 impl Batches {
-    /// For a stream that is at these positions at the masters.
+    /// Batches for a stream that has these positions at the masters.
     pub fn new(target: &Arc<Target>, stream: usize, positions: &[String]) -> Self {
         let outlet = |(index, master)| {
             let at: String = positions.get(index).cloned().unwrap_or_default();
@@ -133,7 +133,7 @@ impl Batches {
         self.next_step();
     }
 
-    /// Ends an item of this many bytes. Only now a full batch is sent, so a transaction is in one.
+    /// Ends an item of this many bytes. A full batch is sent only here, so a transaction is never split.
     pub fn next_item(&mut self, length: u64) -> Result<()> {
         if let Some(position) = &mut self.position {
             (position.offset, position.step, position.database) =
@@ -172,8 +172,8 @@ impl Batches {
         self.outlets[master].master.answer().map(drop)
     }
 
-    /// Waits until all masters have applied all steps so far. Those that have no new steps are told the
-    /// position only with `tells_all`.
+    /// Waits until all masters have applied all steps so far. Masters without new steps are told the position
+    /// only with `tells_all`.
     pub fn settle_all(&mut self, tells_all: bool) -> Result<()> {
         for master in 0..self.masters() {
             if tells_all || self.outlets[master].count > 0 {
@@ -183,13 +183,14 @@ impl Batches {
         self.outlets.iter_mut().try_for_each(|outlet| outlet.master.answer().map(drop))
     }
 
-    /// The replies of commands that read a master's data as they are before the present step.
+    /// Runs commands that read a master's data as of before the present step, and returns their replies.
     pub fn read(&mut self, master: usize, commands: &[&[&[u8]]]) -> Result<Vec<Value>> {
         ensure!(
             self.is_due(master),
             StartOver("a master of the target has lost what it had acknowledged".into())
         );
-        // In a batch of their own: one that was applied before its answer was lost gives no replies.
+        // The reads get their own batch: a batch that was applied before its answer was lost returns no
+        // replies when resent.
         self.send(master)?;
         let outlet = &mut self.outlets[master];
         let (mut args, at) = (Vec::new(), outlet.at.as_bytes());

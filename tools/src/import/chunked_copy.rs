@@ -1,13 +1,12 @@
-//! Copies a key piece by piece with the commands of its type. For targets that do not take the source's
-//! payload, such as one that was made by a newer Redis.
+//! Copies a key in chunks, with the commands of its type. This is for targets that reject the source's
+//! payload, for example because a newer Redis made it.
 //!
-//! The pieces are collected under another name in the same slot. The key takes its name when it is complete,
-//! in one step. So an import that is cancelled leaves no half key, and does not cost the target's old value.
-//! The collected pieces expire.
+//! The chunks are collected under a temporary name in the same slot. The complete key is renamed in one step.
+//! So a cancelled import leaves no partial key, and keeps the target's old value. The temporary key expires.
 //!
-//! The target may remove the collected pieces at any time, for example to free memory: some policies evict
-//! only keys that expire. The next piece then begins a new key, which has no time to live. So each piece but
-//! the first one asks for the time to live before it is renewed.
+//! The target may remove the temporary key at any time, for example to free memory: some policies evict only
+//! keys that expire. The next chunk would then begin a new key without a time to live. So each chunk after
+//! the first reads the time to live before renewing it.
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 
@@ -19,18 +18,18 @@ use super::connections::{Connection, REFUSED, Source, answer_of, command, text_o
 
 /// Elements of a collection that are read at once.
 const AT_ONCE: usize = 500;
-/// The pieces expire this long after the newest one was sent.
+/// The temporary key expires this long after the newest chunk was sent.
 const COLLECTED_MS: u64 = 3_600_000;
 
-/// Gives the collected pieces (KEYS[1]) the key's name (KEYS[2]), with RENAME or RENAMENX (ARGV[1]), and its
-/// time to live (ARGV[2]; 0: for ever).
+/// Renames the temporary key (KEYS[1]) to its final name (KEYS[2]) with RENAME or RENAMENX (ARGV[1]), and
+/// sets its time to live (ARGV[2]; 0: no expiry).
 const TAKE_NAME: &str = "
 if ARGV[2] == '0' then redis.call('PERSIST', KEYS[1]) else redis.call('PEXPIRE', KEYS[1], ARGV[2]) end
 local renamed = redis.call(ARGV[1], KEYS[1], KEYS[2])
 if renamed == 0 then redis.call('DEL', KEYS[1]) end
 return renamed";
 
-/// The target cannot have this key. The other keys can be copied nevertheless.
+/// The target cannot store this key. The other keys can still be copied.
 #[derive(Debug)]
 pub(super) struct Unfit(String);
 
@@ -42,7 +41,7 @@ impl std::fmt::Display for Unfit {
 
 impl std::error::Error for Unfit {}
 
-/// Whether keys of this type can be copied piece by piece.
+/// Whether keys of this type can be copied in chunks.
 pub(super) fn is_known(kind: &str) -> bool {
     matches!(kind, "string" | "list" | "hash" | "set" | "zset")
 }
@@ -66,12 +65,12 @@ pub(super) fn copy(
     let copied = collect(source, &mut pieces, name, kind).and_then(|()| {
         match time_to_live(source, name)? {
             Some(ttl_ms) => pieces.take_name(name, ttl_ms, replace),
-            // The key has expired or was deleted while it was read, perhaps before all of it was.
+            // The key expired or was deleted during the read, so the copy may be incomplete.
             None => Ok(false),
         }
     });
     if !matches!(copied, Ok(true)) && pieces.has_begun {
-        // When this fails, too, the pieces expire.
+        // If this fails too, the temporary key expires.
         pieces.target.run(&[command("DEL", &pieces.name)]).ok();
     }
     copied
@@ -85,7 +84,7 @@ fn time_to_live(source: &mut Source, name: &[u8]) -> Result<Option<u64>> {
     Ok((ttl_ms != MISSING).then(|| u64::try_from(ttl_ms).map_or(0, |ttl_ms| ttl_ms.max(1))))
 }
 
-/// Reads the key from the source, and sends its pieces.
+/// Reads the key from the source, and sends its chunks.
 fn collect(source: &mut Source, pieces: &mut ChunkedCopy<'_>, name: &[u8], kind: &str) -> Result<()> {
     let (mut at, mut cursor) = (0, 0u64);
     loop {
@@ -140,7 +139,7 @@ fn copy_expiry_of_fields(
     let question = command("HPEXPIRETIME", name).arg("FIELDS").arg(fields.len()).arg(&fields).clone();
     let times: Vec<i64> = match source.ask(&[question]) {
         Ok((times,)) => times,
-        // No field expires at such a server.
+        // Such a server has no fields that expire.
         Err(_) if source.refusal().is_some_and(|answer| text_of(answer).contains("unknown command")) => {
             Vec::new()
         }
@@ -154,17 +153,17 @@ fn copy_expiry_of_fields(
     Ok(())
 }
 
-/// The pieces of a key that is not complete yet.
+/// A key that is being copied in chunks.
 struct ChunkedCopy<'t> {
     target: &'t mut Connection,
-    /// The name under which they are collected.
+    /// The temporary name under which the chunks are collected.
     name: Vec<u8>,
     /// The longest argument in bytes that the target takes.
     longest: usize,
-    /// The newest piece. It is sent when the next one comes. A small key has only one, which is sent with the
-    /// name, in one batch.
+    /// The newest chunk, held back until the next one comes. A small key has only one chunk, which is sent in
+    /// the same batch as the rename.
     waiting: Vec<Cmd>,
-    /// A piece has been sent.
+    /// A chunk has been sent.
     has_begun: bool,
 }
 
@@ -202,7 +201,7 @@ impl ChunkedCopy<'_> {
         Ok(())
     }
 
-    /// Sends the newest piece, if there is one.
+    /// Sends the newest chunk, if there is one.
     fn send_waiting(&mut self) -> Result<()> {
         let (is_further, piece) = (self.has_begun, std::mem::take(&mut self.waiting));
         if piece.is_empty() {
@@ -225,20 +224,20 @@ impl ChunkedCopy<'_> {
         })
     }
 
-    /// Gives the pieces the key's name. `false` when there are none, or when the target has a key of this
-    /// name, which stays.
+    /// Renames the temporary key to its final name. `false` when there are no chunks, or when the target has
+    /// a key of this name, which stays.
     fn take_name(&mut self, name: &[u8], ttl_ms: u64, replace: bool) -> Result<bool> {
         if self.waiting.is_empty() {
             return Ok(false);
         }
         if self.has_begun {
-            // The target may refuse the last piece, and runs the other commands of its batch nevertheless.
+            // The target may refuse the last chunk and still run the other commands of its batch.
             self.send_waiting()?;
         }
         let rename = if replace { "RENAME" } else { "RENAMENX" };
         let mut take_name = cmd("EVAL");
         take_name.arg(TAKE_NAME).arg(2).arg(&self.name).arg(name).arg(rename).arg(ttl_ms);
-        // Without its only piece, there is nothing that could take the name.
+        // If the only chunk is refused, there is no key to rename.
         let mut commands = std::mem::take(&mut self.waiting);
         commands.push(take_name);
         let answers = self.send(&commands)?;
@@ -246,15 +245,15 @@ impl ChunkedCopy<'_> {
     }
 }
 
-/// A name for the pieces of this key. It is in the same slot, so that they can take the key's name, whatever
-/// braces that has. It begins with the key's name, because a user may be allowed only such keys, and it
-/// differs between two imports that run at the same time.
+/// A temporary name for this key. It is in the same slot, whatever braces the key has, so that it can be
+/// renamed. It begins with the key's name, because a user may be restricted to such keys. It differs between
+/// concurrent imports.
 fn name_beside(name: &[u8]) -> Vec<u8> {
-    // The number of the process would not do: in containers, every import may have the same one.
+    // The process id is not unique enough: in containers, every import may have the same one.
     let suffix = format!(":import-{:016x}", RandomState::new().build_hasher().finish());
     let beside = |tag: Vec<u8>| [name, suffix.as_bytes(), b"{", tag.as_slice(), b"}"].concat();
-    // Nearly every name is its own tag, or has one that counts here, too. Where braces prevent that, a number
-    // is found that fits.
+    // Nearly every name works as its own hash tag, or has a tag that also applies here. Where braces prevent
+    // that, search for a number that gives the same slot.
     let numbers = (0u32..).map(|number| number.to_string().into_bytes());
     let mut names = std::iter::once(name.to_vec()).chain(numbers).map(beside);
     names

@@ -1,6 +1,6 @@
-//! Compares source and target: every key once while the import is live, and at the switch the numbers of
-//! keys, the libraries, a sample, and the keys that have not been seen equal yet. A key that is being changed
-//! differs for a moment, so it is asked for again.
+//! Compares source and target. While the import is live, every key is compared once. At the switch, the
+//! comparison covers the key counts, the libraries, a sample, and the keys not yet found equal. A key that is
+//! being changed differs for a moment, so it is read again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
@@ -23,20 +23,20 @@ use super::target::Target;
 use crate::nodes::NodeClient;
 use crate::print::{counted, grouped};
 
-/// Keys that are asked for at once.
+/// Number of keys read at once.
 const AT_ONCE: usize = 250;
-/// Of a value that takes more memory than this only type, length and expiry are compared: DUMP would hold up
-/// the source's clients.
+/// For values that take more memory than this, only type, length and expiry are compared, because DUMP would
+/// block the source's clients.
 const LARGE_BYTES: i64 = 1 << 20;
-/// The same for the sample at the switch.
+/// As `LARGE_BYTES`, for the sample at the switch.
 const SAMPLE_LARGE_BYTES: i64 = 16 << 10;
 /// Keys of each master in that sample.
 const SAMPLE_KEYS: usize = 1000;
-/// What expires within this time counts as gone at both sides, because their clocks differ.
+/// A key that expires within this time counts as gone on both sides, because their clocks differ.
 const CLOCKS_MS: u64 = 5000;
 /// The pass waits while more keys than this are in doubt.
 const DOUBTS_MAX: usize = 100_000;
-/// A key differs when both sides have stayed as they are for this long, with the stream at work.
+/// A key counts as different when neither side has changed for this long while the stream was running.
 const SETTLED: Duration = Duration::from_secs(3);
 
 /// Keys of one shard of the source and one database.
@@ -46,10 +46,10 @@ pub(super) struct Part {
     database: u64,
 }
 
-/// What the source has of a key and what the target has, each as one number; `None` for nothing.
+/// Fingerprints of a key at the source and at the target; `None` if the key is missing there.
 type Prints = (Option<u64>, Option<u64>);
 
-/// Keys that were different when they were last asked for, each with the time since which it has been so.
+/// Keys that differed at the last comparison, each with the time since which it has differed.
 struct Doubts {
     part: Part,
     keys: Vec<(Vec<u8>, Prints, Instant)>,
@@ -60,8 +60,8 @@ fn hashed(value: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }
 
-/// A number that depends on what replicas of Redis have in common with their master. That leaves out how
-/// often and when a stream's entries were delivered, and the bytes of a HyperLogLog.
+/// A fingerprint of the state that Redis replicas share with their master. It leaves out how often and when a
+/// stream's entries were delivered, and the bytes of a HyperLogLog.
 fn print_of(value: ValueRef<'_>, gone_ms: u64) -> Option<u64> {
     Some(match value {
         ValueRef::String(text) => hyperloglog::count_of(text).unwrap_or_else(|| digest::of_value(value)),
@@ -123,11 +123,11 @@ pub(super) struct Comparison {
     sides: Option<Sides>,
     /// The masters whose cursors are in `left`.
     masters: Vec<String>,
-    /// The source has no PEXPIRETIME, and its replicas count times to live from their own moment.
+    /// The source has no PEXPIRETIME, and its replicas count times to live from their own arrival time.
     is_old: bool,
     /// HLEN is of no use: the source counts fields that have expired until it has deleted them.
     has_expiring_fields: bool,
-    /// What the pass has not seen, with the cursors of SCAN.
+    /// The parts that the pass has not finished, with their SCAN cursors.
     left: VecDeque<(Part, u64)>,
     doubts: VecDeque<Doubts>,
     seen: u64,
@@ -172,7 +172,7 @@ impl Comparison {
         })
     }
 
-    /// Does some work with the connections. They are made anew after an error.
+    /// Runs work with the connections. After an error they are reopened.
     fn with_sides<T>(
         &mut self,
         layout: &Layout,
@@ -210,7 +210,7 @@ impl Comparison {
     /// Compares a few more keys. `false`: there is nothing to do now.
     pub fn step(&mut self, layout: &Layout) -> Result<bool> {
         self.with_sides(layout, |this, sides| {
-            // A cursor is good only for the server that gave it.
+            // A cursor is valid only on the server that returned it.
             if !this.is_through() && this.masters != layout.masters {
                 let parts = this.parts(sides)?;
                 (this.seen, this.total) = (0, parts.iter().map(|(_, keys)| keys).sum());
@@ -254,7 +254,7 @@ impl Comparison {
         }
     }
 
-    /// What both sides have of these keys. Keys of modules count as equal.
+    /// Fingerprints of these keys on both sides. Keys of modules count as equal.
     fn prints(&self, sides: &mut Sides, part: Part, keys: &[&[u8]], large_bytes: i64) -> Result<Vec<Prints>> {
         let source = &mut sides.sources[part.shard];
         let about: Vec<Vec<&[u8]>> =
@@ -296,7 +296,7 @@ impl Comparison {
         Ok(prints)
     }
 
-    /// From the replies about a key's contents and its expiry.
+    /// A fingerprint, from the replies about a key's contents and its expiry.
     fn print(&self, replies: &[Value], now_ms: u64) -> Option<u64> {
         let expiry = match replies[1] {
             Value::Int(-1) => None,
@@ -317,7 +317,7 @@ impl Comparison {
 
     /// Chooses keys at random. Call it before the pause: RANDOMKEY may never return while keys cannot expire.
     pub fn sample(&mut self, layout: &Layout) -> Result<Vec<(Part, Vec<Vec<u8>>)>> {
-        // Those that are open may be to a master that has been replaced.
+        // An open connection may lead to a master that has been replaced.
         self.sides = None;
         self.with_sides(layout, |this, sides| {
             let (parts, mut sample) = (this.parts(sides)?, Vec::new());
@@ -345,7 +345,7 @@ impl Comparison {
     /// found equal.
     ///
     /// # Errors
-    /// What differs, or that it takes longer than until `deadline`.
+    /// When the sides differ, or `deadline` passes.
     pub fn at_rest(
         &mut self,
         layout: &Layout,
@@ -384,7 +384,7 @@ impl Comparison {
     }
 }
 
-/// For each database, the keys of all these masters, and how many of them expire.
+/// For each database, the number of keys on all these masters, and how many of them expire.
 fn counts(masters: &mut [NodeClient]) -> Result<BTreeMap<u64, (u64, u64)>> {
     let mut counts: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
     for master in masters {

@@ -10,7 +10,7 @@ use redis::{Cmd, FromRedisValue, RedisError, RedisResult, ServerError, Value, cm
 use crate::login::Login;
 use crate::nodes::{NodeClient, address_text, writable_node};
 
-/// What it means that a command on the target has failed.
+/// Context for the error of a failed command on the target.
 pub(crate) const REFUSED: &str = "the target refused a command; keys that were copied before stay there";
 
 /// A connection to one database of a lone node, of the master of a replica set, or of a cluster.
@@ -117,7 +117,7 @@ pub(crate) fn answer_of(error: &RedisError) -> Option<ServerError> {
     error.clone().into_server_errors()?.first().map(|(_, answer)| answer.clone())
 }
 
-/// The error as the server has written it.
+/// The server's error text.
 pub(crate) fn text_of(answer: &ServerError) -> String {
     [answer.code(), answer.details().unwrap_or_default()].join(" ")
 }
@@ -133,9 +133,9 @@ pub(crate) fn command(name: &str, key: &[u8]) -> Cmd {
 pub(super) struct Source {
     connection: redis::Connection,
     address: String,
-    /// It is a node without a cluster.
+    /// The source is a node without a cluster.
     pub(super) is_alone: bool,
-    /// The error with which it has answered the last call of [`Self::ask`].
+    /// The source's error reply to the last call of [`Self::ask`].
     refusal: Option<ServerError>,
 }
 
@@ -152,13 +152,13 @@ impl Source {
         answer.with_context(|| format!("{} did not answer as expected", self.address))
     }
 
-    /// The error with which the source has answered the last call of [`Self::ask`]; `None` when it has
-    /// answered that, or not at all.
+    /// The source's error reply to the last call of [`Self::ask`]; `None` when the call succeeded or got no
+    /// reply.
     pub(super) fn refusal(&self) -> Option<&ServerError> {
         self.refusal.as_ref()
     }
 
-    /// As [`Self::ask`], but an error with which the source answers one of the commands is among the answers.
+    /// As [`Self::ask`], but error replies to single commands are returned among the answers.
     pub(super) fn ask_each(&mut self, commands: &[Cmd]) -> Result<Vec<RedisResult<Value>>> {
         let answers = batch(commands).ignore_errors().query(&mut self.connection);
         answers.with_context(|| format!("{} did not answer as expected", self.address))

@@ -1,5 +1,5 @@
-//! `--switch` and `--cancel` from another terminal. The request for a switch, and its answer, are a stream at
-//! the target's first master, which the running import reads.
+//! `--switch` and `--cancel` from another terminal. The request for a switch and its answer are stored as an
+//! import stream at the target's first master, where the running import reads them.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,10 +18,10 @@ pub(super) const ASKED: &str = "asked";
 pub(super) const TAKEN: &str = "taken";
 pub(super) const REFUSED: &str = "refused ";
 
-/// For so long a request waits to be taken, and then for its answer.
+/// How long a request waits to be accepted, and then for its answer.
 const TAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
-/// For so long the hook is waited for.
+/// How long to wait for the hook.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn no_import(target: &Target, state: &State) -> String {
@@ -76,7 +76,7 @@ fn report_switch(target: &Arc<Target>, first: &mut Master) -> Result<()> {
         }
         let failure = state.at(STREAM).strip_prefix(REFUSED);
         if failure.is_some() || began.elapsed() > FINISH_TIMEOUT {
-            // It may have been killed before it has opened them all.
+            // The import may have been killed before it opened all masters.
             target.change_all(&["END", state.get("run"), state.get("summary")])?;
             print_line(format!("switched: {}", state.get("summary")));
             bail!(
@@ -90,7 +90,7 @@ fn report_switch(target: &Arc<Target>, first: &mut Master) -> Result<()> {
     }
 }
 
-/// Empties and opens the target, and lifts a fence that a broken-off switch has left. `source` gives the
+/// Empties and opens the target, and lifts a fence left by an interrupted switch. `source` returns the
 /// servers of this name with their login.
 pub(super) fn cancel(target: &Arc<Target>, source: impl FnOnce(&str) -> Result<Servers>) -> Result<()> {
     let state = target.masters()[0].change(&["CANCEL"])?;

@@ -1,7 +1,7 @@
-//! Copies the keys of one database. A key goes over as the payload that DUMP returns and RESTORE takes, so
-//! the target gets exactly what the source has, or nothing. A key is copied piece by piece only when the
-//! source gives no payload of it, as of a partitioned sorted set in a cluster, or when the target does not
-//! take the payload, because another kind or version of server made it.
+//! Copies the keys of one database. A key is transferred as the payload of DUMP and RESTORE, so the target
+//! gets exactly the source's value, or nothing. A key is copied in chunks only in two cases: the source
+//! returns no payload, as for a partitioned sorted set in a cluster; or the target rejects the payload,
+//! because another kind or version of server made it.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -12,7 +12,7 @@ use super::chunked_copy::{self, Unfit};
 use super::connections::{Connection, REFUSED, Source, answer_of, command, text_of};
 use super::partitioned;
 
-/// Keys whose names are asked for at once.
+/// Number of key names requested at once.
 const AT_ONCE: usize = 500;
 /// Values that take more memory than this together are not copied at once.
 const BATCH_BYTES: u64 = 8 << 20;
@@ -31,13 +31,13 @@ pub(super) struct Counts {
 #[derive(Debug)]
 pub(super) struct Refused {
     pub(super) count: u64,
-    /// The name of the first one, and why it was not copied.
+    /// The name of the first such key, and why it was not copied.
     pub(super) name: String,
     pub(super) reason: String,
 }
 
-/// The names that SCAN returned last. A server that makes its table smaller during a scan names the keys of
-/// the newest pages again.
+/// The names that SCAN returned last. A server that shrinks its table during a scan returns the keys of the
+/// newest pages again.
 #[derive(Default)]
 struct RecentNames {
     newer: HashSet<Vec<u8>>,
@@ -123,8 +123,7 @@ impl<'c> Copier<'c> {
         self.copy_batch(batch)
     }
 
-    /// How much memory each value takes; nothing when the source cannot say it, because it is older than
-    /// Redis 4.
+    /// Memory of each value; empty when the source is older than Redis 4 and cannot report it.
     fn sizes(&mut self, names: &[Vec<u8>]) -> Vec<u64> {
         let usage = |name: &Vec<u8>| cmd("MEMORY").arg("USAGE").arg(name).clone();
         if names.is_empty() {
@@ -187,18 +186,19 @@ impl<'c> Copier<'c> {
         restore
     }
 
-    /// Copies a key of a batch of which the target has refused a part.
+    /// Copies one key of a batch that the target has partly refused.
     fn copy_alone(&mut self, dumped: &Dumped) -> Result<()> {
         let is_copied = match self.target.run(&[self.restore(dumped)]) {
             Ok(_) => true,
             Err(error) => match answer_of(&error) {
                 // The target did not have the key a moment ago, so it comes from the batch.
                 Some(answer) if answer.code() == "BUSYKEY" => true,
-                // It does not take this payload, or no payloads.
+                // The target rejects this payload, or all payloads.
                 Some(answer) if matches!(answer.code(), "ERR" | "NOPERM") => {
                     self.copy_in_chunks(&dumped.name, dumped.ttl_ms, text_of(&answer))?
                 }
-                // It takes nothing at the moment. Pieces would only replace the key's old value by nothing.
+                // The target accepts no writes at the moment. A chunked copy would only remove the key's old
+                // value.
                 _ => return Err(error).context(REFUSED),
             },
         };
@@ -206,7 +206,8 @@ impl<'c> Copier<'c> {
         Ok(())
     }
 
-    /// Copies a key whose payload cannot be had or used; `reason` says why. Returns whether it was copied.
+    /// Copies a key whose payload is unavailable or unusable; `reason` says why. Returns whether it was
+    /// copied.
     fn copy_in_chunks(&mut self, name: &[u8], ttl_ms: u64, mut reason: String) -> Result<bool> {
         let (kind,): (String,) = self.source.ask(&[command("TYPE", name)])?;
         let directory = match self.source.is_alone && kind == "zset" {

@@ -1,4 +1,4 @@
-//! What a server has besides keys: libraries of functions, and users.
+//! Copies function libraries and users.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::servers::Servers;
 use crate::nodes::NodeClient;
 use crate::print::counted;
 
-/// The texts of a server's libraries, by their names. One before Redis 7 has none.
+/// The code of a server's libraries, by name. A server before Redis 7 has none.
 pub(super) fn libraries(node: &mut NodeClient) -> Result<BTreeMap<String, Vec<u8>>> {
     let listed: Vec<BTreeMap<String, Value>> = match node.call(&["FUNCTION", "LIST", "WITHCODE"]) {
         Err(error) if error.to_string().contains("unknown command") => Vec::new(),
@@ -26,7 +26,7 @@ pub(super) fn libraries(node: &mut NodeClient) -> Result<BTreeMap<String, Vec<u8
         .context("FUNCTION LIST has another form than Redis's")
 }
 
-/// Loads libraries at a master. Without `replace` those that it has stay as they are.
+/// Loads libraries at a master. Without `replace`, existing libraries stay as they are.
 pub(crate) fn load_libraries(
     master: &mut NodeClient,
     all: &BTreeMap<String, Vec<u8>>,
@@ -37,11 +37,11 @@ pub(crate) fn load_libraries(
     new.try_for_each(|(_, code)| master.call_with(&["FUNCTION", "LOAD", "REPLACE"], &[code]))
 }
 
-/// Gives the target the users of this server, and says what was done. The user as whom the import is logged
-/// in at the target stays as it is, or the import might lock itself out.
+/// Copies this server's users to the target, and reports what was done. The import's own user at the target
+/// is not changed, or the import might lock itself out.
 pub(super) fn copy_users(from: &mut NodeClient, target: &Servers) -> Result<String> {
     let mut to = target.connect(&target.layout()?.masters[0])?;
-    // A change waits for nodes that have fallen silent.
+    // A change of users waits for unresponsive nodes.
     to.set_answer_timeout(std::time::Duration::from_secs(60))?;
     let (own, mut copied, mut left) = (target.login.user.as_deref().unwrap_or("default"), 0, String::new());
     for line in from.call::<Vec<String>>(&["ACL", "LIST"])? {

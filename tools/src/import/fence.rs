@@ -1,6 +1,6 @@
-//! FORMAT: the fence that keeps clients from writing to the source after the switch, so that there are never
-//! two places that take writes. It is `min-replicas-to-write 100000` at the masters and at their replicas,
-//! which a failover may promote. The import first notes their old settings at the target.
+//! FORMAT: the fence that keeps clients from writing to the source after the switch, so that source and
+//! target never both accept writes. It is `min-replicas-to-write 100000` at the masters and at their
+//! replicas, which a failover may promote. The import first notes their old settings at the target.
 //!
 //! ```text
 //! note = (address " " min-replicas-to-write " " min-replicas-max-lag ";")…
@@ -24,11 +24,11 @@ const RAISED: [&str; 2] = ["100000", "10"];
 pub(super) struct Fence {
     pub masters: Vec<NodeClient>,
     pub replicas: Vec<NodeClient>,
-    /// Those that could promote one of them.
+    /// The Sentinels that could promote one of these servers.
     pub sentinels: Sentinels,
     /// See the head of this file.
     pub note: String,
-    /// Where it may not hold.
+    /// Warnings about servers where the fence may not hold.
     pub warnings: Vec<String>,
 }
 
@@ -51,7 +51,7 @@ impl Fence {
                             )),
                         }
                     }
-                    // It runs, so it may be promoted.
+                    // The server is running, so it may be promoted.
                     Err(error) if !error.to_string().contains("does not answer") => {
                         return Err(error.context(
                             "a replica cannot be fenced; the import's user is needed at each server",
@@ -69,7 +69,7 @@ impl Fence {
             for name in SETTINGS {
                 let (_, value): (String, u64) =
                     node.call(&["CONFIG", "GET", name]).context("the switch needs CONFIG at the source")?;
-                // Else the next switch that is undone would put the fence back.
+                // Otherwise undoing the next switch would put the fence back.
                 ensure!(
                     value.to_string() != RAISED[0],
                     "{} is fenced by an earlier switch: CONFIG SET {name} 0 there lifts that",
@@ -96,8 +96,8 @@ impl Fence {
     }
 }
 
-/// Whether a server follows this master or shares its history. Sentinels never forget a replica, so its
-/// address may be a stranger's by now.
+/// Whether a server replicates this master or shares its history. Sentinels never forget a replica, so its
+/// address may belong to an unrelated server by now.
 fn is_related(server: &mut NodeClient, master: &str, of_master: &BTreeMap<String, String>) -> Result<bool> {
     let info = server.fields(&["INFO", "replication"])?;
     let ids = |info: &BTreeMap<String, String>| -> BTreeSet<String> {
@@ -116,7 +116,7 @@ fn replica_in(line: &str) -> Option<String> {
     (port > 0).then(|| address_text(host, port))
 }
 
-/// Returns whether the values are in the server's file, too.
+/// Returns whether the values were also written to the server's configuration file.
 fn set(node: &mut NodeClient, values: [&str; 2]) -> Result<bool> {
     for (name, value) in SETTINGS.into_iter().zip(values) {
         node.call::<()>(&["CONFIG", "SET", name, value])?;
@@ -132,10 +132,10 @@ pub(super) fn servers_in(note: &str) -> impl Iterator<Item = (&str, [&str; 2])> 
     })
 }
 
-/// Gives the servers of a note their settings back, and ends their pause.
+/// Restores the settings of the servers in a note, and ends their pause.
 ///
 /// # Errors
-/// Says what has to be done by hand at those that cannot be reached. The others are done.
+/// When servers cannot be reached. The message says what to do there by hand. The other servers are restored.
 pub(super) fn lift(source: &Servers, note: &str) -> Result<()> {
     let lift = |(address, values): (&str, [&str; 2])| {
         let lifted = source.connect(address).and_then(|mut node| {

@@ -44,7 +44,7 @@ fn files_of(path: &Path) -> Result<Vec<PathBuf>> {
         match kind {
             b"b" => files.insert(0, file),
             b"i" => files.push(file),
-            // History: the base has what it had.
+            // A history file: its contents are in the base file.
             _ => {}
         }
     }
@@ -76,7 +76,7 @@ fn replay_file(replay: &mut Replay, path: &Path, input: impl Read) -> Result<()>
     }
 }
 
-/// Fills the empty target from these files, each of one server, and opens it.
+/// Imports these files, each from one server, into the empty target, and opens the target.
 pub(super) fn import(paths: &[&Path], target: &Arc<Target>, tally: &Arc<Tally>) -> Result<()> {
     let mut servers = Vec::new();
     for path in paths {

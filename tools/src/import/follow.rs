@@ -21,19 +21,19 @@ use super::switch::{FINISHED, Outcome, Switch, Terms, leave_source, run_hook};
 use super::target::{StartOver, State, Target};
 use crate::print::{counted, grouped, human_bytes, print_line};
 
-/// Time between two looks at the streams and at the operator's wishes.
+/// Time between two polls of the streams and of the operator's requests.
 const TICK: Duration = Duration::from_millis(100);
 /// Time between two lines about the progress, when they go to a file.
 const LINE_PERIOD: Duration = Duration::from_secs(5);
-/// A master that has nothing to say sends PING every 10 s. A longer silence is shown.
+/// An idle master sends PING every 10 s. A longer silence is shown.
 const SILENCE: Duration = Duration::from_secs(11);
 /// How often `--follow --switch` tries.
 const ATTEMPTS: u32 = 3;
-/// The import ends when so many copies in a row were given up, each before it had run for this long.
+/// The import ends when this many copies in a row were given up, each before it had run for this long.
 const COPIES_MAX: u32 = 7;
 const STEADY: Duration = Duration::from_secs(3600);
 
-/// One line that shows the progress, below the lines that stay.
+/// The progress line, below the permanent lines.
 struct Screen {
     is_terminal: bool,
     shown: Instant,
@@ -61,7 +61,7 @@ impl Screen {
     }
 }
 
-/// What the operator has asked for.
+/// The operator's options for `--follow`.
 pub(super) struct Follow {
     pub source: Arc<Servers>,
     pub target: Arc<Target>,
@@ -69,7 +69,7 @@ pub(super) struct Follow {
     pub spool: PathBuf,
     pub terms: Terms,
     pub with_users: bool,
-    /// Switches as soon as it is ready.
+    /// Switch as soon as the import is ready.
     pub switches: bool,
 }
 
@@ -94,7 +94,7 @@ impl Follow {
                 "at the switch the Sentinels forget {name}: for a way back, keep a copy of their configuration files"
             ));
         }
-        // Said now, so that it does not come as a surprise at the switch.
+        // Reported now, so that it is no surprise at the switch.
         match Fence::plan(&self.source, &layout) {
             Ok(fence) => fence.warnings.iter().for_each(|warning| print_line(format!("warning: {warning}"))),
             Err(_) if !states[0].at(fence::STREAM).is_empty() => {}
@@ -131,7 +131,7 @@ impl Follow {
         ended.map_err(|error| self.with_advice(error))
     }
 
-    /// Adds what to do, if this process leaves the target closed.
+    /// Adds advice to the error if this process leaves the target closed.
     fn with_advice(&self, error: anyhow::Error) -> anyhow::Error {
         let target = &self.target;
         let is_own = |state: State| state.is_closed() && state.get("run") == target.run;
@@ -211,7 +211,7 @@ impl Follow {
     }
 
     /// Whether the target has been switched from this source, and has not been emptied since for another
-    /// rehearsal. Does what the run that has switched has left undone.
+    /// rehearsal. Also finishes any steps that the switching run left undone.
     fn finish_switch(&self) -> Result<bool> {
         let (target, mut first) = (&self.target, self.target.masters().remove(0));
         let state = first.change(&["STATE"])?;
@@ -233,7 +233,7 @@ impl Follow {
             let masters = if self.terms.keeps_source {
                 vec![self.source.first()?]
             } else if self.source.has_sentinels() {
-                // They may have forgotten the master already.
+                // The Sentinels may have forgotten the master already.
                 fence::servers_in(note).take(1).map(|(address, _)| address.to_owned()).collect()
             } else {
                 self.source.layout()?.masters
@@ -247,7 +247,7 @@ impl Follow {
         Ok(true)
     }
 
-    /// Takes back what an earlier run has done for a switch that it has not decided.
+    /// Undoes an earlier run's preparations for a switch that was never decided.
     fn undo_leftovers(&self, state: &State) -> Result<()> {
         let mut first = self.target.masters().remove(0);
         if !state.at(fence::STREAM).is_empty() {
@@ -268,7 +268,7 @@ impl Follow {
         Ok(())
     }
 
-    /// The source's layout, as soon as it has one that stays.
+    /// The source's layout, as soon as it is stable.
     fn settled_layout(&self, screen: &Screen) -> Layout {
         let mut said = String::new();
         loop {

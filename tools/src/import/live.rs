@@ -1,5 +1,5 @@
-//! The streams of one copy: begins or continues them, keeps them at their shards' masters, and knows how far
-//! behind they are.
+//! The import streams of one copy: starts or resumes them, keeps them connected to their shards' masters, and
+//! tracks their lag.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -17,7 +17,7 @@ use crate::nodes::NodeClient;
 
 /// The stream that notes which shard of the source has which slots.
 const SLOTS_STREAM: &str = "slots";
-/// How often the source is asked for its masters, and how often while one does not answer.
+/// How often the source is asked for its masters: normally, and while a master does not answer.
 const LOOK: Duration = Duration::from_secs(2);
 const LOOK_IN_TROUBLE: Duration = Duration::from_millis(200);
 
@@ -28,17 +28,17 @@ pub(super) struct Live {
     pub lag: Duration,
     streams: Vec<Arc<ImportStream>>,
     looked: Instant,
-    /// What each stream had received at moments whose changes the target has not all applied yet.
+    /// Snapshots of each stream's received offset, kept until the target has applied all changes up to them.
     unapplied: VecDeque<(Instant, Vec<u64>)>,
 }
 
-/// Whether this master of a cluster is giving away or taking a slot, key by key.
+/// Whether this master of a cluster is migrating or importing a slot, key by key.
 pub(super) fn moves_slots(master: &mut NodeClient) -> Result<bool> {
     let nodes: String = master.call(&["CLUSTER", "NODES"])?;
     Ok(nodes.contains("->-") || nodes.contains("-<-"))
 }
 
-/// Where a stream goes on whose masters at the target are at these positions: at the first of them.
+/// Where a stream resumes when the target's masters are at these positions: at the earliest one.
 fn resume_at(master: &mut NodeClient, positions: &[String]) -> Result<Position> {
     let again = |why: &str| StartOver(why.to_owned());
     let positions: Option<Vec<Position>> = positions.iter().map(|text| Position::parse(text)).collect();
@@ -46,7 +46,8 @@ fn resume_at(master: &mut NodeClient, positions: &[String]) -> Result<Position> 
     let info = master.fields(&["INFO", "replication"])?;
     let field = |name| info.get(name).with_context(|| format!("{} does not report {name}", master.address));
     let number = |name| Ok::<_, anyhow::Error>(field(name)?.parse::<i64>()?.max(0) as u64);
-    // The later ones are checked, too: the steps up to them are skipped, so they must be of this stream.
+    // The later positions are checked too: the steps up to them are skipped, so they must belong to this
+    // stream.
     for Position { id, offset, step, .. } in &positions {
         let end = offset + u64::from(*step > 0);
         let is_there = id == field("master_replid")? && end <= number("master_repl_offset")?
@@ -65,10 +66,10 @@ fn resume_at(master: &mut NodeClient, positions: &[String]) -> Result<Position> 
 }
 
 impl Live {
-    /// Starts the streams where the target's masters, which are in these states, have come to.
+    /// Starts the streams at the positions that the target's masters report in these states.
     ///
     /// # Errors
-    /// [`StartOver`] when they cannot go on there.
+    /// [`StartOver`] when the streams cannot resume there.
     pub fn start(
         source: &Servers,
         layout: Layout,
@@ -118,15 +119,15 @@ impl Live {
         self.streams.iter().map(|stream| stream.status.lock().clone()).collect()
     }
 
-    /// For how long the quietest stream has received nothing of its stream.
+    /// The longest time for which any stream has received no data.
     pub fn silence(&self) -> Option<Duration> {
         self.statuses().iter().filter_map(|status| Some(status.heard?.elapsed())).max()
     }
 
-    /// Looks after the streams. Call it several times a second.
+    /// Supervises the streams. Call it several times a second.
     ///
     /// # Errors
-    /// Why one of them has ended.
+    /// When a stream has ended, with the reason.
     pub fn tend(&mut self, source: &Servers) -> Result<()> {
         if let Some(error) = self.streams.iter().find_map(|stream| stream.failure.lock().take()) {
             return Err(error);

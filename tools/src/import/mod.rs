@@ -11,33 +11,33 @@
 
 /// Connections to the source and to the target.
 pub(crate) mod connections;
-/// Copies a key piece by piece, for servers that do not read each other's payloads.
+/// Copies a key in chunks, for servers that do not read each other's payloads.
 mod chunked_copy;
 /// Copies partitioned sorted sets from the backups of a cluster's shards.
 pub(crate) mod partitioned;
 /// Copies the keys of one database.
 mod copy;
-/// The servers at one side, and their slots.
+/// The servers on one side of an import, and their slots.
 mod servers;
-/// Libraries of functions, and users.
+/// Copies function libraries and users.
 pub(crate) mod extras;
-/// The masters that are being filled.
+/// The masters of the import target.
 mod target;
-/// FORMAT: one stream's commands for each master, and its position.
+/// FORMAT: an import stream's commands for each master, and its position.
 mod batches;
 /// Commands whose keys are at several masters.
 mod spread;
-/// Does what a file and commands say.
+/// Applies the source's file and commands to the target.
 mod replay;
 /// An import from files.
 mod files;
 /// A queue of bytes on disk.
 mod spool;
-/// The connection of a replica.
+/// The replication connection to a master of the source.
 mod psync;
-/// Follows one shard of the source.
+/// An import stream: replicates one shard of the source.
 mod stream;
-/// The streams of one copy.
+/// The import streams of one copy.
 mod live;
 /// Compares source and target.
 mod compare;
@@ -45,7 +45,7 @@ mod compare;
 mod sentinels;
 /// FORMAT: keeps clients from writing to the source.
 mod fence;
-/// The switch.
+/// The switch of writes from source to target.
 mod switch;
 /// `--switch` and `--cancel`.
 mod control;
@@ -175,7 +175,7 @@ impl From<SourceLogin> for Login {
     }
 }
 
-/// Does what the arguments say, and prints how it has gone.
+/// Runs the import, and prints the result.
 ///
 /// # Errors
 /// When anything was not copied, or the switch was not made. The text says what state both sides are in.
@@ -339,7 +339,7 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
     }
 }
 
-/// A number that changes when the server is written to, if it tells one.
+/// A number that changes with each write to the server; `None` if the server reports none.
 fn writes_of(node: &mut NodeClient) -> Option<String> {
     node.fields(&["INFO", "persistence"]).ok()?.remove("rdb_changes_since_last_save")
 }

@@ -1,7 +1,7 @@
-//! Partitioned sorted sets from backups. Each has its key in one shard, and its members in all of them. So
-//! the import from a shard's backup brings the keys that are there, and of each set that the target knows the
-//! parts that are there. When the backups of all shards were imported, the set is whole. Nothing here has to
-//! be remembered between two imports: the target knows which parts it has.
+//! Imports partitioned sorted sets from backups. A set has its key in one shard, and its members in all
+//! shards. So an import from one shard's backup copies that shard's keys, and its parts of every set that the
+//! target knows. A set is complete once the backups of all shards are imported. No state is kept between
+//! imports, because the target knows which parts it has.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +34,7 @@ pub(crate) fn restore_key(
     let restore = [command("HF.ZRESTORE", name).arg("DIRECTORY").arg(directory).clone()];
     let mut refusal = refusal_of(target.run(&restore))?;
     if replace && refusal.as_ref().is_some_and(|answer| is_occupied(&text_of(answer))) {
-        // The key has another value. If it was this set, it would have stayed.
+        // The key has another value. If it were this set, it would have been kept.
         target.run(&[command("DEL", name)]).context(REFUSED)?;
         refusal = refusal_of(target.run(&restore))?;
     }
@@ -53,7 +53,7 @@ fn refusal_of(answer: RedisResult<Vec<Value>>) -> Result<Option<ServerError>> {
     }
 }
 
-/// What nodes have of partitioned sorted sets.
+/// The partitioned sorted sets and parts that some nodes have.
 #[derive(Default, Debug)]
 pub(crate) struct Listed {
     /// The database, the key and the directory of each set whose key is there.
@@ -66,7 +66,7 @@ pub(crate) struct Listed {
 type Page = (u64, Vec<Vec<u8>>, Vec<Vec<u8>>);
 
 impl Listed {
-    /// Adds what one node has. `ask` gets a page.
+    /// Adds one node's sets and parts. `ask` fetches a page.
     fn add(&mut self, mut ask: impl FnMut(u64) -> Result<Page>) -> Result<()> {
         let number = |text: &[u8]| -> Result<u64> {
             std::str::from_utf8(text)?.parse().context("HF.ZPARTS returned no number")
@@ -88,7 +88,7 @@ impl Listed {
         }
     }
 
-    /// What the backup has. Nothing, when the source is no holdfast.
+    /// The sets and parts in the backup; empty when the source is not holdfast.
     fn in_backup(source: &mut Source) -> Result<Self> {
         let mut listed = Self::default();
         let done = listed.add(|cursor| {
@@ -101,7 +101,7 @@ impl Listed {
         }
     }
 
-    /// What the target has.
+    /// The sets and parts in the target.
     pub(crate) fn in_target(target: &Target) -> Result<Self> {
         let mut listed = Self::default();
         for (host, port) in &target.masters {
@@ -122,7 +122,7 @@ impl Listed {
     }
 }
 
-/// What has become of the parts in a backup.
+/// The result of copying a backup's parts.
 #[derive(Default, Debug)]
 pub(super) struct Outcome {
     /// A line for each set of which parts were copied or are missing.

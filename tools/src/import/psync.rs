@@ -1,4 +1,4 @@
-//! The connection on which a master of the source takes the import for a replica.
+//! The connection over which the import acts as a replica of a master of the source.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs as _};
@@ -15,7 +15,7 @@ const TICK: Duration = Duration::from_millis(100);
 /// A master sends something every 10 s. Its replicas give up after this time.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Length of the mark that ends a file whose length the master did not know.
+/// Length of the marker that ends a file whose length the master did not know.
 const MARK_BYTES: usize = 40;
 
 /// The master refuses, and will do so again.
@@ -44,7 +44,7 @@ impl<S: Read + Write> Socket for S {}
 /// The connection.
 pub(super) struct Link<'w> {
     socket: Box<dyn Socket>,
-    /// Asked whenever a read returns.
+    /// Checked whenever a read returns.
     is_wanted: &'w dyn Fn() -> bool,
     /// Bytes that were read and not used.
     unread: Vec<u8>,
@@ -80,8 +80,8 @@ impl<'w> Link<'w> {
         };
         let mut link =
             Self { socket, is_wanted, unread: Vec::new(), buffer: vec![0; 256 << 10], heard: Instant::now() };
-        // What is refused here is refused again with PSYNC, or does not matter. Without a version Valkey 9
-        // sends no file that has fields that expire.
+        // A refusal here is either repeated at PSYNC, or harmless. Without a version, Valkey 9 sends no file
+        // with fields that expire.
         let greetings =
             [vec!["REPLCONF", "capa", "eof", "capa", "psync2"], vec!["REPLCONF", "version", "9.1.0"]];
         for args in login.auth_command().into_iter().chain(greetings) {
@@ -149,7 +149,7 @@ impl<'w> Link<'w> {
         }
     }
 
-    /// Gives the file to `take`, piece by piece.
+    /// Passes the file to `take` in chunks.
     pub fn read_file(&mut self, mut take: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
         let line = self.line()?;
         let Some(mark) = line.strip_prefix("$EOF:") else {
@@ -165,7 +165,7 @@ impl<'w> Link<'w> {
                 self.read_more()?;
             }
         };
-        // Nothing follows the mark until the master has got an acknowledgement.
+        // Nothing follows the marker until the master has received an acknowledgement.
         loop {
             take(self.unread.drain(..self.unread.len().saturating_sub(MARK_BYTES)).as_slice())?;
             if self.unread == mark.as_bytes() {

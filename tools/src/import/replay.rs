@@ -1,4 +1,4 @@
-//! Does to the target what a source's file and commands say.
+//! Applies a source's file and commands to the target.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::BuildHasher as _;
@@ -26,10 +26,10 @@ use super::target::StartOver;
 
 /// A value that is larger than this is sent in parts.
 const WHOLE_BYTES_MAX: usize = 64 << 20;
-/// Bytes of one part, about.
+/// Approximate size of one part in bytes.
 const PART_BYTES: usize = 512 << 10;
 
-/// What all streams have done, and may leave out.
+/// Counters shared by all streams, and what the streams may leave out.
 #[derive(Default)]
 pub(super) struct Tally {
     /// `--without`.
@@ -38,7 +38,7 @@ pub(super) struct Tally {
     pub longest: usize,
     pub keys: AtomicU64,
     pub changes: AtomicU64,
-    /// With several files: which of them has named each key, by the key's hash.
+    /// With several files: the file in which each key appeared, by the key's hash.
     pub named_by: Mutex<HashMap<u64, usize>>,
     /// How often each thing was left out.
     pub left_out: Mutex<BTreeMap<String, u64>>,
@@ -64,17 +64,17 @@ impl Tally {
     }
 }
 
-/// Which keys a stream brings.
+/// Which keys a stream delivers.
 pub(super) enum Share {
-    /// All of the target's.
+    /// All keys of the target.
     All,
-    /// Those of the shard with this index.
+    /// The keys of the shard with this index.
     Shard(Layout, usize),
-    /// Some; other files bring the rest. This is the file with this index.
+    /// Some keys; other files have the rest. Holds this file's index.
     Some(usize),
 }
 
-/// One stream.
+/// Replays one import stream.
 pub(super) struct Replay {
     pub batches: Batches,
     /// Offsets of the stream, each with the time at which the bytes from there on came, ms since 1970.
@@ -116,7 +116,7 @@ impl Replay {
                     source.masters[*index]
                 ))
             ),
-            // Files do not say in which order things have happened at different servers.
+            // Files do not record the order of events across servers.
             Share::Some(file) => {
                 let mut named_by = self.tally.named_by.lock();
                 let hash = named_by.hasher().hash_one((self.batches.database, key));
@@ -133,7 +133,7 @@ impl Replay {
     /// Copies all of a file. Returns the database that is selected after it.
     ///
     /// # Errors
-    /// Also when it has keys of modules that may not be left out. They are all counted first.
+    /// Also when the file has module keys that may not be left out. All of these are counted first.
     pub fn load(&mut self, file: &mut FileReader<impl Read>, is_wanted: impl Fn() -> bool) -> Result<u64> {
         let (mut selected, mut refused) = (0, BTreeMap::new());
         while let Some(item) = file.next_item()? {
@@ -308,7 +308,7 @@ impl Replay {
             {
                 bail!(StartOver("slots move at the source".into()));
             }
-            // They change no data. PFCOUNT only stores a count that can be found again.
+            // These commands change no data. PFCOUNT only caches a count that can be computed again.
             Ok((C::Ping | C::Replconf | C::Publish | C::Spublish | C::Script | C::Pfcount, _)) => {
                 return Ok(());
             }
@@ -386,7 +386,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Libraries are changed in such a way that a repetition does no harm.
+    /// Changes libraries idempotently.
     fn function(&mut self, args: &[&[u8]]) -> Result<()> {
         let libraries = match args {
             [_, load, .., code] if is(load, "LOAD") => vec![code.to_vec()],
@@ -402,8 +402,8 @@ impl Replay {
     }
 }
 
-/// Redis before 7 passes on times to live as its clients gave them. They are counted from their arrival, as
-/// its replicas do. `None`: the command has no such time.
+/// Redis before 7 replicates times to live as its clients gave them. They are counted from their arrival
+/// here, as on a Redis replica. `None`: the command has no such time.
 fn with_absolute_time(id: CommandId, args: &[&[u8]], now_ms: impl Fn() -> u64) -> Option<Vec<Vec<u8>>> {
     use CommandId as C;
     let at = |time: &[u8], unit_ms: i64| {

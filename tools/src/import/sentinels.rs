@@ -1,6 +1,7 @@
-//! The Sentinels of a source, at the switch. Before it they must agree on the master, and they name replicas
-//! that the master does not list. After it they forget the master. Otherwise they would go on sending clients
-//! there, and could promote a replica that was down during the switch, and so has no fence.
+//! The Sentinels of a source, at the switch. Before the switch they must agree on the master, and they name
+//! replicas that the master does not list. After the switch they must forget the master. Otherwise they would
+//! keep sending clients there, and could promote a replica that was down during the switch and so has no
+//! fence.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,26 +23,27 @@ fn address_of(entry: &Entry) -> Option<String> {
     Some(address_text(field(entry, "ip"), port))
 }
 
-/// A Sentinel that answers, and watches the master.
+/// A reachable Sentinel that monitors the master.
 struct Sentinel {
     client: NodeClient,
     master: Entry,
 }
 
-/// All Sentinels of one master: those that were named, and those that these know.
+/// All Sentinels of one master: the ones that the operator named, and the ones known to them.
 #[derive(Default)]
 pub(super) struct Sentinels {
     name: String,
-    /// Those that were named come first.
+    /// The Sentinels that the operator named come first.
     watching: Vec<Sentinel>,
-    /// The addresses of those that cannot be asked, and why.
+    /// Addresses of unreachable Sentinels, each with the reason.
     silent: Vec<(String, String)>,
-    /// The replicas that any of them knows.
+    /// The replicas known to any Sentinel.
     pub replicas: BTreeSet<String>,
 }
 
 impl Sentinels {
-    /// Asks them. There are none if the source was not named by its Sentinels. Nothing is changed.
+    /// Queries the Sentinels, without changing anything. There are none unless the source was named by its
+    /// Sentinels.
     pub fn find(source: &Servers) -> Self {
         let Some((name, mut addresses)) = source.sentinels() else { return Self::default() };
         let (mut this, mut ids) = (Self { name, ..Self::default() }, BTreeSet::new());
@@ -59,8 +61,8 @@ impl Sentinels {
         this
     }
 
-    /// Adds one, unless it is known by another address or does not watch the master. Returns the other
-    /// Sentinels that it knows.
+    /// Adds a Sentinel, unless it is known under another address or does not monitor the master. Returns the
+    /// other Sentinels that it knows.
     fn ask(&mut self, source: &Servers, address: &str, ids: &mut BTreeSet<String>) -> Result<Vec<String>> {
         let mut client = source.connect_to_sentinel(address)?;
         let masters: Vec<Entry> = client.call(&["SENTINEL", "MASTERS"])?;
@@ -79,7 +81,7 @@ impl Sentinels {
             .collect())
     }
 
-    /// Checks that all name this master, and that those that do not answer could not elect another one.
+    /// Checks that all Sentinels name this master, and that the unreachable ones could not elect another.
     pub fn check(&self, master: &str) -> Result<()> {
         let mut known = 0;
         for Sentinel { client, master: entry } in &self.watching {
@@ -107,10 +109,11 @@ impl Sentinels {
         Ok(())
     }
 
-    /// Has them forget the master. Returns lines for the operator.
+    /// Makes the Sentinels forget the master. Returns lines for the operator.
     pub fn release(mut self) -> Result<Vec<String>> {
         let (name, mut lines) = (&self.name, Vec::new());
-        // Those that were named go last. If this is broken off, the next run finds the rest through them.
+        // The Sentinels that the operator named go last. After an interruption, the next run finds the rest
+        // through them.
         for Sentinel { client, .. } in self.watching.iter_mut().rev() {
             client.call::<()>(&["SENTINEL", "REMOVE", name]).with_context(|| {
                 format!("the switch is done, but the Sentinels still name the old master: send each SENTINEL REMOVE {name}")

@@ -1,4 +1,4 @@
-//! The servers at one side of an import, as `--from` or `--to` names them, and which of them has which slots.
+//! The servers on one side of an import, as `--from` or `--to` names them, and their slots.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,21 +10,21 @@ use parking_lot::Mutex;
 use crate::login::Login;
 use crate::nodes::{NodeClient, address_text, parse_address};
 
-/// For so long one server is waited for while others could say the same.
+/// Timeout for one server when others could give the same answer.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A lone server, the master that Sentinels know by a name, a replica set, or a cluster.
 pub(super) struct Servers {
-    /// As the operator has named them, without user and password.
+    /// The servers as the operator named them, without user and password.
     pub name: String,
     pub login: Login,
     /// The master's name, and the login at the Sentinels.
     sentinels: Option<(String, Login)>,
-    /// Those that can be asked, the one that has answered last first.
+    /// Known addresses, most recently reachable first.
     known: Mutex<Vec<String>>,
 }
 
-/// Who has the keys now.
+/// The current masters and their slots.
 #[derive(Clone, Debug)]
 pub(super) struct Layout {
     /// The addresses of the masters, in the order of their first slots. So a shard keeps its index in a
@@ -119,13 +119,13 @@ impl Servers {
         }
     }
 
-    /// A connection to one of them.
+    /// A connection to one of the servers.
     pub fn connect(&self, address: &str) -> Result<NodeClient> {
         let (host, port) = parse_address(address)?;
         NodeClient::connect(&host, port, &self.login)
     }
 
-    /// Asks one after the other until one knows a living master for each slot.
+    /// Asks the servers in turn until one knows a live master for each slot.
     pub fn layout(&self) -> Result<Layout> {
         let mut first_error = None;
         let known = self.known.lock().clone();

@@ -1,6 +1,6 @@
-//! A queue of bytes on disk. A source gives up on a replica that does not read, so what it sends is taken at
-//! once and waits here for the target. The files have no names: they are gone when they have been read, or
-//! the process has ended.
+//! A queue of bytes on disk. A source drops a replica that does not read, so its data are read at once and
+//! wait here for the target. The files have no names: they disappear when they have been read, or when the
+//! process ends.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
-/// A file is not continued when it has this many bytes.
+/// A new file is started when the current one has this many bytes.
 const FILE_BYTES: u64 = 16 << 20;
 
 struct Piece {
@@ -26,7 +26,7 @@ struct Queue {
     is_closed: bool,
 }
 
-/// One thread writes, another reads.
+/// A queue that one thread writes and another reads.
 pub(super) struct Spool {
     directory: PathBuf,
     queue: Mutex<Queue>,
@@ -64,7 +64,7 @@ impl Spool {
         Ok(())
     }
 
-    /// Nothing more will be appended.
+    /// Signals that nothing more will be appended.
     pub fn close(&self) {
         self.queue.lock().is_closed = true;
         self.changed.notify_one();

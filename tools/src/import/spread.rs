@@ -1,6 +1,6 @@
-//! A command of a lone source whose keys are at several masters of the target. It becomes steps for one
-//! master each. The destination's master comes first, and the others wait for it. So after a crash between
-//! two steps the keys that it reads are still as the source had them.
+//! Splits a lone source's command whose keys are on several masters of the target into steps, each for one
+//! master. The destination's master comes first, and the others wait for it. So after a crash between two
+//! steps, the keys that the command reads are still as the source had them.
 
 use anyhow::{Result, bail};
 use holdfast_protocol::command_table::CommandId;
@@ -59,8 +59,8 @@ pub(super) fn spread(batches: &mut Batches, id: CommandId, args: &[&[u8]], keys:
     Ok(())
 }
 
-/// Adds the steps for RENAME, RENAMENX or COPY. With `may_be_missing`, a key that the target lacks takes its
-/// destination with it.
+/// Adds the steps for RENAME, RENAMENX or COPY. With `may_be_missing`, the destination is deleted if the
+/// target lacks the key.
 pub(super) fn rename_or_copy(
     batches: &mut Batches,
     id: CommandId,

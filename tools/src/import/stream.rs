@@ -1,5 +1,5 @@
-//! Follows one shard of the source with two threads. One receives, and connects again when the link breaks or
-//! the shard has another master. The other applies what was received to the target.
+//! An import stream: replicates one shard of the source with two threads. One thread receives, and reconnects
+//! when the link breaks or the shard has a new master. The other applies the received data to the target.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -28,26 +28,26 @@ const TELL_ALL: Duration = Duration::from_millis(100);
 /// How far a stream has come.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Status {
-    /// The master that it is to follow.
+    /// Address of the master to replicate.
     pub address: String,
     /// The stream's id; empty before the master has named it.
     pub id: String,
-    /// The offset up to which the stream was received, and that up to which the target has applied it.
+    /// The offsets up to which the stream was received, and applied by the target.
     pub received: u64,
     /// `None` until the target has the file.
     pub applied: Option<u64>,
-    /// When bytes of the stream came last.
+    /// When the stream last received bytes.
     pub heard: Option<Instant>,
-    /// Why it receives nothing now.
+    /// Why the stream receives nothing now.
     pub trouble: Option<String>,
     /// The offset after the file.
     start: u64,
 }
 
-/// One stream. Its threads end soon after [`ImportStream::stop`].
+/// One import stream. Its threads end soon after [`ImportStream::stop`].
 pub(super) struct ImportStream {
     pub status: Mutex<Status>,
-    /// Why it has ended.
+    /// Why the stream has ended.
     pub failure: Mutex<Option<Error>>,
     /// See [`Replay::arrivals`].
     arrivals: Mutex<Vec<(u64, u64)>>,
@@ -85,7 +85,7 @@ impl ImportStream {
         self.stream.close();
     }
 
-    /// The first failure counts; the other thread's follows from it.
+    /// Only the first failure is kept; the other thread's failure is a consequence of it.
     fn end(&self, result: Result<()>) {
         if let Err(error) = result {
             self.failure.lock().get_or_insert(error);
@@ -105,7 +105,7 @@ impl ImportStream {
         Ok(())
     }
 
-    /// Returns why the connection has ended, if another one may succeed.
+    /// Returns why the connection ended, if reconnecting may succeed.
     fn receive_from(&self, address: &str, login: &Login) -> Result<Error> {
         let is_wanted = || !self.is_stopped.load(Relaxed) && self.status.lock().address == address;
         let Status { id, received, .. } = self.status.lock().clone();
@@ -139,7 +139,7 @@ impl ImportStream {
         }
         let (mut acknowledged, mut arrived_ms) = (None::<Instant>, 0);
         loop {
-            // Only what the target has is acknowledged, because the source's WAIT counts this connection.
+            // Acknowledges only data that the target has, because the source's WAIT counts this connection.
             if acknowledged.is_none_or(|then| then.elapsed() >= PAUSE) {
                 let applied = self.status.lock().applied.unwrap_or(0).to_string();
                 if let Err(error) = link.send(&["REPLCONF", "ACK", &applied]) {
@@ -181,7 +181,7 @@ impl ImportStream {
         while is_wanted() {
             let length = self.stream.take(&mut bytes, timeout)?.unwrap_or(0);
             let position = replay.batches.position.as_mut().expect("it is within the stream");
-            // What was received is a part of the stream that has this id, even if it had another one then.
+            // The received data belong to the stream with this id, even if it had another id at the time.
             position.id.clone_from(&self.status.lock().id);
             replay.arrivals.extend(self.arrivals.lock().drain(..));
             replay.take(&bytes[..length])?;

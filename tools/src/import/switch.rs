@@ -1,10 +1,10 @@
-//! The switch: the source stops taking writes, and the target begins to.
+//! The switch: the source stops accepting writes, and the target starts accepting them.
 //!
 //! | step | if the process ends here |
 //! |---|---|
 //! | 1. the fence is noted at the target, and raised at the source's replicas | the next run, or `--cancel`, lifts it |
 //! | 2. the source's writers are paused; the target catches up; both are compared | the pause ends by itself |
-//! | 3. the fence is raised at the masters; the target catches up with what may have slipped through | as 1; until then nobody writes |
+//! | 3. the fence is raised at the masters; the target catches up with what may have slipped through | as 1; until then no client can write |
 //! | 4. the target's first master is opened: this decides | the next run opens the others |
 //! | 5. the others are opened, the hook runs, Sentinels forget the source, its clients are disconnected | the next run does all of this |
 
@@ -22,13 +22,13 @@ use super::servers::Servers;
 use super::target::{State, Target};
 use crate::nodes::{NodeClient, parse_address};
 
-/// The pause is asked for this much longer than it may last, for the fence and the hook.
+/// The requested pause is this much longer than its limit, to cover the fence and the hook.
 const PAUSE_MARGIN: Duration = Duration::from_secs(4);
 
-/// The stream that notes that step 5 is done. Its position is what was printed then.
+/// The stream that records that step 5 is done. Its position holds the text that was printed then.
 pub(super) const FINISHED: &str = "finished";
 
-/// How the operator wants the switch.
+/// The operator's options for the switch.
 #[derive(Clone)]
 pub(super) struct Terms {
     pub max_pause: Duration,
@@ -40,13 +40,13 @@ pub(super) struct Terms {
 
 /// How an attempt has ended.
 pub(super) enum Outcome {
-    /// What to tell the operator, and what has failed after the switch.
+    /// Lines for the operator, and any failure after the switch.
     Switched(Vec<String>, Result<()>),
     /// Everything is as before, for this reason.
     Undone(String),
 }
 
-/// One attempt.
+/// One attempt to switch.
 pub(super) struct Switch<'s> {
     pub source: &'s Servers,
     pub target: &'s Arc<Target>,
@@ -55,8 +55,10 @@ pub(super) struct Switch<'s> {
 }
 
 impl Switch<'_> {
+    /// Attempts the switch.
+    ///
     /// # Errors
-    /// When it is not known whether the target has been opened, or the source could not be opened again.
+    /// When it is unknown whether the target has been opened, or the source could not be opened again.
     pub fn attempt(&self, comparison: &mut Comparison) -> Result<Outcome> {
         let (layout, run) = (&self.live.layout, &self.target.run);
         let planned =
@@ -95,7 +97,8 @@ impl Switch<'_> {
         let found = match prepared {
             Ok(found) => found,
             Err(error) => {
-                // First, because the next question may take seconds. `lift` reports a server that has failed.
+                // Done first, because the next request may take seconds. `lift` reports a server that has
+                // failed.
                 fence.masters.iter_mut().for_each(|master| drop(master.call::<()>(&["CLIENT", "UNPAUSE"])));
                 ensure!(!self.is_fence_of_another(), "another holdfast import has taken over");
                 fence::lift(self.source, &fence.note)
@@ -140,8 +143,8 @@ impl Switch<'_> {
         Ok(Outcome::Switched(lines, finished.map(drop)))
     }
 
-    /// Whether another process has switched, or is switching, while this one stood still. Its fence must
-    /// stay. A target that does not answer must not keep the source fenced.
+    /// Whether another process has switched, or is switching, while this one was stalled. That process's
+    /// fence must stay. A target that does not answer must not keep the source fenced.
     fn is_fence_of_another(&self) -> bool {
         let is_of_another = |state: State| {
             state.get("run") != self.target.run
@@ -151,7 +154,7 @@ impl Switch<'_> {
         self.target.glance().is_ok_and(is_of_another)
     }
 
-    /// Waits until the target has all that these masters have now.
+    /// Waits until the target has caught up with these masters.
     fn catch_up(&self, masters: &mut [NodeClient], deadline: Instant) -> Result<()> {
         for (index, master) in masters.iter_mut().enumerate() {
             let info = master.fields(&["INFO", "replication"])?;
@@ -171,7 +174,7 @@ impl Switch<'_> {
         Ok(())
     }
 
-    /// Checks that no server has taken writes that the streams do not bring. From now on none can.
+    /// Checks that no server has accepted writes that the streams do not deliver. From now on no server can.
     fn check_masters(&self, fence: &mut Fence) -> Result<()> {
         let (before, now) = (&self.live.layout, self.source.layout()?);
         ensure!(
@@ -204,8 +207,8 @@ pub(super) fn run_hook(terms: &Terms, source: &Servers, target: &Target) -> Resu
     Ok(())
 }
 
-/// Has the source's Sentinels forget it, and disconnects its clients, so that they look for their server
-/// anew. Has the source follow the target if that is wanted. Returns what the source is now.
+/// Makes the Sentinels forget the source, and disconnects its clients so that they look up their server
+/// again. Makes the source a psync replica of the target if requested. Returns the source's new role.
 pub(super) fn leave_source(
     terms: &Terms,
     source: &Servers,
@@ -214,7 +217,7 @@ pub(super) fn leave_source(
     sentinels: Sentinels,
     note: &str,
 ) -> Result<String> {
-    // First, or clients that are disconnected would be sent to the source again.
+    // Done first, or disconnected clients would be sent to the source again.
     let released = sentinels.release();
     let left = (|| {
         for master in &mut *masters {

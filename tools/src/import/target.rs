@@ -1,5 +1,5 @@
-//! The masters that an import fills with HF.IMPORT (`server/src/request/import.rs`). Each request may be
-//! repeated, so it is sent again, to whichever node leads the shard then, until one answers.
+//! The masters of the import target, which are written with HF.IMPORT (`server/src/request/import.rs`). Every
+//! request is safe to repeat, so it is resent to the shard's current master until one answers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::connections::text_of;
 use super::servers::{Layout, Servers};
 use crate::nodes::NodeClient;
 
-/// For so long a shard may be without a master.
+/// How long a shard may be without a master.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(50);
@@ -22,7 +22,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 const PASSING: [&str; 8] =
     ["MOVED", "READONLY", "CLUSTERDOWN", "MASTERDOWN", "TRYAGAIN", "LOADING", "NOREPLICAS", "MISCONF"];
 
-/// What the target has cannot be continued, for this reason. It is emptied, and the copy begins again.
+/// The import in the target cannot be resumed, for this reason. The target is emptied, and the copy begins
+/// again.
 #[derive(Debug)]
 pub(super) struct StartOver(pub String);
 
@@ -34,13 +35,13 @@ impl std::fmt::Display for StartOver {
 
 impl std::error::Error for StartOver {}
 
-/// A text that no other process, and no other call, has.
+/// A string that is unique across processes and calls.
 pub(super) fn unique() -> String {
     use std::hash::{BuildHasher as _, Hasher as _, RandomState};
     format!("{:016x}", RandomState::new().build_hasher().finish())
 }
 
-/// What a master knows of the import.
+/// A master's state of the import.
 #[derive(Clone, Default, Debug)]
 pub(super) struct State(BTreeMap<String, String>);
 
@@ -55,7 +56,7 @@ impl State {
         self.get(&format!("at {stream}"))
     }
 
-    /// Whether the master is being filled.
+    /// Whether the master is an import target, and so closed to other writers.
     pub fn is_closed(&self) -> bool {
         matches!(self.get("phase"), "importing" | "broken")
     }
@@ -66,20 +67,20 @@ impl State {
     }
 }
 
-/// The target of one process.
+/// The import target, as one process sees it.
 pub(super) struct Target {
     pub servers: Servers,
-    /// As it was at the beginning. Its slots stay; its addresses may change.
+    /// The layout at the start. Its slots stay the same; its addresses may change.
     pub layout: Layout,
-    /// Names this process at the masters.
+    /// Identifies this process to the masters.
     pub run: String,
     /// Why a request is being repeated.
     pub trouble: Mutex<Option<String>>,
 }
 
 impl Target {
-    /// Finds the masters. If an earlier process has decided for a switch or a cancellation, and has not told
-    /// them all, the rest is told now.
+    /// Finds the masters. If an earlier process decided on a switch or a cancellation but did not tell all
+    /// masters, the rest are told now.
     pub fn new(servers: Servers) -> Result<Arc<Self>> {
         let target =
             Arc::new(Self { layout: servers.layout()?, servers, run: unique(), trouble: Mutex::default() });
@@ -126,7 +127,7 @@ impl Target {
         self.servers.connect(&self.layout.masters[0])?.call(&["HF.IMPORT", "STATE"]).map(State)
     }
 
-    /// Sends the same to all masters. The first one decides between a switch and `--cancel`.
+    /// Sends the same request to all masters. The first master decides between a switch and `--cancel`.
     pub fn change_all(self: &Arc<Self>, args: &[&str]) -> Result<Vec<State>> {
         self.masters().iter_mut().map(|master| master.change(args)).collect()
     }
@@ -216,7 +217,7 @@ impl Master {
         Ok(State(redis::from_redis_value(self.call(args)?)?))
     }
 
-    /// Moves a stream that has no commands. `false`: it was not at `from`.
+    /// Changes the position of a stream that has no commands. `false`: it was not at `from`.
     pub fn note(&mut self, run: &str, stream: &str, from: &str, to: &str) -> Result<bool> {
         match self.call(&["APPLY", run, stream, from, to]) {
             Err(error) if error.is::<StartOver>() => Ok(false),

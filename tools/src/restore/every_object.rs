@@ -10,10 +10,10 @@ use crate::archives::short;
 use crate::print::{counted, print_line};
 use crate::progress::new_bar;
 
-/// So many faults are shown.
+/// The most faults that are shown.
 const FAULTS_SHOWN: usize = 20;
 
-/// Reads every object, and says which moments are whole.
+/// Reads every object, and reports which moments can be restored.
 pub(super) fn verify(catalog: &Catalog) -> Result<()> {
     let bar = new_bar(catalog.timelines.iter().map(|timeline| timeline.bytes).sum());
     let verified = holdfast_archive::verify::verify(catalog, wall_clock_ms(), &mut |bytes| bar.inc(bytes));

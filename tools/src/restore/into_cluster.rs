@@ -1,5 +1,5 @@
-//! Puts keys into a running cluster or lone node, with RESTORE. That refuses a key that exists, so nothing
-//! that a client has written is replaced, and a restore can be run again.
+//! Writes keys into a running cluster or lone node with RESTORE. RESTORE refuses an existing key, so no
+//! client's write is replaced, and a restore can be run again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -29,18 +29,18 @@ use crate::print::{counted, grouped, print_line, quoted};
 
 /// A batch has at most this many keys, and about this many bytes.
 const BATCH: (usize, usize) = (1000, 4 << 20);
-/// For so long a shard of the target may be without a master.
+/// How long a shard of the target may be without a master.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Errors after which the same request may succeed.
 const PASSING: [&str; 5] = ["MOVED", "ASK", "CLUSTERDOWN", "TRYAGAIN", "LOADING"];
-/// The same, from a member of a replica set that is not the master any more.
+/// Errors of that kind from a member of a replica set that is no longer the master.
 const PASSING_IN_REPLICA_SET: [&str; 2] = ["READONLY", "MASTERDOWN"];
-/// So many names of keys are shown.
+/// Number of key names shown.
 const EXAMPLES: usize = 3;
-/// A dry run shows so many of the keys that would come back.
+/// Number of keys that a dry run shows as examples.
 const DRY_EXAMPLES: u64 = 20;
 
-/// What the operator wants.
+/// The operator's options.
 #[derive(Clone, Copy)]
 pub(super) struct Terms {
     pub replaces: bool,
@@ -48,7 +48,7 @@ pub(super) struct Terms {
     pub raises_tokens: bool,
 }
 
-/// A key that is on its way.
+/// A key that is queued for the target.
 struct Entry {
     name: Vec<u8>,
     payload: Vec<u8>,
@@ -84,9 +84,9 @@ struct Sender {
     locks: u64,
     /// Some of the keys that exist.
     examples: Vec<String>,
-    /// Gets the names of all of them.
+    /// Receives the names of all existing keys.
     kept: Option<BufWriter<File>>,
-    /// How many keys the target has refused, and the first with the reason.
+    /// Number of keys that the target refused, and the first such key with the reason.
     refused: (u64, String),
 }
 
@@ -104,7 +104,7 @@ fn members_of_replica_set(address: &str, login: &Login) -> Result<Vec<String>> {
     Ok(node.cluster_nodes()?.iter().map(NodeLine::address).collect())
 }
 
-/// The cluster of this node, if the node says it.
+/// The cluster of this node, if the node reports it.
 pub(super) fn cluster_at(address: &str, login: &Login) -> Option<ClusterId> {
     position_at(address, login)?.text("cluster").parse().ok()
 }
@@ -236,7 +236,8 @@ impl Sender {
         if entries.len() >= BATCH.0 || *bytes >= BATCH.1 { self.send(database) } else { Ok(()) }
     }
 
-    /// Runs commands, and again while the target has no master for them. The inner error is its refusal.
+    /// Runs commands, retrying while the target has no master for them. The inner error is the target's
+    /// refusal.
     fn run(&mut self, database: i64, commands: &[Cmd]) -> Result<RedisResult<Vec<Value>>> {
         let (began, mut has_failed) = (Instant::now(), false);
         let is_replica_set = !self.members.is_empty();
@@ -260,7 +261,7 @@ impl Sender {
         }
     }
 
-    /// Asks the nodes that are known until one answers, and connects anew through that one.
+    /// Asks the known nodes until one answers, and reconnects through that node.
     fn find_masters(&mut self) {
         let known = self.target.masters.iter().map(|(host, port)| crate::nodes::address_text(host, *port));
         let login = self.target.login.clone();
@@ -324,7 +325,7 @@ impl Sender {
         }
         let is_done = self.terms.is_dry || self.run(database, &commands)?.is_ok();
         for ((name, is_there), restore) in due.into_iter().zip(commands) {
-            // If one command of the batch has failed, only each alone says which.
+            // If a command of the batch failed, only running each one alone shows which.
             let refusal = if is_done {
                 None
             } else {
@@ -373,7 +374,7 @@ impl Sender {
                 continue;
             }
             named.push(set);
-            // At once: a later run would take the key for one that has been there.
+            // Set at once, because a later run would treat the key as pre-existing.
             let expiry = match set.expiry_ms {
                 _ if is_there && !self.terms.replaces => continue,
                 Some(expiry_ms) => command("PEXPIREAT", &set.name).arg(expiry_ms).clone(),
@@ -408,8 +409,8 @@ impl Sender {
             };
             copy_part(&mut read, target.database(set.database)?, &set.name, part, replaces).map(drop)
         })?;
-        // A part without members has only the key that opens it. One without that is in a shard that was left
-        // out.
+        // A part without members has only the key that opens it. A part without that key is in an excluded
+        // shard.
         let mut lacking = BTreeSet::new();
         for (set, part) in parts.into_values() {
             if opened.contains(&set.directory.open_key(part)) {
@@ -471,7 +472,7 @@ impl Sender {
         }
         let present: BTreeSet<ShardId> = all.iter().filter_map(|(_, shard)| *shard).collect();
         for (mut master, shard) in all {
-            // A library of a shard that is gone goes to all.
+            // A library of a shard that is gone is loaded on all masters.
             let is_meant = |shards: &BTreeSet<ShardId>| {
                 !shards.is_subset(&present) || shard.is_some_and(|shard| shards.contains(&shard))
             };

@@ -1,5 +1,5 @@
-//! Puts keys into a new data directory. It is made in a folder within, so an interrupted restore leaves
-//! nothing that a node would take for its data.
+//! Writes keys into a new data directory. The data are built in a subfolder, so an interrupted restore leaves
+//! nothing that a node would mistake for its data.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -19,7 +19,7 @@ use super::into_cluster::print_locks;
 use super::reading::{Reading, Source as _};
 use crate::print::{counted, print_line};
 
-/// Checks that the directory is missing or empty, but for what an interrupted restore has left.
+/// Checks that the directory is missing or empty, apart from the remains of an interrupted restore.
 pub(super) fn check(directory: &Path) -> Result<()> {
     let mut entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let found = entries

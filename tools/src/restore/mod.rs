@@ -1,9 +1,10 @@
-//! `holdfast restore`: brings back keys as they were at a past moment. The slots of that moment are made in
-//! this program's memory, in rounds if they do not fit. The modules are listed in layer order, lowest first.
+//! `holdfast restore`: brings back keys as they were at a past moment. The slots of that moment are rebuilt
+//! in this program's memory, in rounds if they do not fit. The modules are listed in layer order, lowest
+//! first.
 
-/// Which moment is meant, and why it cannot be had.
+/// Chooses the moment, or explains why it cannot be restored.
 mod moment;
-/// Which keys are wanted, and how they are read.
+/// Selects the keys, and reads them from the archive.
 mod reading;
 /// Puts keys into a running cluster.
 mod into_cluster;
@@ -88,7 +89,7 @@ pub struct RestoreArguments {
     from: ArchiveOptions,
 }
 
-/// Does what the arguments say, and prints how it has gone.
+/// Runs the restore, and prints the result.
 ///
 /// # Errors
 /// When the archive does not have the moment or is damaged, or the target refuses keys.
@@ -101,7 +102,7 @@ pub fn restore(arguments: &RestoreArguments) -> Result<()> {
     let target = arguments.into.as_ref().and_then(|address| into_cluster::cluster_at(address, login));
     let own = match &arguments.from.node {
         Some(address) => into_cluster::cluster_at(address, login),
-        // The cluster of --into may be a new one that replaces the one that is meant.
+        // The cluster of --into may be a new one that replaces the archived cluster.
         None if arguments.into.is_some() && arguments.until.is_none() && archive.catalogs.len() > 1 => None,
         None if arguments.into.is_some() => target,
         None => archive.running.filter(|_| arguments.verify || arguments.from.archive.is_none()),
@@ -140,7 +141,7 @@ pub fn restore(arguments: &RestoreArguments) -> Result<()> {
                 raises_tokens: arguments.raise_tokens,
             };
             into_cluster::restore(&reading, address, login, terms, arguments.list_kept.as_deref())?;
-            // In its own cluster a user that is missing was deleted on purpose.
+            // In the original cluster, a missing user was deleted on purpose.
             if reading.is_all() && target != Some(catalog.cluster) {
                 let users = Users { replaces: false, ..users };
                 let restored = setups.latest().and_then(|setup| users.restore(setup, address, login));

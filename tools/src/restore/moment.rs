@@ -1,4 +1,5 @@
-//! Which moment of which cluster the operator means, what it promises, and why it cannot be had.
+//! Chooses the cluster and moment that the operator means. Explains what the moment promises, or why it
+//! cannot be restored.
 
 use anyhow::{Result, anyhow, bail};
 use holdfast_archive::catalog::Catalog;
@@ -14,7 +15,7 @@ use crate::archives::{Archive, fork_advice, short};
 pub(super) struct Chosen<'a> {
     pub catalog: &'a Catalog,
     pub cuts: Vec<Cut>,
-    /// What the operator should know about it.
+    /// Notes for the operator about this moment.
     pub lines: Vec<String>,
 }
 
@@ -58,7 +59,7 @@ pub(super) fn choose<'a>(archive: &Archive, catalog: &'a Catalog, until: Option<
     Ok(Chosen { catalog, lines: describe(archive, &moment, &cuts), cuts })
 }
 
-/// What the archive has, for an error about this cluster.
+/// Describes the archive's contents, for an error about this cluster.
 fn contents(archive: &Archive, catalog: &Catalog) -> String {
     match archive.catalogs.len() {
         1 => archive.contents(),

@@ -1,4 +1,4 @@
-//! Which keys are wanted, and reading them from the archive, in rounds of slots.
+//! Selects keys and reads them from the archive, in rounds of slots.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -20,7 +20,7 @@ use holdfast_storage::types::ValueRef;
 use crate::archives::key_of;
 use crate::progress::new_bar;
 
-/// The old cluster may have given tokens in epochs that the archive does not have: so many are allowed for.
+/// Margin for fencing tokens that the old cluster may have issued in epochs that the archive lacks.
 const TOKEN_MARGIN: i64 = 1000 << 32;
 
 /// The option that limits the size of a round.
@@ -75,7 +75,7 @@ impl Wanted {
     }
 }
 
-/// A key as it was.
+/// A key as it was at the moment.
 pub(super) struct Key<'k> {
     pub slot: SlotId,
     pub database: DatabaseId,
@@ -86,10 +86,10 @@ pub(super) struct Key<'k> {
     pub is_written_since: bool,
 }
 
-/// Gets keys.
+/// A callback for each key.
 pub(super) type EachKey<'e> = &'e mut dyn FnMut(Key<'_>) -> Result<()>;
 
-/// What a moment has besides keys.
+/// A moment's data other than keys.
 #[derive(Default)]
 pub(super) struct Extras {
     /// The stored form of each library of functions, and its slot. None unless all keys are wanted.
@@ -100,7 +100,7 @@ pub(super) struct Extras {
     pub token: i64,
 }
 
-/// Where keys come back from.
+/// A source of keys to restore.
 pub(super) trait Source {
     /// Calls `each` with the wanted keys, slot by slot.
     fn for_each_key(&self, each: EachKey<'_>) -> Result<Extras>;
@@ -159,7 +159,7 @@ impl Source for Reading {
         self.read(&slots, &mut |key| if names.contains(key.name) { each(key) } else { Ok(()) }).map(drop)
     }
 
-    /// This reads the whole moment, unless the answer is known without that.
+    /// Reads the whole moment, unless the answer is already known.
     fn databases_from(&self, first: u8) -> Result<BTreeSet<u8>> {
         let mut found = BTreeSet::new();
         let is_wanted = self.databases.iter().max().is_none_or(|last| *last >= first);

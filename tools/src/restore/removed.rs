@@ -23,7 +23,7 @@ use holdfast_storage::types::{Value, ValueRef, value_format};
 use super::reading::{EachKey, Extras, Key, Reading, Source, Wanted};
 use crate::accident::{Kind, Place, writer_word};
 
-/// Where a record is.
+/// The position of a record.
 #[derive(Clone, Copy)]
 struct Point {
     timeline: TimelineId,
@@ -36,8 +36,8 @@ impl Point {
         Self { timeline, lsn: record.lsn, at_ms: record.header.wall_clock_ms }
     }
 
-    /// Within a timeline the log says it. Otherwise only the clocks can, but two timelines of a shard may
-    /// have the same record.
+    /// Within a timeline the log gives the order. Across timelines only the clocks do, but two timelines of a
+    /// shard may have the same record.
     fn is_after(self, other: Self) -> bool {
         if self.timeline == other.timeline {
             self.lsn > other.lsn
@@ -60,19 +60,19 @@ struct Removed {
 
 type BySlot = BTreeMap<SlotId, BTreeMap<(DatabaseId, Vec<u8>), Removed>>;
 type Visit<'v> = &'v mut dyn FnMut(&RecordView<'_>, &Changes<'_>) -> Result<()>;
-/// Whether the removal by this mutation is the one that is looked for.
+/// Whether this mutation's removal is the one being searched for.
 type IsMeant<'m> = &'m dyn Fn(&RecordView<'_>, &Changes<'_>, DatabaseId, &Mutation<'_>) -> bool;
 
-/// Some records of one shard, and the way to the state before them.
+/// A range of one shard's records, and how to restore the state before them.
 struct Replay<'c> {
     timeline: &'c Timeline,
     lsns: Range<Lsn>,
     cut: Cut,
-    /// The slots from which they remove something that is looked for.
+    /// The slots from which these records remove wanted data.
     slots: BTreeSet<SlotId>,
 }
 
-/// What an accident has removed.
+/// The data that an accident has removed.
 pub(super) struct Accident<'c> {
     catalog: &'c Catalog,
     kind: Kind,
@@ -116,8 +116,7 @@ impl<'c> Replay<'c> {
         })
     }
 
-    /// Adds what is removed from these slots to `found`. Of a key that is removed twice the later value
-    /// counts.
+    /// Adds the keys removed from these slots to `found`. If a key is removed twice, the later value counts.
     fn replay(
         &self,
         catalog: &Catalog,
@@ -226,7 +225,7 @@ impl<'c> Accident<'c> {
             && self.writer.as_ref().is_none_or(|word| *word == writer_word(changes.writer.as_deref()))
     }
 
-    /// The slots of these scenarios, in rounds that fit into memory.
+    /// The slots of these replays, in rounds that fit into memory.
     fn rounds(&self, replays: &[Replay<'_>]) -> Vec<Vec<SlotId>> {
         let cuts: Vec<Cut> = replays.iter().map(|replay| replay.cut.clone()).collect();
         let slots: BTreeSet<SlotId> = replays.iter().flat_map(|replay| &replay.slots).copied().collect();
@@ -243,7 +242,7 @@ impl<'c> Accident<'c> {
         for timeline in &self.catalog.timelines {
             let own =
                 points.iter().filter(|point| point.timeline == timeline.id).map(|point| point.lsn).min();
-            // A backup repeats a part of the history, and a branch that was not chosen is none of it.
+            // A backup repeats a part of the history, and a branch that was not chosen is not part of it.
             if own.is_none() && self.catalog.of_shard(timeline.id.shard).all(|other| other.id != timeline.id)
             {
                 continue;

@@ -1,4 +1,4 @@
-//! The users and the configuration of a moment: shows them, and brings users back.
+//! Shows the users and the configuration of a moment, and restores the users.
 
 use std::time::Duration;
 
@@ -16,20 +16,20 @@ use crate::login::Login;
 use crate::nodes::{NodeClient, parse_address};
 use crate::print::{counted, print_line};
 
-/// A change of users waits for nodes that have fallen silent.
+/// A change of users waits for unresponsive nodes.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The setup of each shard with the time at which it was written, or why it cannot be read.
 pub(super) struct Setups(Vec<(ShardId, holdfast_archive::Result<(u64, Setup)>)>);
 
 impl Setups {
-    /// Reads those of these cuts, or the newest ones of their timelines.
+    /// Reads the setups of these cuts, or the newest setups of their timelines.
     pub(super) fn read(objects: &dyn Objects, cuts: &[Cut], are_newest: bool) -> Self {
         let read = |cut: &Cut| setup::at(objects, cut.timeline, (!are_newest).then_some(cut.at_ms));
         Self(cuts.iter().filter(|cut| !cut.is_gone).map(|cut| (cut.timeline.shard, read(cut))).collect())
     }
 
-    /// The one that was written last. All shards have the same users, but one may have failed earlier.
+    /// The setup that was written last. All shards have the same users, but one may have failed earlier.
     pub(super) fn latest(&self) -> Result<&Setup> {
         let valid = self.0.iter().filter_map(|(_, read)| read.as_ref().ok());
         match valid.max_by_key(|(at_ms, _)| *at_ms) {
@@ -38,7 +38,7 @@ impl Setups {
         }
     }
 
-    /// Fails unless all can be read.
+    /// Fails unless all setups can be read.
     pub(super) fn check(&self) -> Result<()> {
         self.0
             .iter()
@@ -59,7 +59,7 @@ impl Setups {
     }
 }
 
-/// Which users come back.
+/// Which users are restored.
 #[derive(Clone, Copy)]
 pub(super) struct Users<'u> {
     pub wanted: &'u Wanted,
@@ -77,7 +77,7 @@ impl Users<'_> {
             ensure!(matches!(self.wanted, Wanted::All), "no such user existed then");
             return Ok(());
         }
-        // Last, because its old rules may forbid the rest.
+        // The logged-in user comes last, because its old rules may forbid the other changes.
         old.sort_by_key(|(name, _)| name == login.user.as_deref().unwrap_or("default"));
         let (host, port) = parse_address(address)?;
         let mut node = NodeClient::connect(&host, port, login)?;

@@ -1,4 +1,5 @@
-//! `holdfast undo`: brings back what one line of `holdfast wal diff` has removed, and nothing else.
+//! `holdfast undo`: restores the data removed by the command in one line of `holdfast wal diff`, and nothing
+//! else.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -47,7 +48,7 @@ pub struct UndoArguments {
     from: ArchiveOptions,
 }
 
-/// Brings the data back, and prints how it has gone.
+/// Restores the data, and prints the result.
 ///
 /// # Errors
 /// When the archive does not have the places or is damaged, or the target refuses keys.

@@ -10,7 +10,7 @@ mod cluster_file;
 mod connect;
 /// The nodes' options and secret.
 mod options;
-/// What the user sees.
+/// Output for the user.
 mod terminal;
 /// The nodes as processes.
 mod processes;

@@ -1,4 +1,5 @@
-//! What all nodes are started with: the cluster's secret, and the options of this start or of the last one.
+//! The configuration that all nodes start with: the cluster's secret, and the options of this start or of the
+//! last one.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -33,7 +34,7 @@ pub(super) fn secret(dir: &Path) -> Result<String> {
 /// Keeps the nodes' options for the next start. Only this user can read them.
 pub(super) fn keep_options(dir: &Path, options: &str) -> Result<()> {
     let path = dir.join(OPTIONS);
-    // That is for one start. At the next one it would open the nodes again.
+    // This applies to one start only. At the next start it would open the nodes again.
     let options: String =
         options.split_inclusive('\n').filter(|line| !line.starts_with("users-from-file")).collect();
     replace_file(&path, options.as_bytes()).with_context(|| format!("cannot write {}", path.display()))
@@ -52,7 +53,8 @@ pub(super) fn options(arguments: &UpArguments) -> Result<String> {
     let mut text = "# The nodes' options at the last holdfast up.".to_owned();
     for word in &arguments.options {
         match word.strip_prefix("--") {
-            // The nodes would start with it, so it would be kept, and they could never be formed.
+            // The nodes would start with this option, so it would be kept, and they could never form a
+            // cluster.
             Some(name) if name.eq_ignore_ascii_case("witness") => bail!(
                 "options after -- are for every node, and witnesses alone hold no data. To try a witness, start one with \
                  holdfast server, and run holdfast cluster add"

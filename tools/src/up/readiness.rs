@@ -37,7 +37,7 @@ fn wait_for(what: &str, timeout: Duration, mut done: impl FnMut() -> Result<bool
 /// Waits until the metadata group has its voters. While voters are added masters stop serving for moments,
 /// which users should not see after `up` has said that the cluster serves. After [`VOTERS_TIMEOUT`] it goes
 /// on all the same: nodes to which the user gave zones may need fewer voters, and a cluster that has lost
-/// nodes has fewer. Both serve as well.
+/// nodes has fewer. Both still serve.
 fn wait_for_voters(
     cluster: &mut LocalCluster,
     config: &LocalClusterConfig,
@@ -84,7 +84,7 @@ pub(super) fn wait_until_serves(
             let (state, assigned) = (get("cluster_state"), get("cluster_slots_assigned"));
             progress.show(&format!("port {port}: cluster_state:{state}, {assigned} of 16384 slots assigned"));
             let replication = node.fields(&["INFO", "replication"])?;
-            // For up to a second after its start, others still take a node for failed.
+            // For up to a second after a node starts, other nodes still consider it failed.
             let has_failed = |line: &NodeLine| ports.contains(&line.port) && line.has("fail");
             Ok(state == "ok"
                 && !node.cluster_nodes()?.iter().any(has_failed)

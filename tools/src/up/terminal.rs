@@ -1,4 +1,4 @@
-//! What the user sees: progress while the cluster starts, then how to use it.
+//! Output for the user: progress while the cluster starts, then how to use it.
 
 use std::cell::RefCell;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! `holdfast wal diff`: what has changed between two moments, and who did it. It answers the first question
-//! after a loss, so what deletes most comes first.
+//! `holdfast wal diff`: what has changed between two moments, and who did it. It is the first tool after a
+//! loss, so the largest deletions come first.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::Write;
@@ -26,7 +26,7 @@ use crate::print::{Colour, Painter, counted, grouped, quoted, table};
 
 /// Keys are counted one by one up to about this much memory. Deleted ones get as much again.
 const KEYS_BYTES_MAX: usize = 256 << 20;
-/// What a key takes there besides its name.
+/// Bytes that a counted key takes besides its name.
 const KEY_BYTES: usize = 128;
 
 /// Arguments of `holdfast wal diff`.
@@ -101,8 +101,8 @@ pub(super) fn diff(arguments: &DiffArguments, out: &mut dyn Write) -> Result<()>
     Ok(lacking.iter().try_for_each(|what| writeln!(out, "note: {what}"))?)
 }
 
-/// The options that lead another command to the same archive and cluster. The node that was asked is its
-/// target only if it is of that cluster.
+/// The options that point another command to the same archive and cluster. The node that was asked becomes
+/// that command's target only if it belongs to that cluster.
 fn options_for(span: &Span, catalog: &Catalog, is_running: bool) -> String {
     let (options, mut args) = (&span.options, Vec::new());
     if let Some(url) = span.url() {

@@ -6,9 +6,9 @@ use holdfast_ids::Lsn;
 use holdfast_storage::data_dir::DataDir;
 use holdfast_storage::log::{OpenError, reader};
 
-/// Adds to the error that nothing is lost, if `directory` is the log of a node whose slot images hold all
-/// that is damaged or missing there. If they hold only the first such place, returns the error about the
-/// first one that the node needs.
+/// Adds to the error that nothing is lost, if `directory` is a node's log and slot images cover all its
+/// damaged or missing parts. If the images cover only the first such part, returns the error for the first
+/// part that the node needs.
 pub(super) fn explain(directory: &Path, error: OpenError) -> anyhow::Error {
     let is_damage = matches!(
         error,

@@ -32,7 +32,7 @@ pub(super) struct HistoryArguments {
     span: Span,
 }
 
-/// Who has made a change, for a screen.
+/// The writer of a change, for display.
 pub(super) fn who(writer: Option<&Writer>) -> String {
     writer.map_or("the node itself, or not known".to_owned(), Writer::to_string)
 }

@@ -81,7 +81,7 @@ enum WalVerb {
     },
 }
 
-/// Runs the verb and prints to `out`.
+/// Runs the subcommand and prints to `out`.
 ///
 /// # Errors
 /// When there is no log, or it is damaged: the message names file, offset and slot.

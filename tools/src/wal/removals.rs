@@ -21,7 +21,7 @@ use crate::accident::{Kind, Place};
 use crate::archives::short;
 use crate::print::{counted, quoted};
 
-/// So many writers and commands are kept, and so many of them shown.
+/// Limits on how many writers and commands are kept, and how many are shown.
 pub(super) const ROWS_MAX: usize = 100_000;
 pub(super) const ROWS_SHOWN: usize = 20;
 /// One writer's commands of one kind in different shards count as one, if they are within this time.
@@ -37,8 +37,8 @@ pub(super) fn shell_word(text: &str) -> String {
     }
 }
 
-/// Prints the commands that undo. It has the options that lead them to the same archive and cluster, wherever
-/// they are run; `None` without an archive.
+/// Prints the undo commands. Holds the options that point them to the same archive and cluster, wherever they
+/// are run; `None` without an archive.
 pub(super) struct Remedy(pub Option<String>);
 
 impl Remedy {
@@ -54,7 +54,7 @@ enum Command {
     DeleteFunctions,
 }
 
-/// Such a command in one shard.
+/// A removing command in one shard.
 struct Removal {
     at_ms: u64,
     timeline: TimelineId,
@@ -64,11 +64,11 @@ struct Removal {
     libraries: BTreeSet<Vec<u8>>,
 }
 
-/// All of them in some logs.
+/// All removing commands in the logs that were read.
 #[derive(Default)]
 pub(super) struct Removals {
     all: Vec<(Command, Removal)>,
-    /// Those of the group of records that is being read.
+    /// The removals in the group of records that is being read.
     open: BTreeMap<Command, Removal>,
     /// The libraries that this group loads. FUNCTION LOAD REPLACE deletes them first.
     loaded: BTreeSet<Vec<u8>>,

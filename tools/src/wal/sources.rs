@@ -33,7 +33,7 @@ pub(super) struct Span {
     pub options: ArchiveOptions,
 }
 
-/// Some logs.
+/// The logs to read.
 pub(super) enum Logs {
     /// Folders with segments, and whether damage is skipped.
     Directories(Vec<PathBuf>, bool),
@@ -41,8 +41,8 @@ pub(super) enum Logs {
     Archive(Catalog, bool),
 }
 
-/// Gets each record, with its timeline and the reader of that log. Of a directory's timeline only the shard
-/// is known.
+/// A callback for each record, with its timeline and the reader of that log. For a directory, only the
+/// timeline's shard is known.
 pub(super) type Visit<'v> = &'v mut dyn FnMut(TimelineId, &RecordView<'_>, &mut ChangeReader) -> Result<()>;
 
 fn url_of(place: &Path) -> Option<String> {
@@ -151,7 +151,7 @@ fn read_directories(
     shows_bar: bool,
     visit: Visit<'_>,
 ) -> Result<Vec<String>> {
-    // Damage is reported by the reading itself, with what it means.
+    // The read itself reports damage, and explains it.
     let mut opened: Vec<_> =
         directories.iter().map(|directory| (reader::open_segments(directory).ok(), directory)).collect();
     opened.sort_by_key(|(found, _)| {

@@ -239,7 +239,7 @@ impl Routes {
     }
 }
 
-/// The figures of CLUSTER INFO that the registry does not have.
+/// The stats of CLUSTER INFO that the registry does not have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ClusterStats {
     /// Slots with an owner.
@@ -271,7 +271,7 @@ pub struct View {
     pub nodes: Vec<NodeView>,
     /// The shards, ascending by id.
     pub shards: Vec<ShardView>,
-    /// Figures for CLUSTER INFO.
+    /// Stats for CLUSTER INFO.
     pub stats: ClusterStats,
     /// The leader of the metadata group, if this node knows one.
     pub leader: Option<NodeId>,

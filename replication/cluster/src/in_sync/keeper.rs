@@ -29,7 +29,7 @@ pub struct InSyncChange {
     pub from: BTreeSet<NodeId>,
     /// The wanted set. It is the same as `from` if the change only makes older proposals void.
     pub to: BTreeSet<NodeId>,
-    /// The generation of the shard's shard config as this node knows it.
+    /// The generation of the shard config as this node knows it.
     pub generation: u64,
     /// Why replicas are to be dropped.
     pub why_dropped: BTreeMap<NodeId, OutOfSyncReason>,

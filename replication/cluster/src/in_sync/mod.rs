@@ -1,6 +1,6 @@
 //! How far members have acknowledged the log, why a replica is out of the in-sync set, and when to ask for a
-//! smaller or larger set. Pure functions of what members reported; `in_sync_keeper` has the state of a master
-//! that uses them.
+//! smaller or larger set. Pure functions of what members reported; `keeper` has the state of a master that
+//! uses them.
 
 /// A master's part in keeping the in-sync set: the committed LSN, and which changes of the set it asks for.
 pub mod keeper;

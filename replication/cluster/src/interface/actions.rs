@@ -1,5 +1,5 @@
-//! What the cluster core tells its driver to do. The driver carries out every order, in order, and judges
-//! none.
+//! Actions that the cluster core gives its driver. The driver carries out every action, in order, and
+//! questions none.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -29,12 +29,12 @@ pub enum Action {
     /// This node has another shard, epoch, role or master than before (also sent once after the start).
     ///
     /// A master takes no frame of an older epoch, appends an EpochStart when the log's epoch is older,
-    /// applies what is logged, and serves. A replica follows `master`; when it rejoins, it quarantines a
-    /// diverged tail. When the log is that of another shard, the log and the data are of no use here: a
-    /// replica takes a full copy, and a master (a node that was forgotten and founded a cluster again) starts
-    /// empty.
+    /// applies what is logged, and serves. A replica replicates from `master`; when it rejoins, it
+    /// quarantines a diverged tail. When the log is that of another shard, the log and the data are of no use
+    /// here: a replica takes a full copy, and a master (a node that was forgotten and founded a cluster
+    /// again) starts empty.
     ///
-    /// Afterwards feed [`crate::Input::Log`] with `fence` at least `epoch`.
+    /// Afterwards pass in [`crate::Input::Log`] with `fence` at least `epoch`.
     Role {
         /// Its shard.
         shard: ShardId,
@@ -44,8 +44,8 @@ pub enum Action {
         role: Role,
     },
     /// An election at `epoch` is under way in this node's shard. Accept no more frames of an older epoch, and
-    /// send no more acknowledgements of one, neither to a master nor to a client. Once that is certain, feed
-    /// [`crate::Input::Log`] with `fence` at least `epoch`.
+    /// send no more acknowledgements of one, neither to a master nor to a client. Once that is certain, pass
+    /// in [`crate::Input::Log`] with `fence` at least `epoch`.
     Fence {
         /// The shard.
         shard: ShardId,
@@ -53,7 +53,7 @@ pub enum Action {
         epoch: Epoch,
     },
     /// Hold clients' writes and everything else that appends to the log (expiry, eviction), but go on
-    /// streaming. Then feed [`crate::Input::WritesPaused`].
+    /// streaming. Then pass in [`crate::Input::WritesPaused`].
     PauseWrites {
         /// The shard.
         shard: ShardId,
@@ -69,8 +69,8 @@ pub enum Action {
         shard: ShardId,
     },
     /// This node is now a member of another cluster. Leave its own metadata group, drop that group's log, and
-    /// become a learner of the new group. Feed nothing but ticks and messages until the new registry arrives,
-    /// or [`crate::Input::JoinFailed`].
+    /// become a learner of the new group. Pass in nothing but ticks and messages until the new registry
+    /// arrives, or [`crate::Input::JoinFailed`].
     Join {
         /// The cluster.
         cluster: ClusterId,
@@ -90,10 +90,10 @@ pub enum Action {
         /// With a new id, too.
         hard: bool,
     },
-    /// Found a cluster of which this node is the only member. Feed [`crate::Input::Founded`] or
+    /// Found a cluster of which this node is the only member. Pass in [`crate::Input::Founded`] or
     /// [`crate::Input::NotFounded`] next.
     Found,
-    /// Let the log stream plan the next change of the in-sync set. If there is one, feed
+    /// Let the log stream plan the next change of the in-sync set. If there is one, pass in
     /// [`crate::Input::InSyncPlan`].
     PlanInSyncSet {
         /// A replica that owes an acknowledgement for longer is to be dropped.
@@ -105,7 +105,7 @@ pub enum Action {
     AskToLeaveInSyncSet,
     /// Undo [`Work::CloseSlots`]. The slots of a node that does not lead stay closed.
     OpenSlots,
-    /// Do this work beside all else, and feed [`crate::Input::Done`] with its result.
+    /// Do this work in the background, and pass in [`crate::Input::Done`] with its result.
     Do(Job, Work),
 }
 
@@ -127,7 +127,7 @@ pub enum Work {
     AskWhetherForgotten,
 }
 
-/// The result of [`Work`]. Feed the newest registry before it.
+/// The result of [`Work`]. Pass in the newest registry before it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Done {
     /// The change was made, or not, or that is not known.

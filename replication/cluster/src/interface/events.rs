@@ -1,4 +1,4 @@
-//! What has happened in the cluster, for the node's log file.
+//! Cluster events, for the node's log file.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

@@ -1,10 +1,10 @@
 //! The inputs and outputs of `Cluster::step`. The crate's front page lists the driver's duties.
 
-/// What clients ask of the core, and why that can fail.
+/// Admin requests to the core, and their errors.
 pub mod requests;
-/// What the core tells its driver to do.
+/// Actions that the core gives its driver.
 pub mod actions;
-/// What has happened, for the log file.
+/// Cluster events, for the log file.
 pub mod events;
 
 use alloc::boxed::Box;
@@ -39,8 +39,8 @@ pub struct Settings {
     /// `cluster-replica-validity-factor`; with 0 a replica may win an election however long its stream has
     /// been down.
     pub replica_validity_factor: u64,
-    /// `write-ack`: when this node acknowledges writes as a master. The shard's shard config records it, and
-    /// elections follow the shard config.
+    /// `write-ack`: when this node acknowledges writes as a master. The shard config records it, and
+    /// elections use the recorded value.
     pub write_ack: WriteAck,
     /// `replica-lag-max`.
     pub replica_lag_max_ms: u64,
@@ -53,7 +53,7 @@ pub struct Settings {
     /// `cluster-migration-barrier`: how many replicas a master keeps when one of them moves to a master that
     /// has none. `None`: none of them moves (`cluster-allow-replica-migration no`).
     pub migration_barrier: Option<usize>,
-    /// `unclean-failover`. A master has this setting copied to its shard's shard config.
+    /// `unclean-failover`. A master has this setting copied to its shard config.
     pub unclean_failover: bool,
     /// A log that is shorter than before its node's last start may lack acknowledged writes. Off only where a
     /// simulation shows that another rule against such logs is needed.
@@ -112,7 +112,7 @@ pub enum GroupPart {
 /// One input of the core.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Input {
-    /// Time has passed. To be fed every 100 ms or so, and no later than [`Outputs::wake_at_ms`].
+    /// Time has passed. To be passed in every 100 ms or so, and no later than [`Outputs::wake_at_ms`].
     Tick,
     /// A message arrived.
     Received {
@@ -130,9 +130,9 @@ pub enum Input {
         /// It is up.
         connected: bool,
     },
-    /// The members that were found at other addresses than those in the registry. Fed every second.
+    /// The members that were found at other addresses than those in the registry. Passed in every second.
     Moved(Vec<Whereabouts>),
-    /// The host of a node refused a connection to the node's bus port. Fed each time this happens.
+    /// The host of a node refused a connection to the node's bus port. Passed in each time this happens.
     ConnectionRefused(NodeId),
     /// A message could not be sent to a [`Destination::Address`], because the connection failed.
     Unreached {
@@ -155,7 +155,7 @@ pub enum Input {
     },
     /// The driver could not carry out [`Action::StartAgain`] or [`Action::Found`], for this reason.
     NotFounded(String),
-    /// This node's part in the metadata group. Fed before each tick.
+    /// This node's part in the metadata group. Passed in before each tick.
     Group(GroupPart),
     /// This process was started on a copy of the directory of a node that runs. It takes part in nothing from
     /// now on.
@@ -169,8 +169,8 @@ pub enum Input {
     /// Whether this node can vote in the metadata group. It cannot when its Raft has stopped, or its disk
     /// hangs.
     CanVote(bool),
-    /// Where this node's own log stands. Fed after a fence or role was carried out, before each registry, and
-    /// every 100 ms or so.
+    /// Where this node's own log stands. Passed in after a fence or role was carried out, before each
+    /// registry, and every 100 ms or so.
     Log(LogReport),
     /// Writes are held for the handover at `epoch`: the log ends at `end` and stays there.
     WritesPaused {
@@ -179,7 +179,7 @@ pub enum Input {
         /// The log's end.
         end: LogPoint,
     },
-    /// What [`crate::Cluster::to_remember`] gave last before this start. Fed before any message.
+    /// What [`crate::Cluster::to_remember`] gave last before this start. Passed in before any message.
     Remembered(BTreeMap<NodeId, SyncedLog>),
     /// Whether this node holds any key. A node that does joins no other cluster.
     HoldsKeys(bool),

@@ -1,4 +1,4 @@
-//! What clients, and the server around the core, ask of it, and why that can fail.
+//! Admin requests to the core, from clients and from the server, and their errors.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -121,7 +121,7 @@ pub enum AdminError {
     },
     /// This node cannot tell whether all others have the new users.
     UsersNotConfirmed,
-    /// The driver could not carry out an order, for this reason.
+    /// The driver could not carry out an action, for this reason.
     Failed(String),
 }
 

@@ -1,6 +1,6 @@
-//! Members whose addresses have changed. Each node says where it is when it connects to another one. Until
-//! the registry has the new addresses, which takes a majority of the voters, those who have found a member
-//! tell others where it is.
+//! Members whose addresses have changed. Each node states its addresses when it connects to another one.
+//! Updating the registry takes a majority of the voters. Until then, nodes that have found a member tell the
+//! others where it is.
 
 use alloc::string::String;
 use alloc::vec::Vec;

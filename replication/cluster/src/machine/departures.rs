@@ -1,5 +1,5 @@
 //! Takes a node out of its cluster, its shard, the in-sync set or the voters: CLUSTER RESET, FORGET and
-//! REPLICATE, and an orderly stop. All go the same way, and leave out the stages that they do not need:
+//! REPLICATE, and an orderly stop. All use the same stages, and skip the ones that they do not need:
 //!
 //! 1. RESET closes the slots, and looks at what they hold.
 //! 2. Another member must have the node's data, and must answer now.
@@ -37,7 +37,7 @@ const MEMBER_TIMEOUT_MS: u64 = 1000;
 /// How a departure ends.
 enum End {
     Answer(Answer),
-    /// Whoever asked gets the outcome of this change.
+    /// The requester gets the outcome of this change.
     Propose(Change),
 }
 
@@ -175,8 +175,7 @@ impl Cluster {
                 Continue(())
             }
             (Stage::AskingWhetherForgotten(error), Done::Forgotten(false)) => {
-                // A refusal means that the shard's shard config has changed. This node knows that in a
-                // moment.
+                // A refusal means that the shard config has changed. This node knows that in a moment.
                 let is_outdated = matches!(error, AdminError::NotMade(ProposalError::Refused(_)))
                     && !self.has_timed_out(now_ms, departure);
                 if departure.is_undecided || is_outdated { departure.pause(now_ms) } else { failed(error) }
@@ -254,7 +253,8 @@ impl Cluster {
         }
     }
 
-    /// Goes on when another living member has the data of the node that leaves, or when nobody needs them.
+    /// Goes on when another living member has the data of the node that leaves, or when the data are not
+    /// needed.
     fn check_copy(&mut self, now_ms: u64, departure: &mut Departure, out: &mut Outputs) -> Progress {
         let (registry, leaving) = (self.registry.clone(), departure.leaving(self.me));
         let shard_config = shard_config_of_copy(&registry, leaving).filter(|_| self.settings.keeps_last_copy);

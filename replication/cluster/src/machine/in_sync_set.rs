@@ -1,6 +1,6 @@
-//! When a master has the in-sync set changed. Which change its replicas call for is planned beside the log
-//! stream ([`crate::in_sync::keeper`]), because the rule by which writes are acknowledged has to follow the
-//! plan before it is proposed.
+//! Decides when a master proposes a change of the in-sync set. The change itself is planned beside the log
+//! stream ([`crate::in_sync::keeper`]), because the rule for acknowledging writes has to follow the plan
+//! before the change is proposed.
 
 use super::Cluster;
 use crate::in_sync::OutOfSyncReason;

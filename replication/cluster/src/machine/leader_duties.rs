@@ -352,7 +352,7 @@ impl Cluster {
         }
     }
 
-    /// Keeps the standbys of a large cluster complete, so that all other nodes are fed.
+    /// Keeps the standbys of a large cluster complete, so that all other nodes have a sync source.
     fn choose_standbys(&mut self, now_ms: u64, out: &mut Outputs) {
         if now_ms.saturating_sub(self.standbys_checked_ms) < VOTERS_EVERY_MS {
             return;

@@ -32,7 +32,7 @@ use under_way::{ClosedSlots, Departure, InSyncSet, Membership};
 use users_lease::{UsersLease, UsersWait};
 
 mod addresses;
-/// What the core has begun and not finished.
+/// Operations that the core has begun and not finished.
 mod under_way;
 mod closed_slots;
 mod departures;
@@ -48,7 +48,7 @@ mod on_registry;
 mod own_shard;
 mod on_message;
 
-/// The driver feeds a tick at least this often.
+/// The driver passes in a tick at least this often.
 const TICK_MS: u64 = 100;
 /// A change that is still needed is proposed again after this time.
 const REPROPOSE_MS: u64 = 1000;
@@ -75,8 +75,8 @@ pub struct Cluster {
     token_base: u64,
     withheld: WithheldLeases,
     voter_change: VoterChange,
-    /// The elections that this node conducts as metadata leader: the epoch, and since when it has been
-    /// watching.
+    /// The elections that this node conducts as metadata leader: the epoch, and when this node first saw the
+    /// election.
     elections: BTreeMap<ShardId, (Epoch, u64)>,
     voters_checked_ms: u64,
     standbys_checked_ms: u64,
@@ -100,9 +100,9 @@ pub struct Cluster {
     /// Counts from a random number, so that work for an earlier core of this process matches none of this
     /// one.
     last_job: Job,
-    /// Who waits for the outcome of a proposal.
+    /// The request that waits for the outcome of each proposal.
     proposed_for: BTreeMap<Job, Ticket>,
-    /// Who waits for the outcome of a meeting.
+    /// The requests that wait for the outcome of a MEET.
     meeting_for: Vec<(Target, Ticket)>,
     /// This node is master at this epoch by the shard config, and may not begin it.
     needs_election: Option<(ShardId, Epoch)>,

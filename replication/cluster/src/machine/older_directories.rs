@@ -1,7 +1,7 @@
-//! A snapshot of a running node has the same starts as the node. If it is put back, only the log shows its
-//! age. A master with replicas in sync compares its log with theirs. For a master that is alone in sync the
-//! voters are the witnesses: they remember how much of its log was on its disk, also when they start again
-//! themselves, and tell it with their answer to its first ping.
+//! Detects a data directory that was restored from an older snapshot. A snapshot of a running node has the
+//! same starts as the node, so only the log shows its age. A master with replicas in sync compares its log
+//! with theirs. A master that is alone in sync relies on the voters: they remember how much of its log was on
+//! its disk, also across their own restarts, and report that in their answer to its first ping.
 
 use alloc::collections::BTreeMap;
 

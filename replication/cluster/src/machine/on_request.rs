@@ -1,4 +1,4 @@
-//! What clients ask of the core, the work that the core orders for it, and the answers.
+//! How the core processes admin requests: the work that it starts for them, and the answers.
 
 use alloc::string::String;
 
@@ -48,7 +48,7 @@ impl Cluster {
         self.step_departures(now_ms, None, out);
     }
 
-    /// Orders work whose result comes back as [`crate::Input::Done`].
+    /// Starts work whose result comes back as [`crate::Input::Done`].
     pub(super) fn start_work(&mut self, work: Work, out: &mut Outputs) -> Job {
         self.last_job = Job(self.last_job.0.wrapping_add(1));
         out.actions.push(Action::Do(self.last_job, work));

@@ -177,7 +177,7 @@ impl Cluster {
         }
     }
 
-    /// A master has its shard's shard config follow its own `unclean-failover`. While a shard has no running
+    /// A master proposes to copy its own `unclean-failover` to the shard config. While a shard has no running
     /// master, the shard config keeps its value.
     pub(super) fn update_unclean_failover(&mut self, now_ms: u64, out: &mut Outputs) {
         let registry = self.registry.clone();

@@ -1,4 +1,5 @@
-//! What the core has begun and not finished. The files of the same names in `cluster/` take each further.
+//! Operations that the core has begun and not finished. The files of the same names in `machine/` advance
+//! each operation.
 
 use alloc::vec::Vec;
 
@@ -9,7 +10,7 @@ use crate::interface::actions::Job;
 use crate::interface::requests::{AdminError, Ticket};
 use crate::registry::change::Change;
 
-/// Who leaves what.
+/// Which node leaves, and what it leaves.
 #[derive(Clone, Copy, Debug)]
 pub enum Goal {
     /// This node leaves its cluster. With `hard` it takes a new id.
@@ -51,7 +52,7 @@ pub enum Stage {
 #[derive(Debug)]
 pub struct Departure {
     pub goal: Goal,
-    /// Who gets the answer; `None` when the core has begun it by itself.
+    /// The request that gets the answer; `None` when the core has begun this by itself.
     pub ticket: Option<Ticket>,
     pub since_ms: u64,
     pub stage: Stage,

@@ -1,4 +1,4 @@
-//! When a change of the users may be answered: once no node goes by the old rules any more.
+//! When a change of the users may be answered: once no node applies the old rules any more.
 //!
 //! A voter that answers a ping also confirms that its sender has the newest users that the voter knows. A
 //! node relies on its users for one node timeout from the moment when it sent pings that a majority of the
@@ -121,7 +121,7 @@ fn sorted_of_voters(registry: &Registry, of_voter: impl Fn(NodeId) -> Option<u64
 /// Waits until no node goes by older users than those of one version.
 #[derive(Clone, Debug)]
 pub struct UsersWait {
-    /// Who waits.
+    /// The waiting request.
     pub ticket: Ticket,
     version: u64,
     began_ms: u64,

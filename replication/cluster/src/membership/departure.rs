@@ -1,6 +1,5 @@
-//! What the cluster cannot spare of a node that is to leave: the last copy of a shard's data, and a vote
-//! without which the metadata group has no majority. `machine/departures.rs` takes a node through these
-//! rules.
+//! Checks whether a node may leave. It must not take away the last copy of a shard's data, or a vote without
+//! which the metadata group has no majority. `machine/departures.rs` takes a node through these rules.
 
 use holdfast_ids::NodeId;
 
@@ -33,7 +32,7 @@ pub fn is_replica_in_sync(registry: &Registry, node: NodeId) -> bool {
         .is_some_and(|(_, shard_config)| shard_config.master != node && shard_config.in_sync.contains(&node))
 }
 
-/// The change with which a node leaves its cluster now. It is void once the shard's shard config has changed.
+/// The change with which a node leaves its cluster now. It is void once the shard config has changed.
 pub fn removal(registry: &Registry, node: NodeId) -> Change {
     match registry.shard_of(node) {
         Some((shard, shard_config)) => {

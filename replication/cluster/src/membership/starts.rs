@@ -1,7 +1,7 @@
-//! Who is a node? Every start of a node has a random number ([`Incarnation`]), and names the starts that it
+//! Node identity. Every start of a node has a random number ([`Incarnation`]), and names the starts that it
 //! follows. So a copy of a node's directory that is started beside the node, and a directory that was
 //! restored from an older copy, are told apart from the node itself. All members judge each connection by
-//! [`KnownStart::judge`]; a start that is not welcome takes no part in anything.
+//! [`KnownStart::judge`]; a refused start takes no part in the cluster.
 
 use alloc::string::String;
 
@@ -131,7 +131,7 @@ impl KnownStart {
             }
             let has_ended = self.refused_ms.is_some_and(|at| at > self.heard_ms)
                 && now_ms.saturating_sub(self.heard_ms) > ENDED_AFTER_MS;
-            // Before that, nobody may have asked the present start for anything.
+            // Before that, no node may have asked the current start for anything.
             if !has_ended && now_ms.saturating_sub(self.heard_ms.max(since_ms)) <= timeout_ms {
                 return Verdict::Unclear;
             }

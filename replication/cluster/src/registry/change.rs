@@ -1,5 +1,5 @@
 //! The changes that can be proposed to the metadata group, their outcomes, and the reasons for a refusal.
-//! Data only; the rules are in `registry` and `shard_register`.
+//! Data only; the rules are in `registry` and `shard_config`.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -79,8 +79,7 @@ pub struct NodeRecord {
     pub no_failover: bool,
 }
 
-/// What a proposer has seen of a shard's shard config. A compare-and-set applies only while all of it still
-/// holds.
+/// What a proposer has seen of a shard config. A compare-and-set applies only while all of it still holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Expected {
     /// The shard's epoch.
@@ -136,7 +135,7 @@ pub enum Change {
         node: NodeId,
         /// Its shard.
         shard: ShardId,
-        /// The shard's shard config when the node had closed its slots.
+        /// The shard config when the node had closed its slots.
         expected: Expected,
     },
     /// A node reports its address, zone, flags and incarnation, after a start or a change of its
@@ -168,19 +167,19 @@ pub enum Change {
         slots: Vec<SlotRange>,
     },
     /// Slots go from a source shard to a target shard that has all of their data. Applies only while both
-    /// shards' shard configs are as they were when their masters agreed. So a master that started again or
-    /// was replaced voids the move: only the former process knew that it had closed the slots, or that it had
-    /// their data.
+    /// shards' configs are as they were when their masters agreed. So a master that started again or was
+    /// replaced voids the migration: only the former process knew that it had closed the slots, or that it
+    /// had their data.
     MoveSlots {
         /// The slots; all of them move or none.
         slots: Vec<SlotRange>,
         /// The source shard, which owns them.
         from: ShardId,
-        /// The source shard's shard config when its master had closed the slots.
+        /// The source shard's config when its master had closed the slots.
         source: Expected,
         /// The target shard.
         to: ShardId,
-        /// The target shard's shard config when its master had all of the data.
+        /// The target shard's config when its master had all of the data.
         target: Expected,
     },
     /// CLUSTER FLUSHSLOTS: unassigns all slots of a shard.

@@ -19,8 +19,8 @@ const STEPS_MAX: usize = 1000;
 pub struct RegistryDelta {
     /// The version to which this is the difference; 0: `changed` is the whole registry.
     pub since: u64,
-    /// The newest registry. Of nodes with their reported durations, shards and slots it has only those that
-    /// have changed since. It has the users' rules only if one of them has changed.
+    /// The newest registry, reduced to the nodes (with their reported durations), shards and slots that have
+    /// changed since. It includes the users' rules only if one of them has changed.
     pub changed: Registry,
     /// Nodes that have left the cluster.
     pub removed_nodes: BTreeSet<NodeId>,

@@ -1,4 +1,4 @@
-//! The metadata state machine: the members, the owners of slots, every shard's shard config, and the voters.
+//! The metadata state machine: the members, the owners of slots, every shard's config, and the voters.
 //! `apply` is deterministic and uses no clock, so that all nodes that applied the same changes hold equal
 //! registries. It alone decides whether a change takes effect; openraft only puts the changes in one order.
 
@@ -56,7 +56,7 @@ pub struct Registry {
     pub version: u64,
     /// The members.
     pub nodes: BTreeMap<NodeId, NodeRecord>,
-    /// The shards' shard configs.
+    /// The shards' configs.
     pub shards: BTreeMap<ShardId, ShardConfig>,
     /// Which shard owns which slots.
     pub slots: SlotTable,
@@ -82,7 +82,7 @@ pub struct Registry {
     pub rules: u32,
     /// The cluster's node timeout and lease time.
     pub durations: ClusterDurations,
-    /// The members of the metadata group that do not vote. All nodes outside the group are fed by its
+    /// The members of the metadata group that do not vote. Nodes outside the group sync the registry from its
     /// members. `None`: every node is a member of the group.
     pub standbys: Option<BTreeSet<NodeId>>,
     /// The users and their permissions.

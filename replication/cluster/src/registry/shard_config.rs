@@ -1,6 +1,6 @@
-//! A shard's shard config: epoch, master, replicas, in-sync set, incarnations, and the election or handover
-//! under way. It changes by compare-and-set only; this file has the rules for that and the refusals. It knows
-//! neither addresses nor which slots the shard owns.
+//! The shard config: a shard's epoch, master, replicas, in-sync set, incarnations, and the election or
+//! handover under way. It changes by compare-and-set only; this file has the rules for that and the refusals.
+//! It holds neither addresses nor the shard's slots.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;

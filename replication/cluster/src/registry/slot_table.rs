@@ -1,5 +1,5 @@
 //! Which shard owns which slots, as the fewest possible ranges in slot order, so that equal ownership is
-//! equal data. The table knows no nodes; a shard's shard config names the node that serves it.
+//! equal data. The table knows no nodes; a shard config names the node that serves the shard.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

@@ -13,12 +13,12 @@ pub(super) fn each(ranges: &[SlotRange]) -> BTreeSet<SlotId> {
 }
 
 impl Registry {
-    /// The slots that the shard owns and that have come to it by a move, in ascending order.
+    /// The slots that the shard owns and that have come to it by a migration, in ascending order.
     pub fn moved_in(&self, shard: ShardId) -> Vec<SlotId> {
         self.moved(shard).filter(|slot| self.slots.owner(*slot) == Some(shard)).collect()
     }
 
-    /// The slots that have come to the shard or left it by a move, in ascending order.
+    /// The slots that have come to the shard or left it by a migration, in ascending order.
     pub fn moved(&self, shard: ShardId) -> impl Iterator<Item = SlotId> + '_ {
         self.shards
             .get(&shard)
@@ -27,7 +27,7 @@ impl Registry {
             .flat_map(|range| range.slots())
     }
 
-    /// Whether the slot has left the shard by a move, so that another shard has got its keys.
+    /// Whether the slot has left the shard by a migration, so that another shard has got its keys.
     pub fn has_moved_out(&self, shard: ShardId, slot: SlotId) -> bool {
         let has_it = |range: &SlotRange| (range.first..=range.last).contains(&slot);
         let has_moved =

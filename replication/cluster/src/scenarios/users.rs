@@ -1,4 +1,4 @@
-//! When a change of the users is answered, no node goes by the old ones.
+//! When a change of the users is answered, no node applies the old rules.
 
 use super::*;
 use crate::gossip::random::Random;

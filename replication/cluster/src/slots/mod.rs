@@ -1,9 +1,10 @@
 //! Decides which slots migrate to another shard, and when a migration is complete. Modules in layer order,
 //! lowest first.
 
-/// The outcome of a proposed move of slots to another shard.
+/// The outcome of a proposed slot migration to another shard.
 pub mod outcome;
-/// Orders to give single slots away: which a master takes, when it answers, and what it moves together.
+/// The migration queue: which single-slot requests a master accepts, when it answers, and which slots migrate
+/// together.
 pub mod migration_queue;
 /// Which slots move so that each master has its share.
 pub mod slot_plan;

@@ -1,13 +1,13 @@
-//! The outcome of a proposed slot move. The masters of both shards derive it from each new registry, whatever
-//! answer they got to the proposal, because the answer may have got lost and the proposal may still be on its
-//! way.
+//! The outcome of a proposed slot migration. The masters of both shards derive it from each new registry,
+//! whatever answer they got to the proposal, because the answer may have got lost and the proposal may still
+//! be on its way.
 
 use holdfast_ids::{ShardId, SlotRange};
 
 use crate::registry::Registry;
 use crate::registry::change::{Change, Expected};
 
-/// What a registry says about a move that was proposed, or may have been.
+/// What a registry says about a migration that was proposed, or may have been.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MoveOutcome {
     /// The slots belong to the new shard.
@@ -19,7 +19,7 @@ pub enum MoveOutcome {
 }
 
 /// The outcome of moving `slots` to the shard `to`, for the master of either shard. `own` is the master's own
-/// shard and the state of that shard's shard config when the master agreed to the move. A shard config never
+/// shard and the state of that shard's config when the master agreed to the migration. A shard config never
 /// returns to an earlier state. So once it has changed, a proposal that names the earlier state is void.
 pub fn move_outcome(
     registry: &Registry,

@@ -1,4 +1,4 @@
-//! The state of one shard in the model. It is small, so that millions of states fit into memory. LogReport
+//! The state of one shard in the model. It is small, so that millions of states fit into memory. Positions
 //! count records; members are numbers.
 
 /// The most members that a shard can have.
@@ -156,7 +156,7 @@ pub enum Pending {
     },
 }
 
-/// The shard's shard config.
+/// The shard config.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct ModelConfig {
     pub epoch: u8,

@@ -82,9 +82,8 @@ fn recorded_bus(address: &NodeAddress) -> Option<SocketAddr> {
 }
 
 impl AddressBook {
-    /// Takes over the registry's nodes and drops all others, except those that the registry forgot lately.
-    /// They still have to be told that they were forgotten, and the connection for that may have to be dialed
-    /// again.
+    /// Takes over the registry's nodes and drops all others, except recently forgotten nodes. These still
+    /// have to be told that they were forgotten, and the connection for that may have to be dialed again.
     pub fn follow(&self, registry: &Registry) {
         let is_known = |node: &NodeId| registry.nodes.contains_key(node) || registry.forgotten.contains(node);
         self.0.write().retain(|node, _| is_known(node));

@@ -1,4 +1,4 @@
-//! What the listeners and all gossip connections of a node share.
+//! State shared by a node's listeners and gossip connections.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

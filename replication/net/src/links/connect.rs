@@ -1,4 +1,4 @@
-//! Dials one node for one purpose. Gossip, the metadata group, the log stream and slot transfers all use
+//! Dials one node for one purpose. Gossip, the metadata group, the log stream and slot migrations all use
 //! this.
 
 use std::io;

@@ -1,4 +1,4 @@
-//! What the connections tell the driver.
+//! Events that the connections send to the driver.
 
 use std::net::SocketAddr;
 
@@ -8,7 +8,7 @@ use holdfast_ids::{Incarnation, NodeId};
 use super::connect::{BusConnection, ConnectError};
 use crate::wire::frame::FrameKind;
 
-/// What the connections tell the driver.
+/// Events that the connections send to the driver.
 #[derive(Debug)]
 pub enum ConnectionEvent {
     /// A gossip message arrived.

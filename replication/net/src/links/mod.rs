@@ -17,9 +17,9 @@ pub mod peer_error;
 pub mod connection_list;
 /// Decides which connections may be in their hello at once.
 pub(crate) mod pending_hellos;
-/// What the connections tell the driver.
+/// Events that the connections send to the driver.
 pub(crate) mod connection_event;
-/// What the listeners and all gossip connections of a node share.
+/// State shared by a node's listeners and gossip connections.
 mod common;
 /// Sends gossip to one destination, and dials again when the connection breaks.
 pub(crate) mod outgoing;

@@ -1,5 +1,5 @@
-//! Which certificate a node shows on the bus, and which ones it accepts. A certificate never makes a node:
-//! the hello demands the secret in any case.
+//! Which certificate a node shows on the bus, and which ones it accepts. A certificate alone never admits a
+//! node: the hello demands the secret in any case.
 //!
 //! By default a node shows a certificate that its process has made, and accepts any. With the operator's
 //! authorities it accepts only certificates that they have signed and not revoked. Such a certificate must be

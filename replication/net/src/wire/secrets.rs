@@ -1,10 +1,10 @@
 //! The secrets that a node proves and accepts in a hello.
 //!
-//! With `cluster-secret` that is all, apart from the one that it replaces. A cluster on one machine may do
-//! without. Then two things take its place:
+//! With `cluster-secret` these are that secret and the one that it replaces. A cluster on one machine may run
+//! without `cluster-secret`. Then two things take its place:
 //!
-//! * The member key (`member_key.rs`). It does not depend on the users, so members stay in touch whatever
-//!   happens to these, also a member that was down meanwhile.
+//! * The member key (`member_key.rs`). It does not depend on the users, so members stay in touch however the
+//!   users change, even a member that was down meanwhile.
 //! * The password with which a client gets all permissions, for nodes that are to join. Such a node is told
 //!   the member key. A node that may have missed a change of the users accepts no password.
 

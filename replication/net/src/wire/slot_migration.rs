@@ -42,7 +42,7 @@ pub struct Record<'a> {
 pub enum Message<'a> {
     /// The source's first message.
     Offer {
-        /// The move's name, by which nodes show it.
+        /// The migration's name, by which nodes show it.
         #[serde(with = "serde_bytes")]
         name: Vec<u8>,
         /// The shard that the target leads.
@@ -64,27 +64,27 @@ pub enum Message<'a> {
     },
     /// What changed since the images, in the order of the source's log.
     Records {
-        /// Only records of the slots that move.
+        /// Only records of the slots that migration.
         #[serde(borrow)]
         records: Vec<Record<'a>>,
     },
     /// Asks the target to answer when everything sent so far is committed there.
     #[serde(rename = "Mark")]
     Barrier {
-        /// Number of the mark.
+        /// Number of the barrier.
         number: u64,
     },
     /// As Mark, but everything sent so far has to be on the target's disk too. That is all that the slots
     /// held a moment ago.
     Near {
-        /// Number of the mark.
+        /// Number of the barrier.
         number: u64,
         /// For each slot, a number above all fencing tokens given out for it so far.
         tokens: Vec<(u16, i64)>,
     },
-    /// Everything up to this mark is committed at the target.
+    /// Everything up to this barrier is committed at the target.
     Taken {
-        /// Number of the mark.
+        /// Number of the barrier.
         number: u64,
     },
     /// The source has closed the slots, and has sent everything in them.
@@ -98,18 +98,18 @@ pub enum Message<'a> {
     Ready {
         /// Number of the [`Message::Last`] that this answers.
         number: u64,
-        /// The register of the target's shard at that moment.
+        /// The target's shard config at that moment.
         #[serde(with = "super::pack")]
         target: Expected,
     },
-    /// The move failed.
+    /// The migration failed.
     Refused {
         /// Why, for people.
         reason: String,
     },
     /// Asks the receiver to move some of its slots.
     Ask {
-        /// The move's name, by which nodes show it.
+        /// The migration's name, by which nodes show it.
         #[serde(with = "serde_bytes")]
         name: Vec<u8>,
         /// The slots that are to move.
@@ -119,11 +119,11 @@ pub enum Message<'a> {
         #[serde(with = "super::pack")]
         to: NodeId,
     },
-    /// The move is still under way.
+    /// The migration is still under way.
     Waiting,
     /// The target has the slots.
     Moved,
-    /// In place of Refused: a client cancelled the move at the sender.
+    /// In place of Refused: a client cancelled the migration at the sender.
     Cancelled,
     /// Asks the receiver to move one of its slots, now or together with others.
     Order {

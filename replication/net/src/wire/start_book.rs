@@ -1,5 +1,5 @@
 //! What this node knows of the starts of the other members. All connections share one book: each side of a
-//! hello looks up whether the other one is the node that it says to be, and not a copy of it
+//! hello looks up whether the other one is the node that it claims to be, and not a copy of it
 //! ([`holdfast_cluster::membership::starts`]).
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Measures what the metadata group and its feed send while nothing changes, and what a change of the
+//! Measures what the metadata group and registry sync send while nothing changes, and what a change of the
 //! registry, a failover and a new node cost: messages, and the time until every node has the result.
 
 use holdfast_cluster::gossip::random::Random;
@@ -9,13 +9,13 @@ use crate::cluster;
 use crate::group::{Group, Sent};
 use crate::world::World;
 
-/// After a start, all nodes have asked their feeders within this time, and wait for news.
+/// After a start, all nodes have asked their sync sources within this time, and wait for news.
 const SETTLING_MS: u64 = 50;
 
 /// What one event cost.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Cost {
-    /// What the group and its feed sent until every node had the result.
+    /// What the group and registry sync sent until every node had the result.
     pub sent: Sent,
     /// How long that took.
     pub ms: u64,
@@ -30,7 +30,7 @@ pub struct Idle {
     pub gossip_messages: u64,
     /// Their bytes.
     pub gossip_bytes: u64,
-    /// What the group and its feed sent.
+    /// What the group and registry sync sent.
     pub group: Sent,
 }
 
@@ -51,7 +51,7 @@ pub struct Figures {
     pub join: Cost,
     /// The same change if every node were a member of the group.
     pub change_without_sync: Cost,
-    /// The same joining node then.
+    /// The cost of the joining node if every node were a member of the group.
     pub join_without_sync: Cost,
 }
 

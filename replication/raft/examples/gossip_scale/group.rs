@@ -1,5 +1,5 @@
-//! The metadata group of a cluster and the feed of all nodes outside it, in virtual time. Every node runs its
-//! real part (`member.rs`) on a simulated machine; the machines' network is simulated, too.
+//! The metadata group of a cluster and the registry sync of all nodes outside it, in virtual time. Every node
+//! runs its real part (`member.rs`) on a simulated machine; the machines' network is simulated, too.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -49,7 +49,7 @@ struct Member {
     state: GroupState,
 }
 
-/// The group and its feed.
+/// The group and registry sync.
 pub struct Group {
     sim: Sim<'static>,
     /// Start tasks on the machines.

@@ -9,7 +9,7 @@ mod cluster;
 mod system;
 /// One node's part in the metadata group.
 mod member;
-/// The metadata group and its feed, on simulated machines.
+/// The metadata group and registry sync, on simulated machines.
 mod group;
 /// Runs many cluster cores in one process.
 mod world;

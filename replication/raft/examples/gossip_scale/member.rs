@@ -1,5 +1,5 @@
-//! One node's part in the metadata group and its feed, as the node's driver runs it: Raft, its log, and the
-//! connections to other nodes are the real ones.
+//! One node's part in the metadata group and registry sync, as the node's driver runs it: Raft, its log, and
+//! the connections to other nodes are the real ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -88,7 +88,7 @@ pub struct Start {
     pub node_timeout_ms: u64,
 }
 
-/// Runs until the sender of the orders is dropped. Then all tasks and connections end at once, as those of a
+/// Runs until the sender of `orders` is dropped. Then all tasks and connections end at once, as those of a
 /// killed process do. `report` gets what the group has decided, as far as this node knows.
 pub async fn run(start: Start, orders: mpsc::UnboundedReceiver<Order>, report: impl Fn(GroupState)) {
     let tasks = LocalSet::new();

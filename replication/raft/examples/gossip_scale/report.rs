@@ -99,7 +99,7 @@ pub fn changes(nodes: &[usize], timeout_ms: u64, seed: u64, figures: &[changes::
     row("nothing changes: gossip and leases, per node and second", &|f| {
         idle(f, f.idle.gossip_messages, f.idle.gossip_bytes)
     });
-    row("nothing changes: the group and its feed, per node and second", &|f| {
+    row("nothing changes: the group and registry sync, per node and second", &|f| {
         idle(f, f.idle.group.messages, f.idle.group.bytes)
     });
     row("a change", &|f| cost(f.change));
@@ -141,7 +141,7 @@ const HEAD: &str = "\
 # Gossip and failure detection, from 6 to 1,000 nodes
 
 A program writes this page. It runs the real cluster core of every node (`replication/cluster`) and encodes the real bytes of every
-message (`replication/src/wire/gossip.rs` and the frame around it, without TCP/IP's headers), in virtual time and from one seed. Messages
+message (`replication/net/src/wire/gossip.rs` and the frame around it, without TCP/IP's headers), in virtual time and from one seed. Messages
 take 1 to 4 ms, drivers tick every 100 ms. Half of the nodes are replicas of the others, each on another machine than its master. There
 are three machines; from 40 nodes on there is one for every ten nodes. The metadata group decides nothing and no node owns a slot, so no
 replica is promoted, and a node that comes back counts as alive at once.
@@ -180,11 +180,11 @@ const FOOT: &str = "
 const CHANGES_TITLE: &str = "\n## Changes of the registry\n";
 
 const CHANGES_HEAD: &str = "
-Up to MEMBERS nodes are all members of the metadata group (Raft). A larger cluster has MEMBERS members in it, voters and standbys, and they feed all other
-nodes: each of these asks one member for news, and gets what has changed as soon as it has changed (`replication/src/metadata_group/fed_node.rs`
-and `feeder.rs`).
+Up to MEMBERS nodes are all members of the metadata group (Raft). A larger cluster has MEMBERS members in it, voters and standbys, and they send the registry to all other
+nodes: each of these asks one member for news, and gets what has changed as soon as it has changed (`replication/raft/src/registry_sync/schedule.rs`
+and `registry_sync/source.rs`).
 
-For this part, the program runs the whole metadata group of every node (`replication/src/metadata_group`): Raft, its log, the feed, and the bus's
+For this part, the program runs the whole metadata group of every node (`replication/raft`): Raft, its log, registry sync, and the bus's
 encrypted connections. Network, disks and clocks are simulated. The nodes begin with what a stopped cluster has on its disks, and elect a leader. In
 these clusters the masters own all slots. All bytes are counted that the nodes send over these connections, with the hellos of new ones and without
 TCP/IP's headers. The simulated disks take no time. On a real machine, each change also waits until the leader and a majority of the voters have synced
@@ -200,7 +200,7 @@ pub const NOT_MEASURED: &str = "Not measured yet: run the command above.\n";
 
 const CHANGES_FOOT: &str = "
 * **A change** costs each node outside the group an answer and its next question. The leader sends to the other members of the group, and to the
-  nodes that it fed already when it was elected: they stay with it. A node that does not lead opens a connection to the leader for each change that
+  nodes that it served already when it was elected: they stay with it. A node that does not lead opens a connection to the leader for each change that
   it proposes, and the hello takes two round trips.
 * **A failover** takes two changes at least: an election begins, and a replica is promoted. Before the second one, the old master's lease must have
   run out (`cluster-lease-time`).

@@ -1,5 +1,5 @@
-//! What the real parts of the nodes find in place of an operating system: the simulation's clock and its
-//! random numbers. Counts what each node sends.
+//! Replaces the operating system for the nodes' real parts: the simulation's clock and random numbers. Counts
+//! what each node sends.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -355,7 +355,7 @@ impl World {
         }
     }
 
-    /// Carries out the orders of an election.
+    /// Carries out the actions of an election.
     fn carry_out(&mut self, node: usize, action: &Action) {
         let (Action::Fence { epoch, .. } | Action::Role { epoch, .. }) = action else { return };
         if self.group.is_some() {

@@ -12,8 +12,8 @@
 //! | Purge | entries up to this one are in the snapshot |
 //! | Snapshot | the registry after the entry it names; the newest counts |
 //! | Committed | entries up to this one are committed (a hint: it may lag) |
-//! | Fed | what another node has told this one of the registry, while Raft did not bring it: the difference to the record before, or all of it |
-//! | State | all of the above as of now; snapshot, entries and what was fed follow in the same group of records. Everything before it may be released |
+//! | Fed | the registry as received by registry sync: the difference to the record before, or all of it |
+//! | State | all of the above as of now; snapshot, entries and the synced registry follow in the same group of records. Everything before it may be released |
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -51,7 +51,8 @@ const OWNER: ShardId = ShardId(*b"holdfast metadata...");
 const SEGMENT_BYTES: u64 = 1 << 20;
 /// Pause between two attempts to write on a full disk, ms.
 const NO_SPACE_PAUSE_MS: u64 = 200;
-/// After this many differences a fed registry is written as a whole again, and the log before it is released.
+/// After this many differences a synced registry is written as a whole again, and the log before it is
+/// released.
 const SYNCED_STEPS_MAX: usize = 1000;
 /// At most this many entries are read at once.
 const ENTRIES_AT_ONCE: u64 = 64;
@@ -92,7 +93,7 @@ pub struct Group {
     pub founder: bool,
 }
 
-/// The registry that this node was fed.
+/// The registry that this node received by registry sync.
 #[derive(Clone, Debug)]
 pub struct SyncedRegistry {
     /// The registry. In a node that has joined a cluster and does not know it yet, it is not founded and has
@@ -196,7 +197,8 @@ impl State {
         }
     }
 
-    /// Drops what was fed once Raft has brought everything up to this entry, unless something newer was fed.
+    /// Drops the synced registry once Raft has delivered everything up to this entry, unless the synced one
+    /// is newer.
     fn drop_synced(&mut self, upto: Option<LogId<u64>>) {
         if upto.is_some() && self.synced.as_ref().is_some_and(|synced| synced.entry <= upto) {
             self.synced = None;
@@ -365,7 +367,7 @@ impl LogStore {
         self.inner.state.lock().snapshot.clone()
     }
 
-    /// What this node was fed, if Raft has not brought as much.
+    /// The synced registry, if it is newer than what Raft has delivered.
     pub fn synced(&self) -> Option<SyncedRegistry> {
         self.inner.state.lock().synced.clone()
     }
@@ -454,8 +456,8 @@ impl LogStore {
         Ok(())
     }
 
-    /// Stores the registry that this node was fed, as the difference to the one before. It survives the end
-    /// of the process; a power cut may take back the newest differences.
+    /// Stores the synced registry, as the difference to the one before. It survives the end of the process; a
+    /// power cut may take back the newest differences.
     ///
     /// # Errors
     /// When it cannot be written.

@@ -126,7 +126,7 @@ pub enum Question {
     Append(AppendEntriesRequest<TypeConfig>),
     /// Raft: asks for a vote.
     Vote(VoteRequest<u64>),
-    /// Raft: a piece of a snapshot.
+    /// Raft: a chunk of a snapshot.
     Snapshot(InstallSnapshotRequest<TypeConfig>),
     /// A change that the asked member is to propose if it leads.
     Propose(LoggedChange),

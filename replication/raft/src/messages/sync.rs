@@ -1,6 +1,6 @@
 //! FORMAT: how a node outside the metadata group gets the registry from a member of the group. It says what
-//! it has ([`Having`]), and gets what is new ([`News`]), as a request and an answer of [`crate::messages`]. A
-//! fed node's log of the metadata group holds the same deltas.
+//! it has ([`Having`]), and gets what is new ([`News`]), as a request and an answer of [`crate::messages`].
+//! Such a node stores the same deltas in its metadata log.
 //!
 //! Registries are compared by their digest: XXH3 (64 bits) of the bytes that a snapshot has of them. Under
 //! the same rules ([`Registry::rules`]) all versions write the same bytes. Where they do not, a node gets the

@@ -1,6 +1,7 @@
-//! Feeds this node while it is outside the metadata group: asks members of the group for news, publishes the
-//! answers, and keeps the registry on disk. After a restart it begins with the copy on its disk, which may be
-//! old: the voters grant no lease to a master that does not know its shard's newest state.
+//! Syncs this node's registry while the node is outside the metadata group: asks members of the group for
+//! news, publishes the answers, and keeps the registry on disk. After a restart it begins with the copy on
+//! its disk, which may be old: the voters grant no lease to a master that does not know its shard's newest
+//! state.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ type Heard = (NodeId, u64);
 /// A question to a member of the group. Ends with the connection, which can be used again, and the answer.
 type Asking = Pin<Box<dyn Future<Output = (MemberClient, Result<Answer, RequestError>)> + Send>>;
 
-/// What the feed shares with the rest of this run.
+/// State that registry sync shares with the rest of this run.
 #[derive(Clone)]
 pub struct SyncClient {
     publisher: Publisher,
@@ -36,7 +37,8 @@ pub struct SyncClient {
 }
 
 impl SyncClient {
-    /// For a new run. Begins with the registry that this node was fed before, if its log has one.
+    /// Creates the client for a new run. It begins with the synced registry in this node's log, if there is
+    /// one.
     pub fn begin(publisher: Publisher, store: &LogStore, clients: &MemberClients) -> Self {
         if let Some(synced) = store.synced() {
             if synced.registry.is_founded() {
@@ -177,7 +179,7 @@ pub async fn follow(
     }
 }
 
-/// Keeps on disk what this node was fed, as a place to start from, and for `holdfast cluster recover`.
+/// Stores the synced registry on disk, for the next start and for `holdfast cluster recover`.
 pub async fn keep(sync_client: SyncClient, store: LogStore) {
     let mut state = sync_client.publisher.watch();
     let mut kept = store.synced().map(|synced| synced.registry).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Decides for a node outside the metadata group which member of it to ask for news, and checks what it is
-//! told. The node asks one member, its feeder, again and again. The feeder answers as soon as something has
-//! changed. Gossip shows whether other nodes have a newer registry: a node that stays behind asks the node
-//! that has it, and changes its feeder.
+//! told. The node asks one member, its sync source, again and again. The sync source answers as soon as
+//! something has changed. Gossip shows whether other nodes have a newer registry: a node that stays behind
+//! asks the node that has it, and changes its sync source.
 //!
 //! This module has no socket and no clock. A node in the group uses it, too, but asks no other node while
 //! Raft brings it everything.
@@ -17,8 +17,8 @@ use crate::messages::sync::{Having, News, digest};
 use crate::publisher::{Decided, GroupState};
 use crate::settings::Settings;
 
-/// A node is behind when another one has had a newer registry for this time. Its feeder should have told it
-/// within a few milliseconds.
+/// A node is behind when another one has had a newer registry for this time. Its sync source should have told
+/// it within a few milliseconds.
 const BEHIND_MS: u64 = 200;
 /// Pause after a question that was not answered.
 const RETRY_MS: u64 = 100;
@@ -85,7 +85,7 @@ pub struct SyncSchedule {
     raft_has_stopped: bool,
     /// What the last answer said about leader and voters.
     told: Having,
-    /// The last answer did not lead to the registry that the feeder has. Everything is taken anew.
+    /// The last answer did not lead to the registry that the sync source has. Everything is taken anew.
     is_wrong: bool,
     /// How often that happened.
     times_wrong: u64,
@@ -111,7 +111,7 @@ impl SyncSchedule {
         }
     }
 
-    /// How often an answer did not lead to the registry that the feeder has.
+    /// How often an answer did not lead to the registry that the sync source has.
     pub fn times_wrong(&self) -> u64 {
         self.times_wrong
     }
@@ -165,7 +165,7 @@ impl SyncSchedule {
         Next::Ask(node)
     }
 
-    /// What to tell the feeder about the registry that this node has.
+    /// What to tell the sync source about the registry that this node has.
     pub fn having(&mut self, registry: &Registry) -> Having {
         if self.is_wrong {
             return Having { version: 0, ..self.told.clone() };
@@ -187,8 +187,8 @@ impl SyncSchedule {
         let registry = delta.and_then(|delta| delta.apply_to(&newest.state.registry));
         let is_older = |registry: &Registry| registry.version < newest.state.registry.version;
         if let Some(registry) = registry.filter(|registry| !is_older(registry)) {
-            // What was taken as a whole is as good as the feeder's own, even if another version writes it in
-            // another way.
+            // What was taken as a whole is as good as the sync source's own, even if another version writes
+            // it in another way.
             self.is_wrong = !is_whole && digest(&registry) != wanted;
             if self.is_wrong {
                 self.times_wrong += 1;
@@ -215,8 +215,8 @@ impl SyncSchedule {
         self.not_before_ms = now_ms + RETRY_MS + self.random.below(RETRY_MS as usize) as u64;
     }
 
-    /// Notes that the asked node feeds no other node, because the leader sends the registry to all through
-    /// Raft.
+    /// Notes that the asked node is no sync source, because the leader sends the registry to all nodes
+    /// through Raft.
     pub fn on_refusal(&mut self, now_ms: u64) {
         (self.asked, self.sync_source, self.ahead) = (None, None, None);
         self.not_before_ms = now_ms + self.timeout_ms();

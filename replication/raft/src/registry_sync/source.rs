@@ -1,5 +1,5 @@
-//! Makes the answers for the nodes that this node feeds: what has changed in the registry since the version
-//! that they have, or all of it. This module has no socket and no clock; `client.rs` and `answers.rs` use it.
+//! Makes a sync source's answers: what has changed in the registry since the version that the asking node
+//! has, or all of it. This module has no socket and no clock; `client.rs` and `answers.rs` use it.
 
 use std::cmp::Ordering;
 use std::sync::Arc;

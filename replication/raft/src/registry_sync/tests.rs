@@ -1,5 +1,5 @@
-//! The feed without sockets, in virtual time. Members of the group learn the changes in their order; nodes
-//! outside it ask the members for news. Messages take some milliseconds, get lost or arrive twice, and
+//! Registry sync without sockets, in virtual time. Members of the group learn the changes in their order;
+//! nodes outside it ask the members for news. Messages take some milliseconds, get lost or arrive twice, and
 //! members die, return, or run an older version.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! A group that lost its majority, and the new group that its survivors begin. Part of `group_tests`.
+//! A group that lost its majority, and the new group that its survivors begin.
 
 use std::path::PathBuf;
 

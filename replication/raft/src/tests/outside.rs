@@ -1,4 +1,4 @@
-//! Nodes outside the group: members feed them. Part of `group_tests`.
+//! Nodes outside the group sync the registry from its members.
 
 use holdfast_cluster::Durations;
 use holdfast_cluster::registry::recover::recover;

@@ -1,4 +1,4 @@
-//! Carries out the orders of the cluster core.
+//! Carries out the actions of the cluster core.
 
 use holdfast_cluster::interface::Input;
 use holdfast_cluster::interface::actions::{Action, Done, Job, SlotContents, Work};
@@ -20,7 +20,7 @@ use crate::stream::role::RoleAction;
 const PROBE_MS_MIN: u64 = 2000;
 
 impl Driver {
-    /// Carries out an order, or passes it to the task that does. Returns what the core has to be told next.
+    /// Carries out an action, or passes it to the task that does. Returns the next input for the core.
     pub(super) async fn carry_out(&mut self, action: Action) -> Option<Input> {
         if action.is_news() {
             tracing::info!("{action}");
@@ -102,8 +102,8 @@ impl Driver {
     }
 }
 
-/// What closed slots hold. No move begins while they are closed. Each is looked at, because the total of all
-/// keys lacks those of slots that have only just arrived.
+/// What closed slots hold. No migration begins while they are closed. Each slot is inspected, because the
+/// total key count lacks the keys of slots that have only just arrived.
 pub(super) fn contents(store: &Store) -> SlotContents {
     let any = |is_so: fn(&Slot) -> bool| SlotId::all().any(|id| store.slots().with(id, |slot| is_so(slot)));
     SlotContents {

@@ -1,5 +1,5 @@
 //! Finds members that are not where the registry has them: by what other members say, by host names, and by
-//! `cluster-seeds`. Whoever answers at an address proves its id there, so a wrong address does no harm.
+//! `cluster-seeds`. The node that answers at an address proves its id there, so a wrong address does no harm.
 
 use std::collections::BTreeSet;
 use std::io;

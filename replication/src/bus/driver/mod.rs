@@ -1,6 +1,6 @@
-//! Feeds the cluster core with what happens, and carries out its orders. The driver owns the sockets and the
-//! clock. Who may lead, who is in sync and who may leave is judged by the core alone. Unasked the driver only
-//! stops this node: when the registry names another master, and on a member's verdict about its directory
+//! Passes inputs to the cluster core, and carries out its actions. The driver owns the sockets and the clock.
+//! Only the core decides which node may lead, is in sync or may leave. On its own the driver only stops this
+//! node: when the registry names another master, and on a member's verdict about its directory
 //! (`own_start.rs`). Its duties are listed in the documentation of [`holdfast_cluster`].
 
 use std::collections::{BTreeSet, VecDeque};
@@ -40,13 +40,13 @@ use crate::stream::shard_stream::ShardStream;
 
 /// Opens the node's part in its cluster, and connects all parts.
 mod open;
-/// Requests of the server and of other nodes' moves of slots.
+/// Handles requests from the server and from other nodes' slot migrations.
 mod on_request;
-/// Carries out the core's orders.
+/// Carries out the core's actions.
 mod actions;
 /// Finds members that are not where the registry has them.
 mod addresses;
-/// What this node does when it is not taken for the node whose directory it has.
+/// What this node does when other members reject it as a copy of the node, or as an older directory.
 mod own_start;
 /// Makes, fetches and keeps the key of a cluster without `cluster-secret`.
 mod member_key;
@@ -356,7 +356,7 @@ impl Driver {
 
     // ---- outputs ----
 
-    /// Gives the core an input, and then the results of those orders that are carried out at once.
+    /// Gives the core an input, and then the results of the actions that are carried out at once.
     async fn feed(&mut self, input: Input) {
         let mut results = VecDeque::new();
         let mut next = Some(input);

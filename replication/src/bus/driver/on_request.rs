@@ -1,4 +1,4 @@
-//! Requests of the server and of other nodes' moves of slots.
+//! Handles requests from the server and from other nodes' slot migrations.
 
 use holdfast_cluster::interface::Input;
 use holdfast_cluster::registry::change::Outcome;

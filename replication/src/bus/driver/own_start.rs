@@ -61,8 +61,8 @@ impl Driver {
         platform::spawn(async move { drop(platform::spawn_blocking(work).await) });
     }
 
-    /// The only voter of a cluster needs no other node to lead, so nobody would tell it that it is a copy. It
-    /// looks for the node itself, at the address that the registry has.
+    /// The only voter of a cluster needs no other node to lead, so no node would tell it that it is a copy.
+    /// It therefore looks for the original, at the address that the registry has.
     pub(super) async fn look_for_original(&mut self, registry: &Registry) {
         let identity = self.me.identity();
         let recorded = self.book.of(identity.node);

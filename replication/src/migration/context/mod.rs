@@ -1,5 +1,5 @@
-//! What source and target of a move share: the registry, this node's mastership, proposals and their outcome,
-//! and the end of interrupted moves.
+//! Shared by the source and the target of a migration: the registry, this node's mastership, proposals and
+//! their outcome, and the end of interrupted migrations.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::stream::sender::Mastership;
 
 /// Pause between two checks of something that takes a moment.
 const LOOK_AGAIN_MS: u64 = 1;
-/// Pause between two attempts to make a proposal void, and to end an interrupted move.
+/// Pause between two attempts to make a proposal void, and to end an interrupted migration.
 pub(super) const PAUSE_MS: u64 = 50;
 /// Waits at most this long for something that should happen soon. The other side waits for an answer for a
 /// node timeout.
@@ -47,16 +47,16 @@ pub struct Decision {
     leader: Option<NodeId>,
 }
 
-/// What moves of slots need from this node.
+/// What slot migrations need from this node.
 pub struct MoveContext {
     /// This node's identity for hellos.
     pub me: SharedIdentity,
     /// This node's data.
     pub member: Arc<ShardMember>,
-    /// This node's replicas. They determine how far the log is committed. They also keep the log that a move
-    /// needs.
+    /// This node's replicas. They determine how far the log is committed. They also keep the log that a
+    /// migration needs.
     pub replicas: Arc<Replicas>,
-    /// Where the server sees the moves.
+    /// Where the server sees the migrations.
     pub status: Arc<Status>,
     /// The addresses of the other nodes.
     pub book: AddressBook,
@@ -68,13 +68,13 @@ pub struct MoveContext {
     pub requests: WeakRequests,
     /// `cluster-node-timeout`
     pub node_timeout_ms: u64,
-    /// Slots that this node is moving away now. Their notes are not leftovers of an interrupted move.
+    /// Slots that this node is moving away now. Their notes are not leftovers of an interrupted migration.
     pub leaving_slots: Mutex<BTreeSet<SlotId>>,
-    /// Notified when a move has ended, with or without success.
+    /// Notified when a migration has ended, with or without success.
     pub move_ended: Notify,
-    /// How often clients have cancelled all moves.
+    /// How often clients have cancelled all migrations.
     pub cancellations: watch::Sender<u64>,
-    /// The last proposal for a move; `None` until it is decided.
+    /// The last proposal for a migration; `None` until it is decided.
     pub last_decision: Mutex<Option<Decision>>,
 }
 
@@ -145,8 +145,8 @@ impl MoveContext {
     ) -> Result<(), RequestFailure> {
         let answer = self.propose(change).await;
         // Only the registry tells whether the slots have moved, whatever the answer is. A change can be made
-        // long before this node has the new registry: its disk may hang, or the node that feeds it. And what
-        // is refused may have been made by an earlier attempt.
+        // long before this node has the new registry: its disk may hang, or its sync source may. And a
+        // refused change may have been made by an earlier attempt.
         let have_moved = self.have_moved(slots, to, own).await;
         self.wait_for_routes().await;
         // If the change was made, but another shard has the slots now, they have moved on.
@@ -154,7 +154,8 @@ impl MoveContext {
     }
 
     /// Whether the slots have moved to the shard `to`. Waits until no proposal can change the answer any
-    /// more. `own` is this node's shard with its shard config at the time when this node agreed to the move.
+    /// more. `own` is this node's shard with its shard config at the time when this node agreed to the
+    /// migration.
     pub async fn have_moved(&self, slots: &[SlotRange], to: ShardId, own: &(ShardId, Expected)) -> bool {
         loop {
             let registry = self.registry();
@@ -219,8 +220,8 @@ impl MoveContext {
         }
     }
 
-    /// Ends the moves that were interrupted, and those that an unclean failover has taken out of the log.
-    /// Returns the number of slots that the former have left empty.
+    /// Ends interrupted migrations, and migrations that an unclean failover has taken out of the log. Returns
+    /// the number of slots that the interrupted ones have left empty.
     fn finish_moves(&self) -> Result<usize, MigrationError> {
         let (store, registry) = (&self.member.store, self.registry());
         let (emptied, shard) = (finish_old_moves(store, &|slot| self.owner_of(slot))?, store.shard_id());
@@ -248,8 +249,8 @@ impl MoveContext {
         Ok(emptied)
     }
 
-    /// Ends interrupted moves, whenever this node begins to lead, a slot's owner changes, or a move has
-    /// ended.
+    /// Ends interrupted migrations, whenever this node begins to lead, a slot's owner changes, or a migration
+    /// has ended.
     pub async fn end_interrupted_moves(self: Arc<Self>) {
         let (mut mastership, mut group_state) = (self.mastership.clone(), self.group_state.clone());
         let mut seen = None;

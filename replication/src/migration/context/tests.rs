@@ -54,7 +54,7 @@ fn state(registry: &Arc<Registry>) -> GroupState {
     GroupState { registry: registry.clone(), ..GroupState::default() }
 }
 
-/// What a node has for moves of slots. The test plays the driver and the metadata group.
+/// What a node has for slot migrations. The test plays the driver and the metadata group.
 pub(crate) struct Fixture {
     pub(crate) context: MoveContext,
     /// What is asked of the driver.

@@ -1,5 +1,5 @@
-//! The source's side of a move: slots of this shard go to the master of another one. Clients use them until
-//! the target has nearly everything. Then the slots are closed for some milliseconds, in which the last
+//! The source's side of a migration: slots of this shard go to the master of another one. Clients use them
+//! until the target has nearly everything. Then the slots are closed for some milliseconds, in which the last
 //! records are sent and the registry gives the slots to the target's shard. If anything fails before that,
 //! the slots stay here and are served.
 
@@ -30,23 +30,23 @@ use crate::stream::sender::Mastership;
 const PART_BYTES: usize = 1 << 30;
 /// Bytes of log that are read at once.
 const CHUNK_BYTES: usize = 256 << 10;
-/// At most this many pieces of a slot's image wait for the target to take them.
+/// At most this many chunks of a slot's image wait for the target to take them.
 const PIECES_AHEAD_MAX: usize = 2;
-/// The slots are closed when the target has answered a mark within this time, or as fast as it usually does,
-/// and at most this many bytes were written since: the rest is sent in a moment.
+/// The slots are closed when the target has answered a barrier within this time, or as fast as it usually
+/// does, and at most this many bytes were written since: the rest is sent in a moment.
 const NEAR_MS: u64 = 10;
 const NEAR_BYTES: u64 = 256 << 10;
 /// On a long link more than that is always on its way. So the slots are also closed after this time of
 /// rounds, if at most `FAR_BYTES` are left.
 const ROUNDS_MS: u64 = 1000;
-/// After this many rounds with more left, the move is given up.
+/// After this many rounds with more left, the migration is given up.
 const ROUNDS_MAX: u32 = 300;
 const FAR_BYTES: u64 = 8 << 20;
 /// Clients wait at most this long for the target's last answer, and two of its usual answers. Then the slots
 /// are served again, and the source tries once more. Each attempt waits this much longer than the one before.
 const CLOSED_MS: u64 = 50;
 /// Clients wait at most this long until the last records are sent. Then the slots are served again, and the
-/// move is given up.
+/// migration is given up.
 const SENDING_MS_MAX: u64 = 500;
 /// The slots are closed only when the metadata group has just decided something within this time. Each
 /// attempt waits this much longer than the one before.
@@ -58,15 +58,15 @@ const DECISION_ANSWERS: u64 = 8;
 const CLOSINGS_MAX: u64 = 10;
 const CLOSING_PAUSE_MS: u64 = 200;
 
-/// A move that waits for its turn.
+/// A migration that waits for its turn.
 struct QueuedMove {
     request: MoveRequest,
-    /// How often clients had cancelled all moves before this one was queued.
+    /// How often clients had cancelled all migrations before this one was queued.
     cancelled_before: u64,
     answer: oneshot::Sender<Result<(), RequestFailure>>,
 }
 
-/// The moves of slots away from this node. They are carried out one after the other.
+/// The slot migrations from this node. They are carried out one after the other.
 #[derive(Clone)]
 pub struct MoveQueue {
     context: Arc<MoveContext>,
@@ -74,7 +74,7 @@ pub struct MoveQueue {
 }
 
 impl MoveQueue {
-    /// Starts the task that carries out the moves.
+    /// Starts the task that carries out the migrations.
     pub fn start(context: Arc<MoveContext>) -> Self {
         let (sender, queued) = mpsc::unbounded_channel();
         let source =
@@ -83,8 +83,8 @@ impl MoveQueue {
         Self { context, sender }
     }
 
-    /// Queues and lists a move of slots of this node's shard. The returned future only waits for the result:
-    /// the slots have moved, or why they have not.
+    /// Queues and lists a migration of slots of this node's shard. The returned future only waits for the
+    /// result: the slots have moved, or why they have not.
     pub fn add(&self, request: MoveRequest) -> impl Future<Output = Result<(), RequestFailure>> + use<> {
         let from = self.context.me.identity().node;
         self.context.status.moves.add(Migration::new(
@@ -106,7 +106,7 @@ impl MoveQueue {
 /// Why slots did not move.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
-    /// A client cancelled the move.
+    /// A client cancelled the migration.
     #[error("it was cancelled")]
     Cancelled,
     /// This node's shard does not own this slot.
@@ -152,7 +152,7 @@ struct MoveSource {
     cancellations: watch::Receiver<u64>,
 }
 
-/// A move of one part of an order's slots, with its connection.
+/// A migration of one part of a request's slots, with its connection.
 struct OutgoingMove<'a> {
     context: &'a MoveContext,
     mastership: Mastership,
@@ -162,13 +162,14 @@ struct OutgoingMove<'a> {
     reader: BusReader,
     writer: BusWriter,
     barriers: u64,
-    /// The shortest time in which the target has answered a mark: the round trips, and its replicas' answers.
+    /// The shortest time in which the target has answered a barrier: the round trips, and its replicas'
+    /// answers.
     fastest_ms: Option<u64>,
 }
 
 impl MoveSource {
-    /// Carries out moves until the driver has stopped. A change of `cancellations` ends the moves that were
-    /// queued before it.
+    /// Carries out migrations until the driver has stopped. A change of `cancellations` ends the migrations
+    /// that were queued before it.
     async fn run(mut self, mut queued: mpsc::UnboundedReceiver<QueuedMove>) {
         while let Some(QueuedMove { request, cancelled_before, answer }) = queued.recv().await {
             let MoveRequest { name, slots, to } = request;
@@ -289,8 +290,8 @@ impl MoveSource {
         context.leaving_slots.lock().extend(slots);
         let result = outgoing.run(name, cancellations).await;
         if let Err(SourceError::Cancelled) = result {
-            // Tells the target, so that it shows the move as cancelled, too. If this fails, the target has
-            // already noticed that the move has ended.
+            // Tells the target, so that it shows the migration as cancelled, too. If this fails, the target
+            // has already noticed that the migration has ended.
             outgoing.send(&Message::Cancelled).await.ok();
         }
         context.leaving_slots.lock().retain(|slot| !slots.contains(slot));
@@ -314,7 +315,7 @@ impl OutgoingMove<'_> {
     }
 
     /// Notes in the slots that they are moving. If they have only just arrived here, waits a little for that
-    /// move to end.
+    /// migration to end.
     async fn begin(&self) -> Result<(OutgoingSlots, Lsn), SourceError> {
         let began_ms = platform::now_ms();
         loop {
@@ -483,7 +484,7 @@ impl OutgoingMove<'_> {
         };
         let target = platform::within_ms(limit_ms, self.wait_until_ready(closing)).await;
         let target = target.ok_or(PeerError::Silent(limit_ms))??;
-        // From here on the metadata group decides, and the move cannot be cancelled any more.
+        // From here on the metadata group decides, and the migration cannot be cancelled any more.
         self.check_may_continue(cancellations)?;
         let change = Change::MoveSlots {
             slots: self.ranges.to_vec(),
@@ -496,7 +497,7 @@ impl OutgoingMove<'_> {
         given.map_err(|failure| SourceError::NotHandedOver(failure.to_string()))
     }
 
-    /// Waits until the target has everything. Returns how its shard's shard config was then.
+    /// Waits until the target has everything. Returns the target's shard config at that moment.
     async fn wait_until_ready(&mut self, closing: u64) -> Result<Expected, SourceError> {
         loop {
             match Message::decode(&self.receive().await?)? {
@@ -508,8 +509,8 @@ impl OutgoingMove<'_> {
         }
     }
 
-    /// Sends a mark, and waits until everything before it is committed at the target, or on its disk. Returns
-    /// how long that took, ms.
+    /// Sends a barrier, and waits until everything before it is committed at the target, or on its disk.
+    /// Returns how long that took, ms.
     async fn send_barrier(
         &mut self,
         message: impl FnOnce(u64) -> Message<'static>,
@@ -598,7 +599,7 @@ impl OutgoingMove<'_> {
     }
 }
 
-/// Ends a move of slots from the shard `own`. If they have moved, their keys are deleted here.
+/// Ends a slot migration from the shard `own`. If they have moved, their keys are deleted here.
 async fn end(
     context: &MoveContext,
     departure: Arc<OutgoingSlots>,

@@ -44,7 +44,7 @@ async fn take_all(listener: TcpListener, round_trip_ms: u64) {
     }
 }
 
-/// A move of `slots()` from node 1 to a target that answers after this time.
+/// A migration of `slots()` from node 1 to a target that answers after this time.
 async fn move_of<'a>(
     fixture: &'a Fixture,
     ranges: &'a [SlotRange],

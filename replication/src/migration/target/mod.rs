@@ -1,5 +1,5 @@
-//! The target's side of a move: receives slots from another shard's master and writes them to this shard's
-//! log. They are hidden from clients until the registry gives them to this shard. If it does not, the
+//! The target's side of a migration: receives slots from another shard's master and writes them to this
+//! shard's log. They are hidden from clients until the registry gives them to this shard. If it does not, the
 //! received data are dropped.
 
 use std::pin::pin;
@@ -70,7 +70,7 @@ enum AfterWrite {
     Complete(u64, Lsn),
 }
 
-/// A move of slots to this shard.
+/// A slot migration to this shard.
 struct IncomingMove<'a> {
     context: &'a MoveContext,
     mastership: Mastership,
@@ -83,7 +83,7 @@ struct IncomingMove<'a> {
     agreed: Option<(ShardId, Expected)>,
     /// Until when clients wait here; `None` while they are sent to the source.
     held_until_ms: Option<u64>,
-    /// Changes when a client cancels the moves to this node.
+    /// Changes when a client cancels the migrations to this node.
     cancellations: watch::Receiver<u64>,
 }
 
@@ -128,7 +128,8 @@ pub async fn serve(context: Arc<MoveContext>, connection: BusConnection) {
     }
 }
 
-/// Another node passes on its clients' orders, beginning with the one in `body`, until it has no more.
+/// Another node passes on its clients' migration requests, beginning with the one in `body`, until it has no
+/// more.
 async fn serve_orders(
     context: &MoveContext,
     mut body: Bytes,
@@ -185,8 +186,8 @@ async fn receive_slots(
     if ids.is_empty() {
         return Err(invalid("it offers no slot").into());
     }
-    // Before the move is listed as one that has begun: from then on only `cancellations` tells that a client
-    // has cancelled it.
+    // Before the migration is listed as one that has begun: from then on only `cancellations` tells that a
+    // client has cancelled it.
     let cancellations = context.cancellations.subscribe();
     let mut begun = Migration::new(name, false, slots.clone(), source, context.me.identity().node);
     begun.stage = MigrationStage::Copying;
@@ -236,9 +237,9 @@ async fn wait_for_mastership(context: &MoveContext, shard: ShardId) -> Option<Ma
     }
 }
 
-/// Hides the slots. If they are just moving the other way, waits a little for that move to end. It may also
-/// be a move from the same source, whose connection has broken: then the slots may belong to this shard in
-/// the end.
+/// Hides the slots. If they are just moving the other way, waits a little for that migration to end. It may
+/// also be a migration from the same source, whose connection has broken: then the slots may belong to this
+/// shard in the end.
 async fn begin(
     context: &MoveContext,
     from: ShardId,
@@ -278,7 +279,7 @@ impl IncomingMove<'_> {
                 return Ok(());
             }
             if registry.is_founded() && !registry.is_master(self.source) {
-                // The shard's next master begins the move again.
+                // The shard's next master begins the migration again.
                 return Err(TargetError::NotMoved);
             }
             if *mastership.borrow_and_update() != Some(self.mastership) {
@@ -304,7 +305,7 @@ impl IncomingMove<'_> {
                 AfterWrite::Nothing if platform::now_ms() < said_ms + self.context.node_timeout_ms / 4 => {
                     continue;
                 }
-                // The source may wait for a mark that has thousands of images before it.
+                // The source may wait for a barrier that has thousands of images before it.
                 AfterWrite::Nothing => writer.send(&Message::Waiting.encode()?).await?,
                 AfterWrite::Barrier { number, durable } => {
                     let end = self.end_of_log();

@@ -31,7 +31,7 @@ const PAUSE_MAX_MS: u64 = 1000;
 const COPY_PAUSE_MAX_MS: u64 = 60_000;
 /// Pause between two attempts to write on a full disk.
 const NO_SPACE_PAUSE_MS: u64 = 200;
-/// How long a piece of the log waits while a checkpoint needs the rest of the disk. It does not wait for the
+/// How long a chunk of the log waits while a checkpoint needs the rest of the disk. It does not wait for the
 /// checkpoint's end: the checkpoint may itself wait until the master's next message says what is committed.
 const CHECKPOINT_PAUSE_MS: u64 = 50;
 /// A chunk up to this size is written on the thread that runs this task. A larger one is written on another

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use crate::status::Status;
 use crate::status::replication::ReplicaInfo;
 
-/// What clients are shown of the replicas and the in-sync set.
+/// Status of the replicas and the in-sync set, for clients.
 mod status;
 
 /// A replica that announced that it leaves counts as leaving for this time.
@@ -123,11 +123,11 @@ struct State {
     absent: BTreeMap<NodeId, (OutOfSyncReason, u64)>,
     drops: Drops,
     next_connection: u64,
-    /// The LSN from which each move of slots needs the log, by the move's number.
+    /// The LSN from which each slot migration needs the log, by the migration's number.
     moves_need: BTreeMap<u64, Lsn>,
 }
 
-/// While this exists, the log is kept for a move of slots.
+/// While this exists, the log is kept for a slot migration.
 pub struct KeptLog(Arc<Replicas>, u64);
 
 impl Drop for KeptLog {
@@ -183,8 +183,7 @@ impl Replicas {
         self.update(&mut state);
     }
 
-    /// Takes over the shard's shard config. Log is kept for the other members of the shard, even while they
-    /// are away.
+    /// Takes over the shard config. Log is kept for the other members of the shard, even while they are away.
     pub fn set_members(&self, members: BTreeSet<NodeId>, shard_config: &ShardConfig) {
         let ShardConfig { in_sync, write_ack, generation, .. } = shard_config;
         let mut state = self.state.lock();
@@ -425,7 +424,7 @@ impl Replicas {
         Some(platform::now_ms().saturating_sub(replica.heard_ms))
     }
 
-    /// Keeps the log from `lsn` on for a move of slots, as it is kept for a full copy.
+    /// Keeps the log from `lsn` on for a slot migration, as it is kept for a full copy.
     pub fn keep_log_from(self: &Arc<Self>, lsn: Lsn) -> KeptLog {
         let mut state = self.state.lock();
         state.next_connection += 1;

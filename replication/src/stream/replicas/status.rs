@@ -1,5 +1,5 @@
-//! What clients are shown of replicas and the in-sync set: what a write waits for, and which replicas are out
-//! of the set and why. It is computed when a client asks, so that acknowledgements do not become slower.
+//! Status of the replicas and the in-sync set, for clients: what a write waits for, and which replicas are
+//! out of the set and why. It is computed when a client asks, so that acknowledgements do not become slower.
 
 use std::collections::BTreeSet;
 

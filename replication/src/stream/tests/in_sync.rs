@@ -269,7 +269,7 @@ async fn slots_stay_closed_during_a_reset_when_a_handover_ends_and_in_a_new_role
     let is_open = || store.slots().are_open_to_commands();
     master.closes_for_reset().await;
     master.actions.send(RoleAction::Resume).unwrap();
-    // Orders are carried out one after the other.
+    // Actions are carried out one after the other.
     master.leads(3).await;
     assert!(!is_open(), "the reset would throw away what is written now");
     master.actions.send(RoleAction::Reopen).unwrap();

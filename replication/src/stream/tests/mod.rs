@@ -1,4 +1,4 @@
-//! Masters and replicas of one shard over real sockets on free ports of 127.0.0.1. The test gives the orders
+//! Masters and replicas of one shard over real sockets on free ports of 127.0.0.1. The test sends the actions
 //! in place of the cluster core.
 
 mod in_sync;

@@ -27,7 +27,7 @@ pub struct Run {
 }
 
 impl Run {
-    /// The run that begins at `place`. As in Redis, a missing second byte counts as 0.
+    /// The run that begins at `offset`. As in Redis, a missing second byte counts as 0.
     fn at(bytes: &[u8], offset: usize) -> Option<Self> {
         let first = *bytes.get(offset)?;
         Some(match first >> 6 {
@@ -107,7 +107,7 @@ pub fn raise(bytes: &mut Vec<u8>, start: usize, index: usize, rank: u8, bytes_ma
     Raised::Yes
 }
 
-/// Joins neighbouring runs of the same rank. Like Redis, it looks at five runs from `place` on, so that both
+/// Joins neighbouring runs of the same rank. Like Redis, it looks at five runs from `offset` on, so that both
 /// servers store the same bytes.
 fn join(bytes: &mut Vec<u8>, mut offset: usize) {
     for _ in 0..5 {

@@ -106,7 +106,7 @@ pub fn is(argument: &[u8], word: &str) -> bool {
 /// Iterates over the options that follow a command's fixed arguments.
 ///
 /// ```
-/// # use crate::command_table::arguments::OptionReader;
+/// # use holdfast_protocol::command_table::arguments::OptionReader;
 /// let arguments: &[&[u8]] = &[b"SET", b"k", b"v", b"ex", b"10", b"NX"];
 /// let mut options = OptionReader::after(arguments, 3);
 /// let (mut seconds, mut only_new) = (None, false);

@@ -1,4 +1,4 @@
-//! ACL: shows, changes and tries users. The users themselves are in `users/`.
+//! ACL: shows, changes and tests users. The users themselves are in `crate::acl`.
 
 /// The subcommands that change users, or their file.
 mod changes;

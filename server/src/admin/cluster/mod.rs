@@ -5,7 +5,7 @@
 pub mod change;
 /// Transactions that consist of such subcommands.
 pub mod exec;
-/// Subcommands that move slots.
+/// Subcommands that migrate slots.
 pub mod moves;
 /// CLUSTERSCAN.
 pub mod scan;
@@ -64,7 +64,7 @@ pub fn cluster(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         (b"help", []) => help::reply(reply, arguments),
         (b"getslotmigrations", []) => moves::get_slot_migrations(&handle, reply),
         (b"cancelslotmigrations", []) => return moves::cancel_slot_migrations(context, handle),
-        // The registry refuses a move only at its end, when the keys have been copied.
+        // The registry would refuse the migration only at its end, after the keys have been copied.
         (b"migration" | b"migrateslots" | b"setslot", _) if !context.node.is_sharded() => {
             return Err(CommandError::Text(Refusal::ReplicaSetKeepsSlots.to_string().into()));
         }

@@ -1,4 +1,4 @@
-//! CLUSTER subcommands that move slots: MIGRATESLOTS and related ones as in Valkey 9, SETSLOT as
+//! CLUSTER subcommands that migrate slots: MIGRATESLOTS and related ones as in Valkey 9, SETSLOT as
 //! `redis-cli --cluster` uses it. Each slot moves as a whole, with all of its keys, while clients are served.
 
 use std::sync::Arc;
@@ -34,7 +34,7 @@ fn known_master(view: &View, word: &[u8]) -> CommandResult<NodeId> {
 }
 
 /// CLUSTER MIGRATESLOTS SLOTSRANGE start end [start end …] NODE node-id [SLOTSRANGE … NODE …]: starts the
-/// moves and replies without waiting for their end.
+/// migrations and replies without waiting for them.
 pub fn migrate_slots(
     context: &mut NodeContext<'_, '_, '_>,
     handle: Handle,
@@ -45,7 +45,7 @@ pub fn migrate_slots(
     let mut args = rest;
     while let Some((first, after)) = args.split_first() {
         let end = after.iter().position(|word| word.eq_ignore_ascii_case(b"node"));
-        // valkey-cli 9.1 sends this word with a NUL byte at its end.
+        // valkey-cli 9.1 sends this argument with a trailing NUL byte.
         let first = first.strip_suffix(b"\0").unwrap_or(first);
         let (true, Some(end)) = (first.eq_ignore_ascii_case(b"slotsrange"), end) else {
             return Err(CommandError::Syntax);
@@ -82,7 +82,7 @@ pub fn migrate_slots(
     Ok(answered(context, answer))
 }
 
-/// A move's name as clients see it, in hexadecimal digits.
+/// A migration's name as clients see it, in hexadecimal digits.
 fn shown(name: MigrationName) -> String {
     name.iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -152,7 +152,7 @@ pub fn migration(
     }
 }
 
-/// The moves that `ALL` or `ID id` names.
+/// The migrations that `ALL` or `ID id` names.
 fn named<'m>(
     args: &[&[u8]],
     moves: impl Iterator<Item = &'m Migration>,
@@ -199,7 +199,7 @@ pub fn get_slot_migrations(handle: &Handle, reply: &mut ReplyWriter<'_>) {
 }
 
 fn show(one: &Migration, reply: &mut ReplyWriter<'_>) {
-    // valkey-cli finds its move by this text, in which a single slot is a range, too.
+    // valkey-cli finds its migration by this text, in which a single slot is a range, too.
     let slots: Vec<String> =
         one.slots.iter().map(|range| format!("{}-{}", range.first, range.last)).collect();
     let texts = [
@@ -231,8 +231,8 @@ fn show(one: &Migration, reply: &mut ReplyWriter<'_>) {
     reply.integer(0);
 }
 
-/// CLUSTER CANCELSLOTMIGRATIONS: ends all moves from and to this node, and replies when they have ended. A
-/// move whose slots belong to the other master by then was too far.
+/// CLUSTER CANCELSLOTMIGRATIONS: cancels all migrations from and to this node, and replies when they have
+/// ended. Once the slots belong to the other master, it is too late to cancel.
 pub fn cancel_slot_migrations(context: &mut NodeContext<'_, '_, '_>, handle: Handle) -> CommandResult<Next> {
     if handle.moves().iter().all(|one| one.stage.is_over())
         && handle.with_queue(|queue| queue.all().is_empty())
@@ -315,7 +315,7 @@ pub fn set_slot(
 }
 
 /// Makes a master the owner of the slot with all of its keys, whichever node owns it now. The result comes
-/// when the move is complete, or when the slot's master has committed the order
+/// when the migration is complete, or when the slot's master has committed it to its queue
 /// ([`holdfast_cluster::slots::migration_queue`]).
 pub fn assign_or_move(node: &Arc<Node>, handle: Handle, request: SlotRequest) -> Answer {
     let (view, SlotRequest { slot, to, .. }) = (handle.view(), request);
@@ -338,8 +338,8 @@ pub fn assign_or_move(node: &Arc<Node>, handle: Handle, request: SlotRequest) ->
     })
 }
 
-/// CLUSTER NODES. It waits a moment for the moves that this node has answered with OK, so that a tool that
-/// begins right after a reshard finds all masters in agreement.
+/// CLUSTER NODES. Waits briefly for the migrations that this node has answered with OK, so that a tool
+/// started right after a reshard finds all masters in agreement.
 pub fn nodes_after_moves(context: &mut NodeContext<'_, '_, '_>, handle: Handle) -> Next {
     const LOOK_AGAIN_MS: u64 = 2;
     let mut expected = context.node.migration_states.expected_moves(&handle.view(), platform::monotonic_ms());
@@ -360,7 +360,7 @@ pub fn nodes_after_moves(context: &mut NodeContext<'_, '_, '_>, handle: Handle) 
     }))
 }
 
-/// An ordered slot is shown as migrating, so that `redis-cli --cluster check` reports a move that fails.
+/// A queued slot is shown as migrating, so that `redis-cli --cluster check` reports a migration that fails.
 fn nodes_text(node: &Node, handle: &Handle, now_ms: u64) -> String {
     let view = handle.view();
     node.migration_states.remove_outdated(&view, platform::monotonic_ms());

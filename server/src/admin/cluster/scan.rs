@@ -105,7 +105,7 @@ impl<'a> Query<'a> {
         };
         let (count, now_ms, mut seen) = (self.options.count, data.now_ms(), 0);
         while seen < count {
-            // The owner is asked for under the slot's lock. A slot that has just left would look empty.
+            // Check the owner under the slot's lock. A slot that has just migrated away would look empty.
             let scanned = data.visit_if_shown(position.slot, |keys| {
                 is_here(position.slot).then(|| {
                     keys.scan(position.inner, count - seen, |key, value, expiry_ms| {

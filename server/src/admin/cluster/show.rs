@@ -80,8 +80,8 @@ fn addresses(view: &View, port_of: fn(&SetMember) -> u16) -> String {
     Vec::from_iter(all).join(",")
 }
 
-/// CLUSTER NODES: `id ip:port@bus[,hostname] flags master ping-sent pong-recv config-epoch link-state slot …`
-/// `migration_states` describe the slots of this node that are marked as importing or migrating.
+/// CLUSTER NODES: `id ip:port@bus[,hostname] flags master ping-sent pong-recv config-epoch link-state slot
+/// …`. `migration_states` lists this node's importing and migrating slots.
 pub fn nodes(view: &View, now_ms: u64, migration_states: &[String]) -> String {
     let line = |node: &NodeView| {
         let migration_states = if node.myself { migration_states } else { &[] };
@@ -265,8 +265,8 @@ pub fn replicas(context: &mut NodeContext<'_, '_, '_>, view: &View, node: &[u8])
     Ok(())
 }
 
-/// CLUSTER GETKEYSINSLOT slot count. A slot that is ordered to move is shown as empty: tools send MIGRATE
-/// until they find no key.
+/// CLUSTER GETKEYSINSLOT slot count. A slot that is queued for migration is shown as empty, because tools
+/// send MIGRATE until they find no key.
 pub fn keys_in_slot(
     context: &mut NodeContext<'_, '_, '_>,
     handle: &Handle,

@@ -12,7 +12,7 @@ use holdfast_protocol::resp::Arguments;
 use crate::admin::context::NodeContext;
 use crate::cluster::route::is_of_own_shard;
 
-/// The figures of a slot. Without `cluster-slot-stats-enabled` there is only the first.
+/// The stats of a slot. Without `cluster-slot-stats-enabled` only the first is available.
 const METRICS: [&str; 5] = ["key-count", "memory-bytes", "cpu-usec", "network-bytes-in", "network-bytes-out"];
 
 /// Which slots come first, and how many are shown.
@@ -53,7 +53,7 @@ pub fn slot_stats(context: &mut NodeContext<'_, '_, '_>, view: &View) -> Command
     let slots = numbers.filter_map(SlotId::new).filter(|&slot| is_of_own_shard(view, slot));
     let mut rows: Vec<_> = slots.map(stats_of).collect();
     if let Some(Order { metric, limit, is_ascending }) = order {
-        // The sort is stable: of slots with equal figures the lowest comes first.
+        // The sort is stable: on a tie the lowest slot comes first.
         match is_ascending {
             true => rows.sort_by_key(|(_, stats)| stats[metric]),
             false => rows.sort_by_key(|(_, stats)| Reverse(stats[metric])),

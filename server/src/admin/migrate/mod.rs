@@ -54,7 +54,7 @@ struct MigrateRequest {
     database: i64,
     copies: bool,
     replaces: bool,
-    /// The words after AUTH or AUTH2.
+    /// The arguments after AUTH or AUTH2.
     login: Vec<Box<[u8]>>,
 }
 
@@ -109,7 +109,7 @@ struct Migration {
     /// The database of the keys on this node.
     database: DatabaseId,
     entries: Vec<KeyToSend>,
-    /// What the payloads show: the LSN, and how often the log had been truncated by then.
+    /// The log position that the payloads reflect: the LSN, and how often the log had been truncated by then.
     shown: ReplyPoint,
     /// Bytes of all payloads when they were made.
     bytes: usize,
@@ -197,9 +197,9 @@ pub fn command(
     })))
 }
 
-/// If the key's slot is marked as migrating to the target node (CLUSTER SETSLOT … MIGRATING), the whole slot
-/// moves, so that it is never in two places. `redis-cli --cluster reshard` then finds no more keys in it,
-/// even if the move is only ordered. `None`: the slot has no such mark.
+/// If the key's slot is migrating to the target node (CLUSTER SETSLOT … MIGRATING), migrates the whole slot,
+/// so that it is never in two places. `redis-cli --cluster reshard` then finds no more keys in it, even if
+/// the migration is only queued. `None`: the slot is not in that state.
 fn move_migrating_slot(
     node: &Arc<Node>,
     session: &Session,
@@ -335,9 +335,9 @@ impl Migration {
         Answer { bytes, point: ReplyPoint { lsn, ..self.shown } }
     }
 
-    /// Deletes a key that the other server has, and returns the LSN that the answer must wait for. `None`:
-    /// the other server does not have what is here, because a client has changed or deleted the key since it
-    /// was sent, or because this node may no longer change it. What is here stays.
+    /// Deletes a key that the other server has accepted, and returns the LSN that the answer must wait for.
+    /// `None`: nothing is deleted, because a client has changed or deleted the key since it was sent, or
+    /// because this node may no longer change it.
     fn delete(&self, entry: &KeyToSend, scratch: &mut Scratch) -> Result<Option<Lsn>, AppendError> {
         let (node, now_ms) = (&self.node, platform::wall_clock_ms());
         let events = Recorder::new(&node.config.snapshot());

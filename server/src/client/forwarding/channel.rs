@@ -161,8 +161,8 @@ impl Channel {
 
     // ---- for the client's task ----
 
-    /// On the master: gives both directions their whole window. Until then a client occupies little memory on
-    /// either member, because anybody can connect.
+    /// On the master: opens the full window in both directions. Until then a client gets little memory on
+    /// either member, because it may be unauthenticated.
     pub fn widen(&self) {
         let mut state = self.state.borrow_mut();
         if !std::mem::replace(&mut state.is_widened, true) {

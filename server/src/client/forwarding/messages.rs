@@ -21,7 +21,7 @@ pub const WINDOW_BYTES: usize = 256 << 10;
 /// Bytes that one [`Kind::Credit`] stands for. Each side of a new channel has one.
 pub const CREDIT_BYTES: usize = WINDOW_BYTES / 8;
 
-/// What a message says.
+/// The type of a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Kind {
@@ -41,14 +41,14 @@ pub enum Kind {
     Close = 7,
     /// To the successor in a handover: the text of a script from SCRIPT LOAD.
     LoadedScript = 8,
-    /// The same, from EVAL.
+    /// To the successor in a handover: the text of a script from EVAL.
     EvaluatedScript = 9,
     /// To the successor, after the scripts. The body is a [`Handover`].
     Handover = 10,
     /// The link still works. Both sides send it from time to time while the link has channels.
     Alive = 11,
     /// The first answer to [`Kind::Recall`] if the client has logged in: its further input may be read and
-    /// kept for the next master. A stranger gets no memory for that.
+    /// kept for the next master. An unauthenticated client gets no memory for that.
     ReadAhead = 12,
     /// To the master: the forwarding member stops. The client's blocking commands take nothing any more.
     Stopping = 13,
@@ -57,7 +57,7 @@ pub enum Kind {
 /// One message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Message<'a> {
-    /// What it says.
+    /// Its type.
     pub kind: Kind,
     /// The number that the forwarding member has given the channel; 0 for messages about no client.
     pub channel: u64,
@@ -129,7 +129,7 @@ pub enum Start {
     Moved(Box<MovedSession>),
 }
 
-/// What goes with a connection from one master to the next.
+/// The state that a connection carries from one master to the next.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Carried {
     /// Its session.
@@ -170,20 +170,20 @@ pub struct MovedSession {
     pub blocked: Option<MovedWait>,
 }
 
-/// Who a moved client is.
+/// The login of a moved client.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MovedLogin {
     /// The user's name.
     pub user: String,
-    /// The hashes of that user's passwords; `None` for `nopass`. With others it may be a new user of the same
-    /// name.
+    /// The hashes of that user's passwords; `None` for `nopass`. Different hashes may mean a new user of the
+    /// same name.
     pub passwords: Option<Vec<String>>,
 }
 
 /// An open MULTI.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MovedTransaction {
-    /// The words of each queued command.
+    /// The arguments of each queued command.
     pub queue: Vec<Vec<ByteBuf>>,
     /// A command was refused.
     pub failed: bool,
@@ -196,11 +196,11 @@ pub struct MovedTransaction {
 pub struct MovedWait {
     /// What is left of its timeout; `None`: it has none.
     pub left_ms: Option<u64>,
-    /// Its words, if they were fixed when it began to wait (XREAD from `$` on).
+    /// Its arguments, if they were fixed when it began to wait (XREAD from `$` on).
     pub arguments: Option<Vec<ByteBuf>>,
 }
 
-/// The last word of a master that hands over. It runs no command after this.
+/// The last message of a master that hands over. It runs no command after this.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Handover {
     /// Its epoch.

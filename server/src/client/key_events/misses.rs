@@ -1,5 +1,5 @@
-//! Which lookups of missing keys are `keymiss` events: those of commands that read, and those of writes that
-//! read a key for its value. A key that a command only changes or replaces has none.
+//! Decides which lookups of missing keys are `keymiss` events: lookups by read commands, and by writes that
+//! read a key's value. A key that a command only changes or replaces causes no event.
 
 use foldhash::HashSet;
 use holdfast_protocol::command_table::arguments::is;

@@ -1,6 +1,6 @@
-//! Messages about keys (`notify-keyspace-events`). They say in Redis's words what happened to a key, on the
-//! channels `__keyspace@<database>__:<key>` and `__keyevent@<database>__:<event>`. Only clients of this node
-//! get them, as in Redis.
+//! Keyspace notifications (`notify-keyspace-events`). They use Redis's event names, on the channels
+//! `__keyspace@<database>__:<key>` and `__keyevent@<database>__:<event>`. Only clients of this node get them,
+//! as in Redis.
 
 mod misses;
 
@@ -38,7 +38,7 @@ struct State {
     command: Option<CommandId>,
     /// The event's name when the present command changes a sorted set.
     sorted_set_event: &'static str,
-    /// The present command sets fields of a hash, and they expire when they did before.
+    /// The present command sets fields of a hash and keeps their expiry times.
     keeps_expiry: bool,
     /// The present command has written fields of a hash.
     has_set_fields: bool,
@@ -220,7 +220,7 @@ impl Recorder {
                 _ => ('h', "hset"),
             },
             Mutation::HashDelete { .. } => ('h', "hdel"),
-            // The fields expire when they did before.
+            // The fields keep their expiry times.
             Mutation::FieldsExpireAt { .. } if state.keeps_expiry => return,
             Mutation::FieldsExpireAt { at_ms: 0, .. } => ('h', "hpersist"),
             Mutation::FieldsExpireAt { .. } => ('h', "hexpire"),

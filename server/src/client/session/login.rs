@@ -10,7 +10,7 @@ use crate::acl::{Subject, User, UserTable, Users};
 use crate::client::pubsub::SubscriptionKind;
 use crate::client::writer_numbers::Grant;
 
-/// What a client has logged in with.
+/// The credential that a client has logged in with.
 #[derive(Clone)]
 pub enum Proof {
     /// The password with this hash; empty for none.
@@ -38,26 +38,26 @@ pub struct Login {
     pub version: u64,
     /// Whether the client has shown a password, or needs none.
     pub is_authenticated: bool,
-    /// This node is cut off, so that the users may have changed without its knowing.
+    /// This node is cut off, so it may have missed changes of the users.
     pub is_in_doubt: bool,
-    /// The client got in with this while this node may have lacked newer users. It has to fit the users that
-    /// come, too.
+    /// The credential of a login that was accepted while this node's users may have been stale. It must match
+    /// the newer users, too.
     on_trial: Option<Proof>,
-    /// None of the above needs a look before a command.
+    /// None of the fields above requires a check before a command.
     needs_no_check: bool,
-    /// Its user was deleted, or may not hear any more what it is listening to. The connection is to be
+    /// The user was deleted, or may no longer receive what the client listens to. The connection must be
     /// closed.
     has_ended: bool,
 }
 
 impl Login {
-    /// That of the node itself, or of another node: it has all permissions.
+    /// The login of this node or of another node. It has all permissions.
     pub fn for_node() -> Self {
         static USER: LazyLock<Arc<User>> = LazyLock::new(|| Arc::new(User::from_password("")));
         Self::of(USER.clone(), 0, true)
     }
 
-    /// That of a client that has just connected. `is_sure`: this node lacks no newer users than it has now.
+    /// The login of a client that has just connected. `is_sure`: this node's users are known to be current.
     pub fn for_new_client(users: &Users, is_sure: bool) -> Self {
         let table = users.table();
         let is_open = table.default_user().is_open();
@@ -92,7 +92,7 @@ impl Login {
         self.on_trial.is_some()
     }
 
-    /// The login has fitted the newest users.
+    /// Called when the login has matched the newest users.
     pub fn end_trial(&mut self) {
         self.on_trial = None;
     }

@@ -203,7 +203,7 @@ pub struct Session {
     pub retry_deadline_ms: Option<u64>,
     /// What TIME has answered in the present script or transaction, µs.
     pub frozen_time_us: Option<u64>,
-    /// The last mark that it has given a slot (CLUSTER SETSLOT).
+    /// The last migration state that it has set (CLUSTER SETSLOT).
     pub last_state_change: Option<StateChange>,
     /// Its subscriptions.
     pub subscriptions: Subscriptions,
@@ -261,8 +261,8 @@ impl Session {
         }
     }
 
-    /// RESET: everything is as for a client that has just connected. What other parts of the node know of the
-    /// client (its watches, subscriptions, cache) must have ended before.
+    /// RESET: restores the state of a new connection. The caller must first end the client's watches,
+    /// subscriptions and tracking.
     pub fn reset(&mut self, login: Login) {
         let shown_lsn = self.shown_lsn;
         *self = Self { shown_lsn, ..Self::new(self.info.clone(), self.login.clone()) };
@@ -272,7 +272,7 @@ impl Session {
     }
 
     /// Counts an error that is sent to the client. An error about a part of a partitioned sorted set goes to
-    /// the node that has asked for the part. That node counts what its own client gets.
+    /// the requesting node, which counts the errors of its own client.
     pub fn count_error(&mut self, stats: &Stats, error: &CommandError) {
         if self.database == DatabaseId::PARTS {
             return;

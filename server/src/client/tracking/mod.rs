@@ -98,13 +98,13 @@ struct State {
     emptied: Option<(Request, u16)>,
 }
 
-/// Figures for INFO.
+/// Stats for INFO.
 pub struct Sizes {
     /// Clients that are notified of changes.
     pub clients: usize,
     /// Keys that at least one of them has read.
     pub keys: usize,
-    /// The same, with each key counted once for each client that has read it.
+    /// Keys that were read, each counted once per reader.
     pub items: usize,
     /// Prefixes of [`TrackingMode::Broadcast`].
     pub prefixes: usize,

@@ -30,7 +30,7 @@ pub struct SharedConfig {
 /// What a client of CONFIG GET or SET may do, beyond running the command.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {
-    /// Its user may run ACL SETUSER, so a password gives it nothing that it could not have.
+    /// Its user may run ACL SETUSER, so seeing a password gives it no extra access.
     pub manages_users: bool,
     /// `enable-protected-configs` allows its address, and this node can rely on its users.
     pub may_set_protected: bool,

@@ -33,9 +33,9 @@ impl From<bool> for Value {
 #[derive(Debug)]
 struct Series {
     labels: Vec<(&'static str, String)>,
-    /// Of a histogram: the sum.
+    /// For a histogram: the sum.
     value: f64,
-    /// Of a histogram: the upper bound of each step, and its own count.
+    /// For a histogram: each bucket's upper bound, and its own count.
     steps: Vec<(f64, u64)>,
 }
 
@@ -58,7 +58,7 @@ impl Family {
         states.iter().for_each(|state| self.set(&[(label, state)], *state == present));
     }
 
-    /// Adds a histogram. Its last step is for everything that is larger than the others.
+    /// Adds a histogram. Its last bucket counts all values above the other buckets.
     pub fn set_steps(&mut self, labels: &[(&'static str, &str)], sum: f64, mut steps: Vec<(f64, u64)>) {
         if let Some((bound, _)) = steps.last_mut() {
             *bound = f64::INFINITY;

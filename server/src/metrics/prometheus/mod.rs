@@ -3,7 +3,7 @@
 
 /// Metrics that are collected, and then encoded.
 mod families;
-/// The fields that are a metric as they are.
+/// The fields that map directly to a metric.
 mod table;
 
 use holdfast_cluster::gossip::view::{DownReason, Health, NodeView, View};
@@ -24,12 +24,13 @@ use crate::node::Node;
 const ERROR_CODES: &str = "ASK BUSY BUSYGROUP BUSYKEY CLUSTERDOWN CROSSSLOT ERR EXECABORT LOADING MASTERDOWN MISCONF \
     MOVED NOAUTH NOGROUP NOPERM NOPROTO NOREPLICAS NOSCRIPT OOM READONLY TRYAGAIN UNBLOCKED WRONGPASS WRONGTYPE";
 
-/// What there is to read.
+/// The data available for a scrape.
 #[derive(Clone, Copy)]
 pub enum Source<'n> {
     /// Nothing yet.
     Loading,
-    /// The node does not give its figures, as when its disk hangs. What its bus knows needs no lock.
+    /// The node does not report its stats, as when its disk hangs. The state of its bus can be read without a
+    /// lock.
     Hanging(&'n Node),
     /// Everything.
     Node(&'n Node),
@@ -154,7 +155,7 @@ fn commands(all: &mut Families, node: &Node) {
     errors.set(&[("err", "other")], others.iter().map(|(_, count)| count).sum::<u64>());
 }
 
-/// What Redis has, too.
+/// The replication metrics that Redis has, too.
 fn replication(all: &mut Families, node: &Node, fields: &Fields) {
     let text = |name: &str| fields.get(name).map_or("", String::as_str);
     if fields.contains_key("master_link_status") {
@@ -173,7 +174,7 @@ fn replication(all: &mut Families, node: &Node, fields: &Fields) {
     }
 }
 
-/// A node as the judgement of `holdfast status` needs it, from what gossip and the registry say.
+/// A node in the form that `holdfast status` evaluates, built from gossip and the registry.
 fn judged(node: &NodeView, write_ack: WriteAck) -> report::Node {
     let is_alive = node.liveness.health == Health::Fine;
     let has_all = node.replica_of.is_none() || node.in_sync || write_ack == WriteAck::Local;

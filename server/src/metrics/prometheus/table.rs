@@ -1,5 +1,5 @@
-//! The fields of INFO and CLUSTER INFO that are a metric as they are. Names that begin with `redis_` are
-//! those of redis_exporter, also where they break Prometheus's conventions, so that its boards work.
+//! The fields of INFO and CLUSTER INFO that map directly to a metric. Names that begin with `redis_` match
+//! redis_exporter, even where they break Prometheus's conventions, so that its dashboards work.
 
 use super::families::Families;
 use crate::health::node_line::Fields;

@@ -36,7 +36,7 @@ mod unread;
 mod turn;
 /// Waits, and notices when the client disconnects.
 mod waiting;
-/// Feeds a Redis server that follows this node.
+/// Sends the psync stream to a psync replica.
 mod psync;
 /// A session that moves between the members of a replica set.
 mod moving;
@@ -50,12 +50,12 @@ const READ_BYTES: usize = 16 * 1024;
 const SHARED_BYTES: usize = 64 * 1024;
 /// A connection with more unsent output than this runs no more commands until some of it was sent.
 const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
-/// The same for a client that has not shown the password: enough for a few errors.
+/// The output limit for an unauthenticated client: enough for a few errors.
 const UNAUTHENTICATED_OUTPUT_PAUSE_BYTES: usize = 4 * 1024;
 /// Most bytes that such a client may send without completing a command. A login needs two names and a
 /// password.
 const UNAUTHENTICATED_QUERY_BYTES_MAX: usize = 64 * 1024;
-/// How a reply begins that the clients of a replica set do not know.
+/// The prefix of a reply that clients of a replica set do not understand.
 const CLUSTER_DOWN: &[u8] = b"-CLUSTERDOWN ";
 
 /// Serves a client until it disconnects, is killed or breaks the protocol.
@@ -99,8 +99,8 @@ pub async fn accept(
     Some((FromClient::Socket(input), Outlet::new(ToClient::Socket(output), info.clone()), start))
 }
 
-/// Runs the client's requests on this node. Returns what is to go on elsewhere if the session was recalled,
-/// and `None` if the connection has ended.
+/// Runs the client's requests on this node. Returns the state to carry to the next master if the session was
+/// recalled, and `None` if the connection has ended.
 pub async fn run_session(
     worker: Rc<Worker>,
     input: FromClient,
@@ -162,7 +162,7 @@ enum Event {
     Recalled,
 }
 
-/// What follows when the requests that were read cannot go on.
+/// The next step when no more requests can run.
 #[derive(PartialEq, Eq)]
 enum Then {
     Read,
@@ -300,7 +300,8 @@ impl Connection {
                     }
                     self.worker.node.stats.count_late_reply(row, &bytes);
                     if is_down && self.session.info.is_of_service_port {
-                        // It is not known what has come of the request, and a close says just that.
+                        // The request's outcome is unknown, and closing the connection tells the client
+                        // exactly that.
                         return Ok(Then::Close);
                     }
                     if is_wanted {
@@ -378,7 +379,7 @@ impl Connection {
             if bytes <= UNAUTHENTICATED_QUERY_BYTES_MAX {
                 return Ok(());
             }
-            // No warning, so that strangers cannot fill the log.
+            // No warning, so that unauthenticated clients cannot flood the log.
             tracing::debug!(%client, bytes, "closing a client that sends much without the password");
             return Err(disconnected());
         }
@@ -434,7 +435,7 @@ impl Connection {
         true
     }
 
-    /// Ends a connection that listens or is blocked if a change of the users says so, or may have said so.
+    /// Ends a listening or blocked connection if a change of the users requires it, or may have.
     fn may_stay(&mut self) -> bool {
         let node = &self.worker.node;
         let knows_users =

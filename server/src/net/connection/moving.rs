@@ -1,4 +1,4 @@
-//! A session that moves between the members of a replica set: what it takes along, and how it goes on.
+//! Saves and restores a session that moves between the members of a replica set.
 
 use std::io;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};

@@ -1,5 +1,5 @@
-//! A connection whose client has sent PSYNC or SYNC: it is sent a file and then the stream (`feed/`), and
-//! only says how far it has come.
+//! The connection of a psync replica, after PSYNC or SYNC. The node sends a file and then the psync stream
+//! (`psync/`). The replica only reports its offset.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -21,27 +21,27 @@ use crate::platform;
 use crate::psync::replicas::{PSYNC_REPLICAS_MAX, Place, PsyncReplica};
 use crate::psync::{PsyncStream, make_file, safe_lsn};
 
-/// Pause between two looks at a log that has nothing new.
+/// Polling interval while the log has nothing new.
 const IDLE_MS: u64 = 10;
-/// A psync replica's place is noted in the log after this time, or after this many bytes of the stream.
+/// A psync replica's position is logged after this time, or after this many bytes of the stream.
 const NOTE_MS: u64 = 10_000;
 const NOTE_BYTES: u64 = 16 << 20;
-/// Most places that are remembered until the psync replica has come to them.
+/// Most positions remembered until the psync replica reaches them.
 const SENT_MAX: usize = 4096;
 
-/// The state of a connection that feeds.
+/// The state of a psync connection.
 struct PsyncConnection<'c> {
     connection: &'c mut Connection,
     node: Arc<Node>,
     psync_replica: PsyncReplica,
-    /// Places that were sent, and to which the psync replica has not come yet.
+    /// Positions that were sent, and that the psync replica has not reached yet.
     sent: VecDeque<Place>,
     /// Nothing more is sent when the log is in another era.
     era: u64,
 }
 
 impl Connection {
-    /// Feeds the client until it leaves or its stream ends.
+    /// Sends the psync stream until the client leaves or the stream ends.
     pub(super) async fn stream(&mut self) -> io::Result<()> {
         let (node, client) = (self.worker.node.clone(), self.session.info.id);
         let address = SocketAddr::new(self.session.info.address.ip(), self.session.psync_replica.port);
@@ -98,7 +98,7 @@ impl PsyncConnection<'_> {
         }
     }
 
-    /// A psync replica tries again after LOADING, whatever the rest says.
+    /// A psync replica retries after a LOADING error, whatever its text is.
     async fn refuse(&mut self, why: &str) -> io::Result<()> {
         self.send(format!("-LOADING There is no copy now: {why}\r\n").as_bytes()).await
     }
@@ -154,7 +154,7 @@ impl PsyncConnection<'_> {
     async fn stream(&mut self, mut stream: PsyncStream) -> io::Result<()> {
         (self.psync_replica.id, self.psync_replica.place) = (Some(stream.id.clone()), stream.place);
         let (mut noted_ms, mut noted) = (0, stream.place);
-        // After SYNC a client says nothing, so what was sent counts.
+        // After SYNC a client sends no acknowledgements, so the bytes sent count as its offset.
         let is_silent = self.connection.session.psync_replica.goes_on_at.is_none();
         loop {
             // A former master may have records that its shard has given up, until it has met its successor.

@@ -114,7 +114,7 @@ fn a_deleted_set_comes_back_only_when_its_old_parts_are_gone() {
     assert_eq!(name(), Ok(()));
 }
 
-/// What is left in a connection that broke runs late, after it was sent again on another one.
+/// A request on a broken connection runs late, after it was sent again on another one.
 #[test]
 fn late_requests_take_nothing_from_a_set_that_has_come_back() {
     let (masters, directory) = (AllMasters::new(), Directory { parts: 1, ..Directory::new(SetId(8)) });

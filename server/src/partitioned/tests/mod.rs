@@ -42,7 +42,7 @@ struct AllMasters {
     rounds: Cell<usize>,
     asked: Cell<usize>,
     answered_bytes: Cell<usize>,
-    /// Most words in a question.
+    /// Most arguments in a question.
     longest: Cell<usize>,
     /// How often all keys of a slot were searched.
     searches: Cell<usize>,

@@ -1,5 +1,5 @@
 //! Accepts connections on `sentinel-port`, and limits their number. They need no password, so they do not
-//! count towards `maxclients`: strangers could otherwise keep the clients of the data out.
+//! count towards `maxclients`: unauthenticated clients could otherwise lock out data clients.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -57,8 +57,8 @@ impl Connections {
         Some(task)
     }
 
-    /// Closes the oldest connection of the host that has most. So idle connections keep no question out, and
-    /// one host cannot push out the subscribers of another.
+    /// Closes the oldest connection of the host with the most connections. So idle connections cannot keep a
+    /// request out, and one host cannot push out the subscribers of another.
     fn close_one(&mut self) {
         let most = self.of_host.iter().max_by_key(|(_, connections)| connections.len());
         let oldest = most.and_then(|(host, connections)| Some((*host, *connections.keys().next()?)));
@@ -110,7 +110,7 @@ async fn accept(port: Rc<Port>, listener: Bound) {
                 platform::sleep_ms(1000).await;
             }
         }
-        // A closed connection gives its descriptor back, and those with a request have their turn.
+        // Lets a closed connection release its descriptor, and connections with a request run.
         tokio::task::yield_now().await;
     }
 }

@@ -25,7 +25,7 @@ use crate::platform;
 
 /// During an election a question waits for this long. An answer without a master makes applications fail.
 const ELECTION_WAIT_MS: u64 = 2000;
-/// Pause between two looks at the lease.
+/// Interval between two checks of the lease.
 const LEASE_CHECK_PERIOD_MS: u64 = 10;
 /// The most subscriptions of a client. Redis's Sentinel has fewer channels.
 const SUBSCRIPTIONS_MAX: usize = 64;
@@ -340,7 +340,7 @@ impl Client {
         topology.master.as_ref().is_some_and(|it| it.id == me && !it.is_down) && !self.cluster.has_lease()
     }
 
-    /// SENTINEL FAILOVER needs the right to run FAILOVER, whatever `sentinel-auth` says.
+    /// SENTINEL FAILOVER needs permission to run FAILOVER, whatever `sentinel-auth` says.
     async fn fail_over(&mut self, arguments: Arguments<'_>) -> CommandResult {
         self.demand_login()?;
         // The users may have changed while the request waited for an election. And CLIENT KILL does not find

@@ -1,4 +1,4 @@
-//! One connection to `sentinel-port`. Its client may be a stranger, so it gets little memory: one short
+//! One connection to `sentinel-port`. Its client may be unauthenticated, so it gets little memory: one short
 //! request, and one reply, which is sent before the next request runs. Events need no queue. A subscriber is
 //! told the difference between the state that it knows and the newest one.
 

@@ -45,7 +45,7 @@ pub struct Topology {
     pub master: Option<Instance>,
     /// The master's epoch.
     pub epoch: u64,
-    /// The master's replicas. A witness is none.
+    /// The master's replicas, without witnesses.
     pub replicas: Vec<Instance>,
     /// The other members that have a `sentinel-port`.
     pub sentinels: Vec<Instance>,
@@ -60,7 +60,7 @@ pub struct Topology {
 /// A message for subscribers: its channel and its text.
 pub type Event = (&'static str, String);
 
-/// A Sentinel client cannot use what stands for an unknown host in a redirection, so it gets the address.
+/// A Sentinel client cannot use a redirection's placeholder for an unknown host, so it gets the address.
 fn host_of(address: &NodeAddress, preferred: EndpointType) -> &str {
     match preferred {
         EndpointType::Hostname if !address.hostname.is_empty() => &address.hostname,
@@ -69,7 +69,7 @@ fn host_of(address: &NodeAddress, preferred: EndpointType) -> &str {
 }
 
 impl Topology {
-    /// What follows from this view.
+    /// The topology that this view implies.
     pub fn of(view: &View, config: &Config) -> Self {
         let is_silent = |node: &NodeView| node.liveness.health != Health::Fine;
         let announced = |node: &NodeView| node.record.address.replica_set.clone().unwrap_or_default();
@@ -127,7 +127,7 @@ impl Topology {
             || self.standing == Standing::Current && self.master.as_ref().is_some_and(|it| it.is_down)
     }
 
-    /// What a subscriber that knows `before` has to be told.
+    /// The events for a subscriber that last saw `before`.
     pub fn events_since(&self, before: &Self) -> Vec<Event> {
         let (name, mut events) = (&self.name, Vec::new());
         let Some(master) = &self.master else { return events };

@@ -1,5 +1,5 @@
-//! One client of `service-port`, on the member that has its socket. Its session stays with one master after
-//! the other: with this node, or with another one, to which its bytes are forwarded.
+//! One client of `service-port`, on the member that has its socket. Its session runs on the current master:
+//! on this node, or on another one, to which its bytes are forwarded.
 
 use std::future::poll_fn;
 use std::io;
@@ -67,8 +67,8 @@ pub async fn serve(worker: Rc<Worker>, links: Rc<Links>, stream: ClientStream, c
     Box::pin(platform::within_ms(LINGER_MS, discard)).await;
 }
 
-/// Waits for a master, and begins the session's stay with it. Returns its epoch, and the link to it unless it
-/// is this node. `None`: no master came in time, or the client has left. Its requests do not run then.
+/// Waits for a master, and begins a session epoch with it. Returns its epoch, and the link to it unless it is
+/// this node. `None`: no master came in time, or the client has left. Its requests do not run then.
 async fn find_master(
     worker: &Worker,
     links: &Rc<Links>,
@@ -101,9 +101,10 @@ async fn find_master(
             biased;
             reached = reach => match reached {
                 Some((epoch, link)) => {
-                    // `timeout` must not hit a subscriber or a blocked client before it is one again.
+                    // `timeout` must not close a subscriber or a blocked client before its session is
+                    // restored.
                     info.note_activity();
-                    // A later change of the way finds the stay, and recalls it.
+                    // A later change of the target finds this session epoch, and recalls the session.
                     info.session_epoch.set(Some(epoch));
                     if service_route.borrow().target == target {
                         return Some((epoch, link));
@@ -171,11 +172,11 @@ struct Requests<'a> {
     worker: &'a Worker,
     input: &'a mut FromClient,
     channel: &'a Channel,
-    /// Input that was read before this stay.
+    /// Input that was read before this session epoch.
     unsent: Bytes,
-    /// Input that was read after the recall, for the next stay.
+    /// Input that was read after the recall, for the next session epoch.
     ahead: Vec<u8>,
-    /// The end of the input was read after the recall. The next stay reads it again.
+    /// The end of the input was read after the recall. The next session epoch reads it again.
     is_over: bool,
     /// [`Kind::Stopping`] is sent.
     has_told_of_stop: bool,
@@ -209,7 +210,7 @@ impl Requests<'_> {
             shared.reserve(READ_BYTES);
             let mut limited = (&mut *shared).limit(room);
             let read = std::task::ready!(pin!(self.input.read_buf(&mut limited)).poll(context));
-            // What a client has sent before its connection broke still runs, as on its own master.
+            // Input sent before the connection broke still runs, as on a direct connection to the master.
             if read.and_then(|_| channel.try_write(&shared)).is_err() {
                 self.send_last(Kind::End);
             }
@@ -244,7 +245,8 @@ impl Requests<'_> {
     }
 }
 
-/// Gives the client what the master sends. Returns the body of [`Kind::Return`], or `None` at any other end.
+/// Passes the master's output to the client. Returns the body of [`Kind::Return`], or `None` if the channel
+/// ends in another way.
 async fn send_replies(outlet: &Outlet, channel: &Channel) -> Option<Bytes> {
     loop {
         match poll_fn(|context| channel.poll_received(context)).await {

@@ -21,7 +21,7 @@ const ALIVE_PERIOD_MS: u64 = 500;
 /// may keep the other side's worker busy for that time.
 const BUSY_MS_MAX: u64 = 5000;
 
-/// The channels of a link, and what they have to send.
+/// The channels of a link, and their pending output.
 #[derive(Default)]
 pub(super) struct Link {
     pub outbox: Rc<Outbox>,
@@ -63,7 +63,7 @@ impl Link {
         let mut sent = Vec::new();
         loop {
             self.outbox.filled().await;
-            // One write takes what all ready clients have to say.
+            // One write carries the data of all ready clients.
             platform::after_ready_tasks().await;
             while let Some(frame) = self.outbox.take(std::mem::take(&mut sent)) {
                 if let Err(error) = writer.send(&frame).await {

@@ -1,10 +1,10 @@
-//! Follows the registry: where `service-port` leads, and which sessions have to move or end.
+//! Follows the registry to set the target of `service-port`, and to move or close sessions.
 //!
 //! | what this member sees | new connections | sessions |
 //! |---|---|---|
 //! | another epoch, after a handover | go to the new master | move |
 //! | an election, or a master that does not answer | wait | are closed |
-//! | no majority, or for long no master | are refused | are closed |
+//! | no majority, or no master for a long time | are refused | are closed |
 //! | it stops | are refused | are closed between two commands |
 
 use std::sync::Arc;
@@ -23,21 +23,23 @@ use crate::node::service_state::{ServiceRoute, ServiceTarget};
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
 
-/// If only this member misses the master, it closes the port after this time. A master that all miss counts
-/// as failed sooner.
+/// If only this member cannot reach the master, it closes the port after this time. A master that no member
+/// reaches counts as failed sooner.
 const SUSPECTED_MS_MAX: u64 = 2000;
 /// A recalled session that has not left after this time is closed: its client takes no replies.
 const MOVE_MS_MAX: u64 = 10_000;
 /// A member that stops waits this long for its clients to get their last replies.
 const STOP_MS_MAX: u64 = 5000;
-/// A member that stops closes a connection when nothing has gone over it for this time. Between the commands
-/// of one task a close ends some applications, such as RQ's workers; when idle or blocked they connect again.
+/// A stopping member closes a connection after it has been idle for this time. A close between the commands
+/// of one task ends some applications, such as RQ's workers. When idle or blocked, they reconnect.
 const QUIET_MS: u64 = 200;
-/// That time is halved this often. So a busy client is closed in one of its longest pauses.
+/// The required idle time is halved at this interval, so a busy client is closed in one of its longest
+/// pauses.
 const QUIET_HALVING_MS: u64 = 400;
-/// It waits this long for sessions that are moving, and as long again for connections to be quiet.
+/// A stopping member waits this long for sessions that are moving, and as long again for connections to go
+/// idle.
 const QUIET_TIMEOUT_MS: u64 = 2000;
-/// Pause between two looks at a time limit.
+/// Interval between two checks of a time limit.
 const CHECK_PERIOD_MS: u64 = 100;
 
 /// Runs as long as the node does. Does nothing outside a replica set.

@@ -18,7 +18,7 @@ mod links;
 mod client;
 /// Tells the successor in a handover what to wait for.
 mod succession;
-/// Follows the registry: where the port leads, and which sessions have to move or end.
+/// Follows the registry to set the port's target, and to move or close sessions.
 mod master_watch;
 
 pub use client::serve;

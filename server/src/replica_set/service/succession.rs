@@ -1,5 +1,5 @@
-//! Tells the successor in a handover what it needs before it runs a command: the scripts, because a client
-//! that has kept its connection expects no NOSCRIPT, and how many subscribers are going to arrive.
+//! Briefs the successor in a handover before it runs a command. It gets the scripts, because a client that
+//! has kept its connection expects no NOSCRIPT. It also gets the number of subscribers that will arrive.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,15 +16,16 @@ use crate::client::forwarding::messages::{Handover, Kind, Message};
 use crate::node::Node;
 use crate::platform;
 
-/// Pause between two looks at whether this master still runs commands.
+/// Interval between two checks whether this master still runs commands.
 const CHECK_PERIOD_MS: u64 = 1;
-/// Pause between two looks for subscribers that have disconnected.
+/// Interval between two checks for disconnected subscribers.
 const RECOUNT_PERIOD_MS: u64 = 10;
 /// A new master waits this long for its predecessor's scripts and subscribers, and for
 /// `min-replicas-to-write`.
 pub(super) const ARRIVAL_MS_MAX: u64 = 1000;
 
-/// Does that for the handover that ends `epoch`. If it fails, the successor begins after a time, without.
+/// Briefs the successor in the handover that ends `epoch`. If this fails, the successor begins after a
+/// timeout.
 pub(super) async fn brief(node: Arc<Node>, successor: NodeId, epoch: Epoch) {
     if let Err(why) = try_to_brief(&node, successor, epoch).await {
         tracing::warn!(%successor, why, "the successor has not got the scripts: clients may get NOSCRIPT");

@@ -216,11 +216,12 @@ impl ReplyGate {
             }
         }
         let reached = log.positions().reached(level);
-        // Read after the position. A truncation counts itself before it moves the positions, so a position
-        // from after it is never taken for one from before.
+        // Read after the position. A truncation raises the era before it moves the positions, so a position
+        // from after it is never mistaken for an earlier one.
         let era = log.positions().era();
         if self.era.replace(era) != era {
-            // What the replies show was taken back: this node was no longer the master when it logged it.
+            // The changes that these replies show were rolled back: this node was no longer the master when
+            // it logged them.
             submitted.retain(|outlet| {
                 let shows_data = outlet.output.borrow().gates.iter().any(|&(_, lsn)| lsn > Lsn::ZERO);
                 if shows_data {

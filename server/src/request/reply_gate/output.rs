@@ -67,7 +67,8 @@ impl Output {
         }
     }
 
-    /// What was appended since the last call shows no slot's state. It only waits for the replies before it.
+    /// Queues the bytes appended since the last call, which show no slot's state. They only wait for the
+    /// replies before them.
     pub fn gate_in_order(&mut self) {
         self.gate(Lsn::ZERO);
     }

@@ -1,5 +1,5 @@
-//! Second writers, damage, clocks, and what is deleted: the master's verdict must be true, and a restore
-//! right or refused.
+//! Tests with second writers, damage, wrong clocks and pruning. The master's verdict must be true, and a
+//! restore must be correct or refused.
 
 use super::*;
 use crate::catalog::Occurrence;
@@ -393,7 +393,7 @@ fn a_key_that_is_removed_too_early_is_reported_until_it_is_back() {
         shard.uploader.verdict().error.as_ref().map(ToString::to_string)
     };
     assert!((0..100_000).find_map(|_| error(often)).unwrap().contains("wrong key"));
-    // These checks have earned no right to read.
+    // These checks have no budget for reading.
     let rarely = Settings { delay_ms: 3_600_000, ..often };
     assert!((0..3).all(|_| error(rarely).is_some()));
     *file.lock() = format!("{new}\n{old}");

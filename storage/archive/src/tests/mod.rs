@@ -1,6 +1,6 @@
 //! Tests of uploading and restoring, with real stores and a storage in memory.
 
-/// Second writers, damage, clocks, and what is deleted.
+/// Tests with second writers, damage, wrong clocks and pruning.
 mod distrust;
 
 use std::collections::BTreeMap;
@@ -130,7 +130,7 @@ impl Shard {
         (self.store.shard_id().0, lsn.0, epoch_before(&self.store.log().epoch_history(), lsn).0)
     }
 
-    /// The present moment, and what it must give.
+    /// The present moment, and the digests that a restore of it must give.
     fn restore_point(&self) -> (Moment, Digests) {
         let restore_point = RestorePoint {
             at_ms: u64::MAX,

@@ -13,12 +13,12 @@ use crate::contents::{self, ImageObject, ImagePart, Index, Row, epoch_before};
 use crate::error::Result;
 use crate::names::{IndexName, Object, PASSES_PER_MS};
 
-/// Log that is this old gets an index, and an object that is this old is not used again if one of its images
-/// is outdated. So two indexes later no deleted value is needed any more, and with the hour between two
-/// deletions it is gone within a day after `archive-keep`.
+/// Log of this age gets an index, and an object of this age is not reused if one of its images is outdated.
+/// Two indexes later no deleted value is needed any more. With the hour between two prunings, the value is
+/// gone within a day after `archive-keep`.
 const OUTDATED_MS_MAX: u64 = 10 * 3_600_000;
-/// No object is used for longer, so that a bucket rule that is this much longer than a moment's age spares
-/// it.
+/// No object is reused for longer. A bucket rule that keeps objects this much longer than a moment's age
+/// therefore spares the moment.
 const REUSED_MS_MAX: u64 = 7 * 86_400_000;
 
 /// Whether an index is due.
@@ -42,20 +42,19 @@ pub(super) fn has_outdated_images(index: &Index) -> bool {
     index.objects.iter().map(|object| object.bytes).sum::<u64>() > index.stored_bytes()
 }
 
-/// The making of one index.
+/// One pass that builds an index.
 pub(super) struct Pass {
     from: Lsn,
-    /// Its time. Random digits make the names of its objects differ from those of another master.
+    /// The pass's time, with random digits that make its object names differ from another master's.
     number: u64,
     index: Index,
     /// The number of the next slot.
     next: u16,
-    /// For each object of the index before whose images are used again: its place in this one, once it has
-    /// one.
+    /// For each reused object of the previous index: its position in this index, once assigned.
     reused: BTreeMap<usize, Option<usize>>,
     /// The object that is being filled: its place in the index, and its bytes.
     open: Option<(usize, Vec<u8>)>,
-    /// Set when all images are uploaded. The index waits for the log that they have.
+    /// Set when all images are uploaded. The index then waits for the log that they cover.
     name: Option<IndexName>,
     pub(super) is_done: bool,
 }
@@ -75,7 +74,7 @@ impl Pass {
             live.retain(|&object, bytes| {
                 let object = &before.objects[object];
                 match began_ms.abs_diff(object.made_ms()) {
-                    // A few live images would keep a large object.
+                    // A few live images should not keep a large object alive.
                     ..=OUTDATED_MS_MAX => *bytes * 4 >= object.bytes || object.bytes < 1 << 20,
                     age_ms => *bytes == object.bytes && age_ms <= REUSED_MS_MAX,
                 }
@@ -212,7 +211,7 @@ impl Pass {
         Ok(true)
     }
 
-    /// Images may have records that were not committed. So they count only when the archive has that log.
+    /// Images may contain uncommitted records, so they count only once the archive has that log.
     fn finish(&mut self, step: &mut Step<'_>, leading: &mut Leading, name: IndexName) -> Result<bool> {
         if leading.archived < name.end {
             return Ok(false);

@@ -1,8 +1,8 @@
-//! When the archive is checked, and what is done about the findings.
+//! Schedules checks of the archive, and repairs the damage that they find.
 //!
 //! A *look* lists only what the newest moment needs. It costs three listings, and can only raise a doubt. A
 //! *check* (`check.rs`) lists the whole shard, and only a check without findings ends a doubt. Missing log is
-//! uploaded again while the node has it; all else is mended by a new index.
+//! uploaded again while the node has it; everything else is repaired by a new index.
 
 use std::sync::Arc;
 
@@ -21,15 +21,15 @@ use crate::objects::{Listed, Objects};
 use crate::setup::Setup;
 use crate::timeline::{self, ShardListing};
 
-/// One request of a listing gives so many names.
+/// Number of names that one listing request returns.
 const NAMES_PER_REQUEST: usize = 1000;
 /// A look is due after this many times `archive-delay`, for each request of the last one.
 const LOOK_DELAYS: u64 = 5;
-/// The same for a check. One object is read again in this time, too.
+/// As `LOOK_DELAYS`, for a check. One object is also re-read in this time.
 const CHECK_DELAYS: u64 = 3;
 /// Old objects are deleted this often, so no check waits for longer.
 const PRUNE_PERIOD_MS: u64 = 3_600_000;
-/// The first pause when something is absent that may be there in a moment, or a check has failed.
+/// The first pause after a failed check, or while an expected object is absent.
 const RETRY_MS: u64 = 500;
 
 /// What is wrong with the archive, as far as this node has seen.
@@ -37,22 +37,22 @@ const RETRY_MS: u64 = 500;
 pub struct Verdict {
     /// The numbers of the timelines in which the shard has another log than this node's.
     pub rivals: Vec<u64>,
-    /// Shards with slots of which this node sees nothing in the storage. For a replica that is its own, also
+    /// Shards with slots for which this node sees nothing in the storage. A replica lists its own shard, also
     /// when nothing has changed there for minutes.
     pub absent: Vec<ShardId>,
-    /// Why it cannot read what another shard uploads. No restore could read both, then.
+    /// Why this node cannot read another shard's uploads. No restore could then read both shards.
     pub other_key: Option<String>,
-    /// What the newest moment may lack, until that is mended and checked.
+    /// What the newest moment may lack, until that is repaired and checked.
     pub damage: Option<String>,
-    /// The master is checking or mending that, and will get done without help.
+    /// The master is checking or repairing that damage, and needs no help.
     pub is_mending: bool,
-    /// Moments before this time are lost that `archive-keep` promises, ms since 1970.
+    /// Moments that `archive-keep` promises are lost up to this time, ms since 1970.
     pub lost_until_ms: Option<u64>,
     /// Why the last check has failed.
     pub error: Option<ArchiveError>,
     /// When the last check ended, ms since 1970; 0 before the first.
     pub checked_ms: u64,
-    /// A repair has been asked for, and is not over.
+    /// A requested repair is not finished yet.
     pub is_repairing: bool,
     /// What the last repair has done, in sentences.
     pub repaired: Vec<String>,
@@ -66,13 +66,13 @@ pub(super) struct Checks {
     /// The pause before the last look, while something is absent.
     absent_pause_ms: u64,
     next_check_ms: u64,
-    /// The pause after the last check that has not failed, and after the last one if it has.
+    /// The pause after the last successful check, and after the last check if it failed.
     pause_ms: u64,
     retry_ms: u64,
-    /// A check is running, and whether it is still about the master's timeline and index.
+    /// `Some` while a check runs; `true` if it still concerns the master's timeline and index.
     running: Option<bool>,
     findings: Option<Findings>,
-    /// The next check is the one of a repair that reads everything.
+    /// The next check belongs to a repair, and reads everything.
     reads_all: bool,
     memory: Memory,
     /// Up to which time, and which count of uploaded bytes, reading has been credited.
@@ -159,7 +159,7 @@ impl Checks {
                 .unwrap_or_else(|| timeline::Timeline { id, ..Default::default() });
             let read = timeline.read_index(objects, *name);
             if let Err(ArchiveError::Damaged { object, .. }) = &read {
-                // The check would take it as valid if it is listed.
+                // Otherwise the check would treat the object as valid if it is listed.
                 leading.has_news |= leading.complete.garbled.insert(object.clone());
             }
             let whole = read
@@ -182,7 +182,8 @@ impl Checks {
         Ok(())
     }
 
-    /// Has a doubt checked at once. A check that is running may have listed before its cause.
+    /// Schedules a check for this doubt at once. A running check may have listed the objects before the cause
+    /// arose.
     pub(super) fn note_doubt(&mut self, leading: &mut Leading) {
         if let Some(doubt) = leading.doubt.take() {
             self.verdict.damage.get_or_insert(doubt);
@@ -218,7 +219,7 @@ impl Checks {
         if prunes {
             self.pruned = Some((wall_ms, settings.keep_ms));
         }
-        // A check that has failed is repeated as it was, or the next one would pass by reading less.
+        // A failed check is repeated unchanged; otherwise the next one could pass by reading less.
         if self.verdict.error.is_none() {
             let unit_ms = (settings.delay_ms * CHECK_DELAYS).max(1);
             let (since_ms, since_bytes) = *self.credited.get_or_insert((now_ms, uploaded_bytes));
@@ -262,7 +263,7 @@ impl Checks {
         self.reads_all = self.verdict.is_repairing;
     }
 
-    /// Acts on the findings of the last check. The node must have been seen to lead since.
+    /// Acts on the findings of the last check. The node must have been confirmed as master since.
     pub(super) fn act(
         &mut self,
         step: &mut Step<'_>,
@@ -286,7 +287,7 @@ impl Checks {
         complete
             .succeeds
             .retain(|tip| found.others.iter().chain(&found.missed).any(|other| other.number == tip.number));
-        // Without slots it has no lease, and so may have a successor.
+        // A master without slots has no lease, and so may have a successor.
         if found.is_succeeded && !role.slots.is_empty() {
             complete.claim.turn = complete.claim.turn.saturating_add(1);
         }
@@ -365,8 +366,8 @@ impl Checks {
     }
 }
 
-/// Why this master's keys do not read what the next shard has written last. If each master can read its next
-/// one, all have the same keys.
+/// Why this master's keys cannot decrypt the next shard's newest object. If each master can read the next
+/// shard, all have the same keys.
 fn other_key(
     objects: &dyn Objects,
     completes: &[Listed],

@@ -3,15 +3,15 @@
 //! the same bytes, and an old master's last upload does no harm. Any other second writer is noticed by its
 //! claim, before the next upload.
 
-/// What a step works with, and how it uploads log.
+/// The state of a step, and the upload of log.
 mod step;
 /// Finds where a new master continues.
 mod resume;
 /// Uploads the images for one index.
 mod images;
-/// Keeps the users and the configuration.
+/// Uploads the users and the configuration.
 mod setup;
-/// When the archive is checked, and what is done about the findings.
+/// Schedules checks, and repairs the damage that they find.
 mod mend;
 
 use std::sync::Arc;
@@ -33,16 +33,16 @@ pub use mend::Verdict;
 use step::{Leading, Step, known_shards};
 pub use step::{Progress, Role, Settings};
 
-/// How often a master says how far the archive is complete, and a replica asks for it.
+/// How often a master writes `complete`, and a replica reads it.
 const COMPLETE_PERIOD_MS: u64 = 60_000;
 
 /// Uploads one node's shard, step by step.
 pub struct Uploader {
     objects: Arc<dyn Objects>,
-    /// Tells its claims from those of any other writer.
+    /// Distinguishes this uploader's claims from any other writer's.
     writer: u64,
     leading: Option<Leading>,
-    /// The timeline that it has had to leave, until it has another one.
+    /// The timeline that this master had to leave; kept until it has a new one.
     left: Option<Leading>,
     /// The index that is being made for that timeline.
     pass: Option<Pass>,
@@ -51,9 +51,9 @@ pub struct Uploader {
     /// When a replica last saw its master's `complete` change, monotonic clock, ms.
     followed_ms: u64,
     checks: Checks,
-    /// The node's users and its configuration. The next steps upload them if they are other ones than before.
+    /// The node's users and configuration. The next steps upload them if they have changed.
     pub setup: Option<Arc<Setup>>,
-    /// How far the archive is.
+    /// The progress of the upload.
     pub progress: Progress,
 }
 
@@ -74,16 +74,16 @@ impl Uploader {
         }
     }
 
-    /// The next steps upload all that is committed by then, look whether the newest moment is whole, and tell
-    /// readers of the archive so.
+    /// Makes the next steps upload everything committed by then, check that the newest moment is complete,
+    /// and publish that to readers of the archive.
     pub fn hurry(&mut self) {
         self.next_complete_ms = 0;
         self.checks.hurry();
         self.leading.iter_mut().for_each(|leading| (leading.next_round_ms, leading.next_setup_ms) = (0, 0));
     }
 
-    /// The next check reads all objects. What can be mended is mended, the loss of the rest is accepted, and
-    /// of a fork this log is chosen. [`Verdict::is_repairing`] says when that is over.
+    /// Makes the next check read all objects. Repairable damage is repaired, other losses are accepted, and a
+    /// fork is resolved in favour of this log. [`Verdict::is_repairing`] shows when the repair is over.
     pub fn repair(&mut self) {
         self.hurry();
         self.checks.begin_repair();
@@ -94,7 +94,8 @@ impl Uploader {
         &self.checks.verdict
     }
 
-    /// The check that is due, if one is. There is no other until [`Self::take`] has got its result.
+    /// The check that is due, if any. No further check is returned until [`Self::take`] has received its
+    /// result.
     pub fn next_check(&mut self, store: &Store, settings: Settings) -> Option<Check> {
         self.checks.next(&self.objects, store, self.leading.as_ref()?, self.progress.uploaded_bytes, settings)
     }
@@ -104,7 +105,7 @@ impl Uploader {
         self.checks.take(findings);
     }
 
-    /// As [`Self::step`], and makes a check that is due on this thread.
+    /// As [`Self::step`], and runs any due check on this thread.
     ///
     /// # Errors
     /// As [`Self::step`].
@@ -180,8 +181,8 @@ impl Uploader {
         Ok(has_more || !step.can_continue(leading))
     }
 
-    /// A replica learns how far its master has come, because it keeps the rest for when it takes over. It
-    /// would then write to the storage that it sees, so that must be its master's.
+    /// A replica learns how far its master has archived, because it keeps the remaining log for a takeover.
+    /// It would then write to the storage that it sees, so that must be its master's storage.
     fn follow(&mut self, role: &Role, shard: ShardId, settings: Settings) -> Result<()> {
         let now_ms = clock::monotonic_ms();
         if now_ms < self.next_complete_ms {

@@ -1,5 +1,5 @@
 //! Finds where a new master continues the archive: in a timeline whose log is the beginning of its own, or in
-//! a new one. It claims that timeline before it uploads anything else. No other log is ever replaced.
+//! a new one. The master claims that timeline before it uploads anything else. No other log is ever replaced.
 
 use std::collections::BTreeSet;
 
@@ -17,28 +17,28 @@ use crate::objects::Objects;
 use crate::timeline::{ShardListing, Timeline};
 use crate::validity::KnownIndexes;
 
-/// A cluster's new master continues a timeline although it lacks its end, if that is no longer than this.
+/// A cluster's new master continues a timeline whose end it lacks, if that end spans no more than this time.
 const LOST_MS_MAX: u64 = 30_000;
 
-/// What a timeline is to a node's log.
+/// How a timeline relates to a node's log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Relation {
     /// The log continues it from this LSN on.
     Continues(Lsn),
-    /// As far as can be told it is the log's past, but what lies between is gone.
+    /// The timeline appears to be the log's past, but the records in between are gone.
     Precedes,
-    /// It has records that the log lacks.
+    /// The timeline has records that the log lacks.
     Diverges,
 }
 
-/// What was said last about a shard. The timeline with the highest number may have been given up.
+/// The shard's newest `complete`. The timeline with the highest number may have been given up.
 pub(super) fn newest_complete(timelines: &[Timeline]) -> Option<&Complete> {
     let completes = heads(timelines).into_iter().filter_map(|timeline| timeline.complete.as_ref());
     completes.max_by_key(|complete| complete.at_ms)
 }
 
-/// Finds and claims a timeline. `left` is the one that this master has just had to leave. `None` if it is no
-/// master any more.
+/// Finds and claims a timeline. `left` is the one that this master has just had to leave. `None` if the node
+/// is no longer master.
 pub(super) fn begin(
     step: &mut Step<'_>,
     role_now: &dyn Fn() -> Role,
@@ -75,7 +75,7 @@ pub(super) fn begin(
         |timeline: &Timeline| relations[timelines.partition_point(|other| other.id < timeline.id)];
     let tops = heads(&timelines);
     if role.slots.is_empty() && tops.iter().any(|head| relation_to(head) == Relation::Diverges) {
-        // Without slots it has no lease, and so may have a successor.
+        // A master without slots has no lease, and so may have a successor.
         return Err(ArchiveError::Node("the archive has a newer log of this shard than this node".into()));
     }
     let continued = timelines.iter().rev().find_map(|timeline| match relation_to(timeline) {
@@ -90,7 +90,8 @@ pub(super) fn begin(
     });
     let own = continued.and_then(|(timeline, _)| timeline.complete.clone());
     let (is_new, mut complete) = (own.is_none(), own.unwrap_or_else(|| inherited(&timelines, id)));
-    // Of two heads the operator chooses one. If its own `complete` was lost, it may have chosen before.
+    // The operator chooses between two heads. If this timeline's `complete` was lost, that choice may have
+    // been made already.
     let others: Vec<&Timeline> = tops.iter().copied().filter(|head| head.id != id).collect();
     if tops.len() == 1 || is_new && continued.is_some() {
         for head in others.iter().filter(|head| relation_to(head) != Relation::Diverges) {
@@ -141,7 +142,7 @@ pub(super) fn begin(
     } else if let Some(left) = left.filter(|_| continued.is_none())
         && timelines.iter().all(|timeline| timeline.id != left.id)
     {
-        // It was deleted as a whole. Only this master can still tell what it had.
+        // The timeline was deleted as a whole. Only this master still knows what it had.
         let (was, now) = (&left.complete, &mut leading.complete);
         let last_ms = was.first_ms.map_or(0, |_| step.progress.complete_ms);
         let tip = Tip { number: left.id.number, lsn: left.archived.0, turn: was.claim.turn, last_ms };
@@ -182,7 +183,7 @@ pub(super) fn begin(
     Ok(Some(leading))
 }
 
-/// What the timeline `id` takes over from the shard's other ones.
+/// The fields that the timeline `id` inherits from the shard's other timelines.
 fn inherited(timelines: &[Timeline], id: TimelineId) -> Complete {
     let shards = newest_complete(timelines).map(|newest| newest.shards.clone()).unwrap_or_default();
     let mut complete = Complete { shards, ..Complete::default() };
@@ -220,7 +221,7 @@ fn relation(log: &Log, objects: &dyn Objects, timeline: &Timeline, is_lone: bool
     let history = log.epoch_history();
     let of_index = timeline.indexes.last().map(|index| index.epoch);
     let Some(newest) = timeline.chunks.last().map(|chunk| chunk.name.epoch).max(of_index) else {
-        // Its master has ended before it uploaded anything, or all was deleted.
+        // Its master stopped before it uploaded anything, or everything was deleted.
         return Ok(Relation::Precedes);
     };
     let newer = history.iter().find(|(epoch, _)| *epoch > newest);
@@ -229,7 +230,7 @@ fn relation(log: &Log, objects: &dyn Objects, timeline: &Timeline, is_lone: bool
     let of_index = || timeline.indexes.iter().find(|index| index.end == at).map(|index| index.epoch);
     let is_same_epoch =
         chunk.map(|chunk| chunk.name.epoch).or_else(of_index) == Some(epoch_before(&history, at));
-    // No one has deposed a lone node's predecessor, so it may still be running.
+    // Nothing deposes a lone node's predecessor, so it may still be running.
     let lacks_end = at < timeline.end();
     if !is_same_epoch || at > log.positions().written_lsn() || lacks_end && (is_lone || chunk.is_none()) {
         return Ok(Relation::Diverges);
@@ -244,8 +245,8 @@ fn relation(log: &Log, objects: &dyn Objects, timeline: &Timeline, is_lone: bool
             let Some(last) = chunk.records().find(|record| record.end() == at) else {
                 return Ok(Relation::Diverges);
             };
-            // What lies beyond would not count any more. That is right for the last moments before a
-            // failover, but not for the days since a directory was copied.
+            // The timeline's log beyond this point would no longer count. That is right for the last moments
+            // before a failover, but not for the days since a directory was copied.
             let newest_ms = timeline.chunks.last().map_or(0, |chunk| chunk.name.newest_ms);
             if lacks_end && newest_ms.saturating_sub(last.header.wall_clock_ms) > LOST_MS_MAX {
                 return Ok(Relation::Diverges);
@@ -263,16 +264,16 @@ fn relation(log: &Log, objects: &dyn Objects, timeline: &Timeline, is_lone: bool
     })
 }
 
-/// Goes on from the timeline's newest index, if it and all log since are there. Returns the first moment from
-/// which on nothing is missing.
+/// Goes on from the timeline's newest index, if it and all log since are there. Returns the moment since
+/// which nothing is missing.
 fn take_over(objects: &dyn Objects, mut timeline: Timeline, leading: &mut Leading) -> Result<Option<u64>> {
     let archived = leading.archived;
     if timeline.indexes.first().is_some_and(|index| index.end > archived) {
-        // A failover has lost what its first images have.
+        // A failover has lost records that the timeline's first images contain.
         leading.complete.first_ms = None;
     }
     timeline.forget_named(&leading.complete.garbled);
-    // What it lacks at its end is uploaded next.
+    // The log missing at the timeline's end is uploaded next.
     timeline.complete = None;
     let Some(&name) = timeline.indexes.iter().rfind(|index| index.end <= archived) else { return Ok(None) };
     let checked = timeline.read_index(objects, name).and_then(|index| {

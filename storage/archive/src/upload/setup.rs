@@ -14,14 +14,14 @@ use crate::timeline::CLOCKS_DIFFER_MS_MAX;
 /// An unchanged setup is written again after this time, so that no rule of a bucket expires the only one.
 const RENEWAL_MS: u64 = 12 * 3_600_000;
 
-/// One from a clock that was ahead would not count for the moments until then.
+/// A setup from a clock that was ahead would not apply to the moments before its time.
 fn is_recent(name: SetupName) -> bool {
     let now_ms = clock::wall_clock_ms();
     (now_ms.saturating_sub(RENEWAL_MS)..now_ms + CLOCKS_DIFFER_MS_MAX).contains(&name.at_ms)
 }
 
 impl Step<'_> {
-    /// Sees to it that the timeline's newest setup is `wanted`, if that is due.
+    /// Makes `wanted` the timeline's newest setup, if an upload is due.
     pub(super) fn upload_setup(&mut self, leading: &mut Leading, wanted: Option<&Arc<Setup>>) -> Result<()> {
         let Some(wanted) = wanted else { return Ok(()) };
         let is_known = leading.setup.as_ref().is_some_and(|known| Arc::ptr_eq(known, wanted))

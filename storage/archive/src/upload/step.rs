@@ -1,4 +1,4 @@
-//! What a step of the uploader works with, and how it uploads log.
+//! The state of one uploader step, and the upload of log.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,15 +18,15 @@ use crate::timeline::DISORDER_MS_MAX;
 
 /// An object is uploaded when it has about this many bytes.
 pub(super) const OBJECT_BYTES: usize = 8 << 20;
-/// A smaller chunk of log counts as this many bytes towards the next index: a request takes its time.
+/// A smaller chunk of log counts as this many bytes towards the next index: each request costs time.
 pub(super) const CHUNK_WEIGHT_MIN: u64 = 1 << 20;
 
-/// What the node is, as far as the archive is concerned.
+/// The node's role, as far as the archive needs it.
 #[derive(Clone, Default, Debug)]
 pub struct Role {
     /// Its cluster; without one, the id of its shard.
     pub cluster: ClusterId,
-    /// It is its shard's master now.
+    /// The node is its shard's master now.
     pub leads: bool,
     /// The slots of its shard.
     pub slots: Vec<SlotRange>,
@@ -34,32 +34,32 @@ pub struct Role {
     pub shards: BTreeSet<ShardId>,
 }
 
-/// What the operator has set.
+/// The operator's settings.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// For so long an acknowledged write may be missing in the archive, ms.
+    /// How long an acknowledged write may be missing from the archive, ms.
     pub delay_ms: u64,
     /// An index is due after this many bytes of log, or as many as all images have.
     pub index_bytes: u64,
     /// This is a backup: it gets one index, and no log from before that.
     pub is_backup: bool,
-    /// Back to this age every moment is kept, ms; `None`: nothing is deleted.
+    /// Every moment up to this age is kept, ms; `None`: nothing is deleted.
     pub keep_ms: Option<u64>,
-    /// How much the checks read again. With 1 it is an object and 1 MB in three times `delay_ms`, and a
-    /// quarter of the bytes that are uploaded.
+    /// How much the checks re-read. With 1 they read one object and 1 MB per three times `delay_ms`, plus a
+    /// quarter of the uploaded bytes.
     pub reading: u64,
 }
 
-/// How far the archive is.
+/// The progress of the upload.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Progress {
-    /// It has the log up to here; `None` as long as that is not known.
+    /// The archive has the log up to here; `None` while that is unknown.
     pub archived: Option<Lsn>,
     /// The timeline that this node continues as master.
     pub timeline: Option<TimelineId>,
-    /// It has all that was acknowledged before this time, ms since 1970.
+    /// The archive has all writes acknowledged before this time, ms since 1970.
     pub complete_ms: u64,
-    /// Readers of the archive have been told so up to this time.
+    /// The time up to which that has been published to readers of the archive.
     pub published_ms: u64,
     /// The first moment that this timeline can restore; `None` until it has an index.
     pub restorable_from_ms: Option<u64>,
@@ -67,46 +67,46 @@ pub struct Progress {
     pub log_bytes: u64,
     /// Bytes of all objects that were uploaded.
     pub uploaded_bytes: u64,
-    /// Their number.
+    /// Number of uploaded objects.
     pub uploaded_objects: u64,
 }
 
-/// What a master knows of its timeline.
+/// A master's state of its timeline.
 pub(super) struct Leading {
     pub(super) id: TimelineId,
-    /// The log's era in which this holds.
+    /// The log's era in which this state is valid.
     pub(super) era: u64,
     pub(super) archived: Lsn,
     pub(super) index: Option<(IndexName, Index)>,
-    /// Its objects have images that it does not use.
+    /// The index's objects contain images that the index does not use.
     pub(super) has_outdated_images: bool,
     /// The weight of the log since that index.
     pub(super) weight: u64,
-    /// What is being uploaded: the log that was written at this time.
+    /// The running round: the end of the log to upload, and the time at which the log ended there.
     pub(super) round: Option<(Lsn, u64)>,
     /// When the next round begins, monotonic clock, ms.
     pub(super) next_round_ms: u64,
-    /// What was written last, with the changes since.
+    /// The last `complete` that was written, with the changes since.
     pub(super) complete: Complete,
-    /// It has such changes.
+    /// `complete` has unwritten changes.
     pub(super) has_news: bool,
-    /// What the setup has that `complete` names, if this master has written or read it.
+    /// Contents of the setup that `complete` names, if this master has written or read it.
     pub(super) setup: Option<Arc<Setup>>,
     /// When a changed setup may be written, monotonic clock, ms. With 0 the stored one is checked at once.
     pub(super) next_setup_ms: u64,
     /// The timeline had lost its object `complete`, so it may have had setups of which nothing is known.
     pub(super) was_undescribed: bool,
-    /// The index does not give the newest moment any more, and has lost the rows whose images are missing.
+    /// The index can no longer restore the newest moment. Its rows with missing images were removed.
     pub(super) needs_index: bool,
-    /// Why the storage may lack something. A check is to find out.
+    /// Why the storage may lack objects. The next check finds out.
     pub(super) doubt: Option<String>,
     /// The shards that had slots at the last step.
     pub(super) shards: BTreeSet<ShardId>,
-    /// Why it cannot write to this timeline any more.
+    /// Why the master can no longer write to this timeline.
     pub(super) ended: Option<Ended>,
 }
 
-/// Why a master has to look for its place again.
+/// Why a master has to find a timeline again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Ended {
     /// The storage lacks the timeline's object `complete`.
@@ -117,7 +117,7 @@ pub(super) enum Ended {
     Overwritten,
 }
 
-/// What one step works with.
+/// The context of one step.
 pub(super) struct Step<'s> {
     pub(super) store: &'s Store,
     pub(super) objects: &'s dyn Objects,
@@ -155,8 +155,8 @@ impl Step<'_> {
         }
     }
 
-    /// Whether the log is still the one that the timeline has, and has the rest. If not, the next step looks
-    /// for another place to continue.
+    /// Whether the log still continues the timeline, and has the records not yet uploaded. If not, the next
+    /// step looks for another place to continue.
     pub(super) fn can_continue(&self, leading: &Leading) -> bool {
         leading.ended.is_none()
             && self.store.log().positions().era() == leading.era
@@ -184,7 +184,7 @@ impl Step<'_> {
         } else if (stored.claim, stored.epoch, stored.lsn, stored.at_ms)
             < (own.claim, own.epoch, own.lsn, own.at_ms)
         {
-            // A late upload of the master before, or the storage has gone back to an earlier state.
+            // The previous master's upload came late, or the storage has gone back to an earlier state.
             self.put(&name, contents::encode(&name, own))?;
             leading.doubt = Some(format!("{name} was an older one than this master has written"));
         }
@@ -198,7 +198,7 @@ impl Step<'_> {
             // The last tenth of the delay is for the upload.
             leading.next_round_ms = clock::monotonic_ms() + self.settings.delay_ms / 10 * 9;
             let at_ms = clock::wall_clock_ms();
-            // Not the committed LSN: that of a new master is below what its predecessor has acknowledged.
+            // Not the committed LSN: on a new master it is below what the predecessor has acknowledged.
             let end = log.positions().written_lsn();
             leading.round = Some((end, at_ms));
             if end > log.positions().durable_lsn() {

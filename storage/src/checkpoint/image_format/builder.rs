@@ -14,7 +14,7 @@ pub enum Compression {
     Lz4,
 }
 
-/// Figures of a finished image.
+/// Sizes of a finished image.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ImageSize {
     /// Number of keys.
@@ -100,7 +100,7 @@ impl ImageBuilder {
         (is_first, chunks)
     }
 
-    /// Ends the image. Returns its stamp, the chunks that were not taken, and its figures.
+    /// Ends the image. Returns its stamp, the chunks that were not taken, and its sizes.
     ///
     /// # Panics
     /// When no image was begun.

@@ -10,7 +10,7 @@
 //! |---|---|---|
 //! | A. opens, matches its stamp, reaches the header's tally | none is newer than the stamp or without a row, and all rows have their bytes | in order |
 //! | B. opens, or is missing | anything else | stale: scan the files |
-//! | C. fails, panics, hangs, or does not match its stamp | | broken: set it aside, scan the files |
+//! | C. fails, panics, hangs, or does not match its stamp | | broken: quarantine it, scan the files |
 //! | D. B or C | the scan finds less than the state's rows or the header's tally | image files were lost: refuse to start |
 //! | E. B or C | a file cannot be scanned | damaged: refuse to start |
 //!
@@ -59,8 +59,8 @@ pub enum ManifestError {
         /// Which image is missing.
         what: String,
     },
-    /// All image files are missing. That is not taken for a loss: a file system may not be mounted, and the
-    /// node must not fill the disk below it.
+    /// All image files are missing. This is not treated as a loss: a file system may be unmounted, and the
+    /// node must not fill the disk below the mount point.
     #[error(
         "{path} has no image files, but this node has had some; refusing to start without them. Bring the directory back (is its file system \
          mounted?); or, where another node has the data, move the node's whole directory away, start the node empty and add it as a new \
@@ -170,8 +170,8 @@ impl Manifest {
     }
 
     /// As [`Self::open`], for images that cannot all be read, and that a copy of a master's data will
-    /// replace. Whatever is wrong with them, no file of them is changed before [`Self::void_all`]: until
-    /// then, the next start finds the same.
+    /// replace. No image file is changed before [`Self::void_all`], so until then the next start finds the
+    /// same damage.
     ///
     /// # Errors
     /// When the directory cannot be read, or the small state fails even after it was rebuilt.
@@ -342,7 +342,7 @@ impl Manifest {
         self.working_state(&current.rows)?.put_images(&after, current.rows.rows.keys().copied())?;
         current.rows = after;
         drop(current);
-        // Also files that no row names: damaged ones may have been in the way of finding their rows.
+        // Includes files that no row names: damage may have prevented finding their rows.
         match image_files::list(&self.directory, false) {
             Ok(found) => found.range(..first).for_each(|(number, _)| self.remove(*number)),
             Err(error) => tracing::warn!(%error, "image files that are not needed stay until the next start"),
@@ -481,7 +481,7 @@ fn store_all(dir: &DataDir, state: NodeState, rows: &ImageRows) -> Result<NodeSt
     }
 }
 
-/// Sets the small state aside, and makes a new one with these `rows`.
+/// Quarantines the small state, and makes a new one with these `rows`.
 fn replace_state(
     dir: &DataDir,
     failure: &NodeStateError,
@@ -507,8 +507,8 @@ fn quarantine_state(dir: &DataDir) -> Result<Option<PathBuf>, ManifestError> {
     const BROKEN: &str = "state.broken";
     const BROKEN_BYTES: u64 = 64 << 20;
     let quarantined = dir.quarantine(&dir.state(), BROKEN)?;
-    // The state has nothing that the image files do not have, and on a full disk every attempt quarantines
-    // another one.
+    // The state holds nothing that the image files lack, and on a full disk every attempt quarantines another
+    // state.
     if let Err(error) = quarantine_limit::keep_within(&dir.quarantine_dir(), BROKEN, BROKEN_BYTES) {
         tracing::warn!(%error, "older states that were quarantined could not be removed");
     }
@@ -545,8 +545,8 @@ fn rebuild_if_stale(
         && (shortfall(dir, known).is_none() || sabotage::is_on(Switch::StaleIndexTrusted));
     // An image that is missing need not be lost: a newer one, which the state lacks, may have replaced it.
     let missing = missing_image(known, found);
-    // The start removes the files that no row names. That is never done on the word of the state alone,
-    // which may be another node's.
+    // The start removes files that no row names. The state alone never decides that, because it may be
+    // another node's.
     let used = files_of(known);
     if seems_current && missing.is_none() && found.keys().all(|number| used.contains(number)) {
         return Ok(None);

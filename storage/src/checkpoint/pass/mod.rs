@@ -53,13 +53,13 @@ pub trait SlotSource {
         None
     }
 
-    /// Up to where all records are in images, except for those after the end of the log when the pass began,
-    /// while these slots still wait for their images.
+    /// The LSN up to which images cover all records while these slots still wait for their images. Records
+    /// after the log's end at the start of the pass are not considered.
     fn covered_without(&self, _missing: &[SlotId]) -> Lsn {
         Lsn::ZERO
     }
 
-    /// Is called during the pass when every record below `covered` is in an image, durably.
+    /// Called during the pass when every record below `covered` is in an image, durably.
     fn on_covered(&self, _covered: Lsn) {}
 
     /// Begins the slot's image and pushes its keys as of that moment, under the slot's lock. A large slot is
@@ -90,14 +90,14 @@ pub trait SlotSource {
     /// When that will not happen. The pass ends then; images that it stored before stay valid.
     fn wait_until_safe(&self, lsn: Lsn) -> Result<(), String>;
 
-    /// Is called when the slot's image is durable.
+    /// Called when the slot's image is durable.
     fn on_imaged(&self, slot: SlotId, row: &ImageRow);
 }
 
 /// Settings of a pass.
 #[derive(Clone, Copy, Debug)]
 pub struct PassSettings {
-    /// Size in bytes from which on a file gets no further image.
+    /// A file that has reached this size in bytes gets no further image.
     pub file_size: u64,
     /// Whether images are compressed.
     pub compression: Compression,
@@ -160,7 +160,7 @@ pub struct PassReport {
     pub took_ms: u64,
 }
 
-/// Figures for INFO. Each is correct by itself, but they may be from different moments.
+/// Stats for INFO. Each value is correct by itself, but they may be from different moments.
 #[derive(Default, Debug)]
 pub struct PassProgress {
     running: AtomicBool,
@@ -234,7 +234,7 @@ impl Checkpointer {
         &self.manifest
     }
 
-    /// Size in bytes from which on a file gets no further image.
+    /// A file that has reached this size in bytes gets no further image.
     pub(crate) fn file_size(&self) -> u64 {
         self.settings.file_size
     }
@@ -244,7 +244,7 @@ impl Checkpointer {
         &self.pace
     }
 
-    /// Figures of the running or newest pass.
+    /// Stats of the running or newest pass.
     pub fn progress(&self) -> &PassProgress {
         &self.progress
     }

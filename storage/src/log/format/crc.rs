@@ -2,8 +2,8 @@
 
 use std::sync::LazyLock;
 
-/// A CRC of nothing. It knows which instructions the processor has, so that this is not asked again for each
-/// record.
+/// An empty hasher. It caches which instructions the processor has, so that they are not detected again for
+/// each record.
 static EMPTY: LazyLock<crc32fast::Hasher> = LazyLock::new(crc32fast::Hasher::new);
 
 /// The CRC-32 of these bytes, as [`crc32fast::hash`] computes it.

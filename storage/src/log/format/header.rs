@@ -8,7 +8,8 @@
 //!   1536  epoch history as of the first LSN: count u16 | (epoch u64, start LSN u64)… | crc32 u32 over all before, from 1536
 //! ```
 //!
-//! A mark that is all zeros was never written. Each node writes its own marks.
+//! The mark sectors hold the durable watermarks. A watermark that is all zeros was never written. Each node
+//! writes its own watermarks.
 
 use holdfast_ids::{BootId, Epoch, Lsn, ShardId};
 
@@ -47,11 +48,11 @@ pub struct SegmentHeader {
 /// A durable watermark: up to where this node's log was known to be durable, and during which boot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Watermark {
-    /// The mark with the higher counter is the newer one.
+    /// The watermark with the higher counter is the newer one.
     pub counter: u64,
     /// Everything below this LSN is on this node's disk.
     pub durable_lsn: Lsn,
-    /// The boot in which the mark was written.
+    /// The boot in which the watermark was written.
     pub boot: BootId,
 }
 
@@ -82,7 +83,8 @@ impl SegmentHeader {
         block.extend_from_slice(&self.first_lsn.0.to_le_bytes());
         let crc = crc32fast::hash(&block);
         block.extend_from_slice(&crc.to_le_bytes());
-        // The mark goes into the sector that its counter selects. The next mark then goes into the other one.
+        // The watermark goes into the sector that its counter selects. The next watermark then goes into the
+        // other one.
         block.resize(watermark.offset() as usize, 0);
         block.extend_from_slice(&watermark.encode());
         block.resize(HISTORY_AT, 0);
@@ -112,7 +114,7 @@ impl SegmentHeader {
         block
     }
 
-    /// Reads a header block, and the newer of its two marks.
+    /// Reads a header block, and the newer of its two watermarks.
     ///
     /// # Errors
     /// When any part of the block is damaged, or a newer version wrote it.
@@ -132,8 +134,8 @@ impl SegmentHeader {
         let shard = block[16..36].first_chunk().copied().map(ShardId).unwrap_or_default();
         let watermark_a = Watermark::decode(&block[SECTOR..2 * SECTOR]);
         let watermark_b = Watermark::decode(&block[2 * SECTOR..HISTORY_AT]);
-        // A mark that cannot be read was torn by a power cut while it was written. The other one, which is
-        // older, is still valid.
+        // A watermark that cannot be read was torn by a power cut while it was written. The other one, which
+        // is older, is still valid.
         let watermark = match (watermark_a, watermark_b) {
             (Ok(a), Ok(b)) => {
                 if b.counter > a.counter {
@@ -170,7 +172,7 @@ fn decode_history(block: &[u8]) -> Result<EpochHistory, HeaderFault> {
 }
 
 impl Watermark {
-    /// The bytes of the mark, which belong at [`Self::offset`].
+    /// The bytes of the watermark, which belong at [`Self::offset`].
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(WATERMARK_SIZE);
         bytes.extend_from_slice(&WATERMARK_MAGIC);
@@ -182,27 +184,27 @@ impl Watermark {
         bytes
     }
 
-    /// Whether the mark was written in this boot. Then everything that was ever written to the log can still
-    /// be read.
+    /// Whether the watermark was written in this boot. Then everything that was ever written to the log can
+    /// still be read.
     pub fn is_of(&self, boot: BootId) -> bool {
         self.boot == boot && boot != BootId::default()
     }
 
-    /// File offset at which this mark is written. Marks go into the two sectors in turn, so that a torn write
-    /// leaves the other one intact.
+    /// File offset at which this watermark is written. Watermarks go into the two sectors in turn, so that a
+    /// torn write leaves the other one intact.
     pub fn offset(&self) -> u64 {
         (1 + (self.counter + 1) % 2) * SECTOR as u64
     }
 
-    /// The counter from which to continue in a segment whose newest mark is `own`. It makes the next mark go
-    /// into the other sector, because `own` may be the segment's only mark.
+    /// The counter from which to continue in a segment whose newest watermark is `own`. It makes the next
+    /// watermark go into the other sector, because `own` may be the segment's only watermark.
     pub fn counter_beside(&self, own: &Self) -> u64 {
         let next_is_at = Self { counter: self.counter + 1, ..*self }.offset();
         if next_is_at == own.offset() { self.counter + 1 } else { self.counter }
     }
 
-    /// The newer of the marks in a header block that can be read, no matter how damaged the rest of the block
-    /// is.
+    /// The newer of the watermarks in a header block that can be read, no matter how damaged the rest of the
+    /// block is.
     pub fn newest_in(block: &[u8]) -> Option<Self> {
         let watermarks = block.chunks_exact(SECTOR).skip(1).take(2);
         let valid = watermarks
@@ -211,7 +213,7 @@ impl Watermark {
         valid.max_by_key(|watermark| watermark.counter)
     }
 
-    /// The marks in a header block that cannot be read: their offsets, and what is wrong.
+    /// The watermarks in a header block that cannot be read: their offsets, and what is wrong.
     pub fn faults(block: &[u8]) -> Vec<(u64, HeaderFault)> {
         let sectors = block.chunks_exact(SECTOR).enumerate().skip(1).take(2);
         let fault =

@@ -20,7 +20,7 @@ use crate::platform::sabotage::{self, Switch};
 
 /// Size of a record's header, which precedes its body.
 pub const RECORD_HEADER_SIZE: usize = 36;
-/// Flag of a record: the next record belongs to the same group. Of a group either all records count or none.
+/// Flag of a record: the next record belongs to the same group. A group counts as a whole or not at all.
 pub const MORE_FOLLOWS: u8 = 1;
 /// Size of the longest possible record. A greater length means damage.
 pub const RECORD_SIZE_MAX: usize = 1 << 30;
@@ -268,8 +268,8 @@ pub fn decode_record(bytes: &[u8], lsn: Lsn) -> Result<RecordView<'_>, RecordFau
     view(header, bytes, lsn).map_err(|(kind, slot)| RecordFault::Unknown { kind, slot })
 }
 
-/// Longer records are not found by [`next_valid_record`]. Otherwise long timelines of damaged bytes would be
-/// summed up again and again.
+/// Longer records are not found by [`next_valid_record`]. Otherwise long runs of damaged bytes would be
+/// checksummed again and again.
 pub const FOUND_RECORD_MAX: usize = 16 << 20;
 
 /// The first of these offsets in `bytes` at which a valid record begins. `lsn_at` converts an offset to an

@@ -1,11 +1,11 @@
-//! What a start gives up of a damaged log because slot images hold it (row J of [`super::rows`]), and how the
-//! epochs of the rest stay true.
+//! The part of a damaged log that a start gives up because slot images hold it (row J of [`super::rows`]),
+//! and how the epochs of the rest stay correct.
 //!
 //! Two members compare their epochs to find out up to where their logs are the same: an epoch that began at
 //! the same LSN in both is the same one. The record that began an epoch may be lost. If it alone is lost, it
 //! began where the damage begins. Otherwise the epoch is noted one byte before the first record that is known
 //! to be of it. No record begins there, so that no other log agrees, and the other member copies everything.
-//! The same is done with an epoch of which it is not known whether it lasted until the images' end.
+//! The same is done with an epoch that may or may not have lasted until the images' end.
 
 use std::path::PathBuf;
 
@@ -35,8 +35,8 @@ impl GivenUp {
     }
 }
 
-/// The header of the segment that begins at `first_lsn`, as far as its damaged `block` and its name still
-/// tell it.
+/// Rebuilds the header of the segment that begins at `first_lsn`, as far as its damaged `block` and its name
+/// allow.
 pub(super) fn header_again(block: &[u8], first_lsn: Lsn, owner: Option<ShardId>) -> SegmentHeader {
     let history = SegmentHeader::history_in(block).unwrap_or_else(|| {
         if first_lsn == Lsn::ZERO { Vec::new() } else { vec![(Epoch::ZERO, Lsn(first_lsn.0 - 1))] }
@@ -52,8 +52,8 @@ pub(super) struct Damage {
     pub is_history_whole: bool,
 }
 
-/// Notes what this record says about epochs that began in lost records. `damage` is what it follows on, if
-/// that is not a record.
+/// Notes what this record says about epochs that began in lost records. `damage` is the damage directly
+/// before the record, if any.
 pub(super) fn note_lost_epoch(history: &mut EpochHistory, record: &RecordView<'_>, damage: Option<Damage>) {
     if record.header.kind == RecordKind::EpochStart {
         if damage.is_some() {

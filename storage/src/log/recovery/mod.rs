@@ -3,7 +3,7 @@
 
 /// The decision between a torn tail and damage.
 mod rows;
-/// What a start gives up because slot images hold it.
+/// The part of a log that a start gives up because slot images hold it.
 mod covered;
 
 use std::path::{Path, PathBuf};
@@ -140,7 +140,8 @@ pub fn find_segments(
                     found.given_up.segments.push(path);
                     continue;
                 }
-                // Only the marks say how far the log was durable. The rest of the header can be made again.
+                // Only the watermarks say how far the log was durable. The rest of the header can be made
+                // again.
                 let Some(watermark) = Watermark::newest_in(&block[..filled]) else { return Err(fault) };
                 damaged_header = Some(fault);
                 let first_lsn = lsn_of_name(&name).unwrap_or_default();
@@ -189,9 +190,9 @@ pub fn find_segments(
 }
 
 /// Whether row G applies to this header block: it never reached the disk as a whole. Records in a new segment
-/// count as durable only after `before`, the segment before it, has been sealed durably. Marks that say so
-/// are written after that. So behind a sealed segment even a block of zeros is damage. So it is in the boot
-/// in which the segment was made.
+/// count as durable only after `before`, the segment before it, has been sealed durably. Watermarks that say
+/// so are written after that. So behind a sealed segment even a block of zeros is damage. The same holds in
+/// the boot in which the segment was made.
 pub(crate) fn is_half_made(block: &[u8], first_lsn: Lsn, before: &FoundSegment, boot: BootId) -> bool {
     let is_whole = block.len() as u64 == SEGMENT_HEADER_SIZE;
     let counts = |watermark: Watermark| watermark.durable_lsn > first_lsn;

@@ -152,7 +152,7 @@ fn a_damaged_header_below_the_images_end_is_given_up_unless_it_has_the_only_wate
     }
     let copy = copy_of(whole.path());
     change(&copy.path().join(file_name(newest)), |bytes| bytes[..4096].fill(0x55));
-    // Without the marks it is not known whether the log went on after the images.
+    // Without the watermarks it is not known whether the log went on after the images.
     assert!(matches!(open_covered(copy.path(), lsns[after_newest]), Err(OpenError::Header { .. })));
 }
 
@@ -188,7 +188,7 @@ fn a_segment_may_be_missing_only_below_the_images_end() {
     assert_eq!(log.first_lsn(), firsts[2]);
 }
 
-/// Also the segment that takes the place of a damaged one says by its seal that there is a next one.
+/// A segment that replaces a damaged one must also show by its seal that a next segment exists.
 #[test]
 fn a_log_that_begins_anew_notices_the_loss_of_its_second_segment() {
     let (whole, lsns) = sample();
@@ -216,8 +216,8 @@ fn a_start_that_was_interrupted_while_it_gave_up_a_part_is_completed_by_the_next
     let quarantined = whole.path().join(QUARANTINE).join(format!("damaged-before-{:020}", covered.0));
     // The new segment has its name. Some of the old ones were not quarantined yet.
     for left in [&firsts[..3], &firsts[..2], &firsts[1..3], &firsts[2..3], &firsts[..1]] {
-        // The damage may also have been an error of the moment: then the old segment is valid, and goes on
-        // beyond the new one's beginning.
+        // The damage may also have been a transient error: then the old segment is valid, and goes on beyond
+        // the new one's beginning.
         for is_valid_again in [false, true] {
             let copy = copy_of(whole.path());
             for first in left {

@@ -18,7 +18,7 @@ fn watermark_on_disk(log: &Log) -> Lsn {
     SegmentHeader::decode(&block).unwrap().1.durable_lsn
 }
 
-/// Makes the log believe that a mark was written just now, however slow this machine is.
+/// Makes the log believe that a watermark was written just now, however slow this machine is.
 fn pretend_watermark_was_just_written(log: &Log) {
     let in_an_hour_us = crate::platform::clock::monotonic_us() + 3_600_000_000;
     log.commit.watermark_at_us.store(in_an_hour_us, std::sync::atomic::Ordering::Relaxed);
@@ -32,8 +32,8 @@ fn syncs_that_follow_each_other_do_not_write_a_watermark_each() {
     let end = append(&log, 5, b"one");
     log.sync_up_to(Lsn(u64::MAX)).unwrap();
     assert_eq!((log.positions().durable_lsn(), watermark_on_disk(&log)), (end, Lsn::ZERO));
-    // The log's thread, which does its work once a second, may write the mark first, but not three times in a
-    // row.
+    // The log's thread, which does its work once a second, may write the watermark first, but not three times
+    // in a row.
     let is_marked_in_time = (0..3).any(|_| {
         let end = append(&log, 5, b"two");
         log.commit.watermark_at_us.store(0, std::sync::atomic::Ordering::Relaxed);
@@ -63,7 +63,7 @@ fn the_watermark_is_written_soon_after_the_last_sync() {
     let end = append(&log, 5, b"one");
     let deadline = crate::platform::clock::monotonic_ms() + 30_000;
     // A deadline of less than a second would prove nothing on a busy machine, because an idle log does its
-    // work once a second anyway. The test only shows that the mark comes without another write.
+    // work once a second anyway. The test only shows that the watermark comes without another write.
     while watermark_on_disk(&log) < end {
         assert!(
             crate::platform::clock::monotonic_ms() < deadline,

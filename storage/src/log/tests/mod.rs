@@ -31,8 +31,8 @@ pub(crate) fn config() -> LogConfig {
     }
 }
 
-/// Directories of open logs. A log that a test has dropped may live on for what its thread is doing. (When a
-/// process ends, it does not.)
+/// Directories of open logs. A log that a test has dropped may stay open until its thread has finished its
+/// work. (That does not happen when a process ends.)
 static OPEN: Mutex<Vec<std::path::PathBuf>> = Mutex::new(Vec::new());
 
 pub(super) fn note_open(directory: &Path) {
@@ -287,8 +287,8 @@ fn a_torn_group_is_removed_as_a_whole() {
     assert_eq!(open(directory.path()).unwrap().2.len(), 3);
     let newest = newest_segment(directory.path());
     let torn = offset_of(start, Lsn::ZERO) + first_length as u64;
-    // Opening the log has made everything durable. So this uses a second log, whose mark is as after a crash
-    // before any sync.
+    // Opening the log has made everything durable. So this uses a second log, whose watermark is as after a
+    // crash before any sync.
     let copy = tempfile::tempdir().unwrap();
     let (log, ..) = open(copy.path()).unwrap();
     append(&log, 1, b"alone");
@@ -411,7 +411,7 @@ fn a_bad_record_with_valid_ones_behind_it_is_damage_until_the_machine_boots_and_
     assert_eq!((recovery.end, records_in(&recovery.quarantine.unwrap())), (third, (0, 1)));
 }
 
-/// The store distrusts a log of which something was quarantined, so other members of the shard decide.
+/// The store distrusts a log with a quarantined part, so other members of the shard decide.
 #[test]
 fn the_last_record_is_quarantined_whichever_byte_of_it_is_damaged() {
     let directory = tempfile::tempdir().unwrap();

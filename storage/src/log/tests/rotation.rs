@@ -152,7 +152,7 @@ fn a_torn_header_is_damage_only_after_the_rotation_is_finished() {
     tear_header(durable.path());
     assert!(matches!(open(durable.path()), Err(OpenError::Header { .. })));
 
-    // Without the seal, as on a full disk, the mark alone says that the segment was in use.
+    // Without the seal, as on a full disk, the watermark alone says that the segment was in use.
     let unsealed = &found.segments[found.segments.len() - 2].path;
     let file = std::fs::File::options().write(true).open(unsealed).unwrap();
     let first = lsn_of_name(unsealed.file_name().unwrap().to_str().unwrap()).unwrap();
@@ -194,7 +194,7 @@ fn a_segment_that_is_not_sealed_yet_is_neither_released_nor_scrubbed() {
 fn the_first_watermark_of_a_segment_does_not_overwrite_its_prepared_watermark() {
     for syncs in 0..4 {
         let (directory, log) = log_with_prepared_segment();
-        // Meanwhile marks are written into the segment that is still active.
+        // Meanwhile watermarks are written into the segment that is still active.
         for _ in 0..syncs {
             log.write_watermark(log.positions().durable_lsn()).unwrap();
         }

@@ -34,7 +34,7 @@ pub struct RepairReport {
     pub places: Vec<SegmentDamage>,
     /// Paths of the copies of the damaged files.
     pub kept: Vec<PathBuf>,
-    /// The newest durable watermark was lost, so that only older marks say how far the log was durable.
+    /// The newest durable watermark was lost, so that only older watermarks say how far the log was durable.
     pub watermark_is_lost: bool,
 }
 
@@ -102,7 +102,7 @@ impl SegmentRepair<'_> {
             None => Ok(()),
             Some(file) => self.replace_damaged(file, &path, kept),
         });
-        // Unless it has taken the damaged file's name already.
+        // Removes the new file, unless it has taken the damaged file's name already.
         if done.is_err() && files::exists(&path).map_err(io_error(&path))? {
             files::remove_file(&path).map_err(io_error(&path))?;
         }
@@ -205,9 +205,10 @@ impl SegmentRepair<'_> {
         }
     }
 
-    /// The epoch that the lost record at `at` began, and this LSN, if no header says so and only this record
-    /// is lost: then a valid record of the epoch follows. Other members have the same epoch only if they know
-    /// that it began here, and send nothing beyond what is the same.
+    /// The epoch that the lost record at `at` began, with this LSN. This applies if no header names the epoch
+    /// and only this record is lost, so that a valid record of the epoch follows. Other members recognize the
+    /// epoch only if they know that it began here, and they send nothing beyond the point where both logs
+    /// agree.
     fn epoch_begun_at(
         &self,
         at: Lsn,
@@ -239,7 +240,7 @@ impl SegmentRepair<'_> {
         Ok(decode_record(&read(length)?, lsn).ok().map(|record| record.header))
     }
 
-    /// Makes a new header block from what the rest of the log knows and from the marks that can be read.
+    /// Makes a new header block from what the rest of the log knows and from the watermarks that can be read.
     fn new_header(&self) -> Result<Vec<u8>, RepairError> {
         let first_lsn = self.segment.found.header.first_lsn;
         let mut history = self.log.history.clone();

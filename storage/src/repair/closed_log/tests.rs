@@ -46,7 +46,7 @@ impl Pair {
             }
         };
         write(&open(own.path()).unwrap().0);
-        // Opening the log again makes everything durable, and writes a mark that says so.
+        // Opening the log again makes everything durable, and writes a watermark that says so.
         let seen = open(own.path()).unwrap().2;
         let copy = open(other.path()).unwrap().0;
         write(&copy);
@@ -143,7 +143,7 @@ fn damage_in_several_segments_is_repaired_at_once() {
         let (path, at) = pair.position_of(record);
         flip(&path, at + 300);
     }
-    // Of this segment only the name is left.
+    // Only the name of this segment is left.
     fs::write(&pair.segments()[2], vec![0xAA; 900]).unwrap();
     assert!(pair.repair().unwrap().places.len() >= 5);
     for (path, whole) in

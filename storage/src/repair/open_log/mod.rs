@@ -93,7 +93,7 @@ fn header_of(log: &Log, segment: &SealedSegment, history: &EpochHistory) -> io::
     let known =
         known.filter(|(header, _)| header.first_lsn == segment.first_lsn && header.shard == log.owner());
     if known.is_some() && filled == block.len() && Watermark::faults(&block).is_empty() {
-        // Nothing in the block is damaged, so both marks are kept as they are.
+        // Nothing in the block is damaged, so both watermarks are kept as they are.
         return Ok(block);
     }
     let (header, watermark) = known.unwrap_or_else(|| {

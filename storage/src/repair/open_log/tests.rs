@@ -90,7 +90,7 @@ fn every_kind_of_damage_is_found_and_repaired_exactly() {
     assert_eq!(pair.find_damage(), []);
     let length = whole.len() as u64;
     let watermark = if whole[512..516] == *b"MARK" { 512 } else { 1024 };
-    // There are two marks if a sync came while the segment was the active one. Then one of them is still
+    // There are two watermarks if a sync came while the segment was the active one. Then one of them is still
     // valid.
     let has_both = [512, 1024].iter().all(|&at| whole[at..at + 4] == *b"MARK");
     let of_watermark = if has_both { DamagedPart::Watermark } else { DamagedPart::Header };
@@ -104,7 +104,7 @@ fn every_kind_of_damage_is_found_and_repaired_exactly() {
         )
     };
     let places = [
-        // This must be the first: the repair writes a lost mark again, perhaps into the other sector.
+        // This must be the first: the repair writes a lost watermark again, perhaps into the other sector.
         (watermark + 6, of_watermark, None),
         (2, DamagedPart::Header, None),
         (20, DamagedPart::Header, None),
@@ -128,7 +128,7 @@ fn every_kind_of_damage_is_found_and_repaired_exactly() {
         let kept = pair.repair().unwrap();
         assert_eq!(fs::read(kept).unwrap(), damaged, "the damaged file is kept");
         let repaired = fs::read(pair.segment()).unwrap();
-        // The header is not compared, because the repair cannot know what lost marks said.
+        // The header is not compared, because the repair cannot know what lost watermarks said.
         assert_eq!(repaired[4096..], whole[4096..], "flip at {offset}");
         assert_eq!(pair.find_damage(), []);
         let sealed = &pair.log.sealed_segments()[1];

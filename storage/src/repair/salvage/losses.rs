@@ -7,7 +7,7 @@ use holdfast_ids::{Lsn, SlotId};
 use crate::log::reader::LostPart;
 use crate::mutation::decode_body;
 
-/// The most keys that are listed for one place or slot; of further ones only their existence is noted.
+/// The most keys that are listed for one place or slot; a flag notes that there are more.
 pub const KEYS_NAMED: usize = 10;
 
 /// Names of keys, as far as they can be read.

@@ -5,9 +5,8 @@
 //! counted from its newest image. Its later records may be valid, but they are left out, because they change
 //! a state that is not known any more. Examples are a list without an element that was pushed before, and a
 //! key that was renamed meanwhile. Slots without missing records lose nothing. The records that are left out
-//! remain readable in the log that is quarantined. With few and large slots an operator may want these
-//! records nevertheless ([`RecordsAfterGap::Apply`]): then only the keys that a lost record changed are
-//! doubtful.
+//! remain readable in the quarantined log. With few and large slots an operator may want these records
+//! nevertheless ([`RecordsAfterGap::Apply`]): then only the keys that a lost record changed are doubtful.
 //!
 //! A slot whose newest image is damaged begins empty. If the log still has the slot's first record, the slot
 //! is complete again.

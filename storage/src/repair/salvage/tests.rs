@@ -1,4 +1,4 @@
-//! Salvage of damaged logs: what is lost is named, and everything else comes back.
+//! Tests of the salvage of damaged logs: losses are reported, and everything else is recovered.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -274,8 +274,8 @@ fn records_behind_an_unfinished_rotation_are_recovered() {
     let mut ignore = |_: &RecordView<'_>| -> Result<(), VisitError> { Ok(()) };
     let found = reader::read(&temp.path().join("wal"), Lsn::ZERO, &mut ignore).unwrap();
     let [.., full, newest] = &found.segments[..] else { panic!("there are too few segments") };
-    // As after a crash: the full segment has no seal yet, and no mark says that a record of the newest one is
-    // durable.
+    // As after a crash: the full segment has no seal yet, and no watermark says that a record of the newest
+    // one is durable.
     let file = fs::OpenOptions::new().write(true).open(&full.path).unwrap();
     file.set_len(full.offset_of(newest.header.first_lsn)).unwrap();
     let watermark = Watermark { counter: 1, durable_lsn: full.header.first_lsn, boot: Default::default() };

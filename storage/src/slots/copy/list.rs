@@ -89,7 +89,7 @@ impl ListWalk {
             Mutation::ListSet { index, .. } => self.set(list, *index as usize),
             Mutation::ListInsert { index, .. } => self.inserted(list, *index as usize, part),
             Mutation::ListRemove { indexes, .. } => self.removed(list, indexes, part),
-            // They append, behind the end of the copy.
+            // These mutations append after the end of the copy.
             Mutation::ListPush { end: ListEnd::Right, .. } | Mutation::RestoreMore { .. } => {}
             mutations_of!(Replacing, Expiry, TwoKeys, Databases, String, Hash, Set, SortedSet, Stream) => {}
         }

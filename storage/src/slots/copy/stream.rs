@@ -90,7 +90,7 @@ impl StreamWalk {
                 entries.nodes_after(self.after).for_each(|(base, node)| self.keep(base, node));
                 self.only_kept = true;
             }
-            // They add entries behind the end of the copy.
+            // These mutations add entries after the end of the copy.
             Mutation::StreamAdd { .. } | Mutation::RestoreMore { .. } => {}
             // The groups and messages were cloned when the copy began.
             Mutation::GroupSet { .. }

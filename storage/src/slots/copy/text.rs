@@ -41,7 +41,7 @@ impl TextWalk {
     pub(super) fn save_before(&mut self, text: &[u8], mutation: &Mutation<'_>) {
         match mutation {
             Mutation::SpliceString { offset, bytes, .. } => self.save(text, *offset as usize, bytes.len()),
-            // It appends, behind the end of the copy.
+            // This mutation appends after the end of the copy.
             Mutation::RestoreMore { .. } => {}
             mutations_of!(Replacing, Expiry, TwoKeys, Databases, Hash, List, Set, SortedSet, Stream) => {}
         }

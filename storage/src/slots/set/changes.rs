@@ -66,7 +66,7 @@ impl LockedSlots<'_> {
         self.flush_databases(id, DatabaseId::is_selectable);
     }
 
-    /// Removes everything from a held slot that moves with the slot to another shard.
+    /// Removes everything from a held slot that migrates with the slot to another shard.
     pub(crate) fn flush_moving_data(&mut self, id: SlotId) {
         if !sabotage::is_on(Switch::LeftoversKept) {
             self.flush_databases(id, |database| database != DatabaseId::SYSTEM);
@@ -155,7 +155,7 @@ impl LockedSlots<'_> {
         Ok(applied)
     }
 
-    /// Notes which keys the mutation has changed on which clients are blocked ([`Self::take_changed_key`]).
+    /// Notes the keys with blocked clients that the mutation has changed ([`Self::take_changed_key`]).
     #[cold]
     fn note_changed_keys(&mut self, position: usize, mutation: &Mutation<'_>) {
         let selected = [self.database];
@@ -193,7 +193,7 @@ impl LockedSlots<'_> {
         self.has_changes
     }
 
-    /// Says who has made the changes. Call it after the last of them.
+    /// Sets the writer of the changes. Call it after the last change.
     #[inline]
     pub fn set_writer(&mut self, number: WriterNumber) {
         if self.has_changes {
@@ -201,15 +201,15 @@ impl LockedSlots<'_> {
         }
     }
 
-    /// Logs whom that number stands for ([`crate::slots::writers::Writer::note_key`]). Call it after the last
-    /// change.
+    /// Logs which client the writer's number stands for ([`crate::slots::writers::Writer::note_key`]). Call
+    /// it after the last change.
     pub fn note_writer(&mut self, key: &[u8]) {
         if let Some(first) = self.scratch.records.iter_mut().find(|records| !records.is_empty()) {
             first.push_writer(key, self.log.record_size());
         }
     }
 
-    /// Makes the next fencing tokens of a held slot greater than `given`, unless they are.
+    /// Makes the next fencing tokens of a held slot greater than `given`, unless they already are.
     pub fn raise_tokens(&mut self, id: SlotId, given: i64) {
         let position = self.position(id).expect("a command touches only the slots it holds");
         let sequence = self.held[position].slot.sequence;

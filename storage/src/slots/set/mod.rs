@@ -104,7 +104,7 @@ pub struct LockedSlots<'a> {
     multi_slot_lock: MultiSlotLock<'a>,
 }
 
-// Up to this size it is moved without a call of `memcpy`.
+// Up to this size the struct is moved without a call of `memcpy`.
 const _: () = assert!(size_of::<LockedSlots<'static>>() <= 128);
 
 /// Held by a command that locks several slots. Commands lock their slots in ascending order, so that two of
@@ -132,7 +132,7 @@ pub enum NotHeld {
     /// This node does not serve it.
     NotServed,
     /// Another command may be waiting for a slot that this one holds. Or the slot is being handed over to
-    /// another shard: a command waits for the end of that by being run again, but this one has changed
+    /// another shard: a command normally waits for that by being run again, but this one has already changed
     /// something.
     Busy,
 }
@@ -165,7 +165,7 @@ impl Slots {
         LockedSlots::lock(self, multi_slot_lock, ids, now_ms, log, scratch)
     }
 
-    /// Locks a slot for the code that moves it between shards, which may change the slot during its move.
+    /// Locks a slot for the migration code, which may change the slot while it migrates.
     pub(crate) fn lock_moving<'a>(
         &'a self,
         id: SlotId,
@@ -414,7 +414,7 @@ impl LockedSlots<'_> {
         self.visited_lsn.set(self.visited_lsn.get().max(lsn));
     }
 
-    /// Allows changes although the slot is moving between two shards: for the code that moves it.
+    /// Allows changes although the slot is migrating. Only for the migration code.
     pub(super) fn allow_changes_while_moving(&mut self) {
         self.may_change = self.slots.are_open_to_commands();
     }
@@ -477,7 +477,7 @@ impl LockedSlots<'_> {
     fn lock_multi_slot_lock(&mut self) -> bool {
         const TIMEOUT: Duration = Duration::from_millis(100);
         if !self.may_hold_any() {
-            // A shared lock of its own would be in the way.
+            // The command's own shared lock would block this.
             self.multi_slot_lock = MultiSlotLock::None;
             let Some(lock) = self.slots.multi_slot_lock.try_write_for(TIMEOUT) else { return false };
             self.multi_slot_lock = MultiSlotLock::Exclusive(lock);
@@ -501,9 +501,10 @@ impl LockedSlots<'_> {
         crate::log::ReplyPoint { lsn: self.newest_lsn(), era: self.era() }
     }
 
-    /// A number greater than all that any master of any shard has given for the slot of `key`. It consists of
-    /// the epoch and the number of the slot's next record, which the caller has to write. A restart does not
-    /// always begin a new epoch, so that record has to be durable before a client sees the number.
+    /// A fencing token greater than any that a master of any shard has issued for the slot of `key`. It
+    /// consists of the epoch and the number of the slot's next record, which the caller has to write. A
+    /// restart does not always begin a new epoch, so that record has to be durable before a client sees the
+    /// number.
     pub fn fencing_token(&self, key: &[u8]) -> i64 {
         self.held[self.position_of_key(key)].slot.next_token(self.log.epoch())
     }
@@ -514,7 +515,7 @@ impl LockedSlots<'_> {
         self.held[position].slot.keyspace(DatabaseId::SYSTEM)
     }
 
-    /// Whether and how a held slot moves between two shards; [`MoveState::None`] for a slot that is not held.
+    /// A held slot's migration state; [`MoveState::None`] for a slot that is not held.
     pub(crate) fn move_state(&self, id: SlotId) -> MoveState {
         self.position(id).map_or(MoveState::None, |position| self.held[position].slot.move_state)
     }

@@ -6,7 +6,7 @@ use holdfast_ids::SlotId;
 use super::{LockedSlots, Refusal};
 use crate::mutation::Mutation;
 
-/// After a look at the disk, as many further bytes are accepted without another one.
+/// After a check of the disk, this many further bytes are accepted without another check.
 const STEP_BYTES: usize = 1 << 20;
 
 impl LockedSlots<'_> {
@@ -18,8 +18,8 @@ impl LockedSlots<'_> {
         uncommitted.record_bytes + bytes <= uncommitted.room_bytes || self.finds_room_for(bytes)
     }
 
-    /// Looks at the disk, unless the command has changed something already: half of its changes would be
-    /// worse than records that wait for space.
+    /// Checks the disk's free space, unless the command has already changed something: a half-done command
+    /// would be worse than records that wait for space.
     #[cold]
     fn finds_room_for(&mut self, bytes: usize) -> bool {
         if !self.may_refuse {

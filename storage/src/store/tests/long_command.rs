@@ -79,7 +79,7 @@ fn a_command_longer_than_a_record_survives_a_restart_and_is_removed_completely_b
     let first: u64 = newest.file_stem().unwrap().to_str().unwrap().parse().unwrap();
     let torn_at = 4096 + end.0 - first - 1;
     let file = std::fs::OpenOptions::new().write(true).open(&newest).unwrap();
-    forget_savepoints(&newest);
+    forget_watermarks(&newest);
     std::os::unix::fs::FileExt::write_all_at(&file, &[0xff], torn_at).unwrap();
     let store = open(temp.path());
     assert_eq!(store.slots().key_count(), 1, "a part of the transaction was applied");
@@ -87,7 +87,7 @@ fn a_command_longer_than_a_record_survives_a_restart_and_is_removed_completely_b
 
 /// Deletes the durable watermarks, which say that everything is durable. After a kill -9 they would not say
 /// so.
-fn forget_savepoints(segment: &Path) {
+fn forget_watermarks(segment: &Path) {
     let wal = segment.parent().unwrap();
     for entry in std::fs::read_dir(wal).unwrap() {
         let path = entry.unwrap().path();

@@ -26,7 +26,7 @@ fn set(slots: &mut LockedSlots<'_>, key: &str) {
 fn a_script_that_locks_slots_in_any_order_logs_each_change_for_its_own_slot() {
     let temp = tempfile::tempdir().unwrap();
     let (store, mut scratch, mut rng) = (open(temp.path()), Scratch::default(), fastrand::Rng::with_seed(1));
-    // Some lock more slots than a worker keeps memory for, and the next ones few again.
+    // Some commands lock more slots than a worker keeps memory for, and the next ones lock few again.
     for count in [3, 200, 1, 100, 2] {
         let mut slots = store.lock_for_script(&[], 1, &mut scratch);
         for number in 0..count {
@@ -73,7 +73,8 @@ fn a_key_with_a_blocked_client_is_reported_only_to_the_command_that_has_changed_
     slots.enqueue_client(b"a", 1, &client);
     slots.commit().unwrap();
     let a: Box<[u8]> = b"a".as_slice().into();
-    // The first command does not ask which keys it has changed, as one that serves no clients.
+    // The first command does not ask which keys it has changed, like a command that serves no blocked
+    // clients.
     for (key, asks, reported) in [
         ("a", false, None),
         ("b", true, None),

@@ -69,7 +69,8 @@ impl<'h> LiveHash<'h> {
 
     /// A random live field with its value; each is equally likely.
     pub fn random(self, rng: &mut fastrand::Rng) -> (&'h [u8], &'h [u8]) {
-        /// After this many expired fields in a row few live ones can be left: then they are walked.
+        /// After this many expired draws in a row, few live fields are probably left, so they are walked
+        /// instead.
         const DRAWS_MAX: usize = 32;
         for _ in 0..DRAWS_MAX {
             let (field, value) = self.hash.random(rng);

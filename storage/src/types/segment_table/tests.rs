@@ -48,7 +48,7 @@ enum Hashing {
     /// Evenly spread.
     Well,
     /// Few home lines and few tags: lines overflow, and elements have equal tags.
-    SmallList,
+    Few,
     /// One home line and one tag for all.
     One,
 }
@@ -63,7 +63,7 @@ fn hash(number: u32, hashing: Hashing) -> u64 {
     };
     match hashing {
         Hashing::Well => mixed(number),
-        Hashing::SmallList => mixed(number % 5),
+        Hashing::Few => mixed(number % 5),
         Hashing::One => 0,
     }
 }
@@ -178,7 +178,7 @@ fn behaves<T: Numbered>(steps: &[Step], hashing: Hashing, make: impl Fn(u32) -> 
 }
 
 fn hashings() -> impl Strategy<Value = Hashing> {
-    prop_oneof![Just(Hashing::Well), Just(Hashing::SmallList), Just(Hashing::One)]
+    prop_oneof![Just(Hashing::Well), Just(Hashing::Few), Just(Hashing::One)]
 }
 
 proptest! {

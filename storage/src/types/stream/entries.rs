@@ -193,8 +193,8 @@ impl Entries {
         before + node.entries(base).take_while(|entry| entry.id < id).count()
     }
 
-    /// Number of entries in the first nodes: as many whole nodes as have at most `most` entries together, and
-    /// only such with entries before `kept`.
+    /// Number of entries in the first nodes. Counts only whole nodes with entries before `kept`, and at most
+    /// `most` entries in total.
     pub(crate) fn count_in_whole_nodes(&self, most: u64, kept: Option<StreamId>) -> usize {
         let mut count = 0;
         for (base, node) in &self.nodes {

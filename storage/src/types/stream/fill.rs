@@ -5,7 +5,7 @@ use super::id::StreamId;
 use crate::number::parse_i64;
 use crate::types::limits::{STREAM_NODE_MAX_BYTES, STREAM_NODE_MAX_ENTRIES};
 
-/// What was ever added to a stream's last node.
+/// Counts everything that was ever added to a stream's last node.
 #[derive(Default)]
 pub(super) struct Fill {
     /// The node's ID.

@@ -35,8 +35,7 @@ pub struct Group {
 #[derive(Clone, Copy, Debug)]
 struct Delivered {
     id: StreamId,
-    /// For a released entry this is no time, but a number that is greater for an entry that was released
-    /// later.
+    /// For a released entry this is not a time, but a number that grows with the order of release.
     at_ms: u64,
     count: u32,
     consumer: u32,

@@ -28,7 +28,7 @@ pub struct Counters {
     pub last_id: StreamId,
     /// How many entries were ever added.
     pub added: u64,
-    /// The greatest ID of an entry that was deleted one by one (XDEL).
+    /// The greatest ID of an entry that was deleted individually (XDEL).
     pub max_deleted: StreamId,
 }
 
@@ -135,8 +135,8 @@ impl Stream {
         self.idempotency.as_deref()
     }
 
-    /// Whether `from` or a later entry was deleted one by one. Then the number of entries cannot be found by
-    /// subtraction.
+    /// Whether `from` or a later entry was deleted individually. Then the number of entries cannot be found
+    /// by subtraction.
     fn has_holes_from(&self, from: StreamId) -> bool {
         let deleted = self.counters.max_deleted;
         !self.is_empty() && deleted != StreamId::MIN && from <= deleted

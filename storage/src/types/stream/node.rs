@@ -3,10 +3,12 @@
 //! only those that differ.
 //!
 //! ```text
-//! node  = number of fields | (name, value)…   entry…            each number in LEB128, each name after its
-//! length entry = length of the rest | id | value…                      the node's fields         length of
-//! the rest | 1 | number of fields | ms | seq | (name, value)… id    = 0: the expected one; ms + 1: so many
-//! milliseconds later, with seq 0         1 | 0 | ms | seq: any other ```
+//! node  = number of fields | (name, value)…   entry…            each number in LEB128, each name after its length
+//! entry = length of the rest | id | value…                      the node's fields
+//!         length of the rest | 1 | number of fields | ms | seq | (name, value)…
+//! id    = 0: the expected one; ms + 1: so many milliseconds later, with seq 0
+//!         1 | 0 | ms | seq: any other
+//! ```
 //!
 //! The expected ID is the next one after that of the entry before; for the first entry it is the node's own.
 //! `ms` counts from it. [`super::values`] has the form of a value.

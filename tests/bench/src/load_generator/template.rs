@@ -1,5 +1,5 @@
-//! Requests as bytes. A run of `#` in a word is a placeholder for a number, which is written with leading
-//! zeros.
+//! Requests as bytes. A run of `#` in an argument is a placeholder for a number, which is written with
+//! leading zeros.
 
 use holdfast_harness::client::encode;
 
@@ -10,7 +10,7 @@ pub struct Template {
 }
 
 impl Template {
-    /// The template of the command with these words.
+    /// The template of the command with these arguments.
     pub fn of<W: AsRef<[u8]>>(args: &[W]) -> Self {
         let bytes = encode(args);
         let mut placeholders: Vec<(usize, usize)> = Vec::new();

@@ -1,4 +1,4 @@
-//! What all sections share: the scale, the servers, and rounds that measure both servers in turn.
+//! Context shared by all sections: the scale, the servers, and rounds that measure both servers in turn.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -165,7 +165,7 @@ pub fn of_server<T>(pair: &[T; 2], kind: Kind) -> &T {
     &pair[kind.index()]
 }
 
-/// The ratio holdfast / peer of a figure, for each pair in which it is a finite number.
+/// The ratio holdfast / peer of a measurement, for each pair in which it is a finite number.
 pub fn ratios<T>(pairs: &[[T; 2]], figure: impl Fn(&T) -> f64) -> Vec<f64> {
     let ratio = |[holdfast, redis]: &[T; 2]| figure(holdfast) / figure(redis);
     pairs.iter().map(ratio).filter(|ratio| ratio.is_finite()).collect()

@@ -1,4 +1,4 @@
-//! Section about the ways in which keys come from a running peer.
+//! Section about the methods of importing keys from a running peer.
 
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};

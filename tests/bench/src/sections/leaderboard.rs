@@ -56,7 +56,7 @@ impl Measured {
 }
 
 impl Coordinator {
-    /// The request with these words. The word `board` stands for the set's name.
+    /// The request with these arguments. The argument `board` stands for the set's name.
     pub fn template(&self, args: &[&str]) -> Template {
         let own = |word: &&str| if *word == "board" { self.name.clone() } else { (*word).to_owned() };
         Template::of(&args.iter().map(own).collect::<Vec<String>>())

@@ -1,7 +1,7 @@
 //! The sections of `holdfast-bench --all`. Each measures some rows of the report's table. Modules in layer
 //! order, lowest first.
 
-/// What all sections share.
+/// Context shared by all sections.
 pub mod context;
 /// A master and its replica.
 mod shard;
@@ -31,7 +31,7 @@ mod leaderboard;
 mod masters;
 /// Partitioned sorted sets.
 mod partitioned;
-/// The ways in from a running peer.
+/// Imports from a running peer.
 mod import;
 /// A replica set: failures, forwarding, job queues.
 mod replica_set;

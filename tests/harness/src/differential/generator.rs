@@ -6,7 +6,7 @@ use holdfast_test_support::command_generator::CommandGenerator;
 use holdfast_test_support::templates;
 
 use super::newer_forms::with_forms_of;
-use super::step::{CLIENTS, LAST_STRING, Step, Way, Args};
+use super::step::{Args, CLIENTS, LAST_STRING, Step, Way};
 use crate::peers::Peer;
 
 /// Commands that involve several types or databases, and commands that the tests of single handlers cannot

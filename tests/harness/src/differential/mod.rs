@@ -8,7 +8,7 @@ mod newer_forms;
 pub mod step;
 /// Random sequences of steps.
 pub mod generator;
-/// Whether two replies say the same.
+/// Whether two replies are equivalent.
 mod same;
 /// A connection to any of the servers.
 mod connection;

@@ -12,7 +12,7 @@ use holdfast_test_support::reply::Reply;
 
 use super::connection::Connection;
 use super::same::{Judge, Question};
-use super::step::{CLIENTS, Step, Args, library, shown};
+use super::step::{Args, CLIENTS, Step, library, shown};
 use crate::peers::Peer;
 use crate::process::{Binary, Node};
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// A command's words.
+/// A command's arguments.
 pub type Args = Vec<Vec<u8>>;
 
 /// Number of clients of a sequence.
@@ -11,8 +11,8 @@ pub const CLIENTS: usize = 2;
 /// In a script's command, the string that an earlier command of the script has returned last.
 pub const LAST_STRING: &[u8] = b"<last>";
 
-/// Calls the commands that it gets as words: `call` or `pcall`, the version of RESP, and for each command the
-/// number of its words and the words. It takes no string from commands whose answers may differ
+/// Calls the commands that it gets as arguments: `call` or `pcall`, the version of RESP, and for each command
+/// the number of its arguments and the arguments. It takes no string from commands whose answers may differ
 /// ([`super::same`]).
 const CALL_ALL: &str = "\
 local function call_all(words)

@@ -1,5 +1,5 @@
 //! Records what clients did and saw, and judges it. This module uses no sockets and no clock. Times are ticks
-//! that the caller counts, real or virtual, so that the simulation and the suites with real processes use the
+//! that the caller counts, real or virtual, so that the simulation and the tests with real processes use the
 //! same judges.
 //!
 //! A client that reads and writes registers (GET, SET, INCR, APPEND, DEL, compare-and-set) records each
@@ -23,7 +23,7 @@ mod verdict;
 mod ledger;
 /// Judges elements that go to one of several workers.
 mod deliveries;
-/// Locks whose holders have a number.
+/// Judges locks with fencing tokens.
 mod fencing_tokens;
 /// Checks that a shard has one master at a time.
 mod one_master;

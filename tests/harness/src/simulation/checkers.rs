@@ -119,7 +119,7 @@ impl Simulation {
         let chosen = load.shape().applications;
         self.check_applications(&load.applications, chosen)?;
         self.check_one_master_at_a_time()?;
-        // A lock that nobody has released would otherwise end between the two comparisons.
+        // An unreleased lock would otherwise end between the two comparisons.
         self.run_for(Duration::from_millis(2 * LOCK_MS));
         self.wait_for_moves()?;
         self.check_archive(load)?;
@@ -158,7 +158,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// A move that slow disks have held up would change the digests while they are compared.
+    /// A migration that slow disks have held up would change the digests while they are compared.
     fn wait_for_moves(&mut self) -> Result<(), String> {
         for _ in 0..120 {
             let mut is_moving = false;

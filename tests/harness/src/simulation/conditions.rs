@@ -1,5 +1,5 @@
-//! What a run has to live with until its data are compared: slow disks, long links, busy processors, and a
-//! long history of the metadata group. These are no faults, so the cluster has to become whole under them.
+//! Conditions that last until a run's data are compared: slow disks, long links, busy processors, and a long
+//! history of the metadata group. These are not faults, so the cluster has to become whole under them.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! What people do with data directories: a copy is started beside its node, and an older copy takes the place
-//! of the newest data.
+//! Operator errors with data directories: a copy is started beside its node, and an older copy takes the
+//! place of the newest data.
 
 use std::rc::Rc;
 use std::time::Duration;

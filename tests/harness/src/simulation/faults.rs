@@ -3,7 +3,7 @@
 //!
 //! holdfast keeps its promises as long as a round destroys at most one copy of a shard for good. So a round
 //! has at most one of the faults that make unsynced writes disappear (power cuts, syncs that fail) or take a
-//! whole copy away (what people do), and between two rounds the cluster becomes whole.
+//! whole copy away (operator errors), and between two rounds the cluster becomes whole.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

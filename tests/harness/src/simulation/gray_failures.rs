@@ -1,4 +1,4 @@
-//! Nodes that only half work: they do not receive, do not send, reach some others only, lose many packets, or
+//! Gray failures of nodes: they do not receive, do not send, reach some others only, lose many packets, or
 //! their disk or their workers hang. Clients still reach them.
 
 use std::sync::Arc;
@@ -81,7 +81,7 @@ impl GrayFailure {
 }
 
 impl Simulation {
-    /// Makes a node half dead, or well again.
+    /// Begins or ends a gray failure of a node.
     pub fn set_gray_failure(&mut self, node: usize, how: &GrayFailure, is_on: bool) {
         let others: Vec<usize> = (0..self.nodes.len()).filter(|other| *other != node).collect();
         match how {
@@ -105,7 +105,7 @@ impl Simulation {
         }
     }
 
-    /// Checks that clients can write everywhere although a node is half dead.
+    /// Checks that clients can write everywhere although a node has a gray failure.
     ///
     /// # Errors
     /// When they cannot.

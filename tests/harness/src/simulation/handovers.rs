@@ -1,6 +1,6 @@
 //! How long clients wait while slots are handed over to another master. The network is fast here and nothing
-//! else goes wrong, so the waits are those for the handover. In half of the moves the new master falls silent
-//! just when the slots are closed.
+//! else goes wrong, so the waits are those for the handover. In half of the migrations the new master falls
+//! silent just when the slots are closed.
 
 use std::time::Duration;
 
@@ -18,11 +18,12 @@ use crate::history::{Operation, Tick};
 const LATENCY_MAX: Duration = Duration::from_micros(500);
 /// No client may wait longer than this while slots move.
 const WAIT_MS_MAX: Tick = 50;
-/// The same when the new master is silent. The old one waits 50 ms for it, and then serves the slots again.
+/// The longest wait when the new master is silent. The old one waits 50 ms for it, and then serves the slots
+/// again.
 const WAIT_FOR_SILENT_MS_MAX: Tick = 100;
 /// For how long the new master is silent.
 const SILENCE: Duration = Duration::from_millis(400);
-/// A move may take this long.
+/// A migration may take this long.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(20);
 const MOVES: usize = 8;
 /// The masters between which slots move. Node 0 leads the metadata group, which has to hear both.
@@ -94,7 +95,7 @@ impl Simulation {
     /// Checks that no client has waited for an answer for longer than `limit` ms since this moment.
     fn check_waits(&self, load: &Load, since: Tick, limit: Tick) -> Result<(), String> {
         let (history, now) = (load.recorder.history(), self.elapsed().as_millis() as Tick);
-        // Whoever still waits has waited until now.
+        // An operation that is still open has waited until now.
         let waited = |operation: &Operation| operation.returned.min(now).saturating_sub(operation.invoked);
         let recent = history.operations.iter().filter(|operation| operation.invoked >= since);
         let Some(longest) = recent.max_by_key(|operation| waited(operation)) else {

@@ -31,17 +31,17 @@ pub mod run;
 pub mod stores;
 /// What an operator does: forms the cluster, looks at it, sends commands.
 pub mod operators;
-/// Slots that move between shards: begins moves, and looks how far they are.
+/// Slot migrations: begins them, and checks their progress.
 pub mod moves;
 /// Brings back nodes that are in the wrong shard, or outside the cluster.
 pub mod membership;
 /// A client that finds the master of a key.
 pub mod caller;
-/// Nodes that only half work.
+/// Gray failures of nodes.
 pub mod gray_failures;
 /// Copies of data directories: started beside their node, or put in its place.
 pub mod directories;
-/// Commands at the worst moment.
+/// Operator errors: commands at the worst moment.
 pub mod operator_errors;
 /// Queues, scripts, events, locks and messages.
 pub mod applications;

@@ -26,7 +26,7 @@ use crate::history::Tick;
 const MOMENTS: usize = 30;
 /// A key that is written at the beginning and never again, so that later indexes use its first image.
 pub const WRITTEN_ONCE: &str = "once";
-/// After the last fault the masters have looked at their archive within this time, and mended it.
+/// After the last fault the masters have looked at their archive within this time, and repaired it.
 const MENDING: Duration = Duration::from_secs(8);
 
 fn restored(catalog: &Catalog, moment: &Moment, slots: &[SlotId]) -> Result<Restored, PlanError> {

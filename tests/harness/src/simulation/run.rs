@@ -66,7 +66,8 @@ pub struct Simulation {
     pub backups: BTreeMap<usize, Snapshot>,
     /// Slots that a node was told to take from their owner: the node, the first and the last slot.
     pub given_up: Vec<(usize, u16, u16)>,
-    /// Number of commands of a [`crate::simulation::operator_errors::Blunder`] that are not answered yet.
+    /// Number of commands of a [`crate::simulation::operator_errors::OperatorError`] that are not answered
+    /// yet.
     pub unanswered: Rc<Cell<usize>>,
     /// Whether a round of faults is under way.
     pub in_fault_round: bool,

@@ -42,7 +42,7 @@ impl Rules {
     }
 }
 
-/// The election as the shard config has it, and how long the metadata leader has been watching it.
+/// The election as the shard config has it, and how long the metadata leader has known of it.
 #[derive(Clone, Copy, Debug)]
 pub struct Election<'a> {
     /// The shard.
@@ -53,7 +53,7 @@ pub struct Election<'a> {
     pub epoch: Epoch,
     /// The only node that may win; `None`: any member.
     pub candidate: Option<NodeId>,
-    /// How long this metadata leader has been watching the election.
+    /// How long this metadata leader has known of the election.
     pub watched_ms: u64,
     /// A majority of the voters grants the old master no more leases, and those granted before have run out.
     pub lease_expired: bool,
@@ -187,10 +187,10 @@ impl Election<'_> {
                 && self.all_in_sync(members, |s| s.health == Health::Failed || self.reported(s).is_some())
     }
 
-    /// The in-sync member that has more of the log than all that may lead. It wins although it must not lead
-    /// (`cluster-replica-no-failover`): without it, acknowledged writes would be lost. `None` while those
-    /// that may lead are only away, because then the shard waits for them: at least one has to be back and
-    /// have lost something.
+    /// The in-sync member that has more of the log than all eligible members. It wins although it must not
+    /// lead (`cluster-replica-no-failover`): without it, acknowledged writes would be lost. `None` while the
+    /// eligible members are only away, because then the shard waits for them: at least one has to be back and
+    /// have lost records.
     fn only_holder_of_writes(
         &self,
         members: &[MemberState],

@@ -1,16 +1,16 @@
-//! Orders to give single slots away, as `redis-cli --cluster reshard` gives them: one slot after the other.
-//! The source master takes an order, answers, and moves all slots whose orders have gathered in one move.
-//! Pure; the source master decides.
+//! The migration queue. `redis-cli --cluster reshard` requests one slot after the other. The source master
+//! queues each request, answers, and moves all queued slots in one migration. Pure; the source master
+//! decides.
 //!
-//! An order changes no owner. The source serves the slot until the move hands it over, as in any move. The
-//! rules here only keep an early answer from misleading the client:
+//! Queuing changes no owner. The source serves the slot until the migration hands it over, as in any
+//! migration. The rules here only keep an early answer from misleading the client:
 //!
 //! | rule | why |
 //! |---|---|
 //! | The first slot of a series, and a slot outside one, moves before the answer. | A single command means what it says, and a target that takes nothing is reported at once. |
-//! | The answer waits while too much is ordered. | The tool ends only a moment before its last slot has moved. |
+//! | The answer waits while too much is queued. | The tool ends only a moment before its last slot has moved. |
 //! | The answer for a shard's last slot waits until all have moved. | The emptied master can be removed, or made a replica, at once. |
-//! | After a failure the next order is refused. | The tool stops, and shows the reason. |
+//! | After a failure the next request is refused. | The tool stops, and shows the reason. |
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -32,12 +32,12 @@ pub struct SlotRequest {
     pub slot: SlotId,
     /// The master that is to get it.
     pub to: NodeId,
-    /// The slot's position in the series that the client has marked as moving between the two masters,
-    /// counted from 1. It is 0 for a slot without a mark.
+    /// The slot's position in the series of slots to which the client has given a migration state between the
+    /// two masters, counted from 1. It is 0 for a slot without a migration state.
     pub position: u64,
 }
 
-/// An order that was taken.
+/// An accepted request to migrate one slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QueuedMigration {
     /// The shard that is to get the slot, whichever node leads it by then.
@@ -49,7 +49,7 @@ pub struct QueuedMigration {
 /// What the source does with a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Admission {
-    /// It commits an order for this shard.
+    /// It commits a queued migration to this shard.
     Take(ShardId),
     /// It has that order already.
     Taken(ShardId),
@@ -60,11 +60,11 @@ pub enum Admission {
 /// Why a request is refused, or its answer is an error.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum QueueError {
-    /// The last move of ordered slots has failed for this reason.
+    /// The last migration of ordered slots has failed for this reason.
     Failing(String),
-    /// Orders were dropped, and their slots have not moved.
+    /// Queued migrations were dropped, and their slots have not moved.
     Dropped,
-    /// The slot is ordered to another shard.
+    /// The slot is queued for another shard.
     Elsewhere(SlotId),
 }
 
@@ -84,34 +84,34 @@ impl fmt::Display for QueueError {
     }
 }
 
-/// What the source does next for its orders.
+/// The source's next step for its migration queue.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum NextStep {
     /// There is no order.
     Wait,
-    /// It deletes these orders: they are carried out, or cannot be any more.
+    /// It deletes these queued migrations: they are done, or no longer possible.
     Delete(Vec<SlotId>),
     /// It moves these slots.
     Move {
-        /// All slots that are ordered to one shard.
+        /// All slots that are queued for one shard.
         slots: Vec<SlotRange>,
         /// That shard's master.
         to: NodeId,
     },
 }
 
-/// The orders of a master.
+/// A master's queued migrations.
 #[derive(Clone, Default, Debug)]
 pub struct MigrationQueue {
     queue: BTreeMap<SlotId, QueuedMigration>,
-    /// Why the last move has failed, while its orders are still there.
+    /// Why the last migration has failed, while its slots are still queued.
     failure: Option<String>,
-    /// Orders were dropped, and the client that gave them has not been told.
+    /// Queued migrations were dropped, and the client that requested them has not been told.
     has_dropped: bool,
 }
 
 impl MigrationQueue {
-    /// The orders that a master finds when it begins to lead.
+    /// Takes the queued migrations that a master finds when it begins to lead.
     pub fn new(queue: BTreeMap<SlotId, QueuedMigration>) -> Self {
         Self { queue, ..Self::default() }
     }
@@ -121,13 +121,13 @@ impl MigrationQueue {
         &self.queue
     }
 
-    /// Whether the last move has failed.
+    /// Whether the last migration has failed.
     pub fn is_failing(&self) -> bool {
         self.failure.is_some()
     }
 
-    /// Whether a move should wait for more orders. It begins at half of the limits, so that the client can
-    /// give the other half meanwhile.
+    /// Whether a migration should wait for more slots. It begins at half of the limits, so that the client
+    /// can queue the other half meanwhile.
     pub fn is_gathering(&self) -> bool {
         (1..ORDERED_SLOTS_MAX / 2).contains(&self.queue.len()) && self.bytes() < ORDERED_BYTES_MAX / 2
     }
@@ -148,11 +148,12 @@ impl MigrationQueue {
     ) -> Result<Admission, QueueError> {
         let SlotRequest { slot, to, position } = request;
         let to = registry.shard_of(to).map(|(shard, _)| shard).filter(|shard| *shard != own);
-        // The move says what is wrong with such a request.
+        // The migration itself reports what is wrong with such a request.
         let Some(to) = to.filter(|_| registry.slots.owner(slot) == Some(own)) else {
             return Ok(Admission::MoveFirst);
         };
-        // The tool tells every master of each slot. Only the two that have its mark know of the series.
+        // The tool tells every master of each slot. Only the two that have its migration state know of the
+        // series.
         let has_dropped = position > 0 && core::mem::take(&mut self.has_dropped);
         match self.queue.get(&slot) {
             _ if has_dropped && position > 1 => Err(QueueError::Dropped),
@@ -163,7 +164,7 @@ impl MigrationQueue {
         }
     }
 
-    /// Adds an order that is committed.
+    /// Adds a queued migration that is committed.
     pub fn add(&mut self, slot: SlotId, queued: QueuedMigration) {
         self.queue.insert(slot, queued);
     }
@@ -202,12 +203,12 @@ impl MigrationQueue {
         NextStep::Move { slots: SlotRange::fold(slots), to: registry.shards[&first.to].master }
     }
 
-    /// Notes how the last move has ended: with the reason of its failure, or `None`.
+    /// Notes how the last migration has ended: with the reason of its failure, or `None`.
     pub fn note_move(&mut self, failure: Option<String>) {
         self.failure = failure.filter(|_| !self.queue.is_empty());
     }
 
-    /// Removes orders, whether or not their slots have moved.
+    /// Removes queued migrations, whether or not their slots have moved.
     pub fn remove(&mut self, registry: &Registry, slots: &[SlotId]) {
         for slot in slots {
             let queued = self.queue.remove(slot);

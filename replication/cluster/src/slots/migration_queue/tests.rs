@@ -1,4 +1,4 @@
-//! Which orders a master takes, when it answers, and what it moves.
+//! Which requests a master queues, when it answers, and which slots it migrates.
 
 use super::*;
 use crate::testing::{cluster, node_id, shard_id, slots};

@@ -2,10 +2,10 @@
 //! the master with the fewest, a few at a time. Pure; the metadata leader decides, and the slots move as by
 //! CLUSTER MIGRATESLOTS. Nodes do not tell each other how many bytes they hold, so slots are counted.
 //!
-//! No move undoes another one: a master gives only what it has above its share, and gets no more than its
-//! share. Nothing begins while slots move for another reason, for example because a master is being drained.
-//! A master without slots gets none: it was drained, or it is new and `holdfast cluster add` has to give it
-//! the libraries of functions first.
+//! No migration undoes another one: a master gives only what it has above its share, and gets no more than
+//! its share. Nothing begins while slots move for another reason, for example because a master is being
+//! drained. A master without slots gets none: it was drained, or it is new and `holdfast cluster add` has to
+//! give it the libraries of functions first.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -25,16 +25,16 @@ pub const SLOTS_AT_ONCE: usize = 16;
 pub struct SlotBalance {
     /// The slots' owners at the last call.
     seen: SlotTable,
-    /// The slots' owners as they will be when the last move is done.
+    /// The slots' owners as they will be when the last migration is done.
     expected: Option<SlotTable>,
-    /// No move begins before this time.
+    /// No migration begins before this time.
     wait_until_ms: u64,
 }
 
 impl SlotBalance {
     /// The slots that have to move now, if any, and the shard that gets them. `is_healthy` tells whether a
-    /// node is healthy and under no suspicion. A move begins when the cluster has been well for `calm_ms`,
-    /// and no other slots have moved.
+    /// node is healthy and under no suspicion. A migration begins when the cluster has been well for
+    /// `calm_ms`, and no other slots have moved.
     pub fn step(
         &mut self,
         registry: &Registry,
@@ -55,7 +55,7 @@ impl SlotBalance {
         if now_ms < self.wait_until_ms {
             return None;
         }
-        // If the move fails, or none is needed, the next look is after this time.
+        // If the migration fails, or none is needed, the next look is after this time.
         self.wait_until_ms = now_ms.saturating_add(calm_ms);
         let (slots, to) = next_move(registry)?;
         let mut expected = registry.slots.clone();

@@ -69,7 +69,7 @@ fn nothing_begins_soon_after_a_fault_or_after_another_move() {
     assert_eq!(step(&registry, false, 2 * CALM_MS + 8), None, "node 2 does not answer");
     assert_eq!(step(&registry, true, 3 * CALM_MS + 7), None);
     assert!(step(&registry, true, 3 * CALM_MS + 8).is_some());
-    // The move fails, and the delay is shortened.
+    // The migration fails, and the delay is shortened.
     let mut step_soon = |now_ms| balance.step(&registry, |_| true, now_ms, 10);
     assert_eq!(step_soon(3 * CALM_MS + 9), None);
     assert!(step_soon(3 * CALM_MS + 19).is_some());

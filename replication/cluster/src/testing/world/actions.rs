@@ -1,4 +1,4 @@
-//! What stands in for the driver: it carries out the cores' orders.
+//! Simulated driver: carries out the cores' actions.
 
 use std::sync::Arc;
 

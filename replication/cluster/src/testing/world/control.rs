@@ -1,4 +1,4 @@
-//! What scenarios do to the simulated cluster, and what they look at.
+//! Functions with which scenarios control and inspect the simulated cluster.
 
 use std::vec::Vec;
 
@@ -99,7 +99,7 @@ impl World {
         }
     }
 
-    /// Feeds an operator's input to node `n`.
+    /// Passes an operator's input to node `n`.
     pub fn command(&mut self, n: u8, input: Input) {
         if let Input::Settings(settings) = &input {
             self.nodes.get_mut(&crate::testing::node_id(n)).unwrap().settings = *settings;

@@ -2,11 +2,11 @@
 //! group that orders changes at once wherever a majority of the voters is reachable, and logs that are only
 //! numbers. Everything follows from one seed.
 
-/// What scenarios do to the simulated cluster, and what they look at.
+/// Functions with which scenarios control and inspect the simulated cluster.
 mod control;
-/// What stands in for the metadata group and for the log streams.
+/// Simulated metadata group and log streams.
 mod stand_ins;
-/// What stands in for the driver.
+/// Simulated driver.
 mod actions;
 
 use std::boxed::Box;
@@ -96,7 +96,7 @@ pub struct World {
     pub reports: u64,
     /// Messages of this kind are lost.
     pub lost_kind: Option<MessageKind>,
-    /// Of the messages from and to these nodes every second one is lost, at random.
+    /// Half of the messages from and to these nodes are lost, at random.
     pub lossy: BTreeSet<NodeId>,
     /// Nodes that receive no new registries.
     pub without_registries: BTreeSet<NodeId>,

@@ -1,4 +1,4 @@
-//! What stands in for the metadata group and for the log streams.
+//! Simulated metadata group and log streams.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

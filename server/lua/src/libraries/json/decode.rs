@@ -71,7 +71,7 @@ struct Reader<'t> {
 }
 
 impl Reader<'_> {
-    /// The byte at `place`, or 0 beyond the end. A byte 0 ends the text.
+    /// The byte at `position`, or 0 beyond the end. A byte 0 ends the text.
     fn byte(&self, position: usize) -> u8 {
         self.text.get(position).copied().unwrap_or(0)
     }

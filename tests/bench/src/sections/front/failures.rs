@@ -1,5 +1,5 @@
 //! Rows about masters that fail: what is lost, and how long their slots take no writes. Timers decide these
-//! figures, not the processor, so the clusters of all servers run at the same time.
+//! times, not the processor, so the clusters of all servers run at the same time.
 
 use std::net::SocketAddr;
 use std::time::Duration;

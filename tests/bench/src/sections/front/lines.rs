@@ -30,7 +30,8 @@ impl Table {
         self.add(row, [format!("**not measured**: {reason}")]);
     }
 
-    /// Judges holdfast's figure, which is the first, by its ratio to the lowest of the peers' figures.
+    /// Judges holdfast's measurement, which is the first, by its ratio to the lowest of the peers'
+    /// measurements.
     pub fn judge(&mut self, work: &str, of: &str, figures: &[f64], at_most: f64) {
         let better = figures[1..].iter().copied().fold(f64::INFINITY, f64::min);
         let (work, ratio) = (format!("{work}, beside the better peer"), figures[0] / better);

@@ -148,7 +148,7 @@ pub fn killed_master(context: &SectionContext<'_>, findings: &mut Findings) -> R
     Ok(())
 }
 
-/// Clients of all members send a SET each, again and again. The figure is the time until all have their
+/// Clients of all members send a SET each, again and again. The result is the time until all have their
 /// reply.
 pub fn handover(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()> {
     let count = context.count(1000);

@@ -24,7 +24,7 @@ pub enum Application {
 }
 
 impl Application {
-    /// Those that run while random faults happen.
+    /// The applications that run while random faults happen.
     pub const ALL: &'static [Self] =
         &[Self::Queue, Self::Scripts, Self::Events, Self::Locks, Self::Messages, Self::PartitionedSet];
 

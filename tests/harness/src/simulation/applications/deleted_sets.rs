@@ -1,5 +1,5 @@
 //! A client that deletes partitioned sorted sets, and goes on using each by its other name. Until the parts
-//! are deleted, the set answers as before. From then on every command is refused. Never may the set look as
+//! are deleted, the set answers as before. From then on every command is refused. The set must never look as
 //! if it had fewer members.
 
 use std::cell::{Cell, RefCell};

@@ -84,7 +84,7 @@ impl Locks {
             let (token, number) = text.split_once('.').expect("a token and a number");
             (token.parse().expect("a token"), number.parse().expect("a number"))
         };
-        // By the clock of another master, a lock that nobody has released could end much later.
+        // By the clock of another master, an unreleased lock could end much later.
         caller.call_until_answered(&Application::Locks.tag(), &["DEL", LOCK]).await;
         let written: Vec<(i64, u64)> = written.iter().map(entry).collect();
         let tokens = self.0.borrow();

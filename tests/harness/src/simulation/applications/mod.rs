@@ -16,7 +16,7 @@ mod locks;
 mod key_messages;
 /// A sorted set that is spread over all masters.
 mod partitioned_set;
-/// Such sets that are deleted.
+/// Partitioned sorted sets that are deleted.
 mod deleted_sets;
 
 use std::future::{Future, ready};

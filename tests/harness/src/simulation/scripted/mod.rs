@@ -17,7 +17,7 @@ use super::trace::note;
 
 /// Scenarios in which slots move to other shards, or replicas would move to other masters.
 mod moving;
-/// Scenarios in which people do the wrong thing, or a node only half works.
+/// Scenarios in which an operator makes an error, or a node has a gray failure.
 mod people;
 
 /// What happens to a cluster in a directed run.

@@ -1,5 +1,4 @@
-//! What happens in the directed runs in which slots move to other shards, or replicas would move to other
-//! masters.
+//! Directed runs in which slots move to other shards, or replicas would move to other masters.
 
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use super::super::load::Load;
 use super::super::run::Simulation;
 use super::super::trace::note;
 
-/// How long a step of a move may take.
+/// How long a step of a migration may take.
 const STEP: Duration = Duration::from_secs(3);
 /// How often a slot moves there or back.
 const MOVES: usize = 20;

@@ -1,4 +1,4 @@
-//! What happens in the directed runs in which people do the wrong thing, or a node only half works.
+//! Directed runs in which an operator makes an error, or a node has a gray failure.
 
 use std::time::Duration;
 
