@@ -31,7 +31,7 @@ use crate::pubsub::PubSub;
 use crate::repair::source::LogByteSource;
 use crate::requests::{Announced, Request, Requests};
 use crate::status::Status;
-use crate::status::moves::{Migration, MigrationName, MoveRequest};
+use crate::status::moves::{Migration, MigrationName, MigrationRequest};
 use crate::status::replication::{CatchUps, MasterLink, ReplicaInfo, SyncState};
 use crate::stream::replicas::Replicas;
 
@@ -52,7 +52,7 @@ pub struct Handle {
 /// The parts of the bus that the handle uses without asking the driver.
 #[derive(Clone)]
 pub struct ClusterPart {
-    /// Knows the in-sync set, and acknowledges by it.
+    /// Tracks the in-sync set, and decides when writes are acknowledged.
     pub replicas: Arc<Replicas>,
     /// Published messages.
     pub pubsub: PubSub,
@@ -96,7 +96,7 @@ impl Handle {
         self.status.view_changes()
     }
 
-    /// What has happened in the cluster lately, with the times (wall clock, ms), newest first.
+    /// Recent cluster events with their times (wall clock, ms), newest first.
     pub fn events(&self) -> Vec<(u64, Event)> {
         self.status.events()
     }
@@ -117,8 +117,8 @@ impl Handle {
         platform::ms_of(monotonic_ns) < self.status.lease_until_ms()
     }
 
-    /// Whether no change of the users that this node lacks can have been answered when the caller read the
-    /// monotonic clock. The caller reads the users after this call.
+    /// Whether this node had every acknowledged change of the users at `monotonic_ns`. The caller must read
+    /// the users after this call.
     pub fn knew_users_at(&self, monotonic_ns: u64) -> bool {
         platform::ms_of(monotonic_ns) < self.status.users_known_until_ms.load(Ordering::Acquire)
     }
@@ -173,8 +173,8 @@ impl Handle {
         self.status.link_count()
     }
 
-    /// How many nodes refuse this one on the bus or were refused by it, most likely because their
-    /// `cluster-secret` is another one.
+    /// How many nodes refused this one on the bus or were refused by it, most likely because their
+    /// `cluster-secret` differs.
     pub fn refused_nodes(&self) -> usize {
         self.status.refused_nodes()
     }
@@ -186,7 +186,7 @@ impl Handle {
         self.cluster.me.identity().secrets.count_uninformed(others)
     }
 
-    /// The nodes whose votes count in the metadata group. They follow the registry's voters a moment later.
+    /// The metadata group's current voters. They lag a moment behind the registry's voters.
     pub fn voting(&self) -> Arc<BTreeSet<NodeId>> {
         self.status.voting()
     }
@@ -229,13 +229,12 @@ impl Handle {
 
     /// Runs work that may need bytes of the log that are damaged on this node. The work gets a source that
     /// asks the other members of the shard for them and waits for the answer. Do not call this on a thread
-    /// that others wait for.
+    /// that must not block.
     pub fn with_byte_source<R>(&self, work: impl FnOnce(&mut dyn ByteSource) -> R) -> R {
         work(&mut self.byte_source.blocking())
     }
 
-    /// Notes how much memory is free for slots from other masters. A migration whose keys take more is
-    /// refused.
+    /// Sets the free memory for incoming slots. A migration whose keys need more is refused.
     pub fn note_memory_left(&self, bytes: u64) {
         self.status.set_memory_left(bytes);
     }
@@ -288,24 +287,24 @@ impl Handle {
         }
     }
 
-    /// Returns when no node goes by older users than those of this version.
+    /// Returns when no node uses an older version of the users than `version`.
     pub async fn await_users(&self, version: u64) -> Result<(), String> {
         self.ask(AdminRequest::AwaitUsers { version }).await
     }
 
-    /// Begins to move slots of one shard to another master; they are served all the while.
+    /// Begins to move slots of one shard to another master; they are served throughout.
     pub async fn move_slots(
         &self,
         name: MigrationName,
         slots: Vec<SlotRange>,
         to: NodeId,
     ) -> Result<(), String> {
-        let request = MoveRequest { name, slots, to };
+        let request = MigrationRequest { name, slots, to };
         self.send_request(Request::MoveSlots { request, is_waited_for: false }).await.map(drop)
     }
 
-    /// Has one slot moved. Returns when it has, or when its master has committed the order:
-    /// [`holdfast_cluster::slots::migration_queue`] says which.
+    /// Requests the migration of one slot. Returns when the slot has moved, or when its master has committed
+    /// the queued migration: [`holdfast_cluster::slots::migration_queue`] says which.
     pub async fn queue_slot(&self, request: SlotRequest) -> Result<(), String> {
         self.send_request(Request::QueueSlot(request)).await.map(drop)
     }
@@ -323,7 +322,7 @@ impl Handle {
 
     /// Gives up all slot migrations from and to this node, except one whose change of owner is being decided.
     /// Returns these migrations when they have ended, each with its last stage.
-    pub async fn cancel_moves(&self) -> Result<Vec<Migration>, String> {
+    pub async fn cancel_migrations(&self) -> Result<Vec<Migration>, String> {
         let names = || self.moves().into_iter().filter(|one| !one.stage.is_over()).map(|one| one.name);
         let mut under_way: BTreeSet<MigrationName> = names().collect();
         // The queue is emptied first. Otherwise it would begin the next migration.
@@ -359,12 +358,12 @@ impl Handle {
 
     /// Stops the bus. After this returns nothing is sent or received any more.
     pub async fn stop(&self) {
-        // An error means that it has stopped already.
+        // An error means that the driver has stopped already.
         self.send_request(Request::Stop).await.ok();
     }
 
-    /// Has another node vote in place of this one, which is about to stop. Returns when that is so, or when
-    /// no other node can.
+    /// Passes the vote of this node, which is about to stop, to another node. Returns when that is done, or
+    /// when no other node can take it.
     ///
     /// # Errors
     /// When the bus has stopped.
@@ -372,7 +371,7 @@ impl Handle {
         self.ask(AdminRequest::PassVoteOn).await
     }
 
-    /// Has this replica, which is about to stop, dropped from the in-sync set, so that no write waits for it.
+    /// Removes this replica, which is about to stop, from the in-sync set, so that no write waits for it.
     ///
     /// # Errors
     /// When the metadata group did not decide it. The master then notices the replica's absence by itself, a
@@ -381,7 +380,7 @@ impl Handle {
         self.ask(AdminRequest::LeaveInSyncSet).await
     }
 
-    /// Says whether a thread that serves clients hangs. Then this node leads no shard if another member can.
+    /// Sets whether a worker hangs. While one does, this node leads its shard only if no other member can.
     pub fn set_hangs(&self, hangs: bool) {
         self.status.set_hangs(hangs);
     }
@@ -393,8 +392,7 @@ impl Handle {
     }
 
     /// CLUSTER FAILOVER. Returns when this node leads its shard, or after [`FAILOVER_TIMEOUT_MS`] with the
-    /// reason why it does not yet. With [`Failover::MasterStops`], and when it only asks, it returns at
-    /// once.
+    /// reason why it does not yet. With [`Failover::MasterStops`], and with `only_asks`, it returns at once.
     pub async fn failover(&self, mode: Failover) -> Result<(), String> {
         self.ask(AdminRequest::Failover(mode)).await?;
         let asked_ms = platform::now_ms();

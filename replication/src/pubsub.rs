@@ -27,7 +27,7 @@ const QUEUED_BYTES_MAX: usize = 64 << 20;
 const WAITING_BYTES_MAX: usize = 32 << 20;
 /// A connection without messages ends after this time.
 const IDLE_MS: u64 = 60_000;
-/// After a failed send, messages for that node are dropped for this time.
+/// After a failed send, messages for that node are dropped for this long.
 const AWAY_MS: u64 = 500;
 
 /// Delivers to this node's clients what a client of another node has published.
@@ -50,8 +50,8 @@ impl Dialer {
         let limit = Duration::from_millis(self.node_timeout_ms);
         let connected = connect(&self.me.identity(), address, FrameKind::Messages, Some(node)).await;
         let ready = connected.map_err(|error| error.to_string()).and_then(|(connection, _)| {
-            // After a cut, TCP would wait for minutes before it sends again, and nothing else shows here that
-            // the other node gets no message.
+            // After a network cut TCP would back off for minutes, and nothing else would show that the peer
+            // receives no messages.
             let limited = platform::limit_unacknowledged(connection.writer.stream().socket(), limit);
             limited.map(|()| connection).map_err(|error| error.to_string())
         });
@@ -61,8 +61,8 @@ impl Dialer {
     }
 }
 
-/// The way of published messages from this node's clients to the other nodes, and from there to this node's
-/// clients. Cheap to clone.
+/// Carries published messages between this node's clients and the other nodes, in both directions. Cheap to
+/// clone.
 #[derive(Clone)]
 pub struct PubSub {
     queue: mpsc::UnboundedSender<Published>,

@@ -9,9 +9,9 @@ use holdfast_cluster::slots::migration_queue::SlotRequest;
 use holdfast_ids::SlotId;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::status::moves::MoveRequest;
+use crate::status::moves::MigrationRequest;
 
-/// What a node tells others about itself, and where it asks for them. CONFIG SET can change all of it.
+/// What a node announces about itself, and where it looks for other nodes. CONFIG SET can change all of it.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Announced {
     /// Its address. `ip` may be a host name, which others look up. If it is empty, it is learned from the
@@ -27,19 +27,19 @@ pub struct Announced {
 /// What is asked of the driver. The answer comes when the request is done, or has failed.
 #[derive(Debug)]
 pub enum Request {
-    /// Something that the cluster core judges.
+    /// A request that the cluster core decides.
     Core(AdminRequest),
     /// Answered as soon as the driver runs.
     PingDriver,
     /// Move slots to another master.
     MoveSlots {
         /// Which slots, and where to.
-        request: MoveRequest,
+        request: MigrationRequest,
         /// Whether the answer comes when the slots have moved; else it comes at once.
         is_waited_for: bool,
     },
     /// Move one slot, now or together with others. The outcome is [`Outcome::Done`] if it has moved, and
-    /// [`Outcome::Unchanged`] if its master has committed the order.
+    /// [`Outcome::Unchanged`] if its master has committed the queued migration.
     QueueSlot(SlotRequest),
     /// Delete this master's queued migrations of these slots.
     WithdrawQueued(Vec<SlotId>),
@@ -59,7 +59,7 @@ pub enum RequestFailure {
     /// It was refused: nothing has changed because of it, and nothing will.
     #[error("{0}")]
     Refused(String),
-    /// A client cancelled it: as refused.
+    /// A client cancelled the request. As with `Refused`, nothing has changed.
     #[error("ERR it was cancelled")]
     Cancelled,
     /// It is not known whether it was done: it may have taken effect, or may still do so.
@@ -70,7 +70,7 @@ pub enum RequestFailure {
 impl From<AdminError> for RequestFailure {
     fn from(error: AdminError) -> Self {
         match error {
-            // Also without a leader: to say too little is safe.
+            // `NoLeader` too: reporting an unknown outcome is always safe.
             AdminError::NotMade(
                 ProposalError::NoLeader | ProposalError::Stopped(_) | ProposalError::OutcomeUnknown(_),
             ) => Self::OutcomeUnknown(error.to_string()),
@@ -87,7 +87,7 @@ pub type RequestReceiver = mpsc::UnboundedReceiver<(Request, Answer)>;
 
 const STOPPING: &str = "ERR the node is stopping";
 
-/// The queue of requests to the driver, which runs until the last of these is dropped.
+/// The sending end of the driver's queue. The driver runs until the last clone is dropped.
 #[derive(Clone)]
 pub struct Requests(mpsc::UnboundedSender<(Request, Answer)>);
 
@@ -112,7 +112,7 @@ impl Requests {
         self.enqueue(request).ok();
     }
 
-    /// A way to the driver that does not keep it running.
+    /// A sender that does not keep the driver running.
     pub fn downgrade(&self) -> WeakRequests {
         WeakRequests(self.0.downgrade())
     }
@@ -157,17 +157,17 @@ pub struct Askers {
 }
 
 impl Askers {
-    /// Adds one, and returns the ticket by which the core knows it.
+    /// Adds a waiting request, and returns the ticket by which the core knows it.
     pub fn add(&mut self, answer: Answer) -> Ticket {
         self.tickets_given += 1;
         self.waiting.insert(Ticket(self.tickets_given), answer);
         Ticket(self.tickets_given)
     }
 
-    /// Gives one its answer.
+    /// Answers the request that has this ticket.
     pub fn answer(&mut self, ticket: Ticket, answer: requests::Answer) {
         if let Some(asker) = self.waiting.remove(&ticket) {
-            // It may have given up waiting.
+            // The caller may have stopped waiting.
             asker.send(answer.map_err(RequestFailure::from)).ok();
         }
     }

@@ -2,7 +2,7 @@
 //! the epochs of its log by itself. It numbers them as a cluster does, so that it can become a cluster's
 //! first member.
 //!
-//! The directory of a member is only read, until an operator sends REPLICAOF NO ONE. From then on its log has
+//! A member's directory is read-only until an operator sends REPLICAOF NO ONE. From then on its log has
 //! records that no other member has. Its epochs show that, and no cluster takes the directory any more.
 
 use std::io;
@@ -21,7 +21,7 @@ use crate::stream::role::{ROLE_AGAIN_MS, RoleError, begin_to_lead};
 
 /// A member's directory that was detached from its cluster has epochs from this one on. All others are lower.
 pub(crate) const FIRST_DETACHED_EPOCH: Epoch = Epoch(1 << 32);
-/// A node that Redis servers follow leaves out fewer epochs than this at a start.
+/// A node with psync replicas skips a random number of epochs at each start, fewer than this.
 const LEAP_MAX: u32 = 1 << 11;
 
 /// The role of a lone node.
@@ -64,7 +64,7 @@ impl Standalone {
         Ok(this)
     }
 
-    /// Whether the node only reads the directory of a member. Clients see it as a replica then.
+    /// Whether the node serves a member's directory read-only. Clients see it as a replica then.
     #[inline]
     pub fn is_read_only(&self) -> bool {
         self.is_read_only.load(Ordering::Acquire)
@@ -80,7 +80,7 @@ impl Standalone {
     /// REPLICAOF NO ONE: detaches a member's directory from its cluster for good. Waits for the disk.
     ///
     /// # Errors
-    /// When the log cannot be written. The directory is still only read then.
+    /// When the log cannot be written. The directory stays read-only then.
     pub fn detach(&self) -> Result<(), RoleError> {
         let _beginning = self.beginning.lock();
         match self.is_read_only() {
@@ -89,15 +89,15 @@ impl Standalone {
         }
     }
 
-    /// The log goes on in its epoch, unless others may have seen records of it that the log lacks: clients
-    /// before a power cut, or a Redis server that follows, if this directory is a backup.
+    /// The log keeps its epoch, unless others may have seen records that it now lacks: clients before a power
+    /// cut, or a psync replica if this directory is a restored backup.
     fn epoch_at_start(&self) -> io::Result<Epoch> {
         let store = &self.member.store;
         let (last, is_followed) = (store.log().epoch(), store.slots().has_psync_replica_notes());
         Ok(match () {
             () if self.member.is_trusted() && !is_followed => last,
             () if last >= FIRST_DETACHED_EPOCH => detached_epoch(last, chance()?),
-            // The original of a backup has begun the next epoch, too, and the replica has records of it.
+            // Skip ahead: the backup's original may have begun the next epoch too, and sent records of it.
             () if is_followed => Epoch(last.next().0 + u64::from(chance()? % LEAP_MAX)),
             () => last.next(),
         })
@@ -130,7 +130,7 @@ fn chance() -> io::Result<u32> {
     Ok(u32::from_le_bytes(bytes))
 }
 
-/// The epoch after `last` of a detached directory. The upper half counts on. The lower half is random,
+/// The epoch after `last` of a detached directory. The upper 32 bits are a counter. The lower 32 are random,
 /// because two members of one shard may be detached at the same LSN.
 fn detached_epoch(last: Epoch, chance: u32) -> Epoch {
     let counted = if last >= FIRST_DETACHED_EPOCH { last.0 >> 32 } else { last.0 };

@@ -1,6 +1,6 @@
 //! Copies the sources of Lua 5.1 from the crate `lua-src`, applies `edits.rs` to the copy, and compiles it.
 
-/// What is different in our Lua, and why.
+/// Our patches to Lua, and the reasons for them.
 mod edits;
 
 use std::error::Error;
@@ -38,7 +38,7 @@ fn build() -> Result<()> {
     EDITS.iter().try_for_each(|edit| apply(edit, &sources))?;
     files.retain(|file| file.extension().is_some_and(|ending| ending == "c"));
     files.sort();
-    // As a whole, because the linker may come to this library before it comes to mlua, which needs it.
+    // Link the whole archive, because the linker may see this library before mlua, which needs it.
     cc::Build::new()
         .opt_level(env::var("OPT_LEVEL")?.parse().unwrap_or(2).max(2))
         .warnings(false)
@@ -51,8 +51,8 @@ fn build() -> Result<()> {
     Ok(())
 }
 
-/// The folder of Lua 5.1 in the crate `lua-src`, be it in cargo's cache or vendored. The crate does not tell
-/// it. So it builds Lua once without optimisation, and the compiler notes which files it has read (`-MD`).
+/// Finds the Lua 5.1 sources of the crate `lua-src`, in cargo's cache or vendored. The crate does not expose
+/// the path, so this builds Lua once, unoptimised, and reads the compiler's dependency file (`-MD`).
 #[expect(unsafe_code, reason = "lua-src takes flags for the compiler only from the environment")]
 fn published_sources(probe: &Path) -> Result<PathBuf> {
     let flags = env::var("CFLAGS").unwrap_or_default();
@@ -64,7 +64,7 @@ fn published_sources(probe: &Path) -> Result<PathBuf> {
     for entry in built.lib_dir().read_dir()? {
         let path = entry?.path();
         if path.to_string_lossy().ends_with("lapi.d") {
-            // A rule for make: paths between spaces, and a backslash before a space within a path.
+            // The file is a make rule: paths are separated by spaces, and a space in a path is escaped.
             let rule = fs::read_to_string(path)?.replace("\\ ", "\0");
             if let Some(folder) = rule.split_whitespace().find_map(|word| word.strip_suffix("/lapi.c")) {
                 return Ok(folder.replace('\0', " ").into());

@@ -43,7 +43,7 @@ pub const EDITS: &[Edit] = &[
                 || (double)e - i >= LUAI_MAXCSTACK)
             return luaL_error(L, "too many results to unpack");"#)),
 
-    // `string.rep` does not begin what cannot fit into memory, and does not repeat an empty string.
+    // `string.rep` refuses a result that is too large up front, and does not repeat an empty string.
     edit("lstrlib.c", "while (n-- > 0)", Before(r#"
         if (l == 0 || n < 0) n = 0;
         if ((double)l * n > 5e8) return luaL_error(L, "resulting string too large");
@@ -61,19 +61,19 @@ pub const EDITS: &[Edit] = &[
     edit("lstrlib.c", "(++s < ms->src_end) {", After("holdfast_count_steps(ms->L, 1);")),
     edit("lstrlib.c", "if ((size_t)(ms->src_end-s)", Before("holdfast_count_steps(ms->L, len);")),
     edit("lstrlib.c", "(ms->L, 3, &l);", After("holdfast_count_steps(ms->L, l);")),
-    // The matcher calls itself at most once for each character of a pattern. So the limit of a pattern's
-    // length is a limit of the stack that it uses. These are find and match, gmatch, and gsub.
+    // The matcher recurses at most once per pattern character, so limiting the pattern's length limits its
+    // stack use. The three edits cover find and match, gmatch, and gsub.
     edit("lstrlib.c", "    MatchState ms;", After("holdfast_check_pattern(L, p);")),
     edit("lstrlib.c", "const char *src;", After("holdfast_check_pattern(L, p);")),
     edit("lstrlib.c", "int max_s", Before("holdfast_check_pattern(L, p);")),
-    // The time of Lua's plain search is the product of both lengths. That of the C library is their sum.
+    // Lua's plain search takes O(n * m) time. The C library's `memmem` takes O(n + m).
     edit("lstrlib.c", "= lmemfind(", Replace("= memmem(")),
 
     // The server has to know which coroutine runs, in order to interrupt it. It also converts their errors.
     edit("lbaselib.c", "= lua_resume(", Replace("= holdfast_resume(L, ")),
     edit("lbaselib.c", "lua_xmove(co, L, 1);", After("holdfast_convert_error(L);")),
 
-    // Everything is parsed as text. Lua does not verify bytecode, so a script could write any memory by it.
+    // Parse every chunk as text. Lua does not verify bytecode, so crafted bytecode could write any memory.
     edit("ldo.c", "luaU_undump", Replace("luaY_parser")),
 
     // The name of a chunk stays on the stack while the chunk is parsed. Otherwise the garbage collector can
@@ -96,9 +96,9 @@ pub const EDITS: &[Edit] = &[
                 luaX_lexerror(ls, "the text takes more than a second to compile", 0);
         }"#)),
 
-    // The hash of a string is computed from all its characters, not from 31 of them. Otherwise thousands of
-    // long texts have the same hash, such as JSON with a number in it, and each new one is compared with all
-    // others: a script that read 100,000 of them did not end within half a minute.
+    // Hash all characters of a string, not only 31 of them. Otherwise thousands of long strings collide, such
+    // as JSON texts that differ in one number, and each new one is compared with all others: a script that
+    // read 100,000 of them did not end within half a minute.
     edit("lstring.c", "(l>>5)+1", Replace("1")),
 ];
 

@@ -1,6 +1,6 @@
-//! Makes the command table from `src/command_table/rows/`, which has a file for each group of commands.
-//! [`Row`] is their format; a command's `function` is its handler. ACL categories that follow from the flags
-//! are added, and the positions of the keys for clients that cannot read key specifications.
+//! Generates the command table from `src/command_table/rows/`, which has one file per group of commands.
+//! [`Row`] is the file format; a command's `function` is its handler. The generator adds the ACL categories
+//! that the flags imply, and the key positions for clients that cannot read key specifications.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug, Formatter};
@@ -144,8 +144,8 @@ fn make_table() -> Result<(), String> {
     )
 }
 
-/// The Rust expression for a row. The compiler shows only a line of it when a word in the row is wrong. So
-/// the lines say where the row is.
+/// The Rust expression for a row. When a name in a row is wrong, the compiler shows only one generated line,
+/// so the lines with such names end in a comment that names the row's source file.
 fn spec(name: &str, group: &str, row: &Row) -> String {
     let ([first_key, last_key, key_step], lacks_keys) = key_range(&row.key_specs);
     let mut flags = row.command_flags.clone();
@@ -181,8 +181,7 @@ fn spec(name: &str, group: &str, row: &Row) -> String {
     )
 }
 
-/// The Rust expression for the place of some of a row's keys. `place` is the comment that ends the line of
-/// the flags.
+/// The Rust expression for one key specification. `place` is the comment that names the row's source file.
 fn key_spec(KeySpec { flags, begin_search, find_keys }: &KeySpec, place: &str) -> String {
     let flags = members("KeyFlag", flags);
     format!("KeySpec {{ flags: {flags}, {place}begin: {begin_search:?}, find: {find_keys:?} }}")
@@ -195,7 +194,7 @@ fn key_range(specs: &[KeySpec]) -> ([i32; 3], bool) {
     for spec in specs {
         let [first, last, _] = range;
         match (&spec.begin_search, &spec.find_keys) {
-            // Several ranges are one if each follows the one before.
+            // Adjacent ranges merge into one.
             (&Begin::Index { pos }, &Find::Range { lastkey, step, .. })
                 if specs.len() == 1 || step == 1 && (last == 0 || last == pos - 1) =>
             {

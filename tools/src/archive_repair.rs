@@ -26,7 +26,7 @@ pub struct ArchiveArguments {
 #[derive(Subcommand)]
 enum Action {
     /// Read every object, and upload afresh what is missing or garbled. Of two branches, this cluster's is
-    /// chosen. Moments that cannot be mended are named once, and no longer reported
+    /// chosen. Moments that cannot be repaired are named once, and no longer reported
     Repair {
         /// Any node of the cluster, or a lone node
         #[arg(long, value_name = "HOST:PORT", default_value = DEFAULT_NODE)]
@@ -58,7 +58,7 @@ pub fn archive(arguments: &ArchiveArguments) -> Result<()> {
     Ok(())
 }
 
-/// Reading time grows with the archive's size, so only errors have a timeout.
+/// Waits for one master's repair. Only errors time out, as reading time grows with the archive's size.
 fn wait(master: &mut NodeClient) -> Result<()> {
     let mut was_well = Instant::now();
     loop {

@@ -92,7 +92,7 @@ fn parse_occurrence(text: &str) -> Result<Occurrence, &'static str> {
     }
 }
 
-/// What the operator can do about a shard with these branches.
+/// Advice for the operator on a shard that has forked into these heads.
 pub fn fork_advice(heads: &[TimelineId]) -> String {
     let without: Vec<String> =
         heads.iter().map(|head| format!("--without {}/{}", head.shard, head.number)).collect();
@@ -111,7 +111,7 @@ fn parse_shard(text: &str) -> Result<String, &'static str> {
 pub struct Position(BTreeMap<String, String>);
 
 impl Position {
-    /// Asks with POSITION or UPLOAD.
+    /// Sends `HF.ARCHIVE` with the subcommand `word`: POSITION, UPLOAD or REPAIR.
     ///
     /// # Errors
     /// When the node does not answer, or refuses.
@@ -145,10 +145,10 @@ pub fn bring_up_to_date(masters: &mut [NodeClient], url: &str) -> Vec<String> {
         );
         loop {
             let now = Position::ask(master, "POSITION")?;
-            if now.number("published_ms") >= asked.number("now_ms") && now.number("mending") == 0 {
+            if now.number("published_ms") >= asked.number("now_ms") && now.number("reuploading") == 0 {
                 return Ok(());
             }
-            // An error may be from before the storage came back.
+            // Tolerate an error at first: it may date from before the storage recovered.
             let has_failed = !now.text("error").is_empty() && began.elapsed() > UPLOAD_TIMEOUT / 10;
             ensure!(!has_failed, "{}: {}", master.address, now.text("error"));
             ensure!(
@@ -176,7 +176,7 @@ fn is_same_url(one: &str, other: &str) -> bool {
 pub struct Archive {
     /// Its URL.
     pub url: String,
-    /// What it has of each cluster that may be meant.
+    /// The catalog of each cluster in the archive that matches `--cluster`.
     pub catalogs: Vec<Catalog>,
     /// The cluster of the node that was asked, if that uploads to this archive.
     pub running: Option<ClusterId>,
@@ -195,7 +195,7 @@ impl ArchiveOptions {
         let ask = |(host, port): (String, u16)| {
             Position::ask(&mut NodeClient::connect(&host, port, &self.login)?, "POSITION")
         };
-        // A witness has no archive, but its master has.
+        // A witness has no archive, so ask its master.
         let asked = ask(named).map(|own| match own.text("url") {
             "" => writable_node(address, &self.login).and_then(ask).unwrap_or(own),
             _ => own,
@@ -253,7 +253,7 @@ impl Archive {
     /// The only cluster, or the running one.
     ///
     /// # Errors
-    /// When it is not clear which is meant.
+    /// When several clusters match, or a shard has forked.
     pub fn into_one(mut self) -> Result<Catalog> {
         let running = self.running;
         self.prefer(|catalog| Some(catalog.cluster) == running);

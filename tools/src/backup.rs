@@ -110,7 +110,7 @@ fn make(
         while backup.imaged.load(SeqCst) < masters.len() && !backup.has_failed.load(SeqCst) {
             std::thread::sleep(Duration::from_millis(10));
         }
-        // New connections, because `timeout` may have closed the others.
+        // Reconnect: the nodes' `timeout` may have closed the idle connections.
         let mut marked = || {
             masters = masters.iter().map(|master| master.connect_again(login)).collect::<Result<_>>()?;
             present_moment(&mut masters).map(|(restore_point, _)| {

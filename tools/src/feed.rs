@@ -7,9 +7,9 @@
 //! --resume   {shard: [timeline, LSN, epoch of the record before it]}
 //! ```
 //!
-//! The shards are merged by time. The records of a migration are passed only when the other shards have
-//! reached the same time, so the changes of a key stay in their order when its slot migrates, as far as the
-//! masters' clocks agree.
+//! The shards are merged by time. The feed moves past a migration's records only when the other shards have
+//! reached the same time. So a key's changes stay in order when its slot migrates, as far as the masters'
+//! clocks agree.
 
 use std::collections::BTreeMap;
 use std::io::{BufWriter, Write};
@@ -59,15 +59,15 @@ type Position = (u64, u64, u64);
 /// Where the feed is in one shard.
 #[derive(Default)]
 struct ShardReader {
-    /// What was printed.
+    /// The position up to which changes have been printed.
     position: Option<Position>,
-    /// Set once the lane has been placed in its timeline. Reading begins earlier, for the writers' notes.
+    /// The next LSN to read, once known. It starts before `position`, to pick up the writers' notes.
     read: Option<Lsn>,
     records: Option<Records>,
     changes: ChangeReader,
     /// The shard has no more records up to this time.
     complete_ms: u64,
-    /// It was said that the shard has left before it had uploaded everything.
+    /// The gap for a shard that left before uploading everything has been printed.
     has_ended: bool,
 }
 
@@ -133,7 +133,7 @@ fn read_positions(path: &Path) -> Result<BTreeMap<ShardId, ShardReader>> {
     let read = || -> Result<_> {
         let positions: BTreeMap<String, Position> = match std::fs::read(path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                // Written now, before any output that a later run would repeat.
+                // Create the file now, so that an unwritable path fails before anything is printed.
                 replace_file(path, b"{}")?;
                 BTreeMap::new()
             }
@@ -272,12 +272,12 @@ impl ShardReader {
             gap(&format!("the changes from LSN {} to {lsn} cannot be read: {why}", position.1))?;
             *position = (position.0, lsn.0, 0);
         }
-        // The skipped records may include writers' notes.
+        // Reset the reader: the skipped records may have had newer writers' notes.
         (self.read, self.changes) = (Some(lsn), ChangeReader::default());
         Ok(())
     }
 
-    /// Where reading goes on in this timeline.
+    /// Returns the LSN at which reading continues in this timeline, and reports any gap before it.
     fn place(
         &mut self,
         timeline: &Timeline,
@@ -290,12 +290,12 @@ impl ShardReader {
         };
         let Some((number, lsn, epoch)) = self.position else {
             if timeline.chunks.is_empty() {
-                // The beginning of a timeline that is new may not be known yet.
+                // Set no position yet: it is not known where a new timeline's log will begin.
                 return Ok(timeline.end());
             }
             let mut from = notes_from(since_ms);
             if from == timeline.first() {
-                // The log that an index needs is missing if it begins later.
+                // Start at the first index's `from`, so that log missing after it is reported as a gap.
                 let needed = timeline.indexes.first().filter(|index| index.at_ms >= since_ms);
                 from = needed.map_or(from, |index| index.from.min(from));
             }

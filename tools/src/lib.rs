@@ -78,7 +78,7 @@ enum Verb {
     Backup(backup::BackupArguments),
     /// Give the present moment a name in the archive, exactly over all shards
     RestorePoint(restore_point::RestorePointArguments),
-    /// Have the masters read their whole archive, and mend what is wrong there
+    /// Have the masters read their whole archive, and repair what is wrong there
     Archive(archive_repair::ArchiveArguments),
     /// Print every change in the archive as a line of JSON, and wait for more
     Feed(feed::FeedArguments),

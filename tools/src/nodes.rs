@@ -60,7 +60,7 @@ impl NodeClient {
         let mut client =
             Self { connection, host: host.to_owned(), port, uses_tls: login.uses_tls(), address };
         match login.auth_command().map(|args| client.call::<()>(&args)) {
-            // While a first password is being set, some nodes have none yet.
+            // Tolerate a node without a password: a first password may not have reached all nodes yet.
             Some(Err(error)) if !error.to_string().contains("without any password configured") => Err(error),
             _ => Ok(client),
         }
@@ -126,8 +126,8 @@ impl NodeClient {
         self.connection.recv_response().map_err(|error| anyhow!("{}: {error}", self.address))
     }
 
-    /// Whether the node belongs to a cluster or a replica set, or could, and answers CLUSTER here. The
-    /// `service-port` of a replica set does not: it answers as a lone node.
+    /// Whether the node is set up for a cluster or a replica set, and answers CLUSTER on this port. `false`
+    /// on the `service-port` of a replica set, which answers as a lone node.
     ///
     /// # Errors
     /// As [`Self::call`].
@@ -169,7 +169,7 @@ impl NodeClient {
         }
     }
 
-    /// All nodes of the cluster, as this node knows them, at addresses that can be reached as this node was.
+    /// All nodes of the cluster as this node knows them, with addresses that suit this connection's TLS mode.
     ///
     /// # Errors
     /// As [`Self::call`].
@@ -179,7 +179,7 @@ impl NodeClient {
         for node in nodes.iter_mut().filter(|node| node.host.is_empty()) {
             node.host.clone_from(&self.host);
         }
-        // A node that was reached by name over TLS has certificates for names.
+        // If this node was reached by name over TLS, use host names: the certificates are issued for them.
         if self.uses_tls && self.host.parse::<IpAddr>().is_err() {
             nodes
                 .iter_mut()

@@ -9,7 +9,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 /// The bar appears when the work takes longer than this.
 const SHOW_AFTER: Duration = Duration::from_millis(500);
-/// Records between two looks at the clock.
+/// Number of records between two reads of the clock.
 const RECORDS_PER_LOOK: u32 = 1024;
 
 /// The progress of reading a log.

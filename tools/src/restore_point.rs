@@ -20,7 +20,7 @@ use crate::login::Login;
 use crate::nodes::{NodeClient, masters};
 use crate::print::print_line;
 
-/// If this program dies, writes go on after this time.
+/// Length of the CLIENT PAUSE, so that writes resume even if this program dies.
 const PAUSE: Duration = Duration::from_secs(1);
 const TRIES: usize = 3;
 
@@ -70,8 +70,8 @@ pub(crate) fn prepare(
         "{} has no archive. `holdfast backup URL` keeps one moment without one",
         masters[0].address
     );
-    // Users are not in the log: a moment has the users that were uploaded before it. This also waits for a
-    // folder that the node has yet to create. A lasting error shows up again later.
+    // Upload first: users are not in the log, so a moment has only those uploaded before it. This also waits
+    // for the node to create the archive's folder. Errors are ignored, as a lasting one recurs later.
     bring_up_to_date(&mut masters, own_url);
     let objects =
         arguments.keys.open(arguments.archive.as_deref().unwrap_or(own_url), false, Some(&first))?;
@@ -131,7 +131,7 @@ pub(crate) fn present_moment(masters: &mut [NodeClient]) -> Result<(RestorePoint
         });
         let positions: Result<Vec<Position>> = pausing
             .and_then(|()| masters.iter_mut().map(|master| Position::ask(master, "POSITION")).collect());
-        // The nodes' clocks may be a little faster than this one.
+        // Leave a margin, because the nodes' clocks may run a little faster than this one.
         let is_in_time = began.elapsed() < PAUSE * 4 / 5;
         let ended: Vec<Result<()>> =
             masters[..paused].iter_mut().map(|master| master.call(&["CLIENT", "UNPAUSE"])).collect();

@@ -24,7 +24,7 @@ use holdfast_storage::repair::salvage::{
 use crate::cluster::show;
 use crate::print::quoted;
 
-/// Most lines printed about places, and about slots. The rest is only counted.
+/// Most lines printed for each kind of loss. The rest are only counted.
 const LINES_MAX: usize = 50;
 /// How long another member may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -157,7 +157,7 @@ fn threads() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Lets a node go on with data from before its last start, if no other member has newer ones.
+/// Lets a node start on a directory from before its last start, unless another member has newer data.
 fn accept_outdated(dir: &Path, others: &[OtherMember], accept_loss: bool, out: &mut dyn Write) -> Result<()> {
     writeln!(
         out,

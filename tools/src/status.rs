@@ -72,7 +72,7 @@ pub fn status(arguments: &StatusArguments) -> Result<ExitCode> {
 /// When that node does not answer.
 pub(crate) fn ask(host: &str, port: u16, login: &Login) -> Result<ClusterState> {
     let mut entry = NodeClient::connect_within(ANSWER_TIMEOUT, host, port, login)?;
-    // A user without permission for this would see all nodes as dead.
+    // This also fails early for a user without permissions, who would see all nodes as dead.
     if !entry.is_in_cluster_mode()? {
         entry.check_own_port()?;
         return Ok(ClusterState::for_lone_node(host, port, entry.fields(&["INFO", "everything"])?));
@@ -103,7 +103,7 @@ fn ask_node(line: &NodeLine, login: &Login) -> Answer {
 fn fields_of(line: &NodeLine, login: &Login) -> Result<Answer> {
     let deadline = Instant::now() + ANSWER_TIMEOUT;
     let mut client = NodeClient::connect_within(ANSWER_TIMEOUT, &line.host, line.port, login)?;
-    // A node whose disk was lost starts empty at its old address.
+    // Check the id: a node that has lost its disk starts as a new node at its old address.
     if client.call::<String>(&["CLUSTER", "MYID"])? != line.id {
         return Ok(Err(NoAnswer::AnotherNode));
     }

@@ -15,7 +15,7 @@ use std::collections::HashSet;
 use std::rc::Rc;
 use std::time::Instant;
 
-use holdfast_cluster::slots::outcome::{MoveOutcome, move_outcome, voiding_change};
+use holdfast_cluster::slots::outcome::{MigrationOutcome, migration_outcome, voiding_change};
 use holdfast_cluster::{Change, Expected, NodeAddress, NodeRecord, Outcome, Registry, ShardConfig};
 use holdfast_ids::{ClusterId, Epoch, Incarnation, NodeId, ShardId, SlotId, SlotRange, Zone};
 
@@ -393,17 +393,17 @@ impl Model {
             _ => return None,
         };
         let to = if is_source { 1 - n } else { n };
-        let outcome = move_outcome(&s.registry, &[slot()], shard(to), &(shard(n), seen));
+        let outcome = migration_outcome(&s.registry, &[slot()], shard(to), &(shard(n), seen));
         if event == Event::VoidProposals {
-            need(outcome == MoveOutcome::Open)?;
+            need(outcome == MigrationOutcome::Open)?;
             let change = voiding_change(&s.registry, shard(n))?;
             return need(s.apply(&change));
         }
         let waits_for =
             if is_source { Protection::SourceKnowsOutcome } else { Protection::TargetKnowsOutcome };
-        need(outcome != MoveOutcome::Open || self.is_off(waits_for))?;
+        need(outcome != MigrationOutcome::Open || self.is_off(waits_for))?;
         match (outcome, is_source) {
-            (MoveOutcome::Done, _) => s.take_part(n, !is_source, Part::Nothing),
+            (MigrationOutcome::Done, _) => s.take_part(n, !is_source, Part::Nothing),
             (_, true) => s.take_part(n, true, Part::Copying),
             (_, false) => {
                 s.drop_keys(n);

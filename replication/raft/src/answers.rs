@@ -79,8 +79,7 @@ async fn answer_in(run: &Run, question: Question) -> Answer {
         }
         Question::MayStand => {
             let lives = run.leader_watch.may_have_leader(&run.raft.metrics().borrow(), run.settings);
-            // While the disk is busy, a leader's entries or another candidate's vote may be on their way to
-            // it.
+            // While the disk is busy, Raft may be storing a leader's entries or another candidate's vote.
             Answer::MayStand(!lives && !run.store.disk().is_busy() || run.has_hanging_disk())
         }
         Question::NewestRules => Answer::NewestRules(NEWEST_RULES),
@@ -96,7 +95,7 @@ async fn answer_in(run: &Run, question: Question) -> Answer {
     }
 }
 
-/// Waits until something is new for a node that has this, or for a while.
+/// Long poll of registry sync: answers when there is news for a node that has `having`, or after a pause.
 async fn news(run: &Run, having: &Having) -> Answer {
     let mut state = run.watch();
     let until_ms = platform::now_ms() + run.settings.sync_pause_ms();

@@ -8,14 +8,14 @@ use parking_lot::Mutex;
 
 /// A longer sync counts as this long, so that a disk that hung once does not switch the limits off.
 const SYNC_MS_MAX: u64 = 5000;
-/// A sync says nothing about the disk after this time.
+/// A measured sync time is forgotten after this long.
 const REMEMBERED_MS: u64 = 30_000;
-/// From this time for a sync on, the group avoids syncs and queues.
+/// Syncs that take this long count as slow: the group then avoids syncs and queues.
 const SLOW_MS: u64 = 100;
 
 #[derive(Default)]
 struct Times {
-    /// When the write began that is under way.
+    /// When the current write began.
     writing_since_ms: Option<u64>,
     /// How long the last durable write of the group's log took.
     last_took_ms: u64,
@@ -24,7 +24,7 @@ struct Times {
     of_shard_ms: u64,
 }
 
-/// The times of this node's disk.
+/// Measured write and sync times of this node's disk.
 #[derive(Clone, Default)]
 pub struct DiskTime(Arc<Mutex<Times>>);
 

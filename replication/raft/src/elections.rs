@@ -25,7 +25,7 @@ use crate::messages::{Answer, Question, TypeConfig};
 /// Longest pause between two checks whether there is a leader.
 const LOOK_MS_MAX: u64 = 100;
 /// After the leader's process has ended, members stand for election one after the other, each this much later
-/// than the one before it, so that they do not take each other's votes.
+/// than the one before it, to avoid split votes.
 const TURN_MS: u64 = 150;
 /// Pause between two checks whether it is this node's turn.
 const TURN_LOOK_MS: u64 = 20;
@@ -35,8 +35,7 @@ const LATE_MESSAGES_MS: u64 = 500;
 /// the longest.
 const CANDIDATE_MS: u64 = 300;
 const CANDIDATE_MS_MAX: u64 = 3000;
-/// A candidate gets the time of this many syncs more: of the voter's vote, of its own first entry, and one to
-/// spare.
+/// A candidate gets extra time for this many syncs: the voter's vote, its own first entry, and one to spare.
 const CANDIDATE_SYNCS: u64 = 3;
 
 /// When this node last heard from a leader, and whether that leader's process has ended.
@@ -62,7 +61,7 @@ struct LastLeader {
 }
 
 impl LeaderWatch {
-    /// As after a start: a leader gets time to make itself heard.
+    /// The state after a start: the silence counts from now, so that a leader has time to be heard.
     pub fn now(disk: DiskTime) -> Self {
         let leader_watch = Self { disk, ..Self::default() };
         leader_watch.last.lock().heard_ms = platform::now_ms();
@@ -102,7 +101,7 @@ impl LeaderWatch {
             platform::now_ms() + CANDIDATE_MS + CANDIDATE_SYNCS * self.disk.sync_ms();
     }
 
-    /// Notes that this node stands for election: it gets the time that the disks need.
+    /// Notes that this node stands for election, and allows time for the syncs that the vote needs.
     fn note_own_vote(&self) {
         let mut last = self.last.lock();
         last.voted_until_ms =
@@ -115,9 +114,9 @@ impl LeaderWatch {
         last.refused_term = last.refused_term.max(term);
     }
 
-    /// By how many terms this node goes on from `term` when it stands. openraft refuses a candidate whose log
-    /// is too short without taking over its term. One term on, this node would only draw level with that
-    /// candidate, and lose to it if it has the higher id: again and again, while neither can win.
+    /// How many terms this node advances from `term` when it stands. openraft refuses a candidate whose log
+    /// is too short without adopting its term. Advancing by one would only tie with that candidate, and lose
+    /// to it if it has the higher id. That could repeat for ever with no winner.
     fn terms_to_advance(&self, term: u64) -> u64 {
         if self.last.lock().refused_term > term { 2 } else { 1 }
     }
@@ -128,7 +127,7 @@ impl LeaderWatch {
         last.id.filter(|_| last.has_ended)
     }
 
-    /// Whether the last leader has been silent for this time, and no other candidate has this node's vote.
+    /// Whether the last leader has been silent for `silent_ms`, and no other candidate has this node's vote.
     fn is_vacant_since(&self, silent_ms: u64) -> bool {
         let (last, now_ms) = (self.last.lock(), platform::now_ms());
         now_ms >= last.voted_until_ms && now_ms.saturating_sub(last.heard_ms) >= silent_ms
@@ -164,10 +163,10 @@ pub async fn follow(
         let may_lead = leader_watch.may_lead();
         // Without heartbeats the others elect another leader.
         raft.runtime_config().heartbeat(may_lead);
-        // Off while this node does not lead. Raft's own elections follow each other at once: on slow disks a
-        // candidate would stand again before it has the votes. There they are off for a leader, too. It would
-        // stand as soon as it has stored its successor's vote, that one would do the same, and so on for
-        // ever.
+        // Raft's own elections are off while this node does not lead: they repeat at once, so on slow disks a
+        // candidate would stand again before it has the votes. On slow disks they are off for a leader, too.
+        // It would stand as soon as it has stored its successor's vote, the successor would do the same, and
+        // so on.
         raft.runtime_config().elect(leads && may_lead && !leader_watch.disk.is_slow());
         if leader_watch.may_have_leader(&now, settings) {
             candidate_ms = CANDIDATE_MS;
@@ -187,7 +186,7 @@ pub async fn follow(
                 }
             }
             platform::sleep_ms(candidate_ms + fastrand::u64(..candidate_ms)).await;
-            // It asks for votes only when its own is on its disk.
+            // Raft requests votes only once its own vote is on the disk.
             let disk = &leader_watch.disk;
             while disk.is_busy() {
                 platform::sleep_ms(TURN_LOOK_MS).await;
@@ -210,7 +209,7 @@ fn is_due(leader_watch: &LeaderWatch, metrics: &Metrics, settings: Settings) -> 
     }
     let ended_leader = leader_watch.ended_leader();
     let (silent_ms, turn_ms) = match ended_leader {
-        // Raft's members vote for no other leader before that.
+        // Raft's members grant no vote before the old leader's lease has expired.
         Some(_) => (settings.raft_lease_ms(), TURN_MS),
         None => (settings.timeout_ms() + Settings::slow_silence_ms(&leader_watch.disk), settings.turn_ms()),
     };
@@ -249,7 +248,7 @@ async fn majority_agrees(metrics: &Metrics, clients: &MemberClients, is_due: imp
         !configs.is_empty()
             && configs.iter().all(|voters| voters.intersection(agreeing).count() * 2 > voters.len())
     };
-    // What a voter has said gets old.
+    // Bounded, because a voter's agreement goes stale.
     let until_ms = platform::now_ms() + settings.connect_ms() + settings.lease_ms();
     while is_due() && platform::now_ms() < until_ms {
         if is_majority(&agreeing) {

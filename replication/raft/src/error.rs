@@ -2,13 +2,13 @@
 
 use super::log_store::LogStoreError;
 
-/// Why this node has no part in the group.
+/// Why this node cannot take part in the metadata group.
 #[derive(Debug, thiserror::Error)]
 pub enum GroupError {
-    /// Its log could not be opened.
+    /// The group's log could not be opened.
     #[error(transparent)]
     Log(#[from] LogStoreError),
-    /// Its log could not be written.
+    /// The group's log could not be written.
     #[error("the metadata group's log: {0}")]
     Write(#[from] std::io::Error),
     /// Raft did not start, or failed.

@@ -73,8 +73,8 @@ impl MetadataGroup {
         if let Some(group) = group {
             let run = this.start(store, group.cluster, identity).await?;
             if group.founder {
-                // The log may hold the registry only in entries of which this node does not know yet that
-                // they are committed.
+                // Wait briefly for the registry: it may be only in entries that are not yet known to be
+                // committed.
                 let soon = Duration::from_millis(settings.lease_ms());
                 let mut group_state = this.watch();
                 run.wait(soon, |_| group_state.borrow_and_update().registry.is_founded()).await;
@@ -132,7 +132,7 @@ impl MetadataGroup {
     /// cluster. All of it is durable when this returns.
     ///
     /// # Errors
-    /// When it could not be written. This node is in no group then.
+    /// When the log cannot be written. This node is in no group then.
     pub async fn found_cluster(
         &self,
         identity: Identity,
@@ -161,7 +161,7 @@ impl MetadataGroup {
     /// sends everything, or, in a large cluster, one of the `seeds`: members whose addresses are known.
     ///
     /// # Errors
-    /// When it could not be written.
+    /// When the log cannot be written.
     pub async fn join(
         &self,
         identity: Identity,
@@ -191,14 +191,14 @@ impl MetadataGroup {
         }
     }
 
-    /// Whether this node leads or has heard from a leader lately. The leader that Raft itself reports is as
-    /// old as Raft's last vote.
+    /// Whether this node leads or has heard from a leader lately. Raft's own report is not used: it dates
+    /// from the last vote.
     pub fn has_leader(&self) -> bool {
         self.run().is_some_and(|run| run.has_leader())
     }
 
-    /// Whether the disk has not answered the group's Raft for a node timeout. A disk that has only become
-    /// slow does not count: to pass its vote on takes several more syncs.
+    /// Whether a write of the group's log is overdue by a node timeout. A disk that is merely slow does not
+    /// count, because passing its vote on takes several more syncs.
     pub fn has_hanging_disk(&self) -> bool {
         self.run().is_some_and(|run| run.is_disk_late_by(run.settings.node_timeout_ms))
     }
@@ -210,8 +210,8 @@ impl MetadataGroup {
         }
     }
 
-    /// Notes which registry the sender of a gossip message has. A node that stays behind asks for what it
-    /// lacks.
+    /// Notes the registry version of a gossip message's sender. If this node stays behind, it asks for what
+    /// it lacks.
     pub fn on_gossip(&self, header: &Header) {
         if let Some(run) = self.run().filter(|run| run.cluster == header.cluster) {
             run.note_heard(header.sender);
@@ -235,8 +235,8 @@ impl MetadataGroup {
         }
     }
 
-    /// Notes whether most voters do not answer this node's gossip. Then it neither leads the group nor stands
-    /// for election: it may still reach the others, and nothing reaches it.
+    /// Notes whether most voters do not answer this node's gossip. Then this node neither leads the group nor
+    /// stands for election: its messages may still reach the others while it receives nothing.
     pub fn set_cut_off(&self, is_cut_off: bool) {
         if let Some(run) = self.run() {
             run.leader_watch.set_cut_off(is_cut_off);

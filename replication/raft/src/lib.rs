@@ -10,7 +10,7 @@ pub mod messages;
 mod disk_time;
 /// FORMAT: the group's log, votes and snapshots, in a log of their own.
 pub mod log_store;
-/// Why a node has no part in the group, and why a change was not made.
+/// Why a node cannot take part in the group.
 mod error;
 /// Raft's intervals and limits.
 pub mod settings;
@@ -38,7 +38,7 @@ mod rules;
 mod write_queue;
 /// One run of Raft, from its start to its stop.
 mod run;
-/// Brings changes to the leader.
+/// Routes proposals to the leader.
 mod proposals;
 /// Asks whether the cluster has forgotten this node while it was away.
 mod forgotten;

@@ -9,9 +9,9 @@ use openraft::raft::AppendEntriesResponse;
 use openraft::{LogId, Vote};
 use parking_lot::Mutex;
 
-/// What one member told.
+/// What one member has reported.
 struct ReportedProgress {
-    /// The leader that it told. Raft itself also starts again with each leader.
+    /// The leader to which it reported. Raft also resets its progress with each leader.
     leader: Vote<u64>,
     /// The newest entry it has.
     upto: LogId<u64>,
@@ -42,7 +42,7 @@ impl MemberProgress {
         reported.upto = reported.upto.max(upto);
     }
 
-    /// Notes which entries a member was told to be committed, as far as it has them.
+    /// Notes the commit index that was sent to a member, capped at the entries that it has.
     pub fn note_committed(&self, member: u64, leader: Vote<u64>, committed: Option<LogId<u64>>) {
         let mut inner = self.0.lock();
         if let Some(reported) = inner.reported.get_mut(&member).filter(|reported| reported.leader == leader) {
@@ -50,7 +50,7 @@ impl MemberProgress {
         }
     }
 
-    /// For each member that told its entries, the index of the newest one that it knows to be committed.
+    /// For each member that has reported, the index of the newest one that it knows to be committed.
     pub fn known_committed(&self) -> BTreeMap<u64, u64> {
         let inner = self.0.lock();
         inner.reported.iter().filter_map(|(&id, reported)| Some((id, reported.committed?.index))).collect()

@@ -18,7 +18,7 @@ use crate::messages::{RaftMember, TypeConfig, raft_id};
 
 /// A voter that is at most this many entries behind the leader counts as up to date.
 const BEHIND_MAX: u64 = 500;
-/// A member that leaves gets this time to learn it.
+/// A member that is removed gets this long to learn of its removal.
 const LEAVING_MS: u64 = 10_000;
 
 /// The next change of Raft's membership.
@@ -29,9 +29,9 @@ enum Step {
     Remove(BTreeSet<u64>),
 }
 
-/// Members of Raft that are not to be in the group any more, each with the time at which that was noticed and
-/// the newest entry then. They should learn that they were forgotten, or that they have to use registry sync
-/// now. So each leaves when it knows that entry to be committed, or after [`LEAVING_MS`].
+/// Raft members that must leave the group, each with the time at which that was noticed and the last applied
+/// entry then. They should first learn that they were forgotten, or that they must use registry sync. So each
+/// is removed when it knows that entry to be committed, or after [`LEAVING_MS`].
 type LeavingMembers = BTreeMap<u64, (u64, u64)>;
 
 /// The next step that brings Raft's membership closer to the registry, if one is needed.
@@ -57,8 +57,8 @@ fn next_step(
     let lost = progress.lost();
     let lost: BTreeSet<u64> = membership.nodes().map(|(&id, _)| id).filter(|id| lost.contains(id)).collect();
     if !lost.is_empty() {
-        // They leave, and join again without data. As voters they might elect a leader that lacks as much as
-        // they do.
+        // Members that lost their logs leave and rejoin empty. As voters they might elect a leader that lacks
+        // the same entries.
         let others: BTreeSet<u64> = voters.difference(&lost).copied().collect();
         let vote = membership.get_joint_config()[..] != [others.clone()];
         return if vote {
@@ -118,7 +118,7 @@ pub async fn take_back_own_removal(store: &mut LogStore, me: u64) -> Result<(), 
             _ => None,
         });
     let (Some((removal, false)), Some(vote)) = (last_change, store.vote()) else { return Ok(()) };
-    // It must not go on as leader: it would write other entries with the same ids.
+    // This node must not resume as leader: it would write other entries with the same ids.
     store.save_vote(&Vote { committed: false, ..vote }).await?;
     store.truncate(removal).await
 }

@@ -82,7 +82,7 @@ impl MemberClient {
         Ok(connected.ok_or(RequestError::Slow)??.0)
     }
 
-    /// Sends one request, and waits for the answer for this time from the moment when there is a connection.
+    /// Sends one request, and waits for the answer for `within`, counted from when the connection is up.
     ///
     /// # Errors
     /// When no answer arrived in time, or the request failed.
@@ -192,7 +192,7 @@ pub struct MemberClients {
     pub cluster: ClusterId,
     /// The time limits.
     pub settings: Settings,
-    /// The times of this node's disk. Those of the other members are expected to be alike.
+    /// The times of this node's disk. Those of the other members are assumed to be similar.
     pub disk: DiskTime,
     /// Which entries the members have.
     pub progress: MemberProgress,

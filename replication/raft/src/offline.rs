@@ -41,8 +41,8 @@ pub struct KnownMetadata {
 }
 
 impl KnownMetadata {
-    /// Whether these nodes can go on by themselves. Raft's voters follow the registry's a moment later, so
-    /// majorities of both are needed.
+    /// Whether these nodes are a majority and can continue without recovery. Raft's voters follow the
+    /// registry's a moment later, so majorities of both are needed.
     pub fn can_go_on_with(&self, nodes: &BTreeSet<NodeId>) -> bool {
         let is_majority = |of: &BTreeSet<NodeId>| of.intersection(nodes).count() * 2 > of.len();
         is_majority(&self.registry.voters) && self.voting.iter().all(is_majority)
@@ -76,7 +76,7 @@ impl OfflineGroup {
     /// Begins the group of another cluster with this registry and `me` as its only voter, durably.
     ///
     /// # Errors
-    /// When it cannot be written. Then the log is either unchanged, or holds the whole new group.
+    /// When the log cannot be written. Then it is either unchanged, or holds the whole new group.
     pub fn begin_group(&mut self, me: NodeId, registry: &Registry) -> Result<(), GroupError> {
         let id = raft_id(me);
         let term_known = self.store.vote().map_or(0, |vote| vote.leader_id().term);
@@ -96,7 +96,7 @@ impl OfflineGroup {
     /// member, sends everything.
     ///
     /// # Errors
-    /// When it cannot be written.
+    /// When the log cannot be written.
     pub fn join_group(&mut self, cluster: ClusterId) -> Result<(), GroupError> {
         let nodes: Vec<_> = self.known.registry.nodes.values().cloned().collect();
         let begun = self.store.begin_knowing(Group { cluster, founder: false }, &nodes);

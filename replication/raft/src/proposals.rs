@@ -1,4 +1,4 @@
-//! Brings changes to the leader of the metadata group, whichever node that is.
+//! Routes proposals to the leader of the metadata group, whichever node that is.
 
 use std::time::Duration;
 
@@ -38,16 +38,16 @@ pub async fn propose(run: &Run, change: Change) -> Result<Outcome, ProposalError
     loop {
         match attempt(run, &change).await {
             Attempt::Done(outcome, index) => {
-                // So that this node shows the change to the client that asked for it. If this node lags
-                // further behind, it does not wait.
+                // Wait briefly until this node has applied the change, so that the requesting client sees it.
+                // A node that lags further behind answers anyway.
                 let soon = Duration::from_millis(run.settings.append_ms(run.store.disk()));
                 let has_effect = !matches!(outcome, LoggedOutcome::Unchanged | LoggedOutcome::Refused(_));
                 run.wait_for_entry(index, has_effect, soon).await;
                 return outcome.into_result().map_err(ProposalError::Refused);
             }
             Attempt::Stopped(why) => return Err(ProposalError::Stopped(why)),
-            // `redis-cli --cluster del-node` sends it to every node, while the leader that it removes steps
-            // down. A second one changes nothing.
+            // Retry: a repeated ForgetNode changes nothing, and `redis-cli --cluster del-node` sends it to
+            // every node while the leader that it removes steps down.
             Attempt::Unknown(_)
                 if matches!(change.0, Change::ForgetNode { .. }) && platform::now_ms() < give_up_ms =>
             {
@@ -134,7 +134,7 @@ async fn ask_voters(run: &Run, change: &LoggedChange, unreached: Option<NodeId>)
 async fn ask(run: &Run, member: NodeId, change: &LoggedChange) -> Attempt {
     // On a new connection each time: on an old one it would not be known whether the member still reads it.
     let mut client = run.clients.client_for(&RaftMember::new(member));
-    // The host of a process that stands still accepts connections, and then no hello comes.
+    // The host of a paused process accepts connections, but no hello follows.
     let falls_silent = async {
         platform::sleep_ms(run.settings.timeout_ms()).await;
         while !run.has_fallen_silent(member) {
@@ -142,15 +142,15 @@ async fn ask(run: &Run, member: NodeId, change: &LoggedChange) -> Attempt {
         }
         platform::sleep_ms(run.settings.lease_ms()).await;
     };
-    // Also when its process has ended: this node may not have heard of the next leader, which does not know
-    // the node's new address.
+    // Any failure, even an ended process, leads to asking the voters: the next leader may not know this
+    // node's new address, so this node may never hear of it.
     tokio::select! {
         connected = client.connect() => if connected.is_err() { return Attempt::Unreached },
         () = falls_silent => return Attempt::Unreached,
     }
     match client.ask(Question::Propose(change.clone()), Duration::from_millis(2 * run.commit_ms())).await {
         Ok(Answer::Proposed { outcome, index }) => Attempt::Done(outcome, index),
-        // It has left the cluster a moment ago, perhaps as its leader.
+        // The member has just left the cluster, perhaps as its leader.
         Err(RequestError::OtherCluster) => Attempt::Unreached,
         Ok(Answer::NotLeader) => Attempt::Again,
         Ok(other) => Attempt::Unknown(format!("an answer to another question: {other:?}")),
@@ -158,8 +158,7 @@ async fn ask(run: &Run, member: NodeId, change: &LoggedChange) -> Attempt {
     }
 }
 
-/// Another node asks this one, which does not lead, to propose a change: passes it on to the leader of which
-/// this node has heard lately.
+/// Forwards another node's proposal to the leader, if this node has heard from one lately.
 pub async fn pass_on(run: &Run, change: &LoggedChange) -> Answer {
     let leader = run.leader().filter(|leader| *leader != run.identity.node && run.has_leader());
     let Some(leader) = leader.filter(|leader| !run.has_fallen_silent(*leader)) else {

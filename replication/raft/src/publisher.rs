@@ -28,7 +28,7 @@ pub struct GroupState {
 /// The decisions as one source has them.
 #[derive(Clone, Default, Debug)]
 pub struct Decided {
-    /// What is published of them.
+    /// The published part.
     pub state: GroupState,
     /// The newest entry of the group's log that is in the registry.
     pub entry: Option<LogId<u64>>,
@@ -73,7 +73,7 @@ impl Publisher {
         Self { me, group_state, sources: Arc::default(), book, is_over: Arc::default() }
     }
 
-    /// Ends the run, and takes back what it published.
+    /// Ends the run, and resets the published state.
     pub fn end(&self) {
         self.is_over.store(true, Ordering::Release);
         self.group_state.send_replace(GroupState::default());
@@ -94,8 +94,8 @@ impl Publisher {
         });
     }
 
-    /// Publishes no registry from Raft before the committed entry with this index. An earlier goal stays, so
-    /// that it is reached however fast the log grows.
+    /// Publishes no registry from Raft before the committed entry with this index. An earlier target index
+    /// stays, so that it is reached however fast the log grows.
     pub fn skip_until(&self, index: u64) {
         self.sources.lock().skips_until.get_or_insert(index);
     }
@@ -152,7 +152,7 @@ impl Publisher {
         self.group_state.borrow().registry.version
     }
 
-    /// The version of the registry that Raft has brought.
+    /// The version of the registry that Raft has delivered.
     pub fn version_of_raft(&self) -> u64 {
         self.sources.lock().raft.state.registry.version
     }

@@ -61,7 +61,7 @@ pub struct Run {
     pub settings: Settings,
     /// The group's log.
     pub store: LogStore,
-    /// What this node tells nodes outside the group, or is told itself.
+    /// Registry sync: serves nodes outside the group, and syncs this node while it is outside.
     pub sync_client: SyncClient,
     publisher: Publisher,
     queue: WriteQueue,
@@ -156,9 +156,9 @@ impl Run {
         self.settings.commit_ms(self.store.disk())
     }
 
-    /// Notes how far a leader says that the log is committed. If this node lacks so many entries that they
-    /// may come in several requests, the registries between them are not published. They are history: their
-    /// addresses and starts would make this node refuse the very leader that it learns from.
+    /// Notes a leader's commit index. If this node lacks so many entries that they may take several requests,
+    /// the intermediate registries are not published: their outdated addresses and starts would make this
+    /// node refuse the leader that it is catching up from.
     pub fn note_committed(&self, committed: Option<LogId<u64>>) {
         let own = self.raft.metrics().borrow().last_log_index.unwrap_or(0);
         if let Some(committed) = committed.filter(|committed| committed.index > own + ENTRIES_AT_ONCE / 2) {
@@ -228,7 +228,7 @@ impl Run {
             && *node != self.identity.node
             && self.leader() == Some(self.identity.node)
         {
-            // A member that does not hear the node may have passed this on for a copy of it.
+            // A member that does not hear the real node may have forwarded this change for a copy of it.
             let claim = StartClaim { incarnation: *incarnation, follows: follows.clone() };
             let place = Target { ip: address.ip.clone(), bus_port: address.bus_port };
             if matches!(
@@ -245,7 +245,7 @@ impl Run {
 
     async fn write_in_turn(&self, change: LoggedChange) -> WriteOutcome {
         let (place, equal_one) = self.queue.enter(&change.0).await;
-        // The registry is as new as that entry, which was committed while this change waited.
+        // An equal change was committed while this one waited, so the registry is current enough to answer.
         if let Some(index) = equal_one
             && let outcome @ (LoggedOutcome::Unchanged | LoggedOutcome::Refused(_)) =
                 Registry::clone(&self.registry()).apply(&change.0).into()
@@ -276,8 +276,8 @@ impl Run {
         }
     }
 
-    /// A master that dies often takes a vote with it. To pass that on takes five entries, and on a slow disk
-    /// the shard's clients would wait for them. An election that is stuck delays it only for a while.
+    /// On a slow disk, briefly delays a change of voters while an election runs. A dead master is often a
+    /// voter; passing its vote on takes five entries, and the shard's clients would wait for them.
     async fn let_elections_go_first(&self) {
         let disk = self.store.disk();
         let until_ms = platform::now_ms() + ELECTION_SYNCS * disk.sync_ms();
@@ -291,14 +291,14 @@ impl Run {
         }
     }
 
-    /// Whether this is this node's newest vote. `false` if Raft does not say it in time.
+    /// Whether `vote` is still this node's newest vote. `false` if Raft does not answer in time.
     async fn has_vote(&self, vote: Vote<u64>) -> bool {
         let asking = self.raft.with_raft_state(|state| *state.vote_ref());
         let newest = platform::within_ms(self.settings.append_ms(self.store.disk()), asking).await;
         matches!(newest, Some(Ok(newest)) if newest == vote)
     }
 
-    /// Waits until `is_so`, for at most this time. Returns whether it is.
+    /// Waits until `is_so` holds, for at most `within`. Returns whether it does.
     pub async fn wait(&self, within: Duration, mut is_so: impl FnMut(&Metrics) -> bool) -> bool {
         let mut metrics = self.raft.metrics();
         let waiting = metrics.wait_for(|metrics| is_so(metrics) || metrics.running_state.is_err());
@@ -306,7 +306,7 @@ impl Run {
         in_time.is_some_and(|known| known.is_ok_and(|metrics| metrics.running_state.is_ok()))
     }
 
-    /// Stops Raft, and takes back what it published.
+    /// Stops Raft, and resets the published state.
     pub async fn stop(&self) {
         self.publisher.end();
         if let Err(error) = self.raft.shutdown().await {

@@ -11,8 +11,8 @@ use crate::messages::SNAPSHOT_CHUNK_BYTES;
 pub const LONG_REQUEST_MS: u64 = 20_000;
 /// On a slow disk the leader gives Raft this many changes at a time: it syncs one while the others sync one.
 pub const CHANGES_AT_ONCE: usize = 2;
-/// The leader sends nothing during this many syncs: those changes, one of the membership, and one that the
-/// member itself makes before it answers.
+/// The leader may send nothing for this many syncs: `CHANGES_AT_ONCE` changes, one change of membership, and
+/// one sync that the member makes before it answers.
 const SILENT_SYNCS: u64 = CHANGES_AT_ONCE as u64 + 2;
 /// A change may wait for this many syncs: its own two, and those of the changes before it.
 const COMMIT_SYNCS: u64 = 8;
@@ -50,7 +50,7 @@ impl Settings {
         (self.node_timeout_ms / 5).clamp(200, 2500)
     }
 
-    /// How long a member keeps to a leader after its last message, ms, unless the leader's process is known
+    /// How long a member stays with a leader after its last message, ms, unless the leader's process is known
     /// to have ended. A member stands for election only when a majority has not heard from a leader for that
     /// long either (`elections.rs`). In all, a new leader is elected within about half the node timeout.
     pub fn timeout_ms(&self) -> u64 {
@@ -63,9 +63,9 @@ impl Settings {
         (self.node_timeout_ms / 50).clamp(10, 150)
     }
 
-    /// How long after a leader's last message Raft's members vote for no other one, ms: a little more than a
-    /// heartbeat, the shortest time that openraft accepts. How long members really keep to a leader is
-    /// decided by [`Self::timeout_ms`].
+    /// How long after a leader's last message Raft's members refuse to vote for another one, ms: a little
+    /// more than a heartbeat, the shortest time that openraft accepts. [`Self::timeout_ms`] decides how long
+    /// members really stay with a leader.
     pub fn raft_lease_ms(&self) -> u64 {
         self.heartbeat_ms() + RAFT_LEASE_MORE_MS
     }

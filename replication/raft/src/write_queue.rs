@@ -11,7 +11,7 @@ use super::settings::CHANGES_AT_ONCE;
 
 /// The changes that wait for this node's Raft, or are in it.
 pub struct WriteQueue {
-    /// Each with the index of its entry, as soon as that is committed.
+    /// Each change with the index of its entry, once that is committed.
     under_way: Mutex<Vec<(Change, watch::Receiver<Option<u64>>)>>,
     turns: Semaphore,
 }
@@ -33,8 +33,8 @@ impl Default for WriteQueue {
 }
 
 impl WriteQueue {
-    /// Enters a change, and waits until an equal one before it is not under way any more. Returns the index
-    /// of that one if it was committed meanwhile.
+    /// Adds a change, and waits until an equal earlier one has finished. Returns that one's index if it was
+    /// committed meanwhile.
     pub async fn enter(&self, change: &Change) -> (Place, Option<u64>) {
         let (place, committed) = watch::channel(None);
         let earlier = {
@@ -51,7 +51,7 @@ impl WriteQueue {
         (Place(place), index)
     }
 
-    /// Whether such a change is under way.
+    /// Whether a change that satisfies `is_such` is under way.
     pub fn has(&self, is_such: impl Fn(&Change) -> bool) -> bool {
         self.under_way
             .lock()

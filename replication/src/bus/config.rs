@@ -23,7 +23,7 @@ use crate::stream::role::HoldWrites;
 /// How a node takes part in its cluster.
 #[derive(Debug)]
 pub struct BusConfig {
-    /// Sockets bound to the bus's port on each address that it listens on, not blocking.
+    /// Non-blocking sockets bound to the bus port, one for each listening address.
     pub listeners: Vec<platform::Bound>,
     /// What this node tells others about itself.
     pub announced: Announced,
@@ -39,22 +39,22 @@ pub struct BusConfig {
     pub on_view: fn(&View),
 }
 
-/// Gets a connection on which the server of another node asks this one to run commands.
+/// Takes an incoming connection from another node's server: for commands, stats or forwarded clients.
 pub type AcceptServer = Arc<dyn Fn(BusConnection) + Send + Sync>;
 
-/// Gets the users of each registry that this node publishes. The node goes by them when the call returns.
+/// Called with the users of each registry that this node publishes. They are in force when the call returns.
 pub type FollowUsers = Arc<dyn Fn(&StoredUsers) + Send + Sync>;
 
 /// What the bus calls in this node's server. The calls come from threads of the bus, so they must return at
 /// once.
 pub struct ServerCallbacks {
-    /// Holds clients' writes during a handover, or lets them go on.
+    /// Pauses clients' writes during a handover, and resumes them.
     pub hold_writes: HoldWrites,
     /// Delivers what clients of other nodes publish.
     pub deliver: Deliver,
-    /// Gets the connections of other nodes' servers.
+    /// Takes incoming connections from other nodes' servers.
     pub accept_server: AcceptServer,
-    /// Gets the cluster's users.
+    /// Applies the cluster's users.
     pub follow_users: FollowUsers,
 }
 
@@ -82,7 +82,7 @@ pub enum StartError {
          cluster-enabled and replica-set, start new members with empty directories, and copy the keys: holdfast import --from HOST:PORT --to HOST:PORT"
     )]
     DetachedDirectory,
-    /// The new cluster of a node that was a lone one has not recorded its epoch or its slots.
+    /// A lone node founded a cluster, but could not record its epoch or its slots in the registry.
     #[error("this lone node could not become a member ({0}); its data are unchanged. Start it again")]
     NotGrown(ProposalError),
     /// The node's `replica-set` is not the one with which its directory was used.
@@ -111,15 +111,15 @@ pub enum StartError {
          serves: docs/operations.md, \"The secret\""
     )]
     NoSecret {
-        /// The address of one of them.
+        /// The address of one such member.
         ip: String,
     },
-    /// The cluster has had `cluster-secret` from its beginning, and so has no member key.
+    /// The cluster was founded with `cluster-secret` and so has no member key, but this node has no secret.
     #[error(
         "this node's cluster was founded with a cluster-secret, and the node has none. Give it that of the other members"
     )]
     SecretRemoved,
-    /// The file with the member key failed.
+    /// The member key file cannot be read or written.
     #[error("cannot read or write the file member-key in {}: {source}", path.display())]
     MemberKey {
         /// The directory that has the file.
@@ -133,7 +133,7 @@ pub enum StartError {
     /// The data directory's header cannot be written.
     #[error(transparent)]
     Directory(#[from] holdfast_storage::data_dir::DataDirError),
-    /// The bus's thread did not start, or a socket or random number could not be had.
+    /// The bus's thread did not start, or the operating system refused a socket or random numbers.
     #[error("cannot start the bus's thread: {0}")]
     Thread(#[from] io::Error),
 }
@@ -149,7 +149,7 @@ pub fn check_secret(secrets: &Secrets, registry: &Registry) -> Result<(), StartE
     };
     let elsewhere = registry.nodes.values().map(|node| &node.address.ip).find(is_elsewhere);
     match elsewhere {
-        // A password may be easy to guess, so its secret is good only on one machine.
+        // A secret derived from a password may be easy to guess, so it is accepted only on one machine.
         Some(ip) if secrets.current.is_none() => Err(StartError::NoSecret { ip: ip.clone() }),
         _ => Ok(()),
     }
@@ -159,7 +159,7 @@ pub fn check_secret(secrets: &Secrets, registry: &Registry) -> Result<(), StartE
 /// and never serve.
 ///
 /// # Errors
-/// When it will not.
+/// When the registry would refuse them.
 pub fn check_own_part(registry: &Registry, me: NodeId, address: &NodeAddress) -> Result<(), StartError> {
     registry.check_own_part(me, address).map_err(|refusal| match refusal {
         Refusal::OtherReplicaSet { of_node, of_members } => {

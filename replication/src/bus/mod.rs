@@ -3,7 +3,7 @@
 
 /// The bus's configuration, its callbacks into the server, and its startup errors.
 pub(crate) mod config;
-/// FORMAT: what a voter remembers of the logs of masters that are alone in sync.
+/// FORMAT: a voter's stored log positions of masters that are alone in their in-sync set.
 mod remembered_logs;
 /// Services on the bus besides gossip and the metadata group: messages, commands and slot migrations.
 mod services;

@@ -1,5 +1,5 @@
-//! FORMAT: what a voter remembers through its own restart of the logs of masters that are alone in sync
-//! ([`holdfast_cluster::Cluster::to_remember`]).
+//! FORMAT: the log positions of masters that are alone in their in-sync set. A voter keeps them across its
+//! own restarts ([`holdfast_cluster::Cluster::to_remember`]).
 //!
 //! ```text
 //! metadata/remembered-logs    a line for each master: node id, shard id, epoch, LSN up to which its log was on its disk
@@ -16,14 +16,14 @@ use holdfast_storage::platform::files;
 use tokio::sync::watch;
 
 const FILE: &str = "remembered-logs";
-/// A start of the metadata group's log removes files with such a name.
+/// Temporary file. The metadata group's log removes leftovers with such a name when it opens.
 const NEW_FILE: &str = "remembered-logs.new";
 
-/// The logs, by their nodes.
+/// The last known durable log position of each such master.
 pub type RememberedLogs = BTreeMap<NodeId, SyncedLog>;
 
-/// Reads the file in the metadata group's directory, and from then on writes there what is sent to the
-/// result. The node runs without the file, too, so errors are only logged.
+/// Reads the file in the metadata group's directory. Every value sent to the returned sender is written to
+/// that file. The node can run without the file, so errors are only logged.
 pub fn open(metadata: PathBuf) -> watch::Sender<RememberedLogs> {
     let logs = read(&metadata).unwrap_or_else(|error| {
         tracing::warn!(%error, file = %metadata.join(FILE).display(), "what this node knew of other nodes' logs cannot be read");

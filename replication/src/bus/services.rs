@@ -10,12 +10,12 @@ use holdfast_net::links::connect::BusConnection;
 use holdfast_net::platform;
 
 use super::config::AcceptServer;
-use crate::migration::{self, MoveContext, MoveQueue, OwnerLine, QueueKeeper};
+use crate::migration::{self, MigrationContext, MigrationRunner, OwnerLine, QueueKeeper};
 use crate::pubsub::PubSub;
 use crate::requests::{Answer, RequestFailure};
-use crate::status::moves::MoveRequest;
+use crate::status::moves::MigrationRequest;
 
-/// These services of one node.
+/// The bus services of one node.
 pub struct Services {
     /// The thread that sends and receives the log, messages and slots. Its tasks may wait for the disk or for
     /// a lock. Gossip, the metadata group and leases run on the bus's own thread, so that they never wait for
@@ -25,27 +25,27 @@ pub struct Services {
     /// Takes a connection on which another node asks this one's server to run commands.
     pub accept_server: AcceptServer,
     /// What slot migrations need, in both directions.
-    move_context: Arc<MoveContext>,
-    moves: MoveQueue,
+    migration_context: Arc<MigrationContext>,
+    moves: MigrationRunner,
     queue: Arc<QueueKeeper>,
     owner_line: Arc<OwnerLine>,
 }
 
 impl Services {
-    /// Starts the tasks that migration slots.
+    /// Starts the tasks that migrate slots.
     pub fn start(
         thread: platform::OwnThread,
         pubsub: PubSub,
         accept_server: AcceptServer,
-        move_context: Arc<MoveContext>,
+        migration_context: Arc<MigrationContext>,
     ) -> Self {
-        let moves = thread.enter(|| MoveQueue::start(move_context.clone()));
-        let queue = Arc::new(QueueKeeper::new(move_context.clone(), moves.clone()));
+        let moves = thread.enter(|| MigrationRunner::start(migration_context.clone()));
+        let queue = Arc::new(QueueKeeper::new(migration_context.clone(), moves.clone()));
         thread.enter(|| {
             platform::spawn(queue.clone().run());
-            platform::spawn(move_context.clone().end_interrupted_moves());
+            platform::spawn(migration_context.clone().end_interrupted_migrations());
         });
-        Self { thread, pubsub, accept_server, move_context, moves, queue, owner_line: Arc::default() }
+        Self { thread, pubsub, accept_server, migration_context, moves, queue, owner_line: Arc::default() }
     }
 
     /// Receives the messages that are published on another node.
@@ -56,22 +56,23 @@ impl Services {
     /// Receives slots from another master.
     pub fn receive_slots(&self, connection: BusConnection) {
         self.thread
-            .enter(|| platform::spawn(migration::target::serve(self.move_context.clone(), connection)));
+            .enter(|| platform::spawn(migration::target::serve(self.migration_context.clone(), connection)));
     }
 
     /// Moves slots to another master. If this node is their master, it is the source; else their master is
     /// asked. `answer` gets the result when they have moved.
-    pub fn move_slots(&self, request: MoveRequest, answer: Option<Answer>) {
+    pub fn move_slots(&self, request: MigrationRequest, answer: Option<Answer>) {
         if request.slots.first().is_some_and(|range| self.is_master_of(range.first)) {
             self.answer_with(answer, self.moves.add(request));
         } else {
-            self.answer_with(answer, migration::ask_owner(self.move_context.clone(), request));
+            self.answer_with(answer, migration::ask_owner(self.migration_context.clone(), request));
         }
     }
 
-    /// Moves one slot, or has its master take the order.
+    /// Moves one slot or queues its migration. Forwards the request if another master owns the slot.
     pub fn queue_slot(&self, request: SlotRequest, answer: Answer) {
-        let (context, queue, line) = (self.move_context.clone(), self.queue.clone(), self.owner_line.clone());
+        let (context, queue, line) =
+            (self.migration_context.clone(), self.queue.clone(), self.owner_line.clone());
         let is_mine = self.is_master_of(request.slot);
         let serving = async move {
             let outcome =
@@ -88,7 +89,7 @@ impl Services {
     }
 
     fn is_master_of(&self, slot: SlotId) -> bool {
-        let (registry, me) = (self.move_context.registry(), self.move_context.me.identity().node);
+        let (registry, me) = (self.migration_context.registry(), self.migration_context.me.identity().node);
         let own = registry.shard_of(me).filter(|(_, shard_config)| shard_config.master == me);
         own.is_some_and(|(shard, _)| registry.slots.owner(slot) == Some(shard))
     }
@@ -106,9 +107,9 @@ impl Services {
     }
 
     /// Gives up all slot migrations, except one whose change of owner is being decided.
-    pub fn cancel_moves(&self) {
-        // In this order: a migration that begins meanwhile is either refused, or notices the new number.
-        self.move_context.status.moves.cancel_waiting_arrivals();
-        self.move_context.cancellations.send_modify(|count| *count += 1);
+    pub fn cancel_migrations(&self) {
+        // In this order, a migration that begins meanwhile is either refused or sees the new count.
+        self.migration_context.status.moves.cancel_waiting_arrivals();
+        self.migration_context.cancellations.send_modify(|count| *count += 1);
     }
 }

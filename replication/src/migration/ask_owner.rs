@@ -12,24 +12,24 @@ use holdfast_net::wire::frame::FrameKind;
 use holdfast_net::wire::slot_migration::Message;
 use parking_lot::Mutex;
 
-use super::context::MoveContext;
+use super::context::MigrationContext;
 use crate::requests::RequestFailure;
-use crate::status::moves::{Migration, MigrationName, MigrationStage, MoveRequest};
+use crate::status::moves::{Migration, MigrationName, MigrationRequest, MigrationStage};
 
-/// This node learns of a decision at most about this much later than the other nodes.
+/// How long this node waits for its own registry to show a migration that the owner reported as done.
 const DECISION_DELAY_MS_MAX: u64 = 2000;
 
 /// Moves slots to `to`, whichever master has them. The returned future ends when they have moved and this
 /// node knows it. A migration to this node is listed before this returns, so that the client that requested
-/// it can look at it and cancel it.
+/// it can inspect and cancel it.
 ///
 /// # Errors
 /// The future fails when the slots have not moved.
 pub fn ask_owner(
-    context: Arc<MoveContext>,
-    request: MoveRequest,
+    context: Arc<MigrationContext>,
+    request: MigrationRequest,
 ) -> impl Future<Output = Result<(), RequestFailure>> {
-    let MoveRequest { name, slots, to } = request;
+    let MigrationRequest { name, slots, to } = request;
     let registry = context.registry();
     let owner = slots.first().and_then(|range| registry.slots.owner(range.first));
     let master = owner.and_then(|shard| registry.shards.get(&shard)).map(|shard_config| shard_config.master);
@@ -54,7 +54,7 @@ pub fn ask_owner(
 }
 
 async fn move_slots(
-    context: &MoveContext,
+    context: &MigrationContext,
     name: MigrationName,
     slots: Vec<SlotRange>,
     to: NodeId,
@@ -77,7 +77,7 @@ impl OwnerLine {
     /// The same, and when that master does not answer.
     pub async fn forward(
         &self,
-        context: &MoveContext,
+        context: &MigrationContext,
         request: SlotRequest,
     ) -> Result<Outcome, RequestFailure> {
         let SlotRequest { slot, to, position } = request;
@@ -90,14 +90,14 @@ impl OwnerLine {
 
     async fn ask(
         &self,
-        context: &MoveContext,
+        context: &MigrationContext,
         master: NodeId,
         question: &Message<'_>,
     ) -> Result<Answer, PeerError> {
         let kept = self.0.lock().take().filter(|kept| kept.peer == master);
         if let Some(mut kept) = kept {
             match ask(context, &mut kept, question).await {
-                // The master closes a connection that is idle. A request may be sent twice.
+                // The master closes idle connections, so dial again. Sending a request twice is safe.
                 Err(PeerError::Ended | PeerError::Frame(_) | PeerError::Silent(_)) => {}
                 answer => return answer.inspect(|_| *self.0.lock() = Some(kept)),
             }
@@ -113,7 +113,7 @@ fn refused(why: &str) -> RequestFailure {
 
 /// The master that has the slots; `None` if they belong to the shard of `to` already.
 fn master_to_ask(
-    context: &MoveContext,
+    context: &MigrationContext,
     slots: &[SlotRange],
     to: NodeId,
 ) -> Result<Option<NodeId>, RequestFailure> {
@@ -135,9 +135,9 @@ enum Answer {
     Cancelled,
 }
 
-/// The result of the master's answer. If `slot` has moved to `to`, waits a little until this node knows it.
+/// Converts the master's answer. If `slot` has moved, waits briefly until this node's registry shows it.
 async fn conclude(
-    context: &MoveContext,
+    context: &MigrationContext,
     answer: Result<Answer, PeerError>,
     slot: SlotId,
     to: NodeId,
@@ -162,13 +162,13 @@ async fn conclude(
     Ok(Outcome::Done)
 }
 
-async fn dial(context: &MoveContext, master: NodeId) -> Result<BusConnection, PeerError> {
+async fn dial(context: &MigrationContext, master: NodeId) -> Result<BusConnection, PeerError> {
     let address = context.book.bus_of(master).ok_or(PeerError::UnknownAddress)?;
     Ok(connect(&context.me.identity(), address, FrameKind::SlotMigration, Some(master)).await?.0)
 }
 
 async fn ask(
-    context: &MoveContext,
+    context: &MigrationContext,
     connection: &mut BusConnection,
     question: &Message<'_>,
 ) -> Result<Answer, PeerError> {

@@ -22,6 +22,6 @@ pub mod target;
 pub mod ask_owner;
 
 pub use ask_owner::{OwnerLine, ask_owner};
-pub use context::MoveContext;
+pub use context::MigrationContext;
 pub use queue::QueueKeeper;
-pub use source::MoveQueue;
+pub use source::MigrationRunner;

@@ -2,8 +2,8 @@
 //! [`holdfast_cluster::slots::migration_queue`] has the rules.
 //!
 //! A queued migration is a note in its slot, committed before the client is answered. So the shard's next
-//! master, or this one after a restart, finds it and goes on. A migration that fails is tried again, with the
-//! target shard's master of that moment.
+//! master, or this one after a restart, finds it and continues. A failed migration is retried with the target
+//! shard's current master.
 
 use std::sync::Arc;
 
@@ -17,15 +17,15 @@ use holdfast_storage::migration::{MigrationError, delete_queued, note_queued, no
 use holdfast_storage::store::Store;
 use tokio::sync::{Mutex, MutexGuard, watch};
 
-use super::context::MoveContext;
-use super::source::{MoveQueue, SourceError};
+use super::context::MigrationContext;
+use super::source::{MigrationRunner, SourceError};
 use crate::requests::RequestFailure;
-use crate::status::moves::{MigrationName, MoveRequest, new_migration_name};
+use crate::status::moves::{MigrationName, MigrationRequest, new_migration_name};
 use crate::stream::sender::Mastership;
 
-/// A migration begins when no request has come for this time.
+/// A migration begins after this long without a new request.
 const QUIET_MS: u64 = 50;
-/// It also begins when requests have kept coming for this time.
+/// A migration also begins when requests have kept arriving for this long.
 const GATHERING_MS_MAX: u64 = 500;
 /// The pause after a failed move. It doubles with each further failure.
 const RETRY_MS_MIN: u64 = 250;
@@ -34,8 +34,8 @@ const RETRY_MS_MAX: u64 = 4000;
 /// Keeps the notes in the slots and [`Status::queue`](crate::status::Status::queue) equal, and runs the
 /// queued migrations.
 pub struct QueueKeeper {
-    context: Arc<MoveContext>,
-    queue: MoveQueue,
+    context: Arc<MigrationContext>,
+    queue: MigrationRunner,
     /// The mastership in which the notes were read. Locked while the queue is changed.
     read_in: Mutex<Option<Mastership>>,
 }
@@ -62,7 +62,7 @@ fn no_longer_master() -> RequestFailure {
 
 impl QueueKeeper {
     /// The queue is empty until this node leads a shard.
-    pub fn new(context: Arc<MoveContext>, queue: MoveQueue) -> Self {
+    pub fn new(context: Arc<MigrationContext>, queue: MigrationRunner) -> Self {
         Self { context, queue, read_in: Mutex::new(None) }
     }
 
@@ -119,7 +119,7 @@ impl QueueKeeper {
         };
         self.wait_for(mastership, are_over).await?;
         let slots = SlotRange::fold([request.slot]);
-        self.queue.add(MoveRequest { name: new_migration_name(), slots, to: request.to }).await
+        self.queue.add(MigrationRequest { name: new_migration_name(), slots, to: request.to }).await
     }
 
     /// Deletes the queued migrations of these slots, and returns when that is committed. A migration that has
@@ -178,10 +178,13 @@ impl QueueKeeper {
             NextStep::Delete(slots) => return self.delete(&locked, slots).await.map(|_| true),
             NextStep::Move { slots, to } => (slots, to),
         };
-        // Listed under the lock: a client that has withdrawn the queued migrations then finds the migration,
-        // and cancels it.
-        let moved =
-            self.queue.add(MoveRequest { name: *name.get_or_insert_with(new_migration_name), slots, to });
+        // Add the migration under the lock, so that a client that withdraws the queue next finds and cancels
+        // it.
+        let moved = self.queue.add(MigrationRequest {
+            name: *name.get_or_insert_with(new_migration_name),
+            slots,
+            to,
+        });
         drop(locked);
         match moved.await {
             Ok(()) => self.queue().send_modify(|queue| queue.note_move(None)),
@@ -192,7 +195,7 @@ impl QueueKeeper {
             }
             Err(failure) => return Err(failure),
         }
-        // Clients may be waiting for this, so it comes before the next requests are gathered.
+        // Delete finished entries before gathering new requests: clients may be waiting for that.
         let locked = self.lock().await?;
         if let NextStep::Delete(slots) = self.next_step(&locked) {
             self.delete(&locked, slots).await?;
@@ -204,7 +207,7 @@ impl QueueKeeper {
         self.queue().borrow().next_step(&self.context.registry(), locked.mastership.shard)
     }
 
-    /// Waits a little while requests keep coming: a migration costs as much as queuing dozens of slots.
+    /// Waits briefly while requests keep arriving: one migration costs as much as queuing dozens of slots.
     async fn gather(&self) {
         let (mut queue, began_ms) = (self.queue().subscribe(), platform::now_ms());
         while queue.borrow_and_update().is_gathering()
@@ -216,7 +219,7 @@ impl QueueKeeper {
         }
     }
 
-    /// Locks the queue. Reads it from the slots first if this node has begun to lead since.
+    /// Locks the queue. Reloads it from the slots first if the mastership has changed since the last load.
     async fn lock(&self) -> Result<Locked<'_>, RequestFailure> {
         let mut guard = self.read_in.lock().await;
         let mastership = *self.context.mastership.borrow();
@@ -237,7 +240,7 @@ impl QueueKeeper {
         mastership: Mastership,
         look: impl Fn(&MigrationQueue) -> Option<T>,
     ) -> Result<T, RequestFailure> {
-        // The queue changes when the mastership does: it is read again, or forgotten.
+        // Watching the queue is enough: it is reloaded or cleared whenever the mastership changes.
         let mut queue = self.queue().subscribe();
         loop {
             let found = look(&queue.borrow_and_update());

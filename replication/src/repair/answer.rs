@@ -9,7 +9,7 @@ use holdfast_storage::store::Store;
 use super::question::LogDescription;
 use crate::log_span::common_point;
 
-/// Bytes of log in one answer, about.
+/// Approximate size limit of the log bytes in one answer.
 const ANSWER_BYTES: usize = 256 << 10;
 
 /// Why this node does not have the wanted bytes.
@@ -66,9 +66,9 @@ pub fn answer(
     }
     let mut bytes = Vec::new();
     if let Err(error) = log.read_records(from, ANSWER_BYTES, &mut bytes) {
-        // A master that has released these records still has their effect. It also has whatever else the
-        // asking node has acknowledged, if it leads in a later epoch or its log goes at least as far. So that
-        // node need not wait for the records.
+        // A master that has deleted these records still has their effect. It also has everything else that
+        // the asking node acknowledged, if it leads in a later epoch or its log goes at least as far. So the
+        // asking node need not wait for the records.
         let has_everything =
             |epoch: &Epoch| *epoch > description.span.end.epoch || same >= description.span.end.lsn;
         return match leads.filter(has_everything) {

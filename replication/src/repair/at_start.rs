@@ -27,10 +27,10 @@ use super::question::LogDescription;
 use super::source::members_to_ask;
 use crate::log_span::LogSpan;
 
-/// Pause between two rounds of questions, when no member had the bytes or none was there.
+/// Pause between two rounds of requests, when no member had the bytes or none was reachable.
 const AGAIN_MS: u64 = 1000;
 
-/// After this time without the bytes an error in the log asks an operator to act.
+/// After this long without the bytes, the node logs an error that asks an operator to act.
 const TIMEOUT_MS: u64 = 15_000;
 
 /// Called with a status text while the start waits, for the program that supervises this node.
@@ -70,7 +70,7 @@ pub fn open_without_repair(root: &Path, config: &StoreConfig) -> Result<(Arc<Sto
             );
             Store::open_outdated(root, config.clone())
         }
-        // Whatever is wrong with the directory, this says it.
+        // `Store::open` reports any problem with the directory.
         _ => Store::open(root, config.clone()),
     }
 }
@@ -229,7 +229,7 @@ fn repair_with_members(
                 abandoned_from = Some(from);
             }
             Err(RepairLogError::Repair(error @ RepairError::NoBytes { .. })) => {
-                // When all nodes start at the same time, the others are there in a moment.
+                // Only warn at first: when all nodes start together, the others are up in a moment.
                 let is_urgent = platform::now_ms() - began_ms >= TIMEOUT_MS;
                 let state = Some((error.to_string(), is_urgent));
                 if last_logged != state {
@@ -258,8 +258,8 @@ struct MemberRecordSource<'a> {
     runtime: tokio::runtime::Runtime,
     shard: &'a KnownShard,
     connection: Option<LogByteConnection>,
-    /// Set when the shard's master has other records at the wanted place, or has released them: only the log
-    /// up to here is of use.
+    /// Set when the shard's master has different records at the wanted LSN, or has deleted them. The log is
+    /// usable only up to this LSN.
     same_up_to: Option<Lsn>,
 }
 

@@ -18,11 +18,11 @@ const ANSWER_MS: u64 = 10_000;
 /// Why a member did not give the bytes.
 #[derive(Debug, thiserror::Error)]
 pub enum LogByteError {
-    /// It could not be reached, does not have them, or does not answer as it should.
+    /// The member is unreachable, lacks the bytes, or breaks the protocol.
     #[error(transparent)]
     Peer(PeerError),
-    /// It leads the shard, and has other records there, because no member acknowledged what this node has; or
-    /// it has released them.
+    /// The member leads the shard and has different records there, because this node's were never
+    /// acknowledged; or it has deleted them.
     #[error(
         "it leads the shard at epoch {epoch}, and its log does not have these records from LSN {same} on"
     )]

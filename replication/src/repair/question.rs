@@ -1,5 +1,5 @@
-//! The question with which a node asks another member of its shard for log bytes: it says what the asking
-//! node knows of its own log.
+//! The request for log bytes that a node sends to another member of its shard. It describes the asking node's
+//! own log.
 
 use holdfast_ids::{Epoch, LogPoint, Lsn, ShardId};
 use holdfast_net::wire::log_stream::Message;
@@ -12,7 +12,7 @@ use crate::log_span::LogSpan;
 pub struct LogDescription {
     /// The shard that it belongs to.
     pub shard: ShardId,
-    /// Its epochs and its ends.
+    /// The log's epochs, first LSN and end.
     pub span: LogSpan,
 }
 

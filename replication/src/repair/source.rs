@@ -33,7 +33,7 @@ pub struct LogByteSource {
 }
 
 impl LogByteSource {
-    /// Knows no other member yet.
+    /// Creates a source that knows no other member yet.
     pub fn new(me: SharedIdentity, book: AddressBook, store: Arc<Store>) -> Arc<Self> {
         Arc::new(Self { me, book, store, others: Mutex::default() })
     }

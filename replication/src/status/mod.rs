@@ -21,23 +21,23 @@ use holdfast_net::platform;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use moves::MoveList;
+use moves::MigrationList;
 use replication::{CatchUps, MasterLink, ReplicaInfo};
 
-/// So many events are kept.
+/// At most this many events are kept.
 const EVENTS_MAX: usize = 100;
 
 /// Status of this node and its cluster.
 pub struct Status {
     /// The slot migrations.
-    pub moves: MoveList,
+    pub moves: MigrationList,
     /// This master's queued migrations.
     pub queue: watch::Sender<MigrationQueue>,
     view: ArcSwap<View>,
     routes: Arc<ArcSwap<Routes>>,
     is_replica: AtomicBool,
     lease_until_ms: AtomicU64,
-    /// Until when this node may rely on its users, in the same time as its lease.
+    /// Until when this node may rely on its users, on the same clock as its lease.
     pub(crate) users_known_until_ms: AtomicU64,
     hangs: AtomicBool,
     memory_left: AtomicU64,
@@ -66,7 +66,7 @@ impl Status {
     pub fn new(view: Arc<View>) -> Arc<Self> {
         let is_replica = view.myself().is_some_and(|me| me.replica_of.is_some());
         Arc::new(Self {
-            moves: MoveList::default(),
+            moves: MigrationList::default(),
             queue: watch::Sender::default(),
             routes: Arc::new(ArcSwap::new(view.routes.clone())),
             view: ArcSwap::new(view),
@@ -107,7 +107,7 @@ impl Status {
         }
     }
 
-    /// Keeps an event, and forgets the oldest one if there are many.
+    /// Records an event, and drops the oldest one beyond `EVENTS_MAX`.
     pub fn note_event(&self, event: Event) {
         let mut events = self.events.lock();
         events.truncate(EVENTS_MAX - 1);
@@ -186,7 +186,7 @@ impl Status {
         reported.is_none_or(|positions| positions.whole && positions.trusted)
     }
 
-    /// The nodes whose votes count in the metadata group. They follow the registry's voters a moment later.
+    /// The metadata group's current voters. They lag a moment behind the registry's voters.
     pub fn voting(&self) -> Arc<BTreeSet<NodeId>> {
         self.voting.lock().clone()
     }
@@ -218,8 +218,8 @@ impl Status {
         self.links.lock().len()
     }
 
-    /// How many nodes refuse this one on the bus or were refused by it, most likely because their
-    /// `cluster-secret` is another one.
+    /// How many nodes refused this one on the bus or were refused by it, most likely because their
+    /// `cluster-secret` differs.
     pub fn refused_nodes(&self) -> usize {
         self.refused_nodes.load(Ordering::Relaxed)
     }

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 /// How far a slot migration has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MigrationStage {
-    /// Other moves come first.
+    /// The migration is queued behind others.
     Waiting,
     /// The source connects to the target.
     Connecting,
@@ -41,7 +41,7 @@ impl MigrationStage {
         }
     }
 
-    /// Whether this is a last stage.
+    /// Whether the migration has ended.
     pub const fn is_over(self) -> bool {
         matches!(self, Self::Success | Self::Failed | Self::Cancelled)
     }
@@ -58,7 +58,7 @@ pub fn new_migration_name() -> MigrationName {
 /// A slot migration in which this node takes part, or took part.
 #[derive(Clone, Debug)]
 pub struct Migration {
-    /// Its name.
+    /// The name, which is the same on both nodes.
     pub name: MigrationName,
     /// Whether this node is the source.
     pub is_source: bool,
@@ -99,9 +99,9 @@ const MOVES_SHOWN: usize = 1000;
 
 /// The slot migrations, oldest first.
 #[derive(Default)]
-pub struct MoveList(Mutex<Vec<Migration>>);
+pub struct MigrationList(Mutex<Vec<Migration>>);
 
-impl MoveList {
+impl MigrationList {
     /// All moves.
     pub fn list(&self) -> Vec<Migration> {
         self.0.lock().clone()
@@ -162,13 +162,13 @@ mod tests {
 
     #[test]
     fn a_move_that_is_over_stays_as_it_ended_until_it_begins_again() {
-        let (moves, name) = (MoveList::default(), [7; 20]);
+        let (moves, name) = (MigrationList::default(), [7; 20]);
         let begun = || Migration::new(name, false, Vec::new(), NodeId([1; 20]), NodeId([2; 20]));
         moves.add(begun());
         moves.set_stage(name, MigrationStage::Copying, "");
         moves.set_stage(name, MigrationStage::Cancelled, "");
         moves.set_stage(name, MigrationStage::Failed, "the source says that it was refused");
-        let shown = |moves: &MoveList| moves.list().pop().map(|shown| (shown.stage, shown.last_error));
+        let shown = |moves: &MigrationList| moves.list().pop().map(|shown| (shown.stage, shown.last_error));
         assert_eq!(shown(&moves), Some((MigrationStage::Cancelled, String::new())));
         moves.add(begun());
         moves.set_stage(name, MigrationStage::Success, "");
@@ -177,7 +177,7 @@ mod tests {
 
     #[test]
     fn a_move_that_was_cancelled_before_its_source_connected_does_not_begin() {
-        let moves = MoveList::default();
+        let moves = MigrationList::default();
         let one = |name: u8, is_source| {
             Migration::new([name; 20], is_source, Vec::new(), NodeId([1; 20]), NodeId([2; 20]))
         };
@@ -193,9 +193,9 @@ mod tests {
     }
 }
 
-/// Slots that are to move.
+/// A request to migrate slots.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct MoveRequest {
+pub struct MigrationRequest {
     /// The migration's name, by which nodes show it.
     pub name: MigrationName,
     /// The slots, all of one shard.

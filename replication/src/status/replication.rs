@@ -12,7 +12,7 @@ pub struct ReplicaInfo {
     pub node: NodeId,
     /// The address of its clients' port.
     pub address: SocketAddr,
-    /// It receives the log: it is neither away nor getting a full copy.
+    /// Whether the replica receives the log: it is connected and not getting a full copy.
     pub online: bool,
     /// End of what was handed to its kernel.
     pub written_lsn: Lsn,
@@ -43,7 +43,7 @@ pub enum OwnPart {
     Disk,
 }
 
-/// How a replica stands to the in-sync set.
+/// A replica's state with respect to the in-sync set.
 #[derive(Clone, Debug)]
 pub struct ReplicaSync {
     /// The replica.
@@ -56,7 +56,7 @@ pub struct ReplicaSync {
     pub link: LinkState,
     /// Bytes of the log that it has not acknowledged.
     pub owes_bytes: u64,
-    /// For how long, about, it has owed the oldest of them.
+    /// Approximate age of the oldest unacknowledged byte, in ms.
     pub owes_ms: u64,
     /// Why it is out of the set, and since when (wall clock, ms); `None` while it is in the set.
     pub absent: Option<(OutOfSyncReason, u64)>,

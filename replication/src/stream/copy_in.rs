@@ -8,8 +8,8 @@ use holdfast_storage::checkpoint::receive::ImageReceiver;
 use holdfast_storage::log::{AppendError, EpochHistory};
 use holdfast_storage::store::{CopyError, Store, StoreError};
 
-/// Bytes of images that may be not durable yet. If there are more, they are made durable before the next
-/// image is received.
+/// At most this many bytes of images may be unsynced. Beyond that they are synced before the next image is
+/// received.
 const PENDING_BYTES_MAX: u64 = 256 << 20;
 
 /// Why a copy cannot continue.
@@ -26,8 +26,8 @@ pub enum CopyInError {
     Log(#[from] AppendError),
 }
 
-/// Whether the images go beyond the point where this log and the master's part. Images hold only what was
-/// committed, so the shard has given up acknowledged writes.
+/// Whether the images go beyond the point where this log diverges from the master's. Images hold only
+/// committed records, so the shard has then given up acknowledged writes.
 fn has_given_up_changes(store: &Store, history: &EpochHistory) -> bool {
     let own_epoch = store.log().epoch();
     let next_epoch = history.iter().find(|(epoch, _)| *epoch > own_epoch);
@@ -84,8 +84,7 @@ impl CopyIn {
         })
     }
 
-    /// How many bytes of images have arrived, and about how many are missing: the slots hold about as much
-    /// each.
+    /// Bytes of images received, and an estimate of the missing bytes that assumes slots of equal size.
     pub fn received_and_missing_bytes(&self) -> (u64, u64) {
         let (received, missing) = (u64::from(self.next_slot) + 1, u64::from(SLOT_COUNT - self.next_slot));
         (self.received_bytes, self.received_bytes / received * missing)

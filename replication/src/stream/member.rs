@@ -123,8 +123,8 @@ impl ShardMember {
     }
 
     /// The log's positions for the cluster core. The bus's thread calls this all the time, so it waits
-    /// neither for a disk nor for work that a master asked for. The fence in it shows the others that older
-    /// work is finished.
+    /// neither for a disk nor for work that a master asked for. The reported fence proves that work for older
+    /// epochs is finished.
     pub fn positions(&self, now_ms: u64) -> LogReport {
         // The fence is read first, so that the other values are never older than it.
         let fence = self.fence();

@@ -1,4 +1,4 @@
-//! Decides how a replica continues with a master: from where their logs part, or with a full copy. A pure
+//! Decides how a replica continues with a master: from where their logs diverge, or with a full copy. A pure
 //! function: it touches no log.
 
 use holdfast_ids::Lsn;

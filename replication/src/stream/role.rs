@@ -44,7 +44,7 @@ pub enum RoleAction {
     },
     /// The handover is over: let writes go on.
     Resume,
-    /// Close the slots until [`Self::Reset`] or [`Self::Reopen`], whatever is ordered in between: this node
+    /// Close the slots until [`Self::Reset`] or [`Self::Reopen`], whatever actions come in between: this node
     /// is about to give up its data.
     CloseSlots {
         /// Notified when they are closed.
@@ -101,7 +101,7 @@ pub enum RoleError {
     /// The task that did the work has failed.
     #[error(transparent)]
     Task(#[from] tokio::task::JoinError),
-    /// The operating system gives no thread, or no random numbers.
+    /// The operating system refused a thread or random numbers.
     #[error(transparent)]
     System(#[from] std::io::Error),
 }
@@ -170,15 +170,15 @@ impl RoleKeeper {
                 && !(is_repeated && self.pending_role.is_some())
                 && !matches!(error, RoleError::Append(AppendError::Ended))
             {
-                // This node's positions do not show the order as done, so the cluster does not rely on it.
+                // The reported positions do not show the action as done, so the cluster does not rely on it.
                 tracing::error!(%error, action = what, "what the cluster decided could not be carried out on this node");
             }
         }
         self.leave_role().await;
     }
 
-    /// The next order. If the last role could not be taken and no other order arrives, that role is ordered
-    /// again.
+    /// The next action. If the last role could not be taken and no other action arrives, that role is
+    /// retried.
     async fn next_action(&self, actions: &mut mpsc::UnboundedReceiver<RoleAction>) -> Option<RoleAction> {
         let Some((shard, epoch, role)) = self.pending_role else { return actions.recv().await };
         let again = RoleAction::Role { shard, epoch, role };
@@ -190,8 +190,7 @@ impl RoleKeeper {
             RoleAction::Fence { shard, epoch } => self.fence(shard, epoch).await,
             RoleAction::Role { shard, epoch, role: Role::Master } => {
                 let result = self.lead(shard, epoch).await;
-                // The cluster has decided and takes this node for the master, so it does not repeat the
-                // order.
+                // Retry here: the cluster already counts this node as master and does not repeat the action.
                 let is_full = matches!(result, Err(RoleError::Append(AppendError::NoSpace)));
                 self.pending_role = is_full.then_some((shard, epoch, Role::Master));
                 result
@@ -232,8 +231,7 @@ impl RoleKeeper {
             RoleAction::Reset { node, shard, done } => {
                 (self.pending_role, self.is_resetting) = (None, false);
                 self.leave_role().await;
-                // A checkpoint that waits for the members of the former shard ends now. Else it would keep
-                // the reset waiting.
+                // Abort a checkpoint that waits for the former shard's members; it would block the reset.
                 self.context.member.store.log().positions().drop_waiting_replies();
                 // A handover that was under way ends with the old membership.
                 self.last_handover = None;
@@ -294,9 +292,8 @@ impl RoleKeeper {
                 member.store.slots().close_to_commands();
             }
             member.raise_fence(shard, epoch);
-            // From here on this node reports its positions, which do not count what is still in memory. If
-            // the log cannot be written, the election goes on without that: another node can lead, since this
-            // one has stopped anyway.
+            // Write the buffered records, because the reported positions do not count them. If that fails,
+            // the election goes on without them: this node has stopped, and another one can lead.
             if let Err(error) = member.write_appended() {
                 tracing::warn!(%error, "the log cannot be written: the election counts what was written before");
             }
@@ -308,8 +305,8 @@ impl RoleKeeper {
         Ok(())
     }
 
-    /// Syncs the log. The winner may be alone in the in-sync set, and then wins only when its log is on its
-    /// disk. Nothing else waits for this.
+    /// Syncs the log in the background. A winner that would be alone in the in-sync set is promoted only when
+    /// its log is durable.
     fn sync_for_election(&self) {
         let member = self.context.member.clone();
         platform::spawn(async move {
@@ -372,8 +369,8 @@ impl RoleKeeper {
                 let end = member.write_appended()?;
                 let log = member.store.log();
                 if log.fsync_policy() == FsyncPolicy::Always {
-                    // The successor may only have written these records, and it answers for them as soon as
-                    // it leads.
+                    // The successor may not have synced these records, yet they are acknowledged once it
+                    // leads.
                     log.sync()?;
                 }
                 Ok(end)
@@ -430,7 +427,7 @@ pub(crate) fn begin_to_lead(
         store.mark_complete()?;
     }
     member.raise_fence(shard, epoch);
-    // Not earlier: work for the old master may have gone on after its connection had ended.
+    // Only after raising the fence: work for the old master may outlive its connection.
     store.apply_all()?;
     member.write_appended()?;
     if store.log().epoch() < epoch {

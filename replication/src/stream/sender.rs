@@ -28,7 +28,7 @@ use crate::log_span::LogSpan;
 use crate::repair::answer::answer;
 use crate::repair::source::LogByteSource;
 
-/// Bytes of log in one message, about.
+/// Approximate size limit of the log bytes in one message.
 const CHUNK_BYTES: usize = 256 << 10;
 /// At most this many chunks of a slot's image, of about a megabyte each, wait for the replica to take them.
 const PIECES_AHEAD_MAX: usize = 2;
@@ -143,7 +143,7 @@ impl Sender {
             SendError::Peer(PeerError::Ended | PeerError::Frame(_)) => {
                 tracing::info!(replica = %peer, %error, "a replica left")
             }
-            // Part of every change of roles. If it lasts, the replica warns.
+            // Normal during every change of roles. If it lasts, the replica logs a warning.
             SendError::NotMaster => {
                 tracing::debug!(replica = %peer, %error, "the log stream to a replica ends")
             }
@@ -246,8 +246,7 @@ impl Sender {
         }
     }
 
-    /// The log cannot be read at `at`: has it repaired there. If that fails, replicas that need it get a full
-    /// copy.
+    /// Repairs the unreadable log at `at`. If that fails, replicas that need this part get a full copy.
     async fn repair(&self, at: Lsn, fault: ReadError) -> Result<(), SendError> {
         tracing::warn!(%fault, lsn = at.0, "the log cannot be read for a replica; its segment is verified and repaired first");
         let (store, byte_source) = (self.member.store.clone(), self.byte_source.clone());
@@ -393,7 +392,7 @@ impl Stream<'_> {
         start_lsn: Lsn,
         writer: &mut BusWriter,
     ) -> Result<(u64, StartPoint), SendError> {
-        // Before the log's history is read, so that the log keeps what the copy needs from here on.
+        // Register the copy before reading the history, so that the log keeps what the copy needs.
         let connection = self.sender.replicas.begin_copying(self.peer, start_lsn);
         let history = self.log().epoch_history().into_iter().filter(|&(_, lsn)| lsn < start_lsn);
         let begins = Message::CopyBegins {
@@ -421,8 +420,7 @@ impl Stream<'_> {
             StartPoint::Log(at) => at,
             StartPoint::Images { first_slot, start_lsn } => {
                 self.send_images(first_slot, writer).await?;
-                // So that the replica learns at once that it has everything, even if nothing is written to
-                // the log.
+                // Tells the replica at once that it has everything, even if the log is idle.
                 self.heartbeat(writer).await?;
                 start_lsn
             }
@@ -559,8 +557,8 @@ impl Stream<'_> {
         }
     }
 
-    /// Has the replica dropped from the in-sync set at once. If this master stays alone in the set, its log
-    /// has to be on its disk first.
+    /// Wakes the core to drop the replica from the in-sync set. Also syncs the log, which must be durable
+    /// before this master may be alone in the set.
     fn request_removal(&self) {
         let member = self.sender.member.clone();
         member.changed.notify_one();

@@ -24,7 +24,7 @@ pub struct StreamConfig {
     pub book: AddressBook,
     /// Where the server sees the state of the connections.
     pub status: Arc<Status>,
-    /// A connection is given up when the other node has been silent for this time.
+    /// A connection is given up when the other node has been silent for this long.
     pub timeout_ms: u64,
     /// If one write or sync takes longer than this, the node reports that its log cannot be written.
     pub disk_timeout_ms: u64,

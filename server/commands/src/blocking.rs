@@ -1,5 +1,5 @@
 //! What the blocking commands share: BLPOP BRPOP BLMOVE BRPOPLPUSH BLMPOP BZPOPMIN BZPOPMAX BZMPOP XREAD
-//! XREADGROUP. What each of them takes is implemented with its data type.
+//! XREADGROUP. Each command itself is implemented with its data type.
 
 use holdfast_protocol::command_table::arguments::float_or;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
@@ -35,8 +35,8 @@ pub struct BlockingCommand {
     /// Replaces arguments that depend on the moment at which the wait begins, such as `$` for a stream's last
     /// ID.
     pub fix_arguments: Option<FixArguments>,
-    /// When the command's keys, or the given one, will have something to take even if they do not change, in
-    /// ms since 1970. The client runs its request again then.
+    /// The time at which the command's keys, or the given one, will have something to take even without a
+    /// write, in ms since 1970. The client's request is run again then.
     pub ready_at_ms: Option<ReadyAt>,
 }
 

@@ -85,7 +85,7 @@ impl TypedValues for LockedSlots<'_> {
             _ => None,
         })?;
         match set {
-            // Without this check a command would take the directory for a member.
+            // Without this check a command would mistake a partitioned set's directory for a member.
             Some(set) if is_directory(set) && self.database().is_selectable() => {
                 Err(CommandError::Partitioned)
             }

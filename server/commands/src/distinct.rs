@@ -1,12 +1,12 @@
-//! Keys that a command names several times. To name one takes a client a few bytes, and to read it again can
-//! take milliseconds. So a key is read once where that does not change the result.
+//! Removes duplicate keys from a command. Repeating a key costs a client a few bytes, but reading it again
+//! can take milliseconds. So each key is read once where that does not change the result.
 
 use foldhash::{HashSet, HashSetExt};
 
-/// So few keys are not compared with each other, because that would take longer than most of these commands.
+/// Up to this many keys are not deduplicated, because that would take longer than most of these commands.
 const FEW: usize = 4;
 
-/// The keys in their order, each once. A few keys stay as they are.
+/// The keys in their original order, without duplicates. Up to `FEW` keys are returned unchanged.
 pub fn distinct<'a>(keys: &[&'a [u8]]) -> Vec<&'a [u8]> {
     if keys.len() <= FEW {
         return keys.to_vec();

@@ -24,8 +24,8 @@ fn holder<'d>(data: &'d LockedSlots<'_>, name: &[u8]) -> CommandResult<Option<(&
     holder.map(Some).ok_or(CommandError::Text(no_lock.into()))
 }
 
-/// Whether a key with this value and expiry is a lock as HF.LOCK makes it. A restore leaves such keys out:
-/// their tokens may have been superseded since.
+/// Whether a key with this value and expiry is a lock that HF.LOCK created. A restore skips such keys,
+/// because their tokens may have been superseded since.
 pub fn is_lock(value: ValueRef<'_>, expiry_ms: Option<u64>) -> bool {
     let ValueRef::Hash(hash) = value else { return false };
     expiry_ms.is_some()
@@ -42,7 +42,7 @@ pub fn is_held(data: &LockedSlots<'_>, name: &[u8], token: i64) -> CommandResult
     Ok(holder(data, name)?.is_some_and(|(_, holding)| holding == token))
 }
 
-/// The time at which a lock ends that is taken now. `args` are `PX milliseconds`.
+/// The expiry time of a lock that is taken now, in ms since 1970. `args` are `PX milliseconds`.
 fn end_ms(data: &LockedSlots<'_>, args: [&[u8]; 2], command: &'static str) -> CommandResult<u64> {
     if !is(args[0], "PX") {
         return Err(CommandError::Syntax);
@@ -77,8 +77,8 @@ pub fn lock(context: &mut DataContext<'_, '_>) -> CommandResult {
             token
         }
     };
-    // A reply with a token waits until its own log record is durable. So something must change even if
-    // nothing new was asked for: the record of this owner's first request may not be durable yet.
+    // A reply with a token waits until its own log record is durable. So always change the expiry time, to
+    // force a record: the record of this owner's first request may not be durable yet.
     let at_ms = if data.expiry_ms(name) == Some(at_ms) { at_ms + 1 } else { at_ms };
     data.mutate(&Mutation::ExpireAt { key: name.into(), at_ms });
     reply.integer(token);

@@ -90,7 +90,7 @@ impl SetId {
         u128::from_str_radix(text, 16).ok().filter(|_| is_id(text.as_bytes())).map(Self)
     }
 
-    /// The key that stands for the set in the slot of its name.
+    /// The key of the set's `set:` entry, in the slot of the set's name.
     pub fn set_key(self, slot: SlotId) -> Vec<u8> {
         key_in(slot, "set", &self.to_string())
     }
@@ -101,14 +101,14 @@ impl SetId {
         Self::parse(id)
     }
 
-    /// Whether this value names the set. Further names do not count.
+    /// Whether `value` is this set's directory, and not an alias.
     pub fn is_named_by(self, value: Option<ValueRef<'_>>) -> bool {
         Directory::from_value(value).is_some_and(|directory| directory.id == self && !directory.is_alias)
     }
 }
 
-/// Shows the keys that name sets, among these keys of a slot. Further names are left out. An expired key
-/// counts until it is deleted.
+/// Calls `show` for each key in `keys` that holds a set's directory, except aliases. An expired key counts
+/// until it is deleted.
 pub fn for_each_name(keys: &Keyspace, mut show: impl FnMut(SetId, &[u8])) {
     keys.for_each(|key, value, _| {
         if let Some(Directory { id, is_alias: false, .. }) = Directory::from_value(Some(value)) {
@@ -124,7 +124,7 @@ pub struct Directory {
     pub id: SetId,
     /// Number of its parts.
     pub parts: usize,
-    /// The key is a further name of the set. The set does not depend on it.
+    /// Whether the key is only an alias of the set. The set's lifetime does not depend on an alias.
     pub is_alias: bool,
 }
 
@@ -134,7 +134,7 @@ impl Directory {
         Self { id, parts: PART_COUNT, is_alias: false }
     }
 
-    /// The member that stands for the directory.
+    /// Encodes the directory as a sorted set member.
     pub fn to_member(self) -> Vec<u8> {
         let alias = if self.is_alias { " alias" } else { "" };
         format!("{MARKER}{VERSION} {} {}{alias}", self.id, self.parts).into_bytes()
@@ -165,7 +165,7 @@ impl Directory {
     /// equally many parts. The first one is not near the borders between such masters. Its exact slot depends
     /// on the id, so that different sets use different slots.
     pub fn slot(self, part: usize) -> SlotId {
-        /// The distance of two parts.
+        /// The distance between two parts, in fixed point.
         const WHOLE: u64 = 1 << 16;
         let offset = WHOLE / 10 + u64::from(self.id.0 as u16) * 8 / 10;
         let slot = (part as u64 * WHOLE + offset) * u64::from(SLOT_COUNT) / (self.parts as u64 * WHOLE);
@@ -191,13 +191,13 @@ impl Directory {
         slots.map(|slot| (slot, key_in(slot, "part", &id))).collect()
     }
 
-    /// The key that says that a part may be used.
+    /// The part's `open:` key. The part may be used only while this key exists.
     pub fn open_key(self, part: usize) -> Vec<u8> {
         key_in(self.slot(part), "open", &self.id.to_string())
     }
 }
 
-/// Whether the key of this value has a directory, also one of another version.
+/// Whether the set holds a directory, of any format version.
 pub fn is_directory(set: &SortedSet) -> bool {
     // Every command for a sorted set calls this, so the cheap test comes first: hardly any set has a single
     // member.
@@ -216,20 +216,19 @@ pub fn is_partitioned(value: Option<ValueRef<'_>>) -> bool {
     matches!(value, Some(ValueRef::SortedSet(set)) if is_directory(set))
 }
 
-/// A number for the key that says that a part may be used. It tells this opening of the part from every other
-/// one.
+/// A random value for a part's `open:` key. It distinguishes this opening of the part from all others.
 pub fn new_opening(rng: &mut Rng) -> i64 {
     rng.i64(2..)
 }
 
-/// For the key of a part's members: the key that says that the part may be used.
+/// The `open:` key that belongs to a `part:` key. `None` for any other key.
 pub fn open_key_of(part_key: &[u8]) -> Option<Vec<u8>> {
     let (front, id) = part_key.split_at(part_key.iter().rposition(|byte| *byte == b':')? + 1);
     let tag = front.strip_suffix(b"}part:").filter(|_| is_id(id))?;
     Some([tag, b"}open:", id].concat())
 }
 
-/// For the key that says that a part may be used: the key of the part's members.
+/// The `part:` key that belongs to an `open:` key. `None` for any other key.
 pub fn part_key_of(open_key: &[u8]) -> Option<Vec<u8>> {
     let (tag, id) = std::str::from_utf8(open_key).ok()?.split_once("}open:")?;
     SetId::parse(id)?;

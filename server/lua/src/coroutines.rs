@@ -1,5 +1,5 @@
-//! Connects Lua's coroutines with the server. Each coroutine is a Lua state of its own, and a script that
-//! runs for too long is interrupted by way of the state that runs (`interrupt.rs`).
+//! Connects Lua's coroutines with the server. Each coroutine is a Lua state of its own, and interrupting a
+//! script requires the state that is currently running (`interrupt.rs`).
 
 #![expect(unsafe_code, reason = "mlua's safe interface does not tell which coroutine runs")]
 
@@ -10,8 +10,8 @@ use mlua::{Function, LightUserData, Lua};
 
 use super::interrupt;
 
-/// Errors that Lua raises where nothing catches a lack of memory: it would end the process. For a string that
-/// exists it needs no memory.
+/// Error texts that Lua creates outside any protected call, where running out of memory would end the
+/// process. Keeping them interned means that Lua never has to allocate them.
 const KEPT_TEXTS: [&str; 2] = ["C stack overflow", "error in error handling"];
 
 /// Makes the coroutines of a Lua state interruptible. `error_for_script` converts an error that has ended a

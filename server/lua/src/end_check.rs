@@ -13,7 +13,7 @@ thread_local! {
     static RUNNING: RefCell<Option<Arc<RunningScript>>> = const { RefCell::new(None) };
 }
 
-/// An error that a script gets from Rust and not from its own mistakes. Its text already has a code.
+/// An error that the server raises in a script, as opposed to a Lua error. Its text begins with a code.
 #[derive(Debug)]
 pub struct Refused(pub String);
 
@@ -25,7 +25,7 @@ impl fmt::Display for Refused {
 
 impl std::error::Error for Refused {}
 
-/// Runs `work`, which `running` can end.
+/// Runs `work` with `running` as this thread's script, which `check` consults.
 pub fn with<R>(running: &Arc<RunningScript>, work: impl FnOnce() -> R) -> R {
     RUNNING.set(Some(running.clone()));
     let result = work();

@@ -1,4 +1,4 @@
-//! Errors on their way from Lua or from Rust to the script that catches them, or to its client.
+//! Converts errors from Lua or Rust for the script that catches them, or for its client.
 
 use holdfast_protocol::command_table::errors::CommandError;
 use mlua::{Error, Lua, Table, Value};
@@ -10,7 +10,7 @@ pub const SCRIPT: &str = "@user_script";
 /// The name of libraries in their error messages.
 pub const FUNCTION: &str = "@user_function";
 
-/// Stands in the errors of Lua's libraries for input that Redis would have taken.
+/// Marks the errors of Lua's libraries for input that Redis would have accepted.
 pub const OWN_LIMIT: &str = "a limit of holdfast";
 
 /// Whether an error in a script comes from a limit of Lua that Redis does not have. Lua's errors are only
@@ -28,8 +28,8 @@ pub fn is_own_limit(error: &str) -> bool {
     LIMITS.iter().any(|limit| error.contains(limit))
 }
 
-/// Whether a script may go on after it has caught `error`. One that has written must not after a limit of
-/// ours: it would take a way that it never takes in Redis, and leave its work half done.
+/// Checks whether a script may continue after catching `error`. A script that has written is aborted if it
+/// hit one of our own limits: it would take a path that it never takes in Redis, and stop half done.
 ///
 /// # Errors
 /// As [`end_check::check`].

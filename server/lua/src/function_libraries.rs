@@ -182,12 +182,12 @@ impl LibrarySet {
 pub struct Libraries(RwLock<Arc<LibrarySet>>);
 
 impl Libraries {
-    /// The libraries as they were read last.
+    /// The most recently loaded set of libraries.
     pub fn now(&self) -> Arc<LibrarySet> {
         self.0.read().clone()
     }
 
-    /// Replaces them.
+    /// Replaces the set of libraries.
     pub fn set(&self, loaded: LibrarySet) {
         *self.0.write() = Arc::new(loaded);
     }

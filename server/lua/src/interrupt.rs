@@ -1,10 +1,9 @@
-//! Ends scripts whose single steps take long. To convert a text of 100 MB to a number takes 0.3 s, for
-//! `tonumber` and for an addition. A comparison reads such a text, too. Lua checks only every some thousand
-//! instructions whether the script must end. So the node interrupts the thread of a script that should have
-//! ended (`housekeeping.rs`), and Lua checks after the step that is under way.
+//! Ends scripts whose single instructions take long. Converting a string of 100 MB to a number takes 0.3 s,
+//! in `tonumber` or in an addition; comparing such strings is slow, too. Lua checks only every few thousand
+//! instructions whether the script must end. So the node sends a signal to the thread of an overdue script
+//! (`housekeeping.rs`), and Lua checks right after the current instruction.
 //!
-//! Lua has one function that can be called while it runs, in a signal handler on the same thread, for just
-//! this purpose: `lua_sethook`.
+//! The signal handler calls `lua_sethook`, the one function that Lua allows there, for just this purpose.
 
 #![expect(unsafe_code, reason = "without an interruption the check comes hours too late; see the module")]
 
@@ -27,17 +26,17 @@ thread_local! {
     static STATE: AtomicPtr<lua_State> = const { AtomicPtr::new(ptr::null_mut()) };
 }
 
-/// Has the scripts of this Lua state check whether they must end.
+/// Installs the hook that makes the scripts of this Lua state check whether they must end.
 ///
 /// # Errors
-/// When Lua has no memory for it.
+/// When Lua runs out of memory.
 pub fn check_scripts(lua: &Lua) -> mlua::Result<()> {
     static HANDLER: Once = Once::new();
-    // SAFETY: `on_interrupt` says why it can run in the middle of anything.
+    // SAFETY: `on_interrupt` is async-signal-safe; see its documentation.
     HANDLER.call_once(|| unsafe { set_interrupt_handler(on_interrupt) });
     // Coroutines inherit only a global hook.
     lua.set_global_hook(HookTriggers::new().every_nth_instruction(INSTRUCTIONS), |_, _| {
-        // After an interruption the checks would go on with each instruction.
+        // Restore the normal interval, which an interrupt has set to one instruction.
         set_checks(ffi::LUA_MASKCOUNT, INSTRUCTIONS);
         end_check::check().map(|()| VmState::Continue)
     })
@@ -56,14 +55,14 @@ pub unsafe fn run<R: FromLuaMulti>(
         STATE.with(|running| running.store(state, Ordering::Relaxed));
         work(state);
     };
-    // SAFETY: as the caller promises. The state is forgotten below, also after an error.
+    // SAFETY: the caller upholds the contract. `STATE` is cleared below, also after an error.
     let result = unsafe { lua.exec_raw(arguments, work) };
     STATE.with(|running| running.store(ptr::null_mut(), Ordering::Relaxed));
     result
 }
 
-/// Runs a coroutine of the running script, by `resume`. While it runs, it is interrupted, and not the Lua
-/// state that waits for it.
+/// Runs a coroutine of the running script by calling `resume`. Meanwhile interrupts go to the coroutine, not
+/// to the Lua state that waits for it.
 ///
 /// # Safety
 /// The coroutine lives until `resume` returns, and `resume` does not unwind.
@@ -74,19 +73,19 @@ pub unsafe fn run_coroutine(coroutine: *mut lua_State, resume: impl FnOnce() -> 
     how
 }
 
-/// What a thread does that is interrupted. It allocates nothing, takes no lock, and calls nothing of Lua's
-/// but what Lua allows here.
+/// The signal handler. It is async-signal-safe: it allocates nothing, takes no lock, and calls only the Lua
+/// functions that are allowed in a handler.
 extern "C" fn on_interrupt(_: c_int) {
-    // Calls too: no instruction runs while a loop in C, such as `gsub`, calls a metamethod that is in C.
+    // Hook calls too: no instruction runs while a C loop, such as `gsub`, calls a metamethod written in C.
     set_checks(ffi::LUA_MASKCOUNT | ffi::LUA_MASKCALL, 1);
 }
 
-/// Has the running Lua state check at the events of `mask`, with this many instructions between two counts.
-/// It forgets how many it has counted.
+/// Makes the running Lua state call its hook at the events in `mask`, with a count event every `instructions`
+/// instructions. Resets the instruction counter.
 fn set_checks(mask: c_int, instructions: u32) {
     let state = STATE.with(|running| running.load(Ordering::Relaxed));
     if !state.is_null() {
-        // SAFETY: the state runs on this thread. Lua allows `lua_sethook` in the middle of anything, and
+        // SAFETY: the state runs on this thread. Lua allows `lua_sethook` to be called asynchronously, and
         // `lua_gethook` only reads a field.
         unsafe {
             ffi::lua_sethook(state, ffi::lua_gethook(state), mask, instructions as c_int);

@@ -3,7 +3,7 @@
 //!
 //! The edited code looks for the entries below in Lua's registry. It works without them, too.
 
-/// Interrupts a thread in the middle of whatever it does.
+/// Interrupts a thread with a signal.
 pub mod platform;
 /// The known Lua scripts, and those that run.
 pub mod scripts;
@@ -11,7 +11,7 @@ pub mod scripts;
 pub mod library_format;
 /// Libraries of functions (FUNCTION LOAD).
 pub mod function_libraries;
-/// The texts of numbers.
+/// Formats numbers as text.
 pub mod numbers;
 /// Ends scripts that run for too long.
 pub mod end_check;
@@ -32,7 +32,7 @@ pub mod libraries;
 /// loops that can take long.
 pub const CHECK_END: &str = "holdfast.check_end";
 
-/// A light userdata with the address of a C function. Coroutines are resumed by it in place of `lua_resume`.
+/// A light userdata with the address of a C function that resumes coroutines in place of `lua_resume`.
 pub const RESUME: &str = "holdfast.resume";
 
 /// A function that gets the error which has ended a coroutine, and returns the error that the script sees.

@@ -18,13 +18,13 @@ const DUMP_VERSION: u8 = 1;
 /// Flags of a script (`#!lua flags=…`) or of a registered function.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ScriptFlags {
-    /// It changes nothing.
+    /// The script does not write.
     pub no_writes: bool,
-    /// It may run when `maxmemory` is used up.
+    /// The script may run when `maxmemory` is used up.
     pub allow_oom: bool,
-    /// It may run on a replica that has lost its master.
+    /// The script may run on a replica that has lost its master.
     pub allow_stale: bool,
-    /// It cannot run in a cluster.
+    /// The script cannot run in a cluster.
     pub no_cluster: bool,
     /// Its keys may be in several slots.
     pub allow_cross_slot_keys: bool,

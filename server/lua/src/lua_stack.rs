@@ -9,7 +9,7 @@ use mlua::ffi::{self, lua_State};
 /// Pushes a string.
 ///
 /// # Safety
-/// There is one place on the stack. An error skips the caller's destructors.
+/// The stack must have room for one more value. A Lua error skips the caller's destructors.
 pub unsafe fn push_string(state: *mut lua_State, text: &[u8]) {
     // SAFETY: Lua copies the bytes before it returns.
     unsafe { ffi::lua_pushlstring(state, text.as_ptr().cast::<c_char>(), text.len()) };

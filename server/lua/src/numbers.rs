@@ -1,4 +1,4 @@
-//! The texts of a script's numbers. Scripts compare and store them, so they are the same as in Redis.
+//! Formats a script's numbers as text. Scripts compare and store these texts, so they must match Redis's.
 
 use holdfast_storage::number::format_f64;
 use smallvec::SmallVec;

@@ -1,6 +1,5 @@
-//! Interrupts a thread of this process in the middle of whatever it does, so that it notices something at
-//! once. Go interrupts its threads in the same way, with the same signal: nothing else uses it, and without a
-//! handler it does nothing.
+//! Interrupts a thread of this process with a signal, so that it reacts at once. Go preempts its threads with
+//! the same signal, SIGURG: nothing else uses it, and it is ignored when there is no handler.
 
 #![expect(
     unsafe_code,
@@ -10,11 +9,11 @@
 use std::ffi::c_int;
 use std::ptr;
 
-/// The signal. A thread that gets it goes on with its system calls.
+/// The interrupt signal. Interrupted system calls are restarted (`SA_RESTART`).
 const SIGNAL: c_int = libc::SIGURG;
 
 thread_local! {
-    // SAFETY: it has no conditions.
+    // SAFETY: `gettid` has no preconditions.
     static CURRENT: ThreadId = ThreadId(unsafe { libc::gettid() });
 }
 
@@ -43,19 +42,17 @@ impl ThreadId {
         time.tv_sec as u64 * 1000 + time.tv_nsec as u64 / 1_000_000
     }
 
-    /// Has the thread run the handler. Nothing happens if it has ended.
+    /// Makes the thread run the interrupt handler. Does nothing if the thread has ended.
     pub fn interrupt(self) {
-        // SAFETY: the numbers of a process, of a thread and of a signal, as the call wants them. It touches
-        // no memory.
+        // SAFETY: `tgkill` takes a process id, a thread id and a signal number. It touches no memory.
         unsafe { libc::syscall(libc::SYS_tgkill, libc::getpid(), self.0, SIGNAL) };
     }
 }
 
-/// Sets what each thread does when it is interrupted.
+/// Sets the handler that a thread runs when it is interrupted.
 ///
 /// # Safety
-/// The handler does only what is allowed in the middle of anything else that the thread may do. For example,
-/// it does not allocate memory.
+/// The handler must be async-signal-safe. For example, it must not allocate memory.
 pub unsafe fn set_interrupt_handler(handler: extern "C" fn(c_int)) {
     // SAFETY: zeros are a valid `sigaction`, with no other signal blocked. The handler has the type that
     // belongs to these flags.

@@ -14,14 +14,14 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::platform::ThreadId;
 
-/// Of how many scripts a node remembers whether they use several slots.
+/// Maximum number of scripts for which a node remembers whether they use several slots.
 const SLOT_USES_MAX: usize = 10_000;
 
 /// The error for a client whose script another client has killed.
 const BY_USER: &str = "ERR Script killed by user with SCRIPT KILL.";
 /// How many scripts from EVAL are kept for EVALSHA. Those from SCRIPT LOAD are all kept.
 const EVALUATED_KEPT: usize = 500;
-/// Most bytes of these scripts together. The newest one is kept even if it is longer.
+/// Maximum total size of the scripts kept from EVAL, in bytes. The newest is kept even if it is larger.
 const EVALUATED_BYTES_KEPT: usize = 32 << 20;
 
 /// What a command does with scripts or functions.
@@ -31,12 +31,12 @@ pub enum ScriptCommand {
     Run {
         /// The script is named by the SHA1 of its text.
         by_sha: bool,
-        /// The script may change nothing.
+        /// The script must not write.
         read_only: bool,
     },
     /// FCALL: runs a function of a library.
     Call {
-        /// The function may change nothing.
+        /// The function must not write.
         read_only: bool,
     },
     /// SCRIPT: loads, lists, removes or kills scripts.
@@ -51,7 +51,7 @@ impl ScriptCommand {
         matches!(self, Self::Run { .. } | Self::Call { .. })
     }
 
-    /// Whether what it runs may change something.
+    /// Whether the script or function that it runs may write.
     pub fn may_write(self) -> bool {
         matches!(self, Self::Run { read_only: false, .. } | Self::Call { read_only: false })
     }
@@ -125,7 +125,7 @@ pub enum KillTarget {
     Functions,
 }
 
-/// How much of its thread's processor time a script may use. A machine that stalls ends no script.
+/// A limit on a script's processor time. Wall-clock time would end scripts when the machine stalls.
 #[derive(Clone, Copy, Debug)]
 pub struct TimeLimit {
     /// Milliseconds; 0: without limit.
@@ -139,13 +139,13 @@ pub struct TimeLimit {
 pub struct RunningScript {
     thread: ThreadId,
     began_ms: u64,
-    /// Its limit before its first write, and afterwards.
+    /// The time limits before and after the script's first write.
     limits: [TimeLimit; 2],
-    /// The error with which a limit has ended it.
+    /// The error with which a limit has aborted the script.
     aborted: OnceLock<String>,
     stage: AtomicU8,
     kind: CodeKind,
-    /// It has called a command, which has not ended yet.
+    /// Whether a command that the script called is still running.
     is_in_command: AtomicBool,
     /// Its processor time when [`Scripts::is_stuck`] last found it in a command, ms; 0: never.
     seen_in_command_ms: AtomicU64,
@@ -164,7 +164,7 @@ const READS: u8 = 0;
 /// The script has changed something. SCRIPT KILL is refused, as in Redis.
 const WRITES: u8 = 1;
 const KILLED: u8 = 2;
-/// The script has got to a slot that it cannot have now, and begins again from the start.
+/// The script needs a slot that is not available now, and will be rerun from the start.
 const BEGINS_AGAIN: u8 = 3;
 
 impl RunningScript {
@@ -195,7 +195,7 @@ impl RunningScript {
         self.stage.load(Ordering::Relaxed) == BEGINS_AGAIN
     }
 
-    /// Runs a command that the script has called. It may take as long as it takes without a script
+    /// Runs a command that the script has called. The command's time does not make the script count as stuck
     /// ([`Scripts::is_stuck`]).
     pub fn run_command<R>(&self, command: impl FnOnce() -> R) -> R {
         self.is_in_command.store(true, Ordering::Relaxed);
@@ -204,7 +204,7 @@ impl RunningScript {
         result
     }
 
-    /// Ends the script with this error, whatever it does to catch it. Its request has to be rolled back.
+    /// Ends the script with this error, which the script cannot catch. Its request must be rolled back.
     pub fn abort(&self, error: String) {
         self.aborted.get_or_init(|| error);
     }
@@ -214,8 +214,8 @@ impl RunningScript {
         self.aborted.get().map(String::as_str)
     }
 
-    /// The error when the script must end now. To be called often, and only by the script's own thread,
-    /// because a script that has been told so counts as not finished.
+    /// Returns the error if the script must end now. Call it often, and only from the script's own thread: a
+    /// script that has received this error counts as unfinished.
     pub fn must_end(&self) -> Option<String> {
         if self.is_late() {
             let TimeLimit { ms, setting } = self.limit();
@@ -249,7 +249,7 @@ impl RunningScript {
         limit_ms > 0 && ran_ms > limit_ms && self.thread.processor_ms().saturating_sub(from_ms) > limit_ms
     }
 
-    /// Returns the thread's processor time at the first call, ms.
+    /// Counts the script as long-running, once. Returns the thread's processor time at the first call, ms.
     fn count_as_long_running(&self) -> u64 {
         *self.counted_from_ms.get_or_init(|| {
             self.long_running.fetch_add(1, Ordering::Relaxed);
@@ -285,7 +285,7 @@ impl LuaMemory {
         LUA_BYTES.load(Ordering::Relaxed)
     }
 
-    /// Counts the state as this large. Small changes are left out, because all workers share the total.
+    /// Records the state's size. Changes below 4 KiB are skipped, to avoid contention on the shared total.
     pub fn set(&mut self, bytes: usize) {
         if bytes.abs_diff(self.0) >= 4096 {
             LUA_BYTES.fetch_add(bytes.wrapping_sub(self.0), Ordering::Relaxed);
@@ -421,7 +421,7 @@ impl Scripts {
         self.running.lock().clone()
     }
 
-    /// Whether a script has run for so long that no worker should block for what it holds.
+    /// Whether any script is long-running. Workers then retry instead of blocking on the locks it holds.
     pub fn has_long_running(&self) -> bool {
         self.long_running.load(Ordering::Relaxed) > 0
     }
@@ -431,14 +431,14 @@ impl Scripts {
         self.begin_with_limits([TimeLimit { ms: limit_ms, setting: "its limit" }; 2], kind)
     }
 
-    /// Until the result is dropped, [`Self::has_long_running`] holds, for other work that keeps slots locked.
+    /// For other work that keeps slots locked: makes [`Self::has_long_running`] true until the guard drops.
     pub fn begin_long_work(&self) -> RunningGuard<'_> {
         let running = self.begin(0, CodeKind::Library);
         running.count_as_long_running();
         running
     }
 
-    /// Begins a script, with its limit before its first write and that afterwards.
+    /// Begins a script. `limits` apply before and after its first write, in that order.
     pub fn begin_with_limits(&self, limits: [TimeLimit; 2], kind: CodeKind) -> RunningGuard<'_> {
         let running = Arc::new(RunningScript {
             thread: ThreadId::current(),
@@ -456,8 +456,8 @@ impl Scripts {
         RunningGuard { scripts: self, running }
     }
 
-    /// Interrupts the scripts that must end. Most have looked for that before; but if each step of a script
-    /// takes long, it looks too seldom.
+    /// Interrupts the scripts that must end. Most scripts notice by themselves, but one whose instructions
+    /// are slow checks too rarely.
     pub fn interrupt_late(&self) {
         for running in &*self.running.lock() {
             if running.is_late() || running.why_ended().is_some() {
@@ -466,8 +466,8 @@ impl Scripts {
         }
     }
 
-    /// Whether a script goes on long after it had to end. A single call of a C function cannot be
-    /// interrupted. The time that its commands take does not count. To be called once a second, with
+    /// Whether a script still runs long after it had to end, which happens because a single call of a C
+    /// function cannot be interrupted. Time spent in its commands does not count. Call once a second, with
     /// [`ThreadId::processor_ms`].
     pub fn is_stuck(&self, processor_ms: impl Fn(ThreadId) -> u64) -> bool {
         const MORE_MS: u64 = 30_000;

@@ -45,7 +45,7 @@ pub fn only_slot(pattern: &[u8]) -> Option<SlotId> {
     is_decided.then(|| SlotId::from_key(literal))
 }
 
-/// If the element of the pattern at `at` matches the byte: where the pattern goes on.
+/// If the pattern element at `at` matches `byte`, returns the index of the next element.
 fn match_byte(pattern: &[u8], at: usize, byte: u8) -> Option<usize> {
     match *pattern.get(at)? {
         b'?' => Some(at + 1),

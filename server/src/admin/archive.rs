@@ -61,7 +61,7 @@ fn position(context: &mut NodeContext<'_, '_, '_>) {
         ("published_ms", report.progress.published_ms.to_string()),
         ("state", health.name().to_owned()),
         ("trouble", report.trouble(health)),
-        ("mending", u8::from(report.verdict.is_mending).to_string()),
+        ("reuploading", u8::from(report.verdict.is_reuploading).to_string()),
         ("repairing", u8::from(is_repairing).to_string()),
         ("repaired", report.verdict.repaired.join("\n")),
         ("restorable_from_ms", report.progress.restorable_from_ms.unwrap_or_default().to_string()),

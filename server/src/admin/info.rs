@@ -297,8 +297,8 @@ fn persistence(node: &Node, text: &mut String) {
         "scrub_last_pass_time": scrub.last_pass_at_ms / 1000,
         "scrub_last_pass_ms": scrub.last_pass_took_ms,
         "scrub_damage_found": scrub.found,
-        "scrub_damage_mended": scrub.repaired,
-        "scrub_damage_unmended": scrub.unrepaired,
+        "scrub_damage_repaired": scrub.repaired,
+        "scrub_damage_unrepaired": scrub.unrepaired,
         "scrub_last_damage": scrub.last_damage,
     );
     archive(node, text);

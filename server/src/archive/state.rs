@@ -15,7 +15,7 @@ use crate::platform;
 /// The archive counts as behind when it is this much later than `archive-delay`.
 const GRACE_MS: u64 = 5000;
 
-/// An object of a backup with its name, or why the backup has ended.
+/// The name and bytes of a backup's object, or the error that ended the backup.
 pub type BackupObject = holdfast_archive::Result<(String, Vec<u8>)>;
 
 /// The latest report of the archive's thread.
@@ -29,16 +29,15 @@ pub struct Report {
     pub verdict: Verdict,
     /// The last repair that was begun; see [`ArchiveState::repairs`].
     pub repair: u64,
-    /// The thread has taken a step with this archive.
+    /// The thread has run an uploader step on this archive.
     pub has_begun: bool,
     /// The node is a replica.
     pub is_replica: bool,
-    /// Why the last step has failed; empty if it has not.
+    /// The error of the last step or check; empty if there was none.
     pub error: String,
     /// The last step or check failed because a key is missing. Waiting for the storage does not help then.
     pub lacks_key: bool,
-    /// Since when this node has had something to upload, wall clock, ms; `None`: it has nothing, or is no
-    /// master.
+    /// Since when this node has been responsible for uploading, wall clock, ms; `None` if it is not.
     pub due_since_ms: Option<u64>,
 }
 
@@ -96,14 +95,14 @@ impl Report {
         self.error = error.map(ToString::to_string).unwrap_or_default();
     }
 
-    /// For how long acknowledged writes may be missing in the archive, ms. Only a master knows it.
+    /// How far the archive lags behind the acknowledged writes, ms; 0 unless this node uploads.
     pub fn behind_ms(&self) -> u64 {
         let since =
             |due_ms: u64| if self.progress.complete_ms > 0 { self.progress.complete_ms } else { due_ms };
         self.due_since_ms.map_or(0, |due_ms| platform::wall_clock_ms().saturating_sub(since(due_ms)))
     }
 
-    /// The state in a word.
+    /// The archive's health, derived from this report.
     pub fn health(&self, store: &Store, config: &Config) -> Health {
         let Progress { archived, timeline, restorable_from_ms, .. } = self.progress;
         let is_released = archived.is_some_and(|archived| archived < store.log().first_lsn());
@@ -120,7 +119,7 @@ impl Report {
             }
             () if !self.has_begun || self.due_since_ms.is_some() && timeline.is_none() => Health::Starting,
             () if !self.verdict.rivals.is_empty() => Health::Forked,
-            () if self.verdict.damage.is_some() || self.verdict.is_mending => Health::Damaged,
+            () if self.verdict.damage.is_some() || self.verdict.is_reuploading => Health::Damaged,
             () if !self.verdict.absent.is_empty() && (self.is_replica || timeline.is_some()) => {
                 Health::Unshared
             }
@@ -129,7 +128,7 @@ impl Report {
         }
     }
 
-    /// What is wrong in this state, in one line; empty if nothing is known.
+    /// A one-line description of the problem behind `health`; empty if none is known.
     pub fn trouble(&self, health: Health) -> String {
         let Verdict { rivals, absent, other_key, damage, .. } = &self.verdict;
         match health {
@@ -158,7 +157,7 @@ impl Report {
 #[derive(Default)]
 pub struct ArchiveState {
     report: Mutex<Report>,
-    /// A backup is being made, and lacks the log from here on.
+    /// While a backup runs: the first LSN that it still needs.
     pub backup: Mutex<Option<Lsn>>,
     /// The thread that uploads has been started.
     pub has_thread: AtomicBool,
@@ -169,7 +168,7 @@ pub struct ArchiveState {
 }
 
 impl ArchiveState {
-    /// What is known of the archive that is configured now.
+    /// The latest report, or an empty one if the configured archive has changed since.
     pub fn report(&self, config: &Config) -> Report {
         let report = self.report.lock();
         if report.url == config.archive { report.clone() } else { Report::default() }
@@ -185,7 +184,7 @@ impl ArchiveState {
     pub fn keep_log(&self, store: &Store, config: &Config) {
         let archived = || self.report(config).progress.archived.unwrap_or_default();
         let from = (!config.archive.is_empty()).then(archived).into_iter().chain(*self.backup.lock()).min();
-        // If the disk cannot report its size, it has another problem, which the next write will report.
+        // Ignore an error from the disk here: the next write will report it.
         let disk_bytes = from.map_or(0, |_| files::disk_bytes(store.log().directory()).unwrap_or(u64::MAX));
         store.set_needed_by_archive(from, config.archive_backlog.bytes(disk_bytes));
     }

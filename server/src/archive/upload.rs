@@ -21,7 +21,7 @@ use super::state::{BackupObject, Health, Report};
 use crate::config::Config;
 use crate::platform;
 
-/// How often a thread looks whether something is due.
+/// Polling interval of the upload and backup threads.
 pub const PERIOD_MS: u64 = 50;
 /// The pause after an error.
 const RETRY_MS: u64 = 1000;
@@ -29,7 +29,7 @@ const RETRY_MS: u64 = 1000;
 const ERASE_PERIOD_MS: u64 = 600_000;
 /// Requests to a folder are free, so checks re-read this many times more there than in a bucket.
 const FOLDER_READING: u64 = 16;
-/// A backup ends when its client has taken nothing for this long.
+/// A backup ends when its client has fetched no object for this long.
 const BACKUP_TIMEOUT_MS: u64 = 120_000;
 
 /// This node's role for the archive.
@@ -48,14 +48,14 @@ pub fn role(node: &dyn Host) -> Role {
     let owners = view.shards.iter().filter(|shard| !shard.slots.is_empty());
     let slots =
         owners.clone().find(|owner| owner.id == shard).map(|own| own.slots.clone()).unwrap_or_default();
-    // An empty node that is being put into its cluster, or was removed from it, would leave a folder behind.
+    // An empty node that is joining or has left its cluster must not upload: it would leave a stray folder.
     let is_in_use = match view.stats.slots_assigned {
         0 => false,
         _ if store.slots().key_count() > 0 => true,
         _ if slots.is_empty() => store.changes_since_checkpoint() > 0 || store.manifest().image_bytes() > 0,
         assigned => assigned == usize::from(SLOT_COUNT),
     };
-    // A shard without slots has no lease, and its last records may be those of slots that have left.
+    // A shard without slots has no lease, but must still upload the last records of slots that have left.
     let leads = leads
         && is_in_use
         && view.registry.cluster != ClusterId::default()
@@ -63,7 +63,7 @@ pub fn role(node: &dyn Host) -> Role {
     Role { cluster: view.registry.cluster, leads, slots, shards: owners.map(|owner| owner.id).collect() }
 }
 
-/// How the archive is kept.
+/// The uploader's settings for this configuration.
 pub fn settings(config: &Config) -> Settings {
     Settings {
         delay_ms: config.archive_delay * 1000,
@@ -104,8 +104,8 @@ fn erase_if_due(node: &dyn Host, config: &Config, last: &mut Option<(JoinHandle<
     }
 }
 
-/// Once a second: starts the thread when an archive is configured, keeps and releases its log, and says when
-/// its state changes. A storage that hangs holds up none of this.
+/// Once a second: starts the upload thread if an archive is configured, retains or releases log for it, and
+/// logs changes of its health. A hanging storage blocks none of this.
 pub async fn look_after(node: Arc<dyn Host>) {
     let (mut said, mut was_on, mut erased) = ((Health::Ok, Health::Ok), false, None);
     loop {
@@ -129,7 +129,7 @@ pub async fn look_after(node: Arc<dyn Host>) {
         let report = node.archive().report(&config);
         let health = report.health(node.store(), &config);
         let (behind_s, error) = (report.behind_ms() / 1000, report.trouble(health));
-        // The masters of a new cluster do not all begin in the same second.
+        // Log `Unshared` only if seen twice in a row: a new cluster's masters do not all begin at once.
         let is_settled = std::mem::replace(&mut said.1, health) == health || health != Health::Unshared;
         let health = if is_settled { health } else { said.0 };
         match (std::mem::replace(&mut said.0, health), health) {
@@ -172,7 +172,7 @@ fn rest(ms: u64) {
     platform::block_thread_us(ms * 1000);
 }
 
-/// The archive's thread. It follows CONFIG SET.
+/// The upload thread. It picks up changes made with CONFIG SET.
 fn upload(node: &dyn Host) {
     threads::lower_priority();
     let (mut report, mut archive) = (Report::default(), None::<Archive>);
@@ -194,7 +194,7 @@ fn upload(node: &dyn Host) {
             archive.uploader.repair();
             (repair, report.repair, report.verdict.is_repairing) = (asked, asked, true);
         }
-        // Now, because the step may hang.
+        // Publish the report before the step, which may hang.
         node.archive().set_report(report.clone());
         report.has_begun = archive.is_some();
         let stepped = match &mut archive {
@@ -353,7 +353,7 @@ fn back_up(node: &dyn Host, client: &Arc<ToClient>) -> Result<()> {
         if uploader.progress.uploaded_objects > uploaded {
             taken_ms = platform::monotonic_ms();
         } else if platform::monotonic_ms() - taken_ms > BACKUP_TIMEOUT_MS {
-            // Lets an idle shard notice that its client hangs.
+            // Send an empty object, so that an idle shard also detects a client that hangs.
             client.put("", Vec::new())?;
             taken_ms = platform::monotonic_ms();
         }

@@ -53,13 +53,13 @@ impl StateChange {
 
 /// A migration that this node has answered with OK.
 #[derive(Clone, Copy)]
-pub struct ExpectedMove {
+pub struct ExpectedMigration {
     slot: SlotId,
     from: ShardId,
     until_ms: u64,
 }
 
-impl ExpectedMove {
+impl ExpectedMigration {
     /// Whether the view does not show the migration yet, and it is still worth waiting.
     pub fn is_awaited(&self, view: &View, now_ms: u64) -> bool {
         now_ms < self.until_ms && view.registry.slots.owner(self.slot) == Some(self.from)
@@ -70,7 +70,7 @@ impl ExpectedMove {
 #[derive(Default)]
 pub struct MigrationStates {
     migration_states: Mutex<BTreeMap<SlotId, StateChange>>,
-    expected: Mutex<BTreeMap<SlotId, ExpectedMove>>,
+    expected: Mutex<BTreeMap<SlotId, ExpectedMigration>>,
 }
 
 impl MigrationStates {
@@ -95,12 +95,12 @@ impl MigrationStates {
     }
 
     /// Notes that a client was told that the slot leaves the shard `from`. Times are of the monotonic clock.
-    pub fn expect_move(&self, slot: SlotId, from: ShardId, now_ms: u64) {
-        self.expected.lock().insert(slot, ExpectedMove { slot, from, until_ms: now_ms + EXPECTED_MS });
+    pub fn expect_migration(&self, slot: SlotId, from: ShardId, now_ms: u64) {
+        self.expected.lock().insert(slot, ExpectedMigration { slot, from, until_ms: now_ms + EXPECTED_MS });
     }
 
-    /// The migrations from [`Self::expect_move`] that are still awaited.
-    pub fn expected_moves(&self, view: &View, now_ms: u64) -> Vec<ExpectedMove> {
+    /// The migrations from [`Self::expect_migration`] that are still awaited.
+    pub fn expected_migrations(&self, view: &View, now_ms: u64) -> Vec<ExpectedMigration> {
         self.expected.lock().values().filter(|one| one.is_awaited(view, now_ms)).copied().collect()
     }
 

@@ -322,7 +322,7 @@ fn archive(node: &Node, nodes: &[Node]) -> Found {
     let repair = format!("holdfast archive repair --node {}", node.address);
     let remedy = match own.state.as_str() {
         "damaged" => format!(
-            "nothing, if the master mends it in a moment. Else give it the key if one is missing, or run {repair}"
+            "nothing, if the master repairs it in a moment. Else give it the key if one is missing, or run {repair}"
         ),
         "forked" => format!(
             "stop any node that runs on a copy of a directory; if this one has the right data: {repair}"

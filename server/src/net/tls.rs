@@ -29,7 +29,7 @@ const AUTHORITIES: &str = "tls-ca-cert-file, tls-ca-cert-dir";
 #[derive(Clone)]
 pub struct Tls {
     current: Arc<ArcSwap<ServerConfig>>,
-    /// `None` without an authority: then the bus does not show the certificate.
+    /// The TLS setup of the bus. `None` without an authority: the bus then does not present the certificate.
     bus: Option<Arc<ArcSwap<TlsSetup>>>,
     settings: Arc<Settings>,
 }
@@ -79,7 +79,7 @@ impl Tls {
         let settings = Settings::of(config, checks_nodes)?;
         let files = settings.read()?;
         let current = Arc::new(ArcSwap::new(settings.build(&files)?));
-        // A node shows its certificate also while it checks none, so that a running cluster can begin to.
+        // A node presents its certificate even if it checks none, so a running cluster can turn checks on.
         let bus = has_authority.then(|| settings.build_for_bus(&files)).transpose()?;
         Ok(Some(Self {
             current,
@@ -93,7 +93,7 @@ impl Tls {
         self.bus.clone().map(Certificates::following).unwrap_or_default()
     }
 
-    /// Uses these files from now on, for clients and for the bus. After an error it uses them for neither.
+    /// Uses these files from now on, for clients and for the bus. On an error, neither is changed.
     fn replace(&self, files: &Files) -> Result<(), String> {
         let for_clients = self.settings.build(files)?;
         if let Some(bus) = &self.bus {
@@ -108,14 +108,14 @@ impl Tls {
         self.current.load_full()
     }
 
-    /// Reads the files again when they have changed, for as long as this future is polled.
-    /// INFO shows when the certificate ends.
+    /// Reloads the files when they change, for as long as this future is polled. Also records the
+    /// certificate's expiry time for INFO.
     pub async fn follow_files(self, node: Arc<Node>) {
         let note_end = |files: &Files| {
             let first = certificates_in(&files.certificate).into_iter().next();
             node.stats.certificate_ends_at_s.set(first.and_then(|it| certificate::end_s(&it)).unwrap_or(0));
         };
-        // The files may have changed while the data were loaded, so the first look counts as a change.
+        // The files may have changed while the data were loaded, so the first check counts as a change.
         let mut last = None;
         loop {
             let files = self.settings.read();
@@ -243,7 +243,7 @@ impl Settings {
         let verifier = match self.auth_clients {
             TlsAuthClients::No => WebPkiClientVerifier::no_client_auth(),
             wanted => {
-                // Only the first list of each authority is read, and the newest one is appended last.
+                // Reverse the CRLs: rustls reads only each authority's first one, and the newest is last.
                 let lists = files.revocation_lists().map_err(|error| format!("{AUTHORITIES}: {error}"))?;
                 let builder = WebPkiClientVerifier::builder_with_provider(files.roots().into(), provider)
                     .with_crls(lists.into_iter().rev())
@@ -271,8 +271,8 @@ impl Files {
         roots
     }
 
-    /// The revocation lists among the authorities' certificates. A broken one is an error: it would revoke
-    /// nothing.
+    /// The revocation lists in the authorities' files. A malformed list is an error, because skipping it
+    /// would revoke nothing.
     fn revocation_lists(&self) -> Result<Vec<CertificateRevocationListDer<'static>>, String> {
         let has_list = |file: &&Vec<u8>| memchr::memmem::find(file, b"X509 CRL-----").is_some();
         let files = self.authorities.iter().filter(has_list);

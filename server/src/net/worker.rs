@@ -77,11 +77,11 @@ impl Drop for ConnectedClient {
 pub struct Worker {
     /// The node.
     pub node: Arc<Node>,
-    /// Holds their replies back until the log has what they show.
+    /// Holds the connections' replies back until the log has the data that they show.
     pub gate: ReplyGate,
     /// State that is reused for each request.
     pub scratch: RefCell<RunScratch>,
-    /// The buffer that one connection after the other reads into.
+    /// The read buffer that the worker's connections share.
     pub input: RefCell<Vec<u8>>,
 }
 

@@ -1,5 +1,5 @@
-//! The questions to the masters of a set's parts: ordinary commands and HF.PART, in the database of the
-//! parts. A question is about one part, or about all parts that a master has.
+//! Requests (`Ask`) to the masters of a set's parts: ordinary commands and HF.PART, in the parts database. A
+//! request is about one part, or about all parts that a master has.
 
 use std::future::Future;
 
@@ -15,11 +15,10 @@ pub struct Ask {
     pub slot: SlotId,
     /// The command's arguments, including its name.
     pub args: Vec<Vec<u8>>,
-    /// Whether it may be sent again when its outcome is unknown: it reads, or has the same effect when it
-    /// runs twice.
+    /// Whether the command may be resent when its outcome is unknown: it only reads, or is idempotent.
     pub may_repeat: bool,
-    /// Whether it does no harm when it runs after later commands. Otherwise it is not sent again to a master
-    /// that may still get it on a connection that was given up.
+    /// Whether the command is harmless if it runs after later commands. If not, it is never resent to a
+    /// master that may still receive it on an abandoned connection.
     pub may_run_late: bool,
 }
 
@@ -37,8 +36,8 @@ impl Ask {
     }
 }
 
-/// A question about all parts of a set, which each master answers once for those that it has. It only reads,
-/// so it may be sent again.
+/// A request about all parts of a set. Each master answers once, for the parts that it has. The request only
+/// reads, so it may be resent.
 #[derive(Clone, Debug)]
 pub struct JointAsk {
     /// The command's arguments before the keys.
@@ -49,8 +48,8 @@ pub struct JointAsk {
 
 /// The masters of a cluster, or a test double for them.
 pub trait Masters {
-    /// Asks everything at once. The answers are in the order of the questions. An error of a master is an
-    /// error here.
+    /// Sends all requests concurrently, and returns the answers in the same order. A master's error reply
+    /// becomes an `Err`.
     fn ask(&self, asks: Vec<Ask>) -> impl Future<Output = Vec<CommandResult<Answer>>>;
 
     /// Asks each master once; together the answers cover all parts. `None` if a master answers with an error.
@@ -60,19 +59,19 @@ pub trait Masters {
         async { None }
     }
 
-    /// Call this before questions whose answers may take much memory. Waits until no other client of the
-    /// worker holds such answers. Other clients then wait until the calling command has ended.
+    /// Call this before requests whose answers may take much memory. Takes the worker's lock for such reads,
+    /// and holds it until the calling command has ended.
     ///
     /// # Errors
-    /// When that takes too long.
+    /// When the wait for the lock times out.
     fn begin_long_read(&self) -> impl Future<Output = CommandResult> {
         async { Ok(()) }
     }
 
-    /// As [`Self::ask`], for questions of which all have to be answered.
+    /// As [`Self::ask`], but every request must succeed.
     ///
     /// # Errors
-    /// The first error. Its text says if other parts have already made a change that cannot be repeated.
+    /// The first error. Its text says so if other parts have already made a change that cannot be repeated.
     fn ask_all(&self, asks: Vec<Ask>) -> impl Future<Output = CommandResult<Vec<Answer>>> {
         let may_repeat = asks.iter().all(|ask| ask.may_repeat);
         async move {
@@ -88,7 +87,7 @@ pub trait Masters {
         }
     }
 
-    /// Asks a single question.
+    /// Sends a single request.
     ///
     /// # Errors
     /// The master's error.

@@ -38,7 +38,7 @@ const COMMAND_BYTES_MAX: usize = 64 << 20;
 /// Runs a command whose key has a directory, outside of a transaction. The answer comes later.
 ///
 /// # Errors
-/// [`CommandError::Partitioned`] when the command does not know partitioned sets.
+/// [`CommandError::Partitioned`] when the command does not support partitioned sets.
 pub fn command(
     node: &Arc<Node>,
     session: &Session,
@@ -109,7 +109,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// `None`: the command does not know partitioned sets.
+    /// The kind of a command. `None`: the command does not support partitioned sets.
     pub fn of(id: CommandId) -> Option<Self> {
         use CommandId as Id;
         Some(match id {
@@ -137,7 +137,7 @@ impl Kind {
 /// Runs a command and returns its encoded reply.
 ///
 /// # Errors
-/// That of a part, and errors in arguments that the ordinary handler checks only when the set has members.
+/// A part's error, and errors in arguments that the ordinary handler checks only when the set has members.
 pub async fn run<M: Masters>(
     set: &PartitionedSet<'_, M>,
     id: CommandId,
@@ -195,7 +195,7 @@ fn show(reply: &mut ReplyWriter<'_>, entries: &[Entry], with_scores: bool) {
     entries.iter().for_each(|entry| pairs::member(reply, &entry.member, entry.score, with_scores));
 }
 
-/// Adds the numbers of the parts. A part without members may have none.
+/// Sums the parts' replies. An empty part may reply with null, which counts as 0.
 fn sum(answers: Vec<Answer>, protocol: Protocol) -> CommandResult<Vec<u8>> {
     let numbers = answers.iter().map(|answer| if *answer == Answer::Null { Ok(0) } else { number(answer) });
     let sum = numbers.sum::<CommandResult<u64>>()?;
@@ -227,7 +227,7 @@ async fn by_member<M: Masters>(
     let has_scores = matches!(id, CommandId::Zadd | CommandId::Zincrby);
     let options = if has_scores { AddOptions::default().parse(&args[2..]) } else { 0 };
     let (options, members) = args[2..].split_at(options);
-    // A request may repeat an option a million times.
+    // Deduplicate the options: a request may repeat one a million times.
     let options: BTreeSet<&[u8]> = options.iter().copied().collect();
     let options: Vec<&[u8]> = options.into_iter().collect();
     let mut parts: BTreeMap<usize, Vec<Vec<u8>>> = BTreeMap::new();
@@ -380,8 +380,8 @@ async fn remove_ranks<M: Masters>(
     sum(set.ask_parts(&["HF.PART", "REMOVE"], &[low, high], false).await?, protocol)
 }
 
-/// ZPOPMIN ZPOPMAX: looks for the first members, and takes them out of their parts. If another client was
-/// faster, looks again.
+/// ZPOPMIN ZPOPMAX: finds the first members, and takes them out of their parts. Retries if another client
+/// took them first.
 async fn pop<M: Masters>(
     set: &PartitionedSet<'_, M>,
     count: Option<&&[u8]>,
@@ -484,7 +484,7 @@ async fn random<M: Masters>(
     }))
 }
 
-/// The members with these numbers, in random order. Numbers count through the parts one after the other.
+/// The members at the indexes `places`, shuffled. Indexes count through the parts in order.
 async fn members_at<M: Masters>(
     set: &PartitionedSet<'_, M>,
     lengths: &[u64],
@@ -513,8 +513,8 @@ async fn members_at<M: Masters>(
     Ok(found)
 }
 
-/// ZSCAN. A cursor is that of one part, multiplied by the number of parts, plus the part's number.
-/// There are no more parts than slots, so it is exact as a double, like that of SCAN.
+/// ZSCAN. The cursor is a part's own cursor times the number of parts, plus the part's number. There are no
+/// more parts than slots, so the cursor is exact as a double, like that of SCAN.
 async fn scan<M: Masters>(
     set: &PartitionedSet<'_, M>,
     cursor: u64,

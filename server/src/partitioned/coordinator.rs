@@ -1,6 +1,6 @@
-//! Sends questions to the masters of their slots. A question that a node has refused without running it is
-//! sent again, until the slot's master answers or the time is up. So a command waits for a failover or a
-//! moving slot. A question whose outcome is unknown is sent again only if it may run twice.
+//! Sends requests to the masters of their slots. A request that a node refuses without running it is retried
+//! until the slot's master answers or the time is up. So a command waits out a failover or a slot migration.
+//! A request whose outcome is unknown is retried only if it may run twice.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -22,14 +22,14 @@ use crate::node::Node;
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
 
-/// Pauses before questions are asked again: the first, and the longest.
+/// Backoff between retries, ms: the first pause and the longest.
 const PAUSE_MS: (u64, u64) = (2, 50);
 
 /// The codes of errors with which a node refuses a command without running it: the command belongs to another
 /// node, or cannot run now.
 const NOT_RUN: [&str; 6] = ["MOVED", "CLUSTERDOWN", "TRYAGAIN", "READONLY", "LOADING", "MASTERDOWN"];
 
-/// Answers questions about the parts that this node has itself.
+/// Answers requests for this node's own parts.
 pub trait OwnParts {
     /// Runs encoded requests in the same way as those of another node.
     fn answer(&self, requests: Vec<u8>) -> Answers;
@@ -40,7 +40,7 @@ pub trait OwnParts {
 pub struct Coordinator {
     own: OnceCell<Box<dyn OwnParts>>,
     links: RefCell<BTreeMap<NodeId, Link>>,
-    /// Sets from which clients pop.
+    /// One lock for each set from which clients are popping.
     turns: RefCell<BTreeMap<SetId, Rc<Mutex<()>>>>,
     /// Held by a command that reads many members.
     long_read: Arc<Mutex<()>>,
@@ -74,7 +74,7 @@ impl Coordinator {
     }
 }
 
-/// Asks the masters for one command of a client.
+/// Sends the requests of one client command to the masters, under one deadline.
 pub struct Caller {
     node: Arc<Node>,
     coordinator: Rc<Coordinator>,
@@ -85,7 +85,7 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// Begins a command. From now on it may take as long as a failover.
+    /// Begins a command. Its deadline is long enough for a failover.
     pub fn new(node: Arc<Node>, coordinator: Rc<Coordinator>) -> Self {
         let timeout_ms = timeout_ms(&node);
         let until_ms = Cell::new(platform::monotonic_ms() + timeout_ms);
@@ -97,11 +97,11 @@ impl Caller {
         platform::within_ms(self.until_ms.get().saturating_sub(platform::monotonic_ms()), work).await
     }
 
-    /// Sends the open questions, given by their numbers, to the present masters of their slots, and returns
-    /// for each master the answers to its questions. Leaves out questions about slots without a master, and
-    /// those that this master may still get (`may_come`).
+    /// Sends the unanswered questions, given by their numbers, to the current masters of their slots. Returns
+    /// the pending answers of each master. Skips questions about slots without a master, and those that the
+    /// same master may still receive from an earlier send (`may_come`).
     fn send(&self, questions: &Questions, open: Vec<usize>, may_come: &SentBefore) -> Vec<Sent> {
-        // A node without a cluster has sets only from a restore, and all parts that there are.
+        // Without a cluster, sets come only from a restore, and this node has all existing parts.
         let view = self.node.cluster.as_ref().map(|cluster| cluster.view());
         let mut batches: BTreeMap<Option<NodeId>, Vec<usize>> = BTreeMap::new();
         for number in open {
@@ -130,8 +130,8 @@ impl Caller {
         let mut is_open = vec![true; answers.len()];
         let mut may_come = SentBefore::new();
         let mut pause_ms = PAUSE_MS.0;
-        // A command waits for the outcome of a change for the full time, even if it was sent late. Otherwise
-        // the outcome would stay unknown.
+        // A change gets the full timeout even if it is sent close to the deadline. Otherwise its outcome
+        // would stay unknown.
         let until_ms = match (0..answers.len()).all(|number| questions.may_repeat(number)) {
             true => self.until_ms.get(),
             false => self.until_ms.get().max(platform::monotonic_ms() + self.timeout_ms),
@@ -185,7 +185,7 @@ impl Caller {
     }
 }
 
-/// Questions that went to a master together; `None`: to this node.
+/// Questions that were sent to one master together. `master` is `None` for this node.
 struct Sent {
     master: Option<NodeId>,
     /// The numbers of the questions.
@@ -193,8 +193,7 @@ struct Sent {
     answers: Answers,
 }
 
-/// For questions that must not run late: the master that may still get them on a connection that was given
-/// up.
+/// For each question that must not run late: the master that may still receive it on an abandoned connection.
 type SentBefore = BTreeMap<usize, Option<NodeId>>;
 
 /// The questions that a command asks at once. Each is about one slot, and has a number.
@@ -273,7 +272,7 @@ impl Masters for Caller {
             let turn = self.in_time(self.coordinator.long_read.clone().lock_owned()).await;
             let is_first = self.long_read.set(turn.ok_or_else(others_read)?).is_ok();
             assert!(is_first, "a command does one thing after the other");
-            // The wait for the lock does not count: no master was asked meanwhile.
+            // Restart the deadline: no master was asked during the wait for the lock.
             self.until_ms.set(platform::monotonic_ms() + self.timeout_ms);
         }
         Ok(())
@@ -334,7 +333,7 @@ mod tests {
         assert_eq!(block_on(masters.ask_one(ask(true))), Err(not_served()));
     }
 
-    /// Its first answer gets lost, and the request may still run.
+    /// Loses its first answer, and reports that the request may still run.
     #[derive(Default)]
     struct InterruptedParts(Cell<bool>);
 

@@ -10,9 +10,9 @@ use super::ask::{number, unexpected};
 use super::merge::Window;
 use super::scored::Scored;
 
-/// Reading begins this many standard deviations before the estimated place of the first wanted member.
+/// Safety margin: reading begins this many standard deviations before the estimated first wanted member.
 const DEVIATIONS: f64 = 2.5;
-/// How often the distance between two samples is halved to find a place between them.
+/// Number of bisection steps used to find a place between two samples.
 const HALVINGS: usize = 10;
 
 /// How the members of a master, or of a single part, are spread between two places.
@@ -38,8 +38,9 @@ pub struct Beginning<'a> {
 }
 
 impl<'a> Curve<'a> {
-    /// Reads the answers of all masters to HF.PART MARKS. If `indexes` is not empty, the answers are those of
-    /// single parts to HF.PART RANGE: for each part one answer for each index, which begins there.
+    /// Builds curves from the answers of all masters to HF.PART SAMPLES. If `indexes` is not empty, the
+    /// answers are those of single parts to HF.PART RANGE instead: one per part and index, starting at that
+    /// index.
     ///
     /// # Errors
     /// When an answer has another form.
@@ -68,8 +69,8 @@ impl<'a> Curve<'a> {
         Self { outside, inside, samples: windows.iter().zip(indexes).filter_map(sample).collect() }
     }
 
-    /// Estimates the number of members before the place. Returns the estimate, its variance, and the most by
-    /// which it can be wrong where scores cannot be used.
+    /// Estimates the number of members before `place`. Returns the estimate, its variance, and its maximum
+    /// error when scores cannot be used for interpolation.
     fn locate(&self, place: Scored<'_>, down: bool, by_score: bool) -> (f64, f64, f64) {
         let next = self.samples.partition_point(|(sample, _)| sample.compare(place, down).is_lt());
         let most = self.samples.get(next).map_or(self.outside + self.inside, |(_, passed)| *passed);
@@ -175,9 +176,11 @@ mod tests {
                 masters.iter().flatten().filter(is_before).count() as i64
             };
             for position in (300..12_000).step_by(97) {
-                let sure = last_beginning(&curves, position, down, false).expect("the first marks are early");
+                let sure =
+                    last_beginning(&curves, position, down, false).expect("the first samples are early");
                 assert!(passed(sure.place) <= position as i64, "{scores} scores, {position}: {sure:?}");
-                let close = last_beginning(&curves, position, down, true).expect("the first marks are early");
+                let close =
+                    last_beginning(&curves, position, down, true).expect("the first samples are early");
                 let left = position as i64 - passed(close.place);
                 assert!(scores < 1000 || (-40..100).contains(&left), "{position}: {left} before {close:?}");
             }

@@ -1,7 +1,6 @@
-//! HF.PART COUNT, FIRST and MARKS: what nodes ask about several parts of a partitioned sorted set at once. A
-//! master reads all the parts that it has as if they were one sorted set, so its answer is no longer than one
-//! about a single part. Members are counted and listed in the order of reading: ascending (UP) or descending
-//! (DOWN).
+//! HF.PART COUNT, FIRST and SAMPLES: requests about several parts of a partitioned sorted set at once. A
+//! master reads all its parts as if they were one sorted set, so its answer is no longer than one about a
+//! single part. Members are counted and listed in the order of reading: ascending (UP) or descending (DOWN).
 
 use std::ops::Range;
 
@@ -24,9 +23,8 @@ const LIST_BYTES_MAX: usize = 1 << 20;
 /// spread. More samples give a better estimate, but each is looked up in every part.
 const SAMPLES: usize = 6;
 
-/// How many members `parts` of the set's `all_parts` parts have to show, so that they nearly always include
-/// their share of the first `wanted` members of the whole set: the expected share, and four standard
-/// deviations more.
+/// How many members `parts` of the set's `all_parts` parts must return to nearly always include their share
+/// of the set's first `wanted` members: the expected share plus four standard deviations.
 pub fn window_size(wanted: usize, parts: usize, all_parts: usize) -> usize {
     let part = parts as f64 / all_parts.max(1) as f64;
     let share = wanted as f64 * part;
@@ -49,8 +47,8 @@ pub fn sample_indexes(share: usize, samples: usize) -> impl Iterator<Item = usiz
 ///   enough that the lists of all masters together nearly always have the first `wanted` members of the whole
 ///   set, which has `parts` parts. Replies with the number of members before the first place, the number of
 ///   members between the places, and the list.
-/// * MARKS low high UP|DOWN share key [key …]: some members near the place before which each part has `share`
-///   members. Replies as FIRST, and then with the number of members before each member of the list.
+/// * SAMPLES low high UP|DOWN share key [key …]: some members near the place before which each part has
+///   `share` members. Replies as FIRST, and then with the number of members before each member of the list.
 ///
 /// # Errors
 /// When an argument cannot be read, or a key has a value of another type.
@@ -69,7 +67,7 @@ pub fn answer(
             let limit = window_size(number(wanted)?, keys.len(), number(parts)?);
             sections.show(reply, &sections.first(limit), &[]);
         }
-        (b"marks", [low, high, direction, share, keys @ ..]) => {
+        (b"samples", [low, high, direction, share, keys @ ..]) => {
             let sections = Sections::new(data, keys, (low, high), is(direction, "DOWN"))?;
             let (samples, passed): (Vec<_>, Vec<usize>) =
                 sections.samples(number(share)?).into_iter().unzip();
@@ -116,7 +114,7 @@ impl<'s> Sections<'s> {
         Ok(Self { sections, down })
     }
 
-    /// Writes the reply of FIRST or MARKS: the two counts, a list of members, and a number for each of them
+    /// Writes the reply of FIRST or SAMPLES: the two counts, a list of members, and a number for each of them
     /// (none for FIRST).
     fn show(&self, reply: &mut ReplyWriter<'_>, list: &[u8], numbers: &[usize]) {
         reply.array(3 + numbers.len());
@@ -160,7 +158,7 @@ impl<'s> Sections<'s> {
     /// Some members near the place before which each part has `share` members of its section, in the order of
     /// reading. Each comes with the number of members of these parts before it.
     fn samples(&self, share: usize) -> Vec<(Scored<'s>, usize)> {
-        // Twice as many as are used, because those in the middle give the better estimate.
+        // Take twice as many samples as are used, because the middle ones give the better estimate.
         let of_each = (2 * SAMPLES).div_ceil(self.sections.len().max(1));
         let down = self.down;
         let samples_of = |section: &Section<'s>| {
@@ -199,7 +197,7 @@ impl<'s> Section<'s> {
     }
 }
 
-/// Reads several sorted rows as one, as long as `show` returns `true`.
+/// Merges sorted iterators, and passes each member to `show` until that returns `false`.
 fn merge<'s>(
     rows: impl Iterator<Item = impl Iterator<Item = Scored<'s>>>,
     down: bool,
@@ -286,7 +284,7 @@ mod tests {
 
             let share_word = share.to_string();
             let found =
-                ask(&[b"MARKS", &low, &high, direction, share_word.as_bytes(), b"a", b"none", b"b", b"c"]);
+                ask(&[b"SAMPLES", &low, &high, direction, share_word.as_bytes(), b"a", b"none", b"b", b"c"]);
             let [_, _, Answer::Bulk(list), passed @ ..] = &found[..] else { panic!("{found:?}") };
             let samples = Scored::read_list(list).expect("a list");
             assert_eq!(samples.len(), passed.len());

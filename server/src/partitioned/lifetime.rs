@@ -14,7 +14,7 @@ use holdfast_ids::{DatabaseId, SlotId};
 use holdfast_protocol::command_table::CommandError;
 use holdfast_protocol::command_table::arguments::is;
 use holdfast_protocol::resp::Answer;
-use holdfast_storage::slots::{MoveState, Slot};
+use holdfast_storage::slots::{MigrationPhase, Slot};
 use holdfast_storage::types::{StringRef, ValueRef};
 
 use super::ask::{Ask, Masters};
@@ -27,18 +27,18 @@ use crate::platform;
 
 /// Time between two searches for sets that have ended.
 const SEARCH_MS: u64 = 1000;
-/// The pause after a search is at least this many times as long as the search.
+/// The pause after a search is at least this many times the search's duration.
 const SEARCH_SHARE: u64 = 20;
 /// Number of keys after which the search lets the worker serve its clients.
 const KEYS_PER_TURN: usize = 1000;
-/// The most sets about which a slot's master is asked at once.
+/// Maximum number of sets in one HF.PART ENDED request.
 const SETS_AT_ONCE: usize = 500;
 
 fn refused(text: &'static str) -> CommandError {
     CommandError::Text(text.into())
 }
 
-/// Checks whether there can be partitioned sets.
+/// Checks that this node supports creating partitioned sets.
 ///
 /// # Errors
 /// Without a cluster.
@@ -51,8 +51,8 @@ pub(super) fn check_support(node: &Node) -> CommandResult {
     }
 }
 
-/// HF.ZPARTITION key [ALIAS name]: makes the key a partitioned sorted set, or a further name of the one that
-/// `name` has. The answer comes when the set can be used.
+/// HF.ZPARTITION key [ALIAS name]: makes the key a partitioned sorted set, or an alias of the set at `name`.
+/// The answer comes when the set can be used.
 ///
 /// # Errors
 /// When the key exists, when a name is too long, or without a cluster.
@@ -119,7 +119,7 @@ pub(super) async fn check_name(
     if find(masters, database, key).await? == Some(directory) {
         return Ok(());
     }
-    // If the key was deleted meanwhile, parts that were opened after that still exist.
+    // If the key was deleted meanwhile, clean up the parts that were opened after that.
     match delete_if_ended(masters, SlotId::from_key(key), &[directory]).await? {
         0 => Ok(()),
         _ => Err(refused("ERR the key was deleted or overwritten meanwhile")),
@@ -158,8 +158,8 @@ async fn find(masters: &impl Masters, database: DatabaseId, key: &[u8]) -> Comma
     })
 }
 
-/// Removes parts, which cannot be used from then on. A request on a broken connection may run much later,
-/// after the parts were restored from a backup. So each request names the opening of the part that it closes.
+/// Deletes parts and closes them to commands. A request on a broken connection may run much later, after the
+/// parts were restored from a backup. So each request names the opening that it closes.
 pub(super) async fn close_parts(
     masters: &impl Masters,
     directory: Directory,
@@ -212,9 +212,9 @@ pub(super) async fn delete_if_ended(
     let set_keys: Vec<Vec<u8>> = sets.iter().map(|set| set.id.set_key(slot)).collect();
     let mut args = vec![&b"HF.PART"[..], b"ENDED"];
     args.extend(set_keys.iter().map(Vec::as_slice));
-    // This node cannot decide it from its own data, because a failover may bring a name back. The slot's
-    // master answers when that can no longer happen. It searches the whole slot, so it is asked once for all
-    // sets.
+    // This node cannot tell from its own data whether a set has ended, because a failover may bring a name
+    // back. The slot's master answers once that is impossible. It scans the whole slot, so one request covers
+    // all sets.
     let answers = match masters.ask_one(Ask::repeatable(slot, &args)).await? {
         Answer::Array(answers) => answers,
         answer => vec![answer],
@@ -250,7 +250,7 @@ async fn ended_sets(node: &Node, names: &mut Names) -> Vec<(SlotId, Vec<Director
         SlotId::all().filter(|id| view.as_ref().is_none_or(|view| matches!(view.owner(*id), Owner::Me(_))))
     {
         slots.with(id, |slot| {
-            if slot.move_state() == MoveState::None {
+            if slot.migration_phase() == MigrationPhase::None {
                 let (sets, keys) = ended_in(slot, names);
                 ended.extend(Some((id, sets)).filter(|(_, sets)| !sets.is_empty()));
                 searched += keys;
@@ -284,7 +284,7 @@ fn ended_in(slot: &Slot, names: &mut Names) -> (Vec<Directory>, usize) {
     if left.is_empty() {
         return (Vec::new(), searched);
     }
-    // Their keys may have been renamed. One search through the slot finds the new names of all of them.
+    // These sets' keys may have been renamed. One scan of the slot finds all their new names.
     for (database, keys) in slot.databases().filter(|(database, _)| database.is_selectable()) {
         searched += keys.len();
         for_each_name(keys, |id, key| {

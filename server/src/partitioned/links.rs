@@ -32,9 +32,9 @@ const IDLE_MS: u64 = 60_000;
 /// A command waits for the masters of parts for `cluster-node-timeout`, in which a silent master is noticed,
 /// and this much longer for its successor.
 const FAILOVER_MS: u64 = 5000;
-/// A silent connection is given up this long before its first waiting command times out, so that the command
-/// can still retry. A master whose replica has failed answers earlier: it waits for the replica only slightly
-/// longer than `cluster-node-timeout`.
+/// A silent connection is abandoned this many ms before its first waiting command times out, so that the
+/// command can still retry. A master whose replica has failed answers earlier: it waits for the replica only
+/// slightly longer than `cluster-node-timeout`.
 const AGAIN_MS: u64 = 2500;
 /// The longest interval between two checks for received data.
 const CHECK_MS_MAX: u64 = 500;
@@ -51,7 +51,7 @@ pub enum Lost {
     Unsent,
     /// The connection ended before the answer. The requests may have run; those that have not never will.
     Unknown,
-    /// As `Unknown`, but this node gave the connection up. Requests that have not run may still do so.
+    /// As `Unknown`, but this node abandoned the connection. Requests that have not run may still do so.
     MayRunLate,
 }
 
@@ -65,7 +65,7 @@ struct Batch {
     waiter: Waiter,
 }
 
-/// The command that waits for the answers. Dropping this tells it that the requests were not sent.
+/// The command that waits for the answers. If this is dropped, the command gets `Lost::Unsent`.
 struct Waiter {
     answers: oneshot::Sender<Result<Vec<Answer>, Lost>>,
     _counted: CountedBytes,
@@ -125,9 +125,9 @@ impl Link {
 /// Why a connection is not used any more.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum End {
-    /// The other node has closed it, or has ended.
+    /// The other node has closed the connection, or has stopped.
     Closed,
-    /// It failed, or was given up here. The other node may still get what was sent on it.
+    /// The connection failed, or this node abandoned it. The other node may still receive what was sent.
     GivenUp,
 }
 
@@ -167,7 +167,7 @@ async fn run(node: Arc<Node>, to: NodeId, mut queued: mpsc::UnboundedReceiver<Ba
     };
     let lost = if end == End::Closed { Lost::Unknown } else { Lost::MayRunLate };
     for (_, waiter) in unanswered.take().into_iter().flatten() {
-        // The client may have disconnected. That does not matter here and below.
+        // The client may have disconnected, so a failed send is ignored, here and below.
         waiter.answers.send(Err(lost)).ok();
     }
 }
@@ -183,9 +183,9 @@ async fn send(
             None if !unanswered.borrow().is_empty() => continue,
             _ => return End::GivenUp,
         };
-        // A frame costs as much as several requests. So it waits until the worker has looked for new events
-        // once, and takes the requests of the clients that are ready then. An idle worker does that at once.
-        // The busier it is, the more requests share a frame.
+        // A frame costs as much as several requests. So yield once, and add the requests of the clients that
+        // became ready meanwhile. An idle worker returns at once. The busier it is, the more requests share a
+        // frame.
         tokio::task::yield_now().await;
         let (mut frame, mut waiters) = (Vec::new(), Vec::new());
         let mut next = Some(first);
@@ -213,8 +213,8 @@ async fn send(
     }
 }
 
-/// Receives answers until the connection ends, or until nothing has come for `silence_ms` although answers
-/// are due (`None`). Then the connection may be interrupted while both nodes run, for example because a
+/// Receives answers until the connection ends. Returns `None` if nothing has arrived for `silence_ms`
+/// although answers are due. The connection may then be dead while both nodes run, for example because a
 /// firewall has forgotten it. The operating system may take a quarter of an hour to notice that.
 async fn receive_until_silent(
     mut reader: FrameReader<impl AsyncRead + Unpin>,
@@ -230,7 +230,7 @@ async fn receive_until_silent(
             return ended;
         }
         let now_ms = platform::monotonic_ms();
-        // The bytes may be those of a long frame that has not arrived completely.
+        // Count bytes, not frames: a long frame may still be arriving.
         if unanswered.borrow().is_empty() || reader.received_bytes() > received_bytes {
             (received_bytes, heard_ms) = (reader.received_bytes(), now_ms);
         } else if now_ms.saturating_sub(heard_ms) >= limit_ms && !sabotage::is_on(Switch::SilentPartsAwaited)
@@ -240,7 +240,7 @@ async fn receive_until_silent(
     }
 }
 
-/// Receives answers until the connection ends. Nothing is lost when the call is dropped before that.
+/// Receives answers until the connection ends. Cancel-safe.
 async fn receive(reader: &mut FrameReader<impl AsyncRead + Unpin>, unanswered: &Unanswered) -> End {
     loop {
         let frame = match reader.next().await {
@@ -253,8 +253,8 @@ async fn receive(reader: &mut FrameReader<impl AsyncRead + Unpin>, unanswered: &
         let Some(waiters) = unanswered.borrow_mut().pop_front() else { return End::GivenUp };
         let (mut unread, mut is_readable) = (&frame[..], true);
         for (count, waiter) in waiters {
-            // All requests of the frame have run, also those whose answers come after one that cannot be
-            // read.
+            // After an unreadable answer, the rest are `Unknown`, not `Unsent`: all requests of the frame
+            // have run.
             let answers: Option<Vec<Answer>> = match is_readable {
                 true => (0..count).map(|_| Answer::read(&mut unread)).collect(),
                 false => None,

@@ -1,4 +1,4 @@
-//! Merges the sorted answers of masters or of single parts. Nothing here waits or asks.
+//! Merges the sorted answers of masters or of single parts. This module does no I/O.
 
 use holdfast_commands::context::CommandResult;
 use holdfast_protocol::resp::Answer;
@@ -68,7 +68,7 @@ impl<'a> Window<'a> {
         Ok(Self { outside: number(outside)?, inside: number(inside)?, entries })
     }
 
-    /// Whether there are more members between the places than it shows.
+    /// Whether there are more members between the places than `entries` has.
     fn has_more(&self) -> bool {
         self.inside > self.entries.len() as u64
     }
@@ -79,8 +79,8 @@ impl<'a> Window<'a> {
 pub enum Merged {
     /// The members that were wanted.
     Complete(Vec<Entry>),
-    /// The windows with these indexes show too few members: a member that one of them does not show may come
-    /// before the last wanted one.
+    /// The windows with these indexes are too short: a member that one of them omits may come before the last
+    /// wanted one.
     TooShort(Vec<usize>),
 }
 

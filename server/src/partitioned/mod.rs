@@ -4,8 +4,8 @@
 //! The node that serves the key's slot finds a directory there (`CommandError::Partitioned`). It releases the
 //! slot, asks the masters of the parts, and makes one reply of their answers. Parts on this node are asked in
 //! the same way, without a connection. Each master answers when its change is as safe as that of any command
-//! (`part_server.rs`). A part that does not answer is never taken for an empty one: the command waits for its
-//! next master, and ends with an error if there is none in time.
+//! (`part_server.rs`). A silent part is never treated as empty: the command waits for its next master, and
+//! ends with an error if there is none in time.
 //!
 //! The rest of the server knows only [`PartitionedSets`], and builds without this folder. Modules in layer
 //! order, lowest first.

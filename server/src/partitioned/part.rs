@@ -33,7 +33,7 @@ const _: () =
 /// Runs the commands that need only this node's parts.
 ///
 /// # Errors
-/// Theirs. [`CommandError::Partitioned`] for other commands.
+/// The command's own error. [`CommandError::Partitioned`] for any other command.
 pub fn run(id: CommandId, context: &mut DataContext<'_, '_>) -> CommandResult {
     match id {
         CommandId::HfPart | CommandId::HfZparts if is(context.arguments[1], "HELP") => {
@@ -46,21 +46,21 @@ pub fn run(id: CommandId, context: &mut DataContext<'_, '_>) -> CommandResult {
     }
 }
 
-/// Checks a request of another node, and returns the most bytes of its reply. The limit for clients would
-/// leave that node with half a reply; `part_server.rs` refuses one that is longer than this.
+/// Checks another node's request, and returns the output limit for its reply, in bytes. The limit for clients
+/// would cut the reply short; instead `part_server.rs` refuses a reply that reaches this limit.
 ///
 /// # Errors
-/// When a part is not open, or is on its way to this node.
+/// When a part is not open, or is migrating to this node.
 pub fn check_request(data: &LockedSlots<'_>, call: &Call<'_>) -> CommandResult<usize> {
     if data.has_arriving() {
-        // A command for this slot alone would have waited.
+        // One of the slots is still migrating here. A command for that slot alone would have waited.
         return Err(CommandError::TryAgain);
     }
     call.keys().try_for_each(|key| check_open(data, key))?;
     Ok(REPLY_BYTES_MAX + 1)
 }
 
-/// The subcommands below, each with the key that it is about.
+/// HF.PART: dispatches to the subcommands below. Each takes the key that it is about first.
 fn part(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, databases, rng } = context;
     if data.database() != DatabaseId::PARTS {
@@ -194,8 +194,8 @@ fn take(
     Ok(())
 }
 
-/// CREATE key database directory: gives a key of clients this directory, if the key does not exist. It may be
-/// repeated.
+/// CREATE key database directory: stores the directory at a client's key, if that key does not exist.
+/// Idempotent.
 fn create(
     data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
@@ -213,15 +213,15 @@ fn create(
     let value = data.peek(key);
     let (is_free, is_done) = (value.is_none(), Directory::from_value(value) == Some(directory));
     if !is_done && !directory.is_alias {
-        // The set exists already if it comes back from a backup, or if the request is repeated.
+        // The `set:` key may exist already, after a restore or when the request is repeated.
         data.select(DatabaseId::PARTS);
         if data.peek(&directory.id.set_key(slot)).is_some() {
             let named = named_among(data, slot, &BTreeSet::from([directory.id]), databases);
             match named.is_empty() {
-                // Refused even if the key is in use: the key must not be deleted for a set that it cannot
-                // get.
+                // Takes priority over "key exists", so that the caller does not delete the key for a set that
+                // it cannot get.
                 false => return Err(CommandError::Text("BUSYKEY The set has another name.".into())),
-                // Its parts are being deleted. The node that asks tries again until that is done.
+                // The old parts are being deleted. The requesting node retries until that is done.
                 true if is_free => return Err(CommandError::TryAgain),
                 true => {}
             }
@@ -244,7 +244,7 @@ fn create(
     Ok(())
 }
 
-/// FIND key database: the directory of a key of clients; null if it has none.
+/// FIND key database: the directory at a client's key; null if it has none.
 fn find(
     data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
@@ -259,10 +259,10 @@ fn find(
     Ok(())
 }
 
-/// ENDED key [key …]: each key stands for a set that began in this slot. Replies for each with 1 if no key of
-/// clients names that set any more, else with 0; with a list if there are several. The reply is sent only
-/// when no failover can take this back. After a 1 no key can name the set again until the key that stands for
-/// it is deleted, which is done last (see `create`).
+/// ENDED key [key …]: takes `set:` keys of this slot. Replies for each with 1 if no client key names that set
+/// any more, else with 0; in an array if there are several. The reply is sent only when no failover can undo
+/// it. After a 1, no key can name the set again until its `set:` key is deleted, which is done last (see
+/// `create`).
 fn ended(
     data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
@@ -277,8 +277,8 @@ fn ended(
     Ok(())
 }
 
-/// FORGET key [key …]: deletes those of these keys of a slot for whose sets ENDED replies with 1. A late
-/// request leaves a set that has come back.
+/// FORGET key [key …]: deletes each of these `set:` keys whose set has ended. It checks that again, so a late
+/// request does not harm a set that was restored meanwhile.
 fn forget(
     data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
@@ -292,7 +292,7 @@ fn forget(
     Ok(())
 }
 
-/// Whether the sets for which these keys of a slot stand have ended: no key of clients names them any more.
+/// For each `set:` key of one slot, whether its set has ended: no client key names it any more.
 fn have_ended(data: &mut LockedSlots<'_>, keys: &[&[u8]], databases: Databases) -> CommandResult<Vec<bool>> {
     let ids = keys.iter().map(|key| SetId::for_set_key(key).ok_or(CommandError::Syntax));
     let ids = ids.collect::<CommandResult<Vec<SetId>>>()?;

@@ -1,6 +1,6 @@
-//! Brings parts of partitioned sorted sets from a backup to a cluster. `holdfast import` reads the backup,
-//! which runs as a node without a cluster, by HF.ZPARTS. HF.PART FILL gives a part of the cluster its members
-//! back.
+//! Restores parts of partitioned sorted sets from a backup into a cluster. The backup runs as a lone node,
+//! and `holdfast import` reads it with HF.ZPARTS. HF.PART FILL then loads the members into a part of the
+//! cluster.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ const LISTED_AT_ONCE: usize = 500;
 /// The keys in the database of the parts do not expire.
 const NEVER: u64 = 0;
 
-/// The subcommands below.
+/// HF.ZPARTS FIND|LIST|READ: reads the directories and parts that this node has.
 pub fn zparts(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, databases, .. } = context;
     match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
@@ -83,7 +83,7 @@ fn list(
                 break;
             }
             data.select(DatabaseId(database));
-            // A set without a name was deleted, and its parts will be.
+            // Sets without a name are not listed: they were deleted, and their parts will be.
             data.visit(slot, |keys| {
                 for_each_name(keys, |id, name| {
                     if let Some(directory) = began_here.remove(&id) {
@@ -164,7 +164,7 @@ pub fn fill(
             let entries = entries.filter(|entries| !entries.is_empty()).ok_or(CommandError::Syntax)?;
             data.mutate(&Mutation::SortedSetAdd { key: (&part[..]).into(), entries });
         }
-        // When this is repeated, clients may have changed the part.
+        // A repeated OPEN skips the count check, because clients may have changed the part since.
         [name, _] if is(name, "OPEN") && is_open => {}
         [name, expected] if is(name, "OPEN") => {
             if at_least(expected, 0, MUST_BE_POSITIVE)? != members as u64 {
@@ -178,10 +178,10 @@ pub fn fill(
     Ok(())
 }
 
-/// HF.PART CLOSE open-key opening: removes a part's members and the key that says that it may be used, if
-/// that key has this number, or does not exist and the number is 0. Replies with 1 or 0. The node that asks
-/// may send this again when a connection breaks. If the first request runs then, too, perhaps much later, it
-/// takes nothing from a part that has come back from a backup.
+/// HF.PART CLOSE open-key opening: deletes a part's members and its `open:` key, if that key's value is
+/// `opening`; a missing key counts as 0. Replies with 1 or 0. The requesting node may resend this when a
+/// connection breaks, and the first request may still run much later. The comparison keeps it from deleting a
+/// part that was restored from a backup meanwhile.
 pub fn close(
     data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,

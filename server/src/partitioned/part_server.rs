@@ -1,7 +1,6 @@
-//! Answers questions about the parts of partitioned sorted sets that this node has. They are requests that
-//! run like those of any client, in the database of the parts. A reply is sent when everything that it shows
-//! is as safe as `write-ack` demands. Each worker has one such server: it answers other nodes, and the
-//! worker's own clients.
+//! Answers requests for this node's parts of partitioned sorted sets. They run like any client's requests, in
+//! the parts database. A reply is sent when the data that it shows are as safe as `write-ack` demands. Each
+//! worker has one such server, which answers other nodes and the worker's own clients.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -30,12 +29,12 @@ use crate::platform::sabotage::{self, Switch};
 use crate::request::reply_gate::Output;
 use crate::request::{Outcome, PartitionedSets, RunScratch};
 
-/// No more frames are read from a connection while the replies to this many wait.
+/// Reading from a connection pauses while the replies to this many frames are waiting.
 const FRAMES_WAITING: usize = 64;
 /// After this many bytes of replies, the remaining requests of a frame do not run, and the asking node sends
 /// them again. It also limits the replies that wait, not counting those to the newest frame.
 const REPLIES_BYTES_MAX: usize = 64 << 20;
-/// The log is looked at again after this time, even if no position has moved.
+/// The log is checked again after this many ms, even without a notification.
 const CHECK_MS: u64 = 50;
 
 /// The replies to a frame, and what they wait for.
@@ -106,9 +105,9 @@ impl PartServer {
         }
     }
 
-    /// Runs the requests of each frame, and sends their replies. While replies with this many bytes wait, for
-    /// the log or for the other node, one more frame runs at most. Returns `false` after a frame that cannot
-    /// be read.
+    /// Runs the requests of each frame, and sends their replies. Once `waiting_bytes_max` bytes of replies
+    /// wait, for the log or for the other node, at most one more frame runs. Returns `false` after a frame
+    /// that cannot be read.
     async fn serve_frames(
         &self,
         reader: &mut FrameReader<impl AsyncRead + Unpin>,
@@ -120,7 +119,7 @@ impl PartServer {
         let running = async {
             while let Ok(Some(requests)) = reader.next().await {
                 let Some(replies) = self.run(&requests).await else { return false };
-                // Replies longer than the limit take all of it, so that they can be sent at all.
+                // Replies above the limit take all permits; asking for more would wait for ever.
                 let bytes = replies.bytes.len().min(waiting_bytes_max) as u32;
                 let taken = room.acquire_many(bytes).await.expect("nothing closes it");
                 if run.send((replies, taken)).await.is_err() {
@@ -159,7 +158,7 @@ impl PartServer {
             tokio::task::yield_now().await;
             self.run_for_a_while(&mut session, requests, &mut at, &mut output)?;
         }
-        // The records of all nodes and clients that have asked by now are written together.
+        // Let other ready requests run first, so that one log write covers them all.
         platform::after_ready_tasks().await;
         let (bytes, lsn) = output.take_all();
         Some(Replies { bytes, lsn, era })
@@ -210,10 +209,9 @@ impl PartServer {
         Some(())
     }
 
-    /// Waits until everything that the replies show is acknowledged. `false`: that will never be, because
-    /// this node was replaced or its log has failed. Also `false` after `timeout_ms`, because no command
-    /// waits longer for its answer. The other node may have closed the connection by then, and this one does
-    /// not notice that while too many replies wait.
+    /// Waits until the data that the replies show are acknowledged. Returns `false` if that will never
+    /// happen, because this node was replaced or its log has failed. Also `false` after `timeout_ms`: no
+    /// command waits longer, and this node would not notice a closed connection while too many replies wait.
     async fn is_acknowledged(&self, replies: &Replies, timeout_ms: u64) -> bool {
         let log = self.node.store.log();
         if log.positions().written_lsn() < replies.lsn {
@@ -244,8 +242,8 @@ impl OwnParts for Rc<PartServer> {
     fn answer(&self, requests: Vec<u8>) -> Answers {
         let this = self.clone();
         Box::pin(async move {
-            // Lets the worker first send the command's requests for other nodes, so that they work at the
-            // same time. The task that sends them yields, too, but later, and tokio wakes the last one first.
+            // Let the worker first send the command's requests to other nodes, so that they work in parallel.
+            // The sending task yields too, but later, and tokio wakes the last one first.
             tokio::task::yield_now().await;
             let replies = this.run(&requests).await.ok_or(Lost::Unsent)?;
             if !this.is_acknowledged(&replies, timeout_ms(&this.node)).await {

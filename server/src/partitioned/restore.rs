@@ -1,7 +1,7 @@
-//! HF.ZRESTORE: brings a partitioned sorted set back from the backups of the shards. `holdfast import` sends
-//! it: first the key's directory, which is in the backup of one shard, then the members of each part, which
-//! are in the backups of all. A part can be used when it has all its members. A part that is open already
-//! stays as it is, unless it is to be replaced, so an import can be repeated.
+//! HF.ZRESTORE: restores a partitioned sorted set from the backups of the shards. `holdfast import` first
+//! sends the key's directory, which is in one shard's backup, then the members of each part, which are spread
+//! over all backups. A part is opened once it has all its members. A part that is already open stays as it
+//! is, unless it is to be replaced, so an import can be repeated.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub(super) enum Step {
     Name(Directory),
     /// `PART number …`: a step of HF.PART FILL, with its arguments.
     Load { directory: Directory, part: usize, args: Vec<Vec<u8>> },
-    /// `ACCEPTLOSS`: parts that no backup has can be used, without members.
+    /// `ACCEPTLOSS`: opens the parts that no backup has, empty.
     OpenRest(Directory),
 }
 
@@ -84,13 +84,13 @@ impl Step {
                 directory
             }
         };
-        // Otherwise parts of a set that was deleted meanwhile would be left.
+        // Cleans up the parts if the set was deleted meanwhile.
         check_name(masters, database, key, directory).await
     }
 }
 
-/// Whether all members that a step of HF.PART FILL adds belong to this part. In another one ZSCORE would not
-/// find them, and ZPOPMIN would look for them for ever.
+/// Whether all members that a step of HF.PART FILL adds belong to this part. ZSCORE would not find a member
+/// in the wrong part, and ZPOPMIN would retry for ever.
 fn fits(directory: Directory, part: usize, step: &[&[u8]]) -> bool {
     match step {
         [name, pairs @ ..] if is(name, "ADD") => {

@@ -1,6 +1,6 @@
-//! FORMAT: members with their scores in one string. A master answers with such a list when another node asks
-//! for several parts of a partitioned sorted set at once (`joint_parts.rs`). The subcommand of HF.PART stands
-//! for the version.
+//! FORMAT: a list of members and scores in one string. A master answers with it when another node asks for
+//! several parts of a partitioned sorted set at once (`joint_parts.rs`). The list has no version field: the
+//! subcommand of HF.PART determines the format.
 //!
 //! ```text
 //! score | length | member | score | length | member …
@@ -37,7 +37,7 @@ impl<'a> Scored<'a> {
         if down { order.reverse() } else { order }
     }
 
-    /// Appends the member to a list. It was an argument of a command once, so its length fits.
+    /// Appends the member to a list. Its length fits in 32 bits, because it was once a command argument.
     pub fn write(self, list: &mut Vec<u8>) {
         list.extend_from_slice(&score_to_bytes(self.score));
         list.extend_from_slice(&(self.member.len() as u32).to_be_bytes());

@@ -26,12 +26,12 @@ use super::scored::Scored;
 
 /// The most members in one reply. They are merged in memory.
 pub const ENTRIES_MAX: u64 = 1 << 18;
-/// If more members than this come between the place where reading begins and the first wanted one, a closer
-/// place is looked for first. Reading this many members costs about as much as a further round.
+/// If more members than this lie between the start of reading and the first wanted one, search for a closer
+/// start first. Reading this many members costs about as much as another round.
 const SKIPPED_MAX: u64 = 500;
 /// The most rounds for one command. Two are nearly always enough.
 const STEPS_MAX: usize = 64;
-/// The first and the largest [`Start::reserve`].
+/// The initial and the maximum [`Start::reserve`].
 const RESERVE: u64 = 50;
 const RESERVE_MAX: u64 = 10_000;
 /// If a client asks for more members than this, they are counted first.
@@ -91,17 +91,17 @@ struct Start {
     span: Span,
     /// Estimated number of members between the beginning of the span and the first wanted one.
     skip: u64,
-    /// The most that `skip` can be.
+    /// Upper bound of `skip`.
     skip_max: u64,
     /// Number of members of the whole set before the first wanted one, once it is known.
     position: Option<u64>,
-    /// How many added or removed members the next round allows for. It is 0 until an estimate was wrong; from
-    /// then on estimates do not use scores.
+    /// Slack, in members, for concurrent changes to the set. It is 0 until an estimate was wrong; from then
+    /// on estimates do not use scores.
     reserve: u64,
 }
 
 impl Start {
-    /// Whether reading can begin here.
+    /// Whether this start is close enough to the first wanted member to read from it.
     fn is_close(&self) -> bool {
         self.skip_max <= SKIPPED_MAX + 2 * self.reserve
     }
@@ -111,14 +111,14 @@ impl Start {
         (2 * self.reserve + RESERVE).min(RESERVE_MAX)
     }
 
-    /// How many members to leave out from the beginning of the span on, now that `outside` members are known
-    /// to be before it. `None` if the first wanted member is among those.
+    /// How many members of the span to skip, given that `outside` members come before the span. `None` if the
+    /// first wanted member is among those.
     fn left(&self, outside: u64) -> Option<u64> {
         self.position.map_or(Some(self.skip), |position| position.checked_sub(outside))
     }
 
-    /// Makes a step of the answers of masters or parts. The inner error has the indexes of the answers that
-    /// show too few members.
+    /// Turns the answers of masters or parts into the next step. The inner error has the indexes of the
+    /// answers with too few members.
     fn finish(&self, answers: &[Answer], count: u64) -> CommandResult<Result<Step, Vec<usize>>> {
         let windows = answers.iter().map(Window::read).collect::<CommandResult<Vec<_>>>()?;
         let Some(left) = self.left(windows.iter().map(|window| window.outside).sum()) else {
@@ -140,9 +140,9 @@ impl Start {
 enum Step {
     /// The wanted members.
     Found(Vec<Entry>),
-    /// Reading can begin here.
+    /// A start that is closer to the first wanted member.
     Closer(Start),
-    /// Reading began behind the first wanted member.
+    /// Reading began after the first wanted member.
     TooFar,
 }
 
@@ -239,7 +239,7 @@ impl<M: Masters> PartitionedSet<'_, M> {
         let share = start.skip / self.directory.parts as u64;
         let [low, high, direction] = start.span.args();
         let (answers, indexes) =
-            match self.ask_jointly("MARKS", &[low, high, direction, share.to_string().into()]).await {
+            match self.ask_jointly("SAMPLES", &[low, high, direction, share.to_string().into()]).await {
                 Some(answers) => (answers, Vec::new()),
                 None => self.samples_of_parts(&start.span, share).await?,
             };
@@ -288,7 +288,7 @@ impl<M: Masters> PartitionedSet<'_, M> {
         Ok((self.masters.ask_all(asks.collect()).await?, indexes))
     }
 
-    /// Reads from the beginning of the span on. About `expected` members are there, and at most `count` are
+    /// Reads from the start of the span. About `expected` members exist there, and at most `count` are
     /// wanted.
     async fn read(&self, start: &Start, expected: u64, count: u64) -> CommandResult<Step> {
         let (span, parts) = (&start.span, self.directory.parts);

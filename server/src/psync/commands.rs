@@ -24,8 +24,8 @@ use holdfast_storage::{MOVING, is_note};
 
 use crate::acl::lines::STORED_KEY;
 
-/// ARGV: times and fields in turn; 0 removes the expiry. HPERSIST alone does not save a field whose time is
-/// over at a psync replica that is Redis 8.8.
+/// ARGV: pairs of time and field; time 0 removes the expiry. The expiry is first moved far ahead, because on
+/// Redis 8.8 HPERSIST alone does not keep a field whose time has passed.
 const EXPIRE_FIELDS: &str = "for i=1,#ARGV,2 do if ARGV[i]=='0' \
     then redis.pcall('HPEXPIREAT',KEYS[1],'70368744177663','FIELDS',1,ARGV[i+1]) \
     redis.pcall('HPERSIST',KEYS[1],'FIELDS',1,ARGV[i+1]) \
@@ -48,7 +48,7 @@ const SET_GROUP: &str = "local k,g=KEYS[1],ARGV[1] \
 const DELIVER: &str = "local k,g=KEYS[1],ARGV[1] for _,i in ipairs(redis.call('XINFO','GROUPS',k)) do if i[2]==g then \
     for _,e in ipairs(redis.call('XRANGE',k,'('..i[8],ARGV[4])) do \
     redis.call('XCLAIM',k,g,ARGV[2],0,e[1],'TIME',ARGV[3],'RETRYCOUNT',1,'FORCE','JUSTID') end end end";
-/// ARGV: group, ID, deliveries. Without XNACK the entry waits with a consumer that has no name.
+/// ARGV: group, ID, deliveries. A server without XNACK gives the entry to a consumer with an empty name.
 const RELEASE: &str = "local k,g=KEYS[1],ARGV[1] \
     if type(redis.pcall('XNACK',k,g,'FAIL','IDS',1,ARGV[2],'RETRYCOUNT',ARGV[3],'FORCE'))=='table' then \
     redis.call('XCLAIM',k,g,'',0,ARGV[2],'TIME',0,'RETRYCOUNT',ARGV[3],'FORCE','JUSTID') end";
@@ -56,18 +56,18 @@ const RELEASE: &str = "local k,g=KEYS[1],ARGV[1] \
 /// Fields whose expiry one script sets.
 const FIELDS_AT_ONCE: usize = 1000;
 
-/// Most bytes of the commands for one group, or for one key of a file. They may be many times those of the
-/// records, because a key is repeated for each element that is removed or claimed.
+/// Limit on the bytes of commands for one group, or for one key of a file. Commands can be many times larger
+/// than their records, because the key is repeated for each element that is removed or claimed.
 const BYTES_MAX: usize = 256 << 20;
 
 /// Why a psync replica needs a new file: no commands can replay a group.
 pub type NeedsFile = &'static str;
 
-/// See [`NeedsFile`].
+/// The shard has a partitioned sorted set, which Redis cannot hold.
 pub const PARTITIONED: NeedsFile =
     "Redis cannot hold a partitioned sorted set, and this shard has parts of one";
 
-/// See [`NeedsFile`].
+/// A value or a library is in a format that this version cannot decode.
 pub const UNREADABLE: NeedsFile = "a newer version has written a value or a library";
 
 /// Commands that are being written.
@@ -86,7 +86,7 @@ fn digits(number: impl ToString) -> Vec<u8> {
     number.to_string().into_bytes()
 }
 
-/// As Redis counts deliveries, which stops at the greatest 64-bit integer.
+/// A delivery count for Redis. A saturated count becomes `i64::MAX`, where Redis's counts stop.
 fn deliveries(count: u32) -> Vec<u8> {
     digits(if count == u32::MAX { i64::MAX } else { count.into() })
 }
@@ -117,10 +117,10 @@ impl Commands {
         self.add_with(&[b"EVAL", script.as_bytes(), b"1", key], arguments);
     }
 
-    /// Takes the bytes away. They end in database 0.
+    /// Returns the buffered commands and empties the buffer. They leave database 0 selected.
     ///
     /// # Errors
-    /// When they are not complete.
+    /// When commands were left out because of `BYTES_MAX`.
     pub fn take(&mut self) -> Result<Vec<u8>, NeedsFile> {
         if self.is_cut {
             return Err("one change takes more than 256 MB of commands");
@@ -130,7 +130,7 @@ impl Commands {
         Ok(std::mem::take(&mut self.bytes))
     }
 
-    /// Bytes that were not taken away.
+    /// Number of buffered bytes.
     pub fn length(&self) -> usize {
         self.bytes.len()
     }
@@ -140,7 +140,7 @@ impl Commands {
         self.add(&[b"FUNCTION", b"LOAD", b"REPLACE", code]);
     }
 
-    /// Adds the state that a payload readable by all servers cannot hold: expiry times of fields, the
+    /// Adds commands for the state that a `Dialect::Oldest` payload cannot hold: expiry times of fields, the
     /// counters of streams, and pending entries without a consumer.
     pub fn complete(&mut self, database: DatabaseId, key: &[u8], value: ValueRef<'_>) {
         self.database = database;
@@ -202,7 +202,7 @@ impl Commands {
             pairs.iter().flat_map(|(name, value)| [name.to_vec(), value.to_vec()]).collect()
         };
         let texts = |ids: &[StreamId]| ids.iter().map(digits).collect::<Vec<_>>();
-        // A placeholder that no list contains: it depends on the record of the list's last change.
+        // A placeholder that the list cannot already contain, because it is a hash of this record.
         let mark = || format!("holdfast:{:032x}", xxhash_rust::xxh3::xxh3_128(record.bytes)).into_bytes();
         match mutation {
             Mutation::SetString { key, value, expiry } => match expiry {
@@ -211,7 +211,7 @@ impl Commands {
                 Expiry::At(at_ms) => self.add(&[b"SET", key, value, b"PXAT", &digits(at_ms.max(&1))]),
             },
             Mutation::SetInteger { key, value } => self.add(&[b"SET", key, &digits(value), b"KEEPTTL"]),
-            // SETRANGE without bytes neither creates nor pads.
+            // SETRANGE with no bytes neither creates nor pads the string, so use BITFIELD or APPEND.
             Mutation::SpliceString { key, offset, bytes } if bytes.is_empty() => {
                 match offset.checked_sub(1) {
                     Some(last) => self.add(&[b"BITFIELD", key, b"INCRBY", b"u8", &digits(8 * last), b"0"]),
@@ -339,7 +339,7 @@ impl Commands {
 /// Appends the commands for one group of checked records, which begins at `lsn`.
 ///
 /// # Errors
-/// When there are none. Nothing was appended then.
+/// When no commands can replay the group. Nothing is appended then.
 pub fn translate(group: &[u8], lsn: holdfast_ids::Lsn, out: &mut Vec<u8>) -> Result<(), NeedsFile> {
     let (mut commands, mut libraries, mut at) = (Commands::default(), Vec::new(), 0);
     while at < group.len() {
@@ -361,8 +361,8 @@ pub fn translate(group: &[u8], lsn: holdfast_ids::Lsn, out: &mut Vec<u8>) -> Res
     libraries.iter().for_each(|code| commands.load_library(code));
     let bytes = commands.take()?;
     match commands.count {
-        // PING gives each place its own offset, and the master's notes become heartbeats for an idle psync
-        // replica.
+        // Send PING for a group without commands, so that each place has its own offset. The master's notes
+        // thereby serve as heartbeats for an idle psync replica.
         0 => write_request(out, &["PING"]),
         1 => out.extend_from_slice(&bytes),
         _ => {

@@ -1,6 +1,6 @@
-//! The file with which a psync replica begins. It is written to the node's disk at full speed, and sent from
-//! there. Concurrent changes stay in memory until the file is written, so writing must not wait for a slow
-//! client.
+//! The RDB file with which a psync replica begins. It is written to the node's disk at full speed, and sent
+//! from there. Concurrent changes stay in memory until the file is written, so writing must not wait for a
+//! slow client.
 
 use std::io;
 
@@ -25,20 +25,20 @@ const PIECE_BYTES: usize = 512 << 10;
 
 /// A file that is ready to be sent, and the commands that complete it.
 pub struct File {
-    /// The moment of its data.
+    /// The log position of the snapshot.
     pub point: ReplyPoint,
     head: Vec<u8>,
     parts: TemporaryFile,
     commands: TemporaryFile,
     checksum: Checksum,
-    /// Bytes of the parts, and then of the commands, that were given out.
+    /// Bytes of `parts`, and then of `commands`, that `next_piece` has returned.
     given: u64,
 }
 
-/// Makes a file of the data as they are now. `is_wanted` is asked now and then.
+/// Writes a file with a snapshot of the data. Gives up when `is_wanted`, which is polled, returns `false`.
 ///
 /// # Errors
-/// Why there is none.
+/// When the disk fails, the client has left, or the data cannot be expressed for Redis.
 pub fn make_file(
     node: &dyn Host,
     wishes: &Wishes,
@@ -61,8 +61,8 @@ pub fn make_file(
             (DatabaseId::SYSTEM, ValueRef::String(stored)) if !is_note(key) && key != STORED_KEY => {
                 let (_, code) =
                     library_format::decode(stored.bytes(&mut itoa::Buffer::new())).ok_or(UNREADABLE)?;
-                // A psync replica that cannot load its file has lost its data. One that refuses a command
-                // goes on.
+                // Send a replica its libraries as commands: it survives a refused command, but loses its data
+                // if it cannot load the file.
                 if wishes.is_file_only { writer.library(&code) } else { completing.load_library(&code) }
             }
             _ if database == DatabaseId::SYSTEM || wishes.is_functions_only => {}
@@ -96,12 +96,12 @@ impl File {
         (self.head.len() + self.checksum.bytes().len()) as u64 + self.parts.length()
     }
 
-    /// Where the log's commands begin. Those that complete the file are the first bytes of the stream.
+    /// Where the log's commands begin in the stream: after the commands that complete the file.
     pub fn place(&self) -> Place {
         Place { offset: self.commands.length(), lsn: self.point.lsn }
     }
 
-    /// The next bytes of the file, and then of its commands; none at the end.
+    /// The next bytes of the file, and then of its commands; empty at the end.
     ///
     /// # Errors
     /// When the disk fails.

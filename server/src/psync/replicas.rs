@@ -11,7 +11,7 @@
 //! note  = ":follower " id → offset " " LSN
 //! ```
 //!
-//! An id is valid for one epoch, because only within an epoch the same LSN means the same records.
+//! An id is valid for one epoch, because the same LSN means the same records only within an epoch.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -124,8 +124,8 @@ pub struct PsyncReplica {
 struct Known {
     /// By the id of their client.
     connected: BTreeMap<u64, PsyncReplica>,
-    /// The last places of disconnected psync replicas, newest last. A node that is a replica cannot write
-    /// notes.
+    /// The last places of disconnected psync replicas, newest last. They are kept here because a node that is
+    /// itself a replica cannot write notes.
     left: Vec<(String, Place)>,
     /// The notes, as they were read last.
     noted: Vec<(String, Place)>,
@@ -178,8 +178,8 @@ impl PsyncReplicas {
         all.into_iter().filter(|(of, _)| of == id).map(|(_, place)| place).chain(Place::from_id(id)).collect()
     }
 
-    /// Tells the store which log the psync replicas of any member of the shard need. One that is not
-    /// connected here is given up when it is more than `retain_bytes` behind.
+    /// Tells the store which log is needed by the psync replicas of any member of the shard. A psync replica
+    /// that is not connected to this node no longer counts once it is more than `retain_bytes` behind.
     pub fn keep_log(&self, store: &Store, retain_bytes: u64) {
         let Known { connected, left, noted } = &mut *self.known.lock();
         store

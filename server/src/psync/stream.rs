@@ -32,12 +32,12 @@ pub enum End {
     Log(#[from] holdfast_storage::log::ReadError),
 }
 
-/// How far the log may be shown to a psync replica: as far as to any client.
+/// The LSN up to which the log may be sent to a psync replica. It is never beyond what clients may see.
 pub fn safe_lsn(node: &dyn Host) -> Lsn {
     let positions = node.store().log().positions();
     let reached = positions.reached(node.ack_level());
-    // After a power cut such a master continues in the same epoch. A psync replica that was ahead of the
-    // master's disk would mistake new records for the ones that it has.
+    // A master without replicas sends only durable log. After a power cut it continues in the same epoch, so
+    // a psync replica that was ahead of its disk would mistake new records for ones that it has.
     let is_alone = node.cluster().is_some_and(|peers| !peers.is_replica() && peers.replicas().is_empty());
     if is_alone && positions.durable_lsn() < reached {
         node.request_sync();
@@ -64,7 +64,7 @@ impl PsyncStream {
     /// Finds the place of a psync replica that has `offset` bytes of the stream with this id.
     ///
     /// # Errors
-    /// Why it needs a new file.
+    /// When the stream cannot be resumed there, so that the replica needs a new file.
     pub fn resume(node: Arc<dyn Host>, id: &str, offset: u64) -> Result<Self, End> {
         const ELSEWHERE: End = End::NeedsFile("its place is not in this node's log");
         let log = node.store().log().clone();
@@ -94,10 +94,10 @@ impl PsyncStream {
         }
     }
 
-    /// The next commands: of whole groups that end at or before `up_to`, until the stream has `offset` bytes.
+    /// Translates the next whole groups that end by `up_to`, stopping once the stream has `offset` bytes.
     ///
     /// # Errors
-    /// When the stream ends before the first of them.
+    /// When the log cannot be read, or the very next group ends the stream.
     pub fn read(&mut self, up_to: Lsn, offset: u64) -> Result<Vec<u8>, End> {
         let (log, mut records, mut out) = (self.node.store().log(), Vec::new(), Vec::new());
         let mut end = log.read_chunk(self.place.lsn, READ_BYTES, &mut records)?;
@@ -141,7 +141,7 @@ impl PsyncStream {
     /// Without the note the psync replica may, at worst, need a new file after a failover.
     pub fn write_note(&self, place: Place) {
         let (node, slot, now_ms) = (&self.node, SlotId::default(), platform::wall_clock_ms());
-        // During a handover the log must not grow.
+        // Write no note unless writes are accepted: during a handover the log must not grow.
         if !node.accepts_writes() || node.store().log().health() != LogHealth::Good {
             return;
         }

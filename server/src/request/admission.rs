@@ -23,14 +23,14 @@ use crate::platform;
 use crate::platform::sabotage::{self, Switch};
 use crate::scripting;
 
-/// How long a request that writes waits before it asks again whether a checkpoint has freed disk space.
+/// Interval, in ms, at which a waiting write checks whether a checkpoint has freed disk space.
 const CHECKPOINT_DELAY_MS: u64 = 20;
 
 /// What happens to a request that may run.
 pub(super) enum Admitted {
-    /// It runs now.
+    /// The request runs now.
     Run,
-    /// It runs with EXEC.
+    /// The request is queued until EXEC.
     Queue,
 }
 
@@ -121,7 +121,7 @@ fn is_allowed_at_once(login: &Login, call: &Call<'_>) -> bool {
     login.is_authenticated && !login.is_in_doubt && login.user.allows_at_once(call.id, call.spec, call.args)
 }
 
-/// A queued command is checked for the database that the commands before it will have selected.
+/// Checks permissions. A queued command is checked against the database that earlier queued SELECTs choose.
 #[inline(never)]
 fn check_permissions(node: &Node, session: &mut Session, call: &Call<'_>) -> CommandResult {
     let selected = session.transaction.as_ref().and_then(|transaction| transaction.selected);
@@ -151,8 +151,8 @@ fn needs_coming_slot(node: &Node, routes: &Routes, session: &Session, call: &Cal
         .any(|slot| route::waits_for_handover(routes, slot, request) || slots.is_undecided(slot))
 }
 
-/// Whether a pause of writes holds the request back. It holds PUBLISH back, too, because that reaches other
-/// nodes as a write does.
+/// Whether a pause of writes holds the request back. This includes PUBLISH, which reaches other nodes as a
+/// write does.
 #[cold]
 fn may_write(node: &Node, session: &Session, call: &Call<'_>) -> bool {
     let may_write = |call: &Call<'_>| match call.handler {

@@ -54,8 +54,8 @@ pub(super) fn run_blocking(
     output: &mut Output,
     scratch: &mut RunScratch,
 ) -> Result<Outcome, Stop> {
-    // A blocked client whose request is run again goes on with the arguments that were settled at first
-    // (XREAD … $).
+    // When a blocked request runs again, it keeps the arguments that were resolved on its first run (XREAD …
+    // $).
     let settled = session.queue_position.as_ref().and_then(|position| position.arguments.clone());
     let settled: Option<Vec<&[u8]>> = settled.as_ref().map(|args| args.iter().map(|word| &**word).collect());
     let call = Call { args: settled.as_deref().unwrap_or(call.args), ..call };
@@ -67,7 +67,7 @@ pub(super) fn run_blocking(
     outcome
 }
 
-/// Runs a command while its slots are locked. It is [`Call::run`], which scripts use too, and the commands
+/// Runs a command while its slots are locked. Extends [`Call::run`], which scripts use too, with the commands
 /// that a script cannot call.
 #[inline(always)]
 pub(super) fn run_call<'c>(

@@ -7,7 +7,7 @@ use holdfast_commands::partitioned_set::is_partitioned;
 use holdfast_ids::{DatabaseId, SLOT_COUNT, SlotId};
 use holdfast_storage::keyspace::Keyspace;
 use holdfast_storage::mutation::{DeleteReason, Mutation};
-use holdfast_storage::slots::{MoveState, Scratch};
+use holdfast_storage::slots::{MigrationPhase, Scratch};
 
 use crate::client::key_events::Recorder;
 use crate::config::{Config, MaxmemoryPolicy};
@@ -16,19 +16,18 @@ use crate::{blocking, platform};
 
 /// Keys sampled for each one that is evicted (Redis: `maxmemory-samples`).
 const SAMPLES: usize = 5;
-/// Slots searched from a random one on. If all keys are in a few slots, none may be found there. Then the
-/// search goes on from the slot in which a key was found last.
+/// Number of slots searched, starting at a random one. If the keys are in few slots, that may find none. The
+/// search then continues from the slot of the last hit.
 const SLOTS_SEARCHED: u16 = 32;
 /// Random keys drawn from a slot to find one with an expiry, when only such keys may be evicted.
 const KEY_DRAWS: usize = 16;
-/// Keys evicted before one command, unless the command brings more bytes than these keys had. The command
-/// must not wait until all of the excess is evicted, but it must not make the data grow either. It may run as
-/// long as some keys are evicted.
+/// Eviction before one command stops after this many keys, once it has freed as many bytes as the command
+/// adds. So the command neither waits until all of the excess is evicted, nor makes the data grow.
 const KEYS_PER_COMMAND: usize = 64;
-/// The most keys evicted before one command, however many bytes it brings.
+/// Maximum number of keys evicted before one command, however many bytes it adds.
 const KEYS_PER_COMMAND_MAX: usize = 1 << 16;
 
-/// A key that could be evicted. Of several, the one with the highest urgency is.
+/// A key that could be evicted. The candidate with the highest urgency is chosen.
 struct Candidate {
     slot: SlotId,
     database: DatabaseId,
@@ -36,8 +35,7 @@ struct Candidate {
     urgency: u64,
 }
 
-/// Evicts keys while the data are over the limit. Returns whether the command that needs the memory, and
-/// brings `new_bytes`, may run.
+/// Evicts keys while the data are over the limit. Returns whether a command that adds `new_bytes` may run.
 pub fn make_room(
     node: &Node,
     config: &Config,
@@ -45,7 +43,7 @@ pub fn make_room(
     scratch: &mut Scratch,
     rng: &mut fastrand::Rng,
 ) -> bool {
-    // The source of an import decides which keys there are.
+    // An import target evicts nothing, because the source decides which keys exist.
     if config.maxmemory_policy == MaxmemoryPolicy::Noeviction || node.store.slots().is_import_target() {
         return !node.is_over_memory(config) || !node.store.slots().are_open_to_commands();
     }
@@ -96,7 +94,7 @@ fn evict_one(
     if let Some(events) = events {
         data.set_listener(events);
     }
-    // Another worker may have evicted it first. Then the next check says whether there is room.
+    // Another worker may have evicted the key first. The caller checks the memory again in any case.
     let bytes = data.keyspace(&key).memory_usage(&key, now_ms).filter(|_| data.may_change());
     if bytes.is_some() {
         data.mutate(&Mutation::Delete { key: (&*key).into(), reason: DeleteReason::Evicted });
@@ -124,7 +122,7 @@ fn sample(node: &Node, policy: MaxmemoryPolicy, now_ms: u64, rng: &mut fastrand:
     let found = all.find_map(|number| {
         let slot = SlotId::new(number % SLOT_COUNT)?;
         slots.with(slot, |held| {
-            if held.move_state() != MoveState::None {
+            if held.migration_phase() != MigrationPhase::None {
                 // The slot belongs to another shard, or soon will.
                 return None;
             }
@@ -136,8 +134,8 @@ fn sample(node: &Node, policy: MaxmemoryPolicy, now_ms: u64, rng: &mut fastrand:
             let drawn = if count > 1 { rng.usize(..count) } else { 0 };
             let (database, keyspace) = held.databases().filter(has_some).nth(drawn)?;
             let mut draw = |_| keyspace.random_key(rng, now_ms);
-            // A directory takes hardly any memory. Without it, the members of the set would be lost on all
-            // masters.
+            // Never evict the directory of a partitioned set: it takes hardly any memory, and the set's
+            // members would be lost on all masters.
             let fits = |key: &&[u8]| {
                 (!only_volatile || keyspace.expiry_ms(key).is_some())
                     && !is_partitioned(keyspace.peek(key, now_ms))
@@ -147,7 +145,7 @@ fn sample(node: &Node, policy: MaxmemoryPolicy, now_ms: u64, rng: &mut fastrand:
             let urgency = match policy {
                 Policy::VolatileTtl => u64::MAX - keyspace.expiry_ms(key).unwrap_or(u64::MAX),
                 Policy::VolatileRandom | Policy::AllkeysRandom => 0,
-                // Of keys that are used equally often, the one that was not used for longest.
+                // Least frequently used first; ties go to the key that has been idle longest.
                 Policy::VolatileLfu | Policy::AllkeysLfu => {
                     let frequency = keyspace.frequency(key, now_ms).unwrap_or(0);
                     (u64::from(u8::MAX - frequency) << u32::BITS) + idle

@@ -13,13 +13,13 @@ use crate::call::Call;
 use crate::client::session::Session;
 use crate::node::Node;
 
-/// The partitioned sorted sets, as one worker has them.
+/// One worker's handle to the partitioned sorted sets.
 pub trait PartitionedSets {
     /// Runs a command whose own handler has returned [`Partitioned`], outside of a transaction. Its slots are
     /// still locked.
     ///
     /// # Errors
-    /// [`Partitioned`] when the command does not know such sets.
+    /// [`Partitioned`] when the command does not support such sets.
     ///
     /// [`Partitioned`]: holdfast_protocol::command_table::CommandError::Partitioned
     fn run(
@@ -30,12 +30,12 @@ pub trait PartitionedSets {
         context: &mut DataContext<'_, '_>,
     ) -> CommandResult<Next>;
 
-    /// Checks a request of another node for the database of the parts. Returns the most bytes of its reply.
+    /// Checks another node's request for the parts database. Returns the maximum size of its reply, in bytes.
     ///
     /// # Errors
-    /// When a part is not open, or not here yet.
+    /// When a part is not open, or not on this node yet.
     fn check_parts(&self, data: &LockedSlots<'_>, call: &Call<'_>) -> CommandResult<usize>;
 
-    /// Begins to serve another node, which asks for parts.
+    /// Begins to serve another node's requests for parts.
     fn serve_node(&self, connection: BusConnection);
 }

@@ -90,7 +90,7 @@ fn deletion(key: &[u8]) -> Mutation<'_> {
     Mutation::Delete { key: key.into(), reason: DeleteReason::Command }
 }
 
-/// Begins a state without streams, and closes the node.
+/// Resets the import state, with no streams yet, and closes the node to other writers.
 fn begin(data: &mut LockedSlots<'_>, run: &[u8], source: &[u8]) {
     note(data, &deletion(STATE));
     set(data, &[(b"phase", b"importing"), (b"run", run), (b"source", source)]);
@@ -115,8 +115,8 @@ fn delete_everything(data: &mut LockedSlots<'_>) {
     SlotId::all().for_each(|slot| data.flush_all_databases(slot));
 }
 
-/// Does the work under the locks of these slots, the first of which is slot 0, and commits it. The reply
-/// waits for that.
+/// Runs `work` under the locks of `slots`, which must begin with slot 0, and commits. The reply to `request`
+/// waits for that commit.
 fn change<T>(
     node: &Node,
     request: &LockedSlots<'_>,
@@ -286,12 +286,12 @@ impl<'c> Batch<'c> {
     }
 }
 
-/// Runs a command with a time at which no key has expired. The source deletes expired keys by its own clock,
-/// and may extend a key's life until then.
+/// Runs a command with the clock set back so that no key has expired. The source expires keys by its own
+/// clock, and may extend a key's life until then.
 fn run(call: &Call<'_>, handler: DataHandler, mut context: DataContext<'_, '_>) -> CommandResult {
     let data = &mut *context.data;
     let now_ms = data.now_ms();
-    // The commands of streams keep the time.
+    // Stream commands record the time, so they get the real one, capped just before their keys expire.
     let expiries = call.keys().filter_map(|key| data.keyspace(key).expiry_ms(key));
     let time_ms = if call.spec.is_in(Category::Stream) {
         expiries.fold(now_ms, |time, at| time.min(at - 1))
@@ -322,7 +322,7 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
     }
     // `false`: the batch was applied before, and the answer was lost.
     let is_due = |state: &State| {
-        // After the switch the import may still move a stream, to note that its hook has run.
+        // After the switch the import may still advance a stream, to record that its hook has run.
         if !(commands.is_empty() && field(state, "phase") == b"switched" && field(state, "run") == *run_name)
         {
             check_run(state, run_name, commands.is_empty())?;
@@ -334,7 +334,7 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
         }
     };
     let (mut replies, mut count, protocol) = (Vec::new(), 0, session.protocol);
-    // It may be run again if the node ends before the stream has moved. That changes nothing.
+    // FUNCTION may run again if the node stops before the stream has advanced. Repeating it is harmless.
     if let Some(args) = batch.function
         && change(node, context.data, &batch.slots, |_, state| is_due(state))?
     {

@@ -15,7 +15,7 @@
 
 /// What the connection's task does after a request, and why one stops early.
 mod outcome;
-/// How long a request is tried again.
+/// The time limit for retries.
 mod retry;
 /// The interface to partitioned sorted sets.
 mod hook;
@@ -93,7 +93,7 @@ pub fn run_request(
             output.truncate(start);
             refuse(node, session, args, &error, output, &scratch.turn)
         }
-        // The attempt leaves no trace.
+        // Undo the attempt, so that the retry starts clean.
         Err(stop) => {
             output.truncate(start);
             session.select(selected);
@@ -110,7 +110,7 @@ pub fn run_request(
             }
         }
     };
-    // It was the position of this request.
+    // The request is done, so forget its place in the blocking queue and its retry deadline.
     session.queue_position = None;
     session.retry_deadline_ms = None;
     if let (Some(call), true) = (&found, scratch.turn.is_called) {
@@ -129,7 +129,7 @@ pub fn run_request(
         match &mut outcome {
             Outcome::Later(later) => later.is_wanted = false,
             Outcome::Blocked(waiting) => waiting.is_wanted = false,
-            // SUBSCRIBE and its relatives are confirmed even to a client that wants no replies, because it
+            // SUBSCRIBE and related commands are confirmed even to a client that wants no replies, because it
             // gets the messages, too.
             _ if !is_refused && found.is_some_and(|call| changes_subscriptions(call.id.spec())) => {}
             _ => output.truncate(start),
@@ -207,7 +207,7 @@ fn count_call(
     }
 }
 
-/// Answers with an error. An error tells something about the slots, too, so it waits for the log like any
+/// Replies with an error. An error also reveals the state of the slots, so it waits for the log like any
 /// other reply.
 #[inline(never)]
 fn refuse(

@@ -21,7 +21,7 @@ use crate::node::Node;
 use crate::platform::sabotage::{self, Switch};
 use crate::scripting;
 
-/// Which data a request shows.
+/// Which data a request reads.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reads {
     /// None, although it locks slots: WATCH. So it needs no lease; EXEC does.
@@ -37,13 +37,13 @@ pub(super) enum Reads {
 /// What a request needs. The slots to lock are in [`RunScratch::ids`], in ascending order.
 #[derive(Clone, Copy)]
 pub(super) struct Needs {
-    /// The routes by which it was admitted.
+    /// The routes by which the request was admitted.
     pub routed: Routed,
     pub reads: Reads,
     pub writes: bool,
-    /// It may lock more slots than those of its keys, and in any order.
+    /// The request may lock more slots than those of its keys, and in any order.
     pub locks_more: bool,
-    /// It visits slots that are not locked for it.
+    /// The request visits slots that are not locked for it.
     pub visits_slots: bool,
 }
 
@@ -87,7 +87,7 @@ impl Needs {
                 ids.clear();
                 ids.extend(SlotId::all());
             }
-            // Its cursor has routed it. It locks each slot only while it reads it.
+            // CLUSTERSCAN's cursor was only for routing. It locks each slot only while it reads it.
             _ if call.id == CommandId::Clusterscan => ids.clear(),
             // CLUSTER FLUSHSLOT. Like FLUSHALL it must not wait for a slot that is coming in.
             Handler::NodeSlotBySlot(_) if self.writes => *ids = SlotId::all().collect(),
@@ -197,8 +197,8 @@ impl Needs {
     }
 }
 
-/// Checks whether a transaction may have this command now, and finds its slots. Like a command that writes, a
-/// script that says that it writes is refused on a replica.
+/// Checks whether a transaction may contain this command now, and finds its slots. A script that declares
+/// that it writes is refused on a replica, like a write command.
 pub(super) fn check_queued(
     node: &Node,
     session: &Session,
@@ -230,7 +230,7 @@ fn check_disk_space(node: &Node, bytes: usize) -> CommandResult {
     }
 }
 
-/// Evicts keys to make room for what the commands bring, if the data exceed `maxmemory`.
+/// Evicts keys to make room for the data that the commands add, if the data exceed `maxmemory`.
 #[inline(never)]
 fn make_room(
     node: &Node,

@@ -39,7 +39,7 @@ pub struct LaterReply {
 }
 
 impl LaterReply {
-    /// Whether the command changes nothing and waits for replicas, so that it can as well run again.
+    /// Whether the command only waits for replicas (WAIT, WAITAOF), so that it can safely run again.
     pub fn only_waits(&self) -> bool {
         matches!(self.row.spec().name, "wait" | "waitaof")
     }

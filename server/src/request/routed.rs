@@ -18,10 +18,10 @@ use crate::node::Node;
 use crate::platform::sabotage::{self, Switch};
 use crate::scripting;
 
-/// The routes of the cluster, as a request sees them. They are loaded when its checks begin, and again under
-/// the locks of its slots ([`Routed::check_unmoved`]). To load them once for a connection's whole turn would
-/// not be enough, because the checks also ask for the node's role and for moving slots as they are now. A
-/// client could be sent back to the master that has just sent it here, or get READONLY instead of MOVED.
+/// The cluster's routes as a request sees them. They are loaded when its checks begin, and again under its
+/// slot locks ([`Routed::check_unmoved`]). Loading them once per turn would not be enough, because the checks
+/// also read the node's current role and moving slots. With stale routes, a client could be sent back to the
+/// master that has just sent it here, or get READONLY instead of MOVED.
 pub(super) struct KnownRoutes {
     newest: Cache<Arc<ArcSwap<Routes>>, Arc<Routes>>,
     known: Arc<Routes>,
@@ -77,7 +77,7 @@ pub(super) fn check_route(
     }
     let Some(routes) = routes else { return without_route(node, ids) };
     if ids.is_empty() {
-        // On `service-port` every command is the master's.
+        // On `service-port` even a command without keys must run on the master.
         let is_routed = session.info.is_of_service_port;
         return Ok(if is_routed { Routed(Arc::as_ptr(&routes.known)) } else { Routed::ANYWHERE });
     }
@@ -124,7 +124,7 @@ pub(super) fn check_route(
     Ok(Routed(Arc::as_ptr(routes)))
 }
 
-/// For a node that answers whatever slots a request names.
+/// The check for a node that serves any slot: fails only on a replica that is still copying its data.
 #[inline]
 fn without_route(node: &Node, ids: &[SlotId]) -> Result<Routed, Stop> {
     let is_copied = !ids.is_empty() && !node.store.is_complete() && node.is_replica();
@@ -140,9 +140,9 @@ impl Routed {
     /// For a request without keys, or without a cluster.
     pub const ANYWHERE: Self = Self(std::ptr::null());
 
-    /// Judges `checked`, which says whether the request may write. If this node has become a replica since
-    /// the request was routed here, it is routed again, and its client is sent to the new master. Clients of
-    /// a cluster do not expect READONLY.
+    /// Turns READONLY in `checked` into a retry if the request was routed here. This node has then become a
+    /// replica since, and routing again sends the client to the new master. Cluster clients do not expect
+    /// READONLY.
     #[inline]
     pub fn confirm(self, checked: CommandResult) -> Result<(), Stop> {
         match checked {
@@ -151,9 +151,9 @@ impl Routed {
         }
     }
 
-    /// Has the request tried again if the routes have changed since. Call this while its slots are locked,
-    /// and before `routes` are refreshed in another way: a slot that was locked just after it had moved to
-    /// another shard no longer belongs to this node.
+    /// Returns `TryAgain` if the routes have changed since admission. Call this while the slots are locked,
+    /// and before anything else refreshes `routes`: a slot that was locked just after it had moved to another
+    /// shard no longer belongs to this node.
     #[inline]
     pub fn check_unmoved(self, routes: &mut Option<KnownRoutes>) -> Result<(), Stop> {
         // `routes` has kept the old routes alive until now, so the new ones cannot have the same address.

@@ -37,7 +37,7 @@ pub struct RunScratch {
     pub(super) turn: Turn,
 }
 
-/// What the work of a request may use while its slots are locked.
+/// The worker state that a request may use while its slots are locked.
 #[derive(Default)]
 pub(super) struct Turn {
     pub clock: TurnClock,
@@ -47,7 +47,7 @@ pub(super) struct Turn {
     /// The LSN that the reply waits for when the handler answers with an error: an error shows the state of
     /// the slots, too.
     pub shown_lsn: Lsn,
-    /// For a request that may block its client: is notified of changes of roles.
+    /// For a request that may block its client: signals changes of this node's role.
     pub roles: Option<Receiver<()>>,
     pub partitioned: Option<Rc<dyn PartitionedSets>>,
 }
@@ -73,7 +73,7 @@ impl RunScratch {
         self.turn.partitioned = Some(sets);
     }
 
-    /// Begins to serve another node, which asks for parts of partitioned sorted sets.
+    /// Begins to serve another node's requests for parts of partitioned sorted sets.
     pub fn serve_node(&self, connection: BusConnection) {
         if let Some(sets) = &self.turn.partitioned {
             sets.serve_node(connection);
@@ -97,7 +97,7 @@ impl RunScratch {
         permission::follow_users(node, session, self.turn.clock.now_ns)
     }
 
-    /// Whether the turn has lasted so long that the worker's other clients must get theirs.
+    /// Whether the turn has used up its time, so that the connection must yield to other clients.
     pub fn is_long(&self) -> bool {
         const TURN_NS_MAX: u64 = 2_000_000;
         self.turn.clock.turn_ns() > TURN_NS_MAX
@@ -129,7 +129,7 @@ pub(super) struct TurnClock {
 }
 
 impl TurnClock {
-    /// How long a reading of the wall clock is used. The clock may be set, so it is read again and again.
+    /// How long a reading of the wall clock is reused. It is read periodically, because it can be adjusted.
     const WALL_PERIOD_NS: u64 = 5_000_000;
 
     /// Begins a turn.

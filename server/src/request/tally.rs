@@ -12,13 +12,13 @@ use crate::node::Node;
 use crate::stats::cost::Cost;
 use crate::stats::counters::DurationBucket;
 
-/// Calls of one command in a row. They are counted here first, and added to the node's statistics together.
+/// Counts consecutive calls of one command locally, and adds them to the node's statistics in one batch.
 #[derive(Default)]
 pub(super) struct Tally {
     command: Option<(CommandId, &'static CommandSpec)>,
     calls: u64,
     nanoseconds: u64,
-    /// How long the latest calls took, and how many in a row took equally long.
+    /// The duration bucket of the latest calls, and how many consecutive calls fell into it.
     same_bucket: (DurationBucket, u64),
     /// Keys that reading commands found or missed.
     pub lookups: Lookups,
@@ -81,7 +81,7 @@ pub(super) fn show_to_monitors(node: &Node, session: &Session, call: &Call<'_>) 
     }
 }
 
-/// Notes what a command has cost: for SLOWLOG, LATENCY and their relatives.
+/// Records a command's cost for SLOWLOG, LATENCY and related commands.
 #[inline]
 pub(super) fn note_cost(
     node: &Node,

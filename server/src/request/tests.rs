@@ -7,7 +7,7 @@ use holdfast_cluster::registry::change::Change;
 use holdfast_ids::{SlotId, SlotRange};
 use holdfast_protocol::command_table::CommandId;
 use holdfast_protocol::resp::Protocol;
-use holdfast_storage::slots::{MoveState, Scratch};
+use holdfast_storage::slots::{MigrationPhase, Scratch};
 use holdfast_test_support::reply::Reply;
 use holdfast_test_support::wait::wait_until;
 
@@ -158,7 +158,7 @@ fn a_request_is_routed_by_what_is_known_when_it_runs_and_not_when_its_turn_began
 fn a_script_that_names_no_key_is_run_again_until_its_slot_has_been_handed_over() {
     const SCRIPTS: [&str; 3] = [
         "return(redis.call('INCR','count'))",
-        // No script can go on with the error.
+        // A script cannot catch the error and continue.
         "pcall(redis.call,'INCR','count')return(redis.call('GET','count'))",
         "return{redis.pcall('INCR','count'),'done'}",
     ];
@@ -173,9 +173,9 @@ fn a_script_that_names_no_key_is_run_again_until_its_slot_has_been_handed_over()
                 assert_eq!(client.call("MULTI"), "OK");
                 assert_eq!(client.call(&alone), "QUEUED");
             }
-            slots.set_move_state(slot, MoveState::Leaving);
+            slots.set_migration_phase(slot, MigrationPhase::Leaving);
             assert!(matches!(client.request(request), Outcome::RetryAfter(_)), "{request}: {script}");
-            slots.set_move_state(slot, MoveState::None);
+            slots.set_migration_phase(slot, MigrationPhase::None);
             client.call(request);
             run += 1;
             assert_eq!(client.call("GET count"), run.to_string(), "{request}: {script}");
@@ -208,7 +208,7 @@ fn a_script_may_use_several_slots_unless_it_has_flags_that_do_not_say_so() {
         ("", "return redis.call('MSET', 'a', 1, 'b', 1)", "0", NOT_HERE),
         ("#!lua flags=allow-cross-slot-keys\n", "return redis.call('MGET', 'a', 'b')", "1 a", NOT_HERE),
     ] {
-        // As it may be the first time or not.
+        // Twice, because a script's first run locks its slots differently from later runs.
         for _ in 0..2 {
             let found = client.call(&eval(&format!("{first_line}{script}"), keys));
             assert!(found.starts_with(reply), "{first_line}{script} {keys}: {found}");
@@ -286,7 +286,7 @@ fn a_script_that_a_limit_of_ours_ends_leaves_nothing_also_in_a_transaction() {
     let before = state(&mut client);
     for (then, why) in [
         ("while true do end", "script-rollback-threshold (200 ms)"),
-        // It is told to end, and finishes before the next check.
+        // The script is told to end, but finishes before the next check.
         ("while not redis.pcall('ping').err do end return 1", "script-rollback-threshold"),
         ("for n = 1, 60 do redis.pcall('copy', '{a}large', '{a}' .. n) end return 1", "OOM"),
         ("redis.pcall('flushall') return 1", "looks at all slots"),
@@ -314,7 +314,7 @@ fn a_script_that_a_limit_of_ours_ends_leaves_nothing_also_in_a_transaction() {
         assert!(reply.contains(why), "{then}: {reply}");
         assert_eq!(state(&mut client), before, "{then}");
     }
-    // As in Redis, a script's own error takes nothing back.
+    // As in Redis, a script's own error rolls nothing back.
     assert!(
         client.call(&eval("redis.call('incr', 'a') redis.call('lpop', 'a')", "1 a")).starts_with("WRONGTYPE")
     );
@@ -352,7 +352,7 @@ fn a_script_in_a_cluster_may_call_commands_that_visit_no_slot() {
         ("'DEBUG', 'SLEEP', 0", "ERR DEBUG command not allowed"),
     ] {
         let script = format!("redis.call('GET', KEYS[1]) return redis.call({command})");
-        // As it may be the first time or not.
+        // Twice, because a script's first run locks its slots differently from later runs.
         for _ in 0..2 {
             let found = client.call(&eval(&script, "1 a"));
             assert!(found.starts_with(answer), "{command}: {found}");
@@ -367,9 +367,9 @@ fn monitor_shows_a_script_once_that_is_run_again() {
     let (mut client, monitor) = (cluster.client(), cluster.client().session.info);
     cluster.node.monitors.add(&monitor);
     let script = "EVAL return(redis.call('INCR','count')) 0";
-    slots.set_move_state(slot, MoveState::Leaving);
+    slots.set_migration_phase(slot, MigrationPhase::Leaving);
     assert!(matches!(client.request(script), Outcome::RetryAfter(_)));
-    slots.set_move_state(slot, MoveState::None);
+    slots.set_migration_phase(slot, MigrationPhase::None);
     for count in ["1", "2"] {
         assert_eq!(client.call(script), count);
     }
@@ -405,7 +405,7 @@ fn a_transaction_or_script_that_makes_much_more_data_than_maxmemory_out_of_short
     client.call("SETRANGE large 999999 x");
     // Only the records grow here: each copy replaces the last one.
     assert!(aborted_transaction(&mut client, &["COPY large other REPLACE"; 60]).contains("OOM"));
-    // Here only the data do.
+    // Here only the data grow.
     let commands: Vec<String> = (0..60).map(|number| format!("SETRANGE {number} 999999 x")).collect();
     let commands: Vec<&str> = ["SELECT 1"].into_iter().chain(commands.iter().map(String::as_str)).collect();
     assert!(aborted_transaction(&mut client, &commands).contains("OOM"));

@@ -143,7 +143,7 @@ fn watch(
             }
         }
         session.share_transaction_size();
-        // The members of a partitioned sorted set change without its key.
+        // Refuse partitioned sorted sets: their members change without touching the watched key.
         call.keys().try_for_each(|key| whole(data.peek(key)).map(drop))?;
         context.reply.ok();
         Ok(Next::Reply)
@@ -230,12 +230,12 @@ fn has_watched_key_changed(session: &Session, data: &mut LockedSlots<'_>) -> boo
     has_changed
 }
 
-/// Runs the queued commands, and writes their replies. The error of one is its reply, and the others go on. A
-/// blocking command does not wait ([`Call::reply_at_once`]).
+/// Runs the queued commands, and writes their replies. A command's error becomes its reply, and the others
+/// still run. A blocking command does not wait ([`Call::reply_at_once`]).
 ///
 /// # Errors
 /// [`CommandError::SlotClosed`] when the transaction has to be run again, and [`CommandError::Aborted`] when
-/// it has met a limit. The caller rolls it back in both cases.
+/// it has hit a limit. The caller rolls it back in both cases.
 fn run_each<'c>(
     node: &Arc<Node>,
     session: &mut Session,
@@ -245,8 +245,8 @@ fn run_each<'c>(
 ) -> CommandResult<Next> {
     let config = node.config.snapshot();
     let limit = GroupLimit { request_bytes: written_bytes(calls) };
-    // A replica cannot apply its master's newer changes while the transaction holds the slots, nor become
-    // master.
+    // Limit the time on a replica: while the transaction holds the slots, the replica can neither apply its
+    // master's changes nor become master.
     let timeout_ns = if node.is_replica() { config.replica_lag_max * 1_000_000 / 4 } else { u64::MAX };
     let (began_ns, mut after_all) = (turn.clock.now_ns, Next::Reply);
     let selected = session.database();

@@ -41,8 +41,8 @@ pub(super) struct Request<'c> {
 /// waits for.
 ///
 /// # Errors
-/// [`Stop::TryAgain`] only while nothing is changed, or after a rollback. The error of `work` comes last,
-/// because it shows data, too.
+/// [`Stop::TryAgain`] only while nothing is changed, or after a rollback. An error of `work` is returned only
+/// after the commit, because it also reveals data.
 #[inline(always)]
 pub(super) fn run_under_locks(
     node: &Arc<Node>,
@@ -123,7 +123,7 @@ pub(super) fn run_under_locks(
         publish(node, session, output, events, lsn);
     }
     if let Some(blocked) = blocked {
-        // It stays queued even if the log has failed: another worker may be taking an element for it already.
+        // The client stays queued even if the log has failed: another worker may already be serving it.
         blocked.raise_shown_lsn(committed.unwrap_or_default());
         return Ok(Outcome::Blocked(blocked));
     }
@@ -150,8 +150,8 @@ pub(super) fn run_under_locks(
     Ok(outcome)
 }
 
-/// Takes back what a request has changed and published before it was stopped with `error`, and says so in the
-/// error.
+/// Rolls back what a request has changed and published before `error` stopped it, and adds that fact to the
+/// error's text.
 ///
 /// # Errors
 /// [`Stop::TryAgain`] for [`CommandError::SlotClosed`].
@@ -166,10 +166,10 @@ fn roll_back(
     let is_run_again = *error == CommandError::SlotClosed;
     if data.has_changes() {
         let _long = node.scripts.begin_long_work();
-        // A script can choose the text of its error.
+        // Truncate the text for the log, because a script can choose it.
         let (client, why) = (session.info.id, error.to_string().chars().take(200).collect::<String>());
         if let Err(failure) = node.store.roll_back(data) {
-            // Memory may have the only valid copy of these slots, so ending the process would lose more.
+            // Do not end the process: memory may hold the only valid copy of these slots.
             tracing::error!(client, why, %failure, "a transaction or script cannot be rolled back: its first changes stay");
             let text = format!(
                 "ERR the changes so far stay, because they cannot be rolled back ({failure}). The request was stopped by: {error}"
@@ -211,16 +211,16 @@ fn check_role(node: &Node, session: &Session, data: &LockedSlots<'_>, needs: Nee
         Reads::AnySlot => node.is_replica(),
         Reads::Keys => node.is_replica() && (session.readonly || node.replicas_answer(session)),
     };
-    // Where the node is open to commands, only a slot that moves makes them wait.
+    // If the node is open to commands, only a moving slot can be the reason to wait.
     let ignores_moves =
         sabotage::is_on(Switch::ReadsDuringHandOver) && node.store.slots().are_open_to_commands();
     let waits = needs.writes || node.cluster.is_some() && !is_served && !ignores_moves;
     if waits { Err(Stop::TryAgain) } else { Ok(()) }
 }
 
-/// A read on a master may have returned data that are older than what another master has acknowledged, if
-/// this node's lease ended before the read did. The read is tried again then, and refused when the lease does
-/// not come back. A change needs no lease, because it is not acknowledged once its epoch is over.
+/// Retries a read on a master whose lease ended before the read did, because another master may have
+/// acknowledged newer data. The read is refused if the lease does not come back. A write needs no lease,
+/// because it is not acknowledged once its epoch is over.
 #[inline]
 fn check_lease(node: &Node, data: &LockedSlots<'_>, reads: Reads, turn: &mut Turn) -> Result<(), Stop> {
     let Some(cluster) = &node.cluster else { return Ok(()) };
@@ -229,14 +229,14 @@ fn check_lease(node: &Node, data: &LockedSlots<'_>, reads: Reads, turn: &mut Tur
         Reads::Nothing => data.ids().next().is_some(),
         Reads::AnySlot | Reads::Keys => true,
     };
-    // Where commands may not change the slots, this node reads as a replica.
+    // If commands may not change the slots, this node reads as a replica and needs no lease.
     let reads_as_master = has_read && data.may_change() && !data.has_changes();
     let is_stale = reads_as_master && !cluster.had_lease_at(turn.clock.read());
     if is_stale && !sabotage::is_on(Switch::LeaseIgnored) { Err(Stop::TryAgain) } else { Ok(()) }
 }
 
-/// Hands over the messages that the request has published, and those about its keys. They are sent when
-/// everything that the client's replies have shown until now is safe.
+/// Queues the messages that the request has published, and its keyspace events. They are sent once everything
+/// that the client's replies have shown so far is safe in the log.
 #[inline]
 fn publish(node: &Node, session: &mut Session, output: &mut Output, events: Option<&Recorder>, lsn: Lsn) {
     if let Some(events) = events {
@@ -250,7 +250,7 @@ fn publish(node: &Node, session: &mut Session, output: &mut Output, events: Opti
 
 #[inline(never)]
 fn hand_over_messages(node: &Node, session: &mut Session, output: &mut Output, lsn: Lsn) {
-    // After a change of roles this may be another log, which ends earlier.
+    // Clamp the LSN: after a change of roles the log may end earlier than what the client has seen.
     session.shown_lsn = session.shown_lsn.min(node.store.log().end().lsn.max(lsn));
     let shown_lsn = session.shown_lsn;
     session.info.unheard_messages.fetch_add(session.published.len(), Relaxed);

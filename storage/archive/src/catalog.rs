@@ -12,7 +12,7 @@ use crate::names::{self, TimelineId};
 use crate::objects::Objects;
 use crate::timeline::{self, Timeline};
 
-/// Which place is meant when a time came twice in a shard's log, because a clock went back.
+/// Which log position is meant when a time occurs twice in a shard's log, because a clock went back.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Occurrence {
     /// The first one: the clock was right until it went back.
@@ -51,7 +51,7 @@ impl Catalog {
     /// `without`.
     ///
     /// # Errors
-    /// When the storage does not answer, or an object `complete` is damaged.
+    /// When the storage does not answer, or a `complete` object is damaged.
     pub fn read(objects: Arc<dyn Objects>, cluster: ClusterId, without: &[String]) -> Result<Self> {
         let mut catalog = Self {
             objects,
@@ -61,7 +61,7 @@ impl Catalog {
             occurrence: None,
             without: without.to_vec(),
         };
-        // Read before the listing, so that the listing has every object that they name.
+        // Read the `complete` objects first, so that the listing has every object that they name.
         let completes = catalog.completes()?;
         let listed = catalog.objects.list(&cluster.to_string(), "")?;
         let mut timelines = timeline::of_listing(&listed);
@@ -122,7 +122,7 @@ impl Catalog {
                 let read = contents::read(&*self.objects, &object.name).map_err(|error| match error {
                     ArchiveError::Damaged { object, what } => damaged(
                         &object,
-                        format!("{what}. `holdfast archive repair` mends that. If no master is left, move this object away, and name a time with --until"),
+                        format!("{what}. `holdfast archive repair` corrects that. If no master is left, move this object away, and name a time with --until"),
                     ),
                     other => other,
                 });
@@ -141,7 +141,7 @@ impl Catalog {
         self.without.iter().any(|beginning| name.starts_with(beginning))
     }
 
-    /// Whether nodes have uploaded to it continuously. If not, it has only backups.
+    /// Whether nodes have uploaded to this archive continuously. If not, it has only backups.
     pub fn is_continuous(&self) -> bool {
         let has_begun = |timeline: &Timeline| timeline.complete.is_some() || !timeline.indexes.is_empty();
         self.timelines.iter().any(|timeline| !timeline.id.is_backup && has_begun(timeline))
@@ -159,8 +159,8 @@ impl Catalog {
             .filter(move |timeline| !(timeline.is_overruled || is_continuous && timeline.id.is_backup))
     }
 
-    /// All shards that are in the archive or should be, each with the time since which it has had no slots.
-    /// That is 0 if it was never seen with any.
+    /// All shards that are in the archive or should be, each with the time (ms since 1970) since which it has
+    /// had no slots. `None`: it has slots. 0: it was never seen with any.
     pub fn shards(&self) -> BTreeMap<ShardId, Option<u64>> {
         // A shard whose master has reported nothing yet counts as having slots.
         let is_described = |shard| self.of_shard(shard).any(|timeline| timeline.complete.is_some());

@@ -1,6 +1,6 @@
 //! A master's check of its shard's archive. The check lists all objects, deletes expired ones, re-reads some,
 //! and reports missing ones. It may take longer than `archive-delay`, so it does not depend on the node and
-//! can run on its own thread. `upload/mend.rs` acts on the findings.
+//! can run on its own thread. `upload/checks.rs` acts on the findings.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub(crate) struct Memory {
     pub(crate) indexes: KnownIndexes,
 }
 
-/// One check, with the master's view of the timeline when it was begun.
+/// One check, with a snapshot of the master's view of its timeline.
 pub struct Check {
     pub(crate) objects: Arc<dyn Objects>,
     pub(crate) own: TimelineId,
@@ -58,13 +58,13 @@ pub struct Findings {
     /// The shard's other timelines, and the numbers of those that are heads.
     pub(crate) others: Vec<Tip>,
     pub(crate) rivals: Vec<u64>,
-    /// Predecessors of this timeline that are gone, although their moments are promised.
+    /// Predecessors of this timeline that are gone, although their moments should still be restorable.
     pub(crate) missed: Vec<Tip>,
     /// Another timeline says that it follows this one, or this one has log of another master.
     pub(crate) is_succeeded: bool,
     pub(crate) has_foreign_log: bool,
     pub(crate) garbled: BTreeSet<String>,
-    /// Damaged objects `complete` of other timelines.
+    /// Names of the damaged `complete` objects of other timelines.
     pub(crate) unreadable: Vec<String>,
     /// Log of this timeline that is missing.
     pub(crate) holes: Vec<(Lsn, Lsn)>,
@@ -83,7 +83,7 @@ impl Check {
     /// Runs the check.
     ///
     /// # Errors
-    /// When the storage fails. Damage is a finding.
+    /// When the storage fails. Damage is reported in the findings, not as an error.
     pub fn run(mut self) -> Result<Findings> {
         let objects = self.objects.clone();
         let ShardListing { mut timelines, mut unreadable, count } =
@@ -205,7 +205,7 @@ impl Check {
             let (items, round) =
                 (&kinds[memory.turn as usize % kinds.len()], memory.turn as usize / kinds.len());
             let (id, mut item) = items[round % items.len()];
-            // Only an older index knows the checksums of its images. One of them is read with it.
+            // An older index has the only checksums of its images, so check one of them when it is read.
             if let Item::Index(name) = item
                 && (id, name) != (self.own, *newest)
                 && let Some(index) =

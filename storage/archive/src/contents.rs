@@ -110,8 +110,8 @@ pub struct Complete {
     pub claim: Claim,
     /// The timelines of its shard that this one follows, as they were then. See `branches.rs`.
     pub succeeds: Vec<Tip>,
-    /// Set if the writer lost another timeline to a second writer. From this time on, the moments of that
-    /// timeline are not this writer's; ms since 1970.
+    /// Set if the writer lost another timeline to a second writer: the time, ms since 1970, from which that
+    /// timeline no longer holds this writer's log.
     pub displaced_ms: Option<u64>,
     /// The earliest moment that the timeline has ever had, ms since 1970.
     pub first_ms: Option<u64>,
@@ -122,7 +122,7 @@ pub struct Complete {
     pub given_up_ms: u64,
     /// The names of the shard's objects that were found garbled. They count as missing.
     pub garbled: BTreeSet<String>,
-    /// Its newest setup, so that a reader notices when that is missing.
+    /// The timeline's newest setup, so that a reader notices when that object is missing.
     pub setup: Option<SetupName>,
 }
 
@@ -146,7 +146,7 @@ pub struct Tip {
     pub lsn: u64,
     /// The turn of its claim.
     pub turn: u64,
-    /// Its last moment, ms since 1970; 0 if it had none. This reveals the loss of a whole timeline.
+    /// Its last moment, ms since 1970; 0 if it had none. Used to detect the loss of a whole timeline.
     pub last_ms: u64,
 }
 
@@ -166,11 +166,11 @@ pub struct RestorePoint {
 pub struct Backup {
     /// The number of each shard's timeline.
     pub timelines: Vec<(ShardBytes, u64)>,
-    /// An archive at the same path deletes it after this time, ms since 1970; `None`: never.
+    /// An archive at the same path deletes the backup after this time, ms since 1970; `None`: never.
     pub keep_until_ms: Option<u64>,
 }
 
-/// The bytes of an index, a restore point or a [`Complete`] that will have this name.
+/// Encodes an index, a restore point or a [`Complete`] for storage under `name`.
 pub fn encode(name: &str, fields: &impl Serialize) -> Vec<u8> {
     let mut bytes = vec![VERSION];
     rmp_serde::encode::write(&mut bytes, &(name, fields)).expect("writing to memory cannot fail");
@@ -232,7 +232,7 @@ impl Index {
     }
 }
 
-/// The bytes of a chunk of log.
+/// Encodes `records` as the chunk of log `name`: a segment header and the records, compressed.
 pub fn encode_log(shard: ShardId, name: &LogName, history: EpochHistory, records: &[u8]) -> Vec<u8> {
     let header = SegmentHeader { shard, first_lsn: name.first, history };
     let header = header.encode(&Watermark { counter: 1, durable_lsn: name.end, ..Watermark::default() });

@@ -11,8 +11,8 @@
 //! associated data  the header, which is the same in all frames of an object
 //! ```
 //!
-//! So an object that is changed, cut or renamed is noticed. The CRC only tells a damaged id from another key.
-//! Names and sizes are not hidden.
+//! So a changed, truncated or renamed object is detected. The CRC only distinguishes a damaged key id from
+//! the id of another key. Names and sizes are not hidden.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -59,7 +59,7 @@ impl Keys {
         }
     }
 
-    /// The id of the key that encrypts, in hexadecimal digits. It is no secret.
+    /// The id of the key that encrypts, in hexadecimal digits. The id is not secret.
     pub fn first_id(&self) -> String {
         hex(&id_of(&self.0[0]))
     }

@@ -32,7 +32,7 @@ pub mod upload;
 pub mod catalog;
 /// Reads the records of a timeline.
 pub mod records;
-/// Finds the place of a moment in each shard's log.
+/// Finds the position of a moment in each shard's log.
 pub mod plan;
 /// Rebuilds the slots as of a moment.
 pub mod restore;

@@ -159,7 +159,7 @@ pub fn parse(name: &str) -> Option<(TimelineId, Object)> {
     (id.name(object) == name).then_some((id, object))
 }
 
-/// The folder of the objects [`Object::Complete`].
+/// The folder of the [`Object::Complete`] objects.
 pub fn complete_folder(cluster: ClusterId) -> String {
     format!("{cluster}/complete")
 }

@@ -34,7 +34,7 @@ pub enum PlanError {
     /// The shard's history has forked into these timelines.
     #[error("the shard {} has more than one branch", .0[0].shard)]
     Forked(Vec<TimelineId>),
-    /// A clock went back, so the time came at both these places of the shard's log.
+    /// A clock went back, so the time occurs at both these LSNs of the shard's log.
     #[error(
         "a clock of the shard {0} went back, so this time came twice in its log: at LSN {1} and at LSN {2}"
     )]
@@ -49,13 +49,13 @@ pub enum PlanError {
 pub struct Cut {
     /// The timeline.
     pub timeline: TimelineId,
-    /// The images to begin with.
+    /// The index of the images from which the replay starts.
     pub index: Index,
-    /// The log from there to the cut.
+    /// The log to replay, from the index up to the cut.
     pub log: Vec<Chunk>,
     /// For a time: the log after the cut that another shard's clock may place before the cut.
     pub later_log: Vec<Chunk>,
-    /// The cut.
+    /// The LSN at which the replay ends.
     pub lsn: Lsn,
     /// The shard's newest epoch in the archive.
     pub newest_epoch: Epoch,
@@ -63,11 +63,11 @@ pub struct Cut {
     pub at_ms: u64,
     /// The shard had no slots any more. Only slots that were just leaving it count.
     pub is_gone: bool,
-    /// Some log after the cut is not later than the moment, so a master's clock went back.
+    /// Some log after the cut has a time before the moment, so a master's clock went back.
     pub clock_went_back: bool,
 }
 
-/// Finds the cuts.
+/// Finds each shard's cut for `moment`.
 ///
 /// # Errors
 /// When a shard that had slots at this moment cannot be restored to it.
@@ -116,7 +116,7 @@ pub fn plan(catalog: &Catalog, moment: &Moment) -> Result<Vec<Cut>, PlanError> {
             timeline.check_end()?;
         }
         let mut cut = cut_at(catalog, timeline, lsn, at_ms.unwrap_or(first_end_ms))?;
-        // Other masters may have seen the shard's slots go before its own master uploaded that.
+        // Other masters may report that the shard has no slots before its own master does.
         (cut.at_ms, cut.is_gone) = (cut_ms, gone_ms.is_some_and(|gone_ms| (1..=cut_ms).contains(&gone_ms)));
         cut.clock_went_back = at_ms.is_some_and(|at_ms| {
             timeline.chunks.iter().any(|chunk| chunk.first > lsn && chunk.name.newest_ms < at_ms)
@@ -133,7 +133,7 @@ pub fn plan(catalog: &Catalog, moment: &Moment) -> Result<Vec<Cut>, PlanError> {
     Ok(cuts)
 }
 
-/// The timeline that has this time of the shard, or its newest state.
+/// The shard's timeline that covers `at_ms`; with `None`, the one with its newest state.
 fn timeline_at(
     catalog: &Catalog,
     shard: ShardId,
@@ -156,7 +156,7 @@ fn timeline_at(
             &head.id.name(Object::Complete),
             "it is missing, so the end of the log is not known. Name a time with --until; `holdfast wal ls URL` shows the last one",
         ))),
-        // An older timeline would lack writes that the archive knows of.
+        // Do not fall back to an older timeline: it would lack writes that the archive knows of.
         None => Ok((!head.indexes.is_empty()).then_some(head)),
     }
 }
@@ -175,7 +175,7 @@ fn first_later(
     chunk: Chunk,
     at_ms: u64,
 ) -> Result<Option<(Lsn, u64)>> {
-    // An object's latest record may be in a part that does not count.
+    // The object's latest record may lie outside this chunk, so there may be no match.
     if chunk.name.newest_ms > at_ms {
         let mut records = Records::new(&catalog.objects, timeline.id, &[chunk]);
         // All records of a group have the same time.
@@ -188,11 +188,11 @@ fn first_later(
     Ok(None)
 }
 
-/// Where the log passes this time.
+/// The LSN at which the log's time passes `at_ms`.
 fn place_of_time(catalog: &Catalog, timeline: &Timeline, at_ms: u64) -> Result<Lsn, PlanError> {
     let from = timeline.indexes.first().map_or(Lsn::ZERO, |index| index.end);
     let chunks = timeline.chunks.iter().filter(|chunk| chunk.end > from);
-    // The places where the log gets later than the time, and whether it is later now.
+    // `places`: the LSNs where the log's time passes `at_ms`. `is_later`: the scan is past `at_ms` now.
     let (mut places, mut is_later, mut before_ms, mut is_near) = (Vec::new(), false, 0, false);
     // Time of the record at the last place. If the clock goes back after that record, its true time is
     // unknown.
@@ -220,7 +220,7 @@ fn place_of_time(catalog: &Catalog, timeline: &Timeline, at_ms: u64) -> Result<L
         (_, last, Some(Occurrence::Last)) => last,
         (first, ..) => first,
     };
-    // The place may have been in a missing chunk.
+    // Fail if a chunk is missing before `place`: the true position may have been in it.
     let known = timeline.indexes.iter().rfind(|index| index.at_ms <= at_ms && index.end <= place);
     timeline.between(known.map_or(from, |index| index.end), place)?;
     Ok(place)
@@ -262,7 +262,7 @@ pub fn cut_at(catalog: &Catalog, timeline: &Timeline, lsn: Lsn, at_ms: u64) -> R
         .rposition(|index| index.at_ms.saturating_add(CLOCKS_DIFFER_MS_MAX) <= at_ms)
         .unwrap_or(0);
     let mut failure = None;
-    // If objects are missing, a newer index may not need them, or an older one.
+    // If the best index lacks objects, try the newer ones, then the older ones.
     for &name in usable[best..].iter().chain(usable[..best].iter().rev()) {
         match cut_from(catalog, timeline, name, lsn, at_ms) {
             Err(error @ ArchiveError::Damaged { .. }) => failure = failure.or(Some(error)),

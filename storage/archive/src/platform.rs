@@ -21,7 +21,7 @@ use crate::encryption::{Encryption, KeySource, Keys};
 use crate::error::{ArchiveError, Result};
 use crate::objects::{Listed, Objects};
 
-/// How long the storage may take to answer. Each [`SLOWEST_BYTES_PER_S`] of an object add a second.
+/// Base timeout of a request. It grows by a second for each [`SLOWEST_BYTES_PER_S`] bytes of the object.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const SLOWEST_BYTES_PER_S: u64 = 256 << 10;
 
@@ -125,7 +125,7 @@ pub fn open_as_stored(url: &str, creates: bool) -> Result<Arc<dyn Objects>> {
             Box::new(folder.with_fsync(true))
         }
         Location::Bucket(bucket, path) => {
-            // It fails only if a provider is installed already.
+            // This fails only if a provider is already installed.
             #[expect(deprecated, reason = "as for clients' connections, in `server/src/tls.rs`")]
             rustls::crypto::ring::default_provider().install_default().ok();
             let builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
@@ -135,7 +135,7 @@ pub fn open_as_stored(url: &str, creates: bool) -> Result<Arc<dyn Objects>> {
             let is_url = |endpoint: &String| {
                 reqwest::Url::parse(endpoint).is_ok_and(|url| matches!(url.scheme(), "http" | "https"))
             };
-            // The library panics at its first request otherwise.
+            // Validate these here: an invalid value makes the library panic at its first request.
             let is_text = |key| {
                 builder
                     .get_config_value(&key)
@@ -259,7 +259,7 @@ impl Objects for Storage {
     }
 }
 
-/// The library writes a file as `name#1`, and then renames it.
+/// Deletes unfinished uploads older than `before`. `object_store` writes a file as `name#1`, then renames it.
 fn delete_staged(path: &std::path::Path, before: SystemTime) -> std::io::Result<()> {
     let is_staged =
         |name: &str| name.rsplit_once('#').is_some_and(|(_, number)| number.parse::<u64>().is_ok());
@@ -276,7 +276,7 @@ fn delete_staged(path: &std::path::Path, before: SystemTime) -> std::io::Result<
         }
         Ok(())
     });
-    // An upload has ended meanwhile. The next pass sees the rest.
+    // `NotFound` means that an upload has just finished. The next pass handles the remaining files.
     deleted.or_else(|error| if error.kind() == std::io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 

@@ -29,7 +29,7 @@ pub struct Pruned {
 /// timeline `own`, shards that have left the cluster, and restore points.
 ///
 /// # Errors
-/// When the storage fails, or the timeline's object `complete` is damaged.
+/// When the storage fails, or the timeline's `complete` object is damaged.
 pub fn prune(objects: &dyn Objects, own: TimelineId, now_ms: u64, keep_ms: u64) -> Result<Pruned> {
     let (mut listing, mut pruned) = (ShardListing::read(objects, own.cluster, own.shard)?, Pruned::default());
     prune_listed(objects, own, &mut listing.timelines, now_ms, keep_ms, &mut pruned).map(|()| pruned)
@@ -45,14 +45,14 @@ pub(crate) fn prune_listed(
     keep_ms: u64,
     pruned: &mut Pruned,
 ) -> Result<()> {
-    // This node may be a copy that was started for a test, with a shorter `archive-keep`.
+    // Never prune with another head: this node may be a test copy with a shorter `archive-keep`.
     if heads(&*timelines).iter().any(|head| head.id != own) {
         return Ok(());
     }
     let listed = objects.list(&names::complete_folder(own.cluster), "")?;
     let own_name = own.name(Object::Complete);
     let complete: Complete = contents::read(objects, &own_name)?;
-    // A master whose clock is years ahead would delete everything. The storage has a clock of its own.
+    // Cap the time by the storage's clock: a master whose clock is years ahead would delete everything.
     let written_ms =
         listed.iter().find(|object| object.name == own_name).and_then(|object| object.written_ms);
     let now_ms = now_ms.min(written_ms.unwrap_or(now_ms));
@@ -63,7 +63,7 @@ pub(crate) fn prune_listed(
         let (shard, Some(since_ms)) = (ShardId(shard), since_ms) else { continue };
         if shard != own.shard && is_listed(shard) {
             let mut timelines = ShardListing::read(objects, own.cluster, shard)?.timelines;
-            // Until then a master that has seen its slots go may still be uploading.
+            // Keep the last timeline if the shard lost its slots recently: its master may still be uploading.
             let last = timelines.last().map(|last| last.id).filter(|_| since_ms >= pruned.horizon_ms);
             prune_shard(objects, last, &mut timelines, now_ms, pruned)?;
         }
@@ -71,7 +71,7 @@ pub(crate) fn prune_listed(
     prune_restore_points(objects, own.cluster, now_ms, pruned)
 }
 
-/// The timeline `living` is never deleted as a whole.
+/// Deletes one shard's expired objects. The timeline `living` is never deleted as a whole.
 fn prune_shard(
     objects: &dyn Objects,
     living: Option<TimelineId>,
@@ -109,7 +109,7 @@ fn prune_restore_points(
         if listed.written_ms.is_some_and(|written_ms| written_ms >= pruned.horizon_ms) {
             continue;
         }
-        // A restore point that cannot be read may be a backup's.
+        // Keep an unreadable restore point: it may belong to a backup.
         let Some(restore_point) = if_valid(contents::read::<RestorePoint>(objects, &listed.name))? else {
             continue;
         };
@@ -134,7 +134,7 @@ fn prune_restore_points(
     Ok(())
 }
 
-/// Finds the last of these times before they pass `horizon_ms`. A time from a clock that was far ahead is
+/// Position of the last of `times` before they pass `horizon_ms`. A time from a clock that was far ahead is
 /// ignored; otherwise nothing would be deleted until that time.
 fn last_before(times: impl Iterator<Item = u64>, horizon_ms: u64, now_ms: u64) -> Option<usize> {
     let past = times.enumerate().filter(|(_, at_ms)| *at_ms <= now_ms.saturating_add(CLOCKS_DIFFER_MS_MAX));
@@ -169,7 +169,7 @@ fn older_objects(
     }
     let is_unneeded = |object: &Object| match *object {
         Object::Index(name) => name < kept[0],
-        // A shard without writes makes all its images from the same LSN.
+        // Compare the pass time too: in a shard without writes, all images have the same LSN.
         Object::Images(made_from, pass, number) => {
             (made_from, pass / PASSES_PER_MS) < (from, began_ms.unwrap_or_default())
                 && !named.contains(&(made_from.0, pass, number))

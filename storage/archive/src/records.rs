@@ -39,7 +39,7 @@ impl Records {
                 if !is_border(chunk.first) || !is_border(chunk.end) {
                     return Err(damaged(&name, TWO_LOGS));
                 }
-                // Otherwise the chunk before it has records that a failover has lost.
+                // Without the epoch's start, the previous chunk may end in records that a failover has lost.
                 if begins_epoch && log.record(chunk.first).header.kind != RecordKind::EpochStart {
                     return Err(damaged(
                         &name,

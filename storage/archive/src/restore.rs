@@ -25,7 +25,7 @@ use crate::platform::ReadAhead;
 use crate::records::Records;
 use crate::timeline::{CLOCKS_DIFFER_MS_MAX, Timeline};
 
-/// Data are assumed to take this many times as much memory as their images, or as their log.
+/// Estimated bytes of memory per byte of uncompressed image or log.
 const MEMORY_PER_BYTE: u64 = 2;
 
 /// Some slots as they were at a moment.
@@ -72,7 +72,7 @@ impl Traced {
     fn apply(&mut self, record: &RecordView<'_>) -> Result<(), String> {
         let (writer, at_ms) = (WriterNumber::of(&record.header), record.header.wall_clock_ms);
         if writer == WriterNumber::MOVED_AWAY {
-            // An image may be newer than this record, and has nothing of these keys then.
+            // If the image is newer than this record, it has none of the keys that left.
             let has_keys = record.header.sequence > self.data.sequence()
                 && !sabotage::is_on(Switch::MovedSlotNotRestored);
             self.left = has_keys.then(|| (Box::new(self.data.take_keys()), at_ms));
@@ -103,7 +103,7 @@ impl Traced {
     }
 }
 
-/// Whether the record changes more than the system's database, of which every shard has its own.
+/// Whether the record changes a client database. Every shard has its own system database.
 fn changes_keys(record: &RecordView<'_>) -> bool {
     let (mut database, mut changes) = (DatabaseId::ZERO, false);
     let read = decode_body(record.body, |mutation| match mutation {
@@ -198,7 +198,7 @@ pub fn restore(
     if slots.iter().any(is_in_doubt) {
         let mut arriving = Vec::new();
         for cut in cuts.iter().filter(|cut| young.iter().any(|shard| *shard != cut.timeline.shard)) {
-            // Damage behind the cut is no reason to refuse the moment.
+            // Ignore damage after the cut: the moment does not need that log.
             if_valid(find_arrivals(objects, cut, &young, &mut arriving))?;
         }
         arriving.retain(|slot| slots.binary_search(slot).is_ok() && is_in_doubt(slot));
@@ -405,7 +405,7 @@ impl Rehearsal {
         load_images(objects, self.cut.timeline, &self.newer, slots, &mut |_| (), &mut |place, image| {
             let (data, slot) = (&replayed[place].data, slots[place]);
             compared += 1;
-            // Another master may have made the older image later.
+            // An older image from another master may be ahead of the newer one, and cannot be compared.
             let is_same = data.sequence() > image.sequence()
                 || (data.sequence(), data.digest()) == (image.sequence(), image.digest());
             let differs = || -> ArchiveError {

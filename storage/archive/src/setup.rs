@@ -1,5 +1,5 @@
-//! FORMAT: the users and the configuration, which a cluster does not have in its log. Each master writes them
-//! when they change, and twice a day (`upload/setup.rs`). A [`Setup`] is framed as a restore point is.
+//! FORMAT: the users and the configuration, which are not in a cluster's log. Each master writes them when
+//! they change, and twice a day (`upload/setup.rs`). A [`Setup`] has the same framing as a restore point.
 
 use serde::{Deserialize, Serialize};
 
@@ -35,7 +35,7 @@ impl Entry {
         SetupName { number: self.number, at_ms: self.at_ms }
     }
 
-    /// Reads it.
+    /// Reads the setup from the storage.
     ///
     /// # Errors
     /// When it is damaged, or the storage does not return it.
@@ -67,7 +67,7 @@ pub fn list(objects: &dyn Objects, timeline: TimelineId) -> Result<Vec<Entry>> {
 /// When the setup is damaged, or the storage does not answer. Also when a setup is missing that may be the
 /// right one, because using another could bring back a deleted user.
 pub fn at(objects: &dyn Objects, timeline: TimelineId, at_ms: Option<u64>) -> Result<(u64, Setup)> {
-    // Read before the listing, so that the listing has every object that `complete` names.
+    // Read `complete` first, so that the listing has every object that it names.
     let complete = timeline.name(Object::Complete);
     let said = if timeline.is_backup { None } else { objects.get(&complete, None)? };
     let said = said.map(|bytes| contents::decode::<Complete>(&complete, &bytes));

@@ -24,7 +24,7 @@ pub const CLOCKS_DIFFER_MS_MAX: u64 = 60_000;
 /// step back than this means that the clock went back. A chunk ends there, so that a reader finds it.
 pub const DISORDER_MS_MAX: u64 = 5000;
 
-/// The part of an object that counts.
+/// The valid part of a log object: the part that no other object overlaps or replaces.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Chunk {
     /// The object.
@@ -69,7 +69,7 @@ pub fn of_listing(listed: &[Listed]) -> Vec<Timeline> {
     all.into_values().collect()
 }
 
-/// Gives the timelines their objects `complete`. A timeline of which nothing else is left is added.
+/// Attaches the `complete` objects to their timelines. Adds a timeline that has no other object left.
 pub(crate) fn describe(timelines: &mut Vec<Timeline>, completes: BTreeMap<TimelineId, Complete>) {
     for (id, complete) in completes {
         let at = timelines.partition_point(|timeline| timeline.id < id);
@@ -85,14 +85,14 @@ pub(crate) fn describe(timelines: &mut Vec<Timeline>, completes: BTreeMap<Timeli
 pub(crate) struct ShardListing {
     /// From old to new.
     pub(crate) timelines: Vec<Timeline>,
-    /// The objects `complete` that are damaged. Their timelines have none.
+    /// Names of the damaged `complete` objects. Their timelines have `complete: None`.
     pub(crate) unreadable: Vec<String>,
     /// Number of listed objects.
     pub(crate) count: usize,
 }
 
 impl ShardListing {
-    /// Reads only the shard's objects `complete`, which are among these.
+    /// Reads the shard's `complete` objects among `listed`, and nothing else.
     pub(crate) fn from_completes(objects: &dyn Objects, listed: &[Listed], shard: ShardId) -> Result<Self> {
         let (mut listing, mut completes) = (Self::default(), BTreeMap::new());
         for Listed { name, .. } in listed {
@@ -106,9 +106,9 @@ impl ShardListing {
         Ok(listing)
     }
 
-    /// Lists the shard's folder, too.
+    /// Reads the shard's `complete` objects and lists its folder.
     pub(crate) fn read(objects: &dyn Objects, cluster: ClusterId, shard: ShardId) -> Result<Self> {
-        // Read before the listing, so that the listing has every object that they name.
+        // Read the `complete` objects first, so that the listing has every object that they name.
         let completes = objects.list(&names::complete_folder(cluster), "")?;
         let Self { timelines: described, unreadable, .. } = Self::from_completes(objects, &completes, shard)?;
         let listed = objects.list(&format!("{cluster}/{shard}"), "")?;
@@ -254,7 +254,7 @@ impl Timeline {
         self.spans_from(&mut |_| true)
     }
 
-    /// As [`Self::spans`], but each begins with an index that `is_whole`.
+    /// As [`Self::spans`], but each span begins with an index that `is_whole` accepts.
     pub(crate) fn spans_from(&self, is_whole: &mut dyn FnMut(IndexName) -> bool) -> Vec<(u64, u64)> {
         let runs = self.chunks.chunk_by(|one, next| one.end == next.first);
         let mut runs: Vec<_> = runs
@@ -278,7 +278,7 @@ impl Timeline {
         runs.into_iter().filter_map(span).collect()
     }
 
-    /// The last moment of which it has everything, ms since 1970.
+    /// The last moment up to which the timeline has all writes, ms since 1970.
     pub fn last_ms(&self) -> u64 {
         let of_log = self.chunks.last().map(|chunk| chunk.name.newest_ms.saturating_sub(1));
         let said = self.complete.as_ref().map(|complete| complete.at_ms);
@@ -287,7 +287,7 @@ impl Timeline {
         of_log.filter(is_right).max(said).max(self.first_ms()).unwrap_or_default()
     }
 
-    /// Whether the master reported a much earlier time than this one after it had written all the log.
+    /// Whether `record_ms` is from a clock that was ahead: the master later reported a much earlier time.
     pub(crate) fn was_ahead(&self, record_ms: u64) -> bool {
         self.complete.as_ref().is_some_and(|complete| {
             Lsn(complete.lsn) >= self.end()
@@ -324,7 +324,7 @@ impl Timeline {
     /// Checks that the newest chunks are there.
     ///
     /// # Errors
-    /// When the master has said that it has uploaded more.
+    /// When `complete` reports more log than the listing has.
     pub fn check_end(&self) -> Result<()> {
         let (Some(said), Some(index)) = (&self.complete, self.indexes.last()) else { return Ok(()) };
         let newest = self.chunks.last().map_or(index.epoch, |chunk| chunk.name.epoch.max(index.epoch));

@@ -29,7 +29,7 @@ pub(crate) enum Item {
 }
 
 impl Item {
-    /// About how many bytes it has.
+    /// Approximate size in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         match self {
             Self::Log(name) | Self::Overlap(_, name) => name.end.since(name.first),
@@ -39,7 +39,7 @@ impl Item {
         }
     }
 
-    /// Reads it. An object that is gone is not garbled: it may have been deleted for its age just now.
+    /// Reads and checks the item. A missing object is not garbled: it may have just been pruned.
     pub(crate) fn read(&self, objects: &dyn Objects, id: TimelineId) -> Result<Garbled> {
         let with = |name: String, check: &dyn Fn(&str, &[u8]) -> Result<()>| {
             objects.get(&name, None)?.map_or(Ok(()), |bytes| check(&name, &bytes))
@@ -75,19 +75,19 @@ fn is_same_log(objects: &dyn Objects, id: TimelineId, one: LogName, other: LogNa
     Ok(earlier.from(other.first).iter().zip(later.from(other.first)).all(|(one, other)| one == other))
 }
 
-/// The objects of the indexes that were found whole, so that the next check need not read these indexes.
+/// For each timeline, an index found complete and its objects, so that the next check need not read it.
 pub(crate) type KnownIndexes = BTreeMap<TimelineId, (IndexName, Vec<ImageObject>)>;
 
 impl Complete {
-    /// The first moment that its writer promises at `now_ms`.
+    /// The earliest moment that should be restorable at `now_ms`, given `keep_ms` and accepted losses.
     fn promised_ms(&self, now_ms: u64) -> u64 {
         let kept_ms = self.keep_ms.map_or(0, |keep_ms| now_ms.max(self.at_ms).saturating_sub(keep_ms));
         kept_ms.max(self.given_up_ms)
     }
 
-    /// Up to which time promised moments are lost if the timeline with this tip is gone. `own` is the
-    /// timeline of this `complete`; a newer timeline was a branch that was not chosen. Without
-    /// `archive-keep`, a bucket rule may delete old timelines.
+    /// If the timeline with this tip is gone: the time up to which moments that should be kept are lost.
+    /// `own` is the timeline of this `complete`. `None` for a newer timeline, which was a rejected branch,
+    /// and without `archive-keep`, because a bucket rule may then delete old timelines.
     pub(crate) fn lost_with(&self, own: TimelineId, tip: &Tip, now_ms: u64) -> Option<u64> {
         (self.keep_ms.is_some() && tip.number < own.number && tip.last_ms > self.promised_ms(now_ms))
             .then_some(tip.last_ms.saturating_add(1))
@@ -168,7 +168,7 @@ impl Timeline {
         let mut rows = Vec::with_capacity(index.rows.len());
         for row in &index.rows {
             let is_whole = row.parts.iter().all(|part| self.has_images(&index.objects[part.object]));
-            // Only newer or whole objects, so that borrowing comes to an end.
+            // Accept only existing or newer objects, so that the loop in `whole_index` terminates.
             let is_better = |object: &ImageObject| self.has_images(object) || object > lost;
             let is_usable = |other: &&Row| {
                 !is_whole
@@ -244,8 +244,8 @@ impl Timeline {
         said.is_some_and(|said| !self.setups.contains(&said))
     }
 
-    /// Up to which time moments are lost that `newest`, the shard's newest `complete`, promises at `now_ms`.
-    /// `since_ms` is the result of [`Self::whole_since_ms`].
+    /// The time up to which this timeline has lost moments that should be restorable at `now_ms`. `newest` is
+    /// the shard's newest `complete`; `since_ms` is the result of [`Self::whole_since_ms`].
     pub(crate) fn lost_until_ms(
         &self,
         objects: &dyn Objects,
@@ -259,7 +259,7 @@ impl Timeline {
             return Ok(None);
         }
         if newest.keep_ms.is_none() {
-            // Then a rule of the bucket may delete the oldest objects, and only a hole is a loss.
+            // Without `archive-keep`, a bucket rule may delete the oldest objects. Only a hole is a loss.
             let has_log = |index: &&IndexName| index.from >= self.first();
             let oldest_ms =
                 self.first_whole(objects, self.indexes.iter().filter(has_log), &mut KnownIndexes::new())?;

@@ -25,7 +25,7 @@ pub struct Verified {
 /// Reads all objects of the catalog. `advance` gets the size of each.
 ///
 /// # Errors
-/// When the storage fails. Damage is a finding.
+/// When the storage fails. Damage is reported in the result, not as an error.
 pub fn verify(catalog: &Catalog, now_ms: u64, advance: &mut dyn FnMut(u64)) -> Result<Verified> {
     let (objects, mut verified, mut promised_ms) = (&*catalog.objects, Verified::default(), 0);
     for timeline in catalog.timelines.iter().filter(|timeline| !timeline.is_overruled) {

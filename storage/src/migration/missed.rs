@@ -12,7 +12,7 @@ use crate::rdb::Dialect;
 use crate::rdb::file::{Checksum, HEAD_BYTES, PartWriter};
 use crate::slots::notes::{MigrationNote, ORDERED};
 use crate::slots::writers::WriterNumber;
-use crate::slots::{MoveState, Scratch};
+use crate::slots::{MigrationPhase, Scratch};
 use crate::store::Store;
 
 /// Name of the files in `set-aside/`.
@@ -25,13 +25,13 @@ const PIECE_BYTES: usize = 1 << 20;
 ///
 /// # Errors
 /// When this node cannot write. The next call continues.
-pub fn finish_missed_moves(
+pub fn finish_missed_migrations(
     store: &Store,
     slots: impl Iterator<Item = SlotId>,
     has_moved_out: &dyn Fn(SlotId) -> bool,
 ) -> Result<Option<(Vec<SlotId>, PathBuf)>, MigrationError> {
     let is_left_behind = |id: &SlotId| {
-        store.slots().with(*id, |slot| slot.holds_keys() && slot.move_state() == MoveState::None)
+        store.slots().with(*id, |slot| slot.holds_keys() && slot.migration_phase() == MigrationPhase::None)
     };
     let slots: Vec<SlotId> = slots.filter(is_left_behind).collect();
     if slots.is_empty() {

@@ -23,7 +23,7 @@ use crate::platform::clock;
 use crate::platform::sabotage::{self, Switch};
 use crate::slots::notes::{MOVING, MigrationNote, ORDERED, ordered_to};
 use crate::slots::writers::WriterNumber;
-use crate::slots::{LockedSlots, MoveState, Scratch, Slot};
+use crate::slots::{LockedSlots, MigrationPhase, Scratch, Slot};
 use crate::store::Store;
 use crate::types::value_format::VALUE_FORMAT_VERSION;
 
@@ -106,7 +106,7 @@ pub enum SlotOwner {
 
 /// What happens to a slot's keys after a migration has ended, depending on the slot's note and its owner.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum MoveCleanup {
+enum MigrationCleanup {
     /// The keys stay, the note is deleted.
     Keep,
     /// Keys and note are deleted.
@@ -115,21 +115,23 @@ enum MoveCleanup {
     Wait,
 }
 
-fn cleanup_for(noted: Option<MigrationNote>, owner: SlotOwner) -> MoveCleanup {
+fn cleanup_for(noted: Option<MigrationNote>, owner: SlotOwner) -> MigrationCleanup {
     match (noted, owner) {
-        (_, SlotOwner::Undecided) => MoveCleanup::Wait,
-        (Some(MigrationNote::Out(to)), SlotOwner::Another(shard)) if to == shard => MoveCleanup::Drop,
+        (_, SlotOwner::Undecided) => MigrationCleanup::Wait,
+        (Some(MigrationNote::Out(to)), SlotOwner::Another(shard)) if to == shard => MigrationCleanup::Drop,
         // The slot did not go to that shard. If a third shard owns it now, an operator assigned it by hand,
         // and that shard does not have these keys.
-        (Some(MigrationNote::Out(_)), _) => MoveCleanup::Keep,
+        (Some(MigrationNote::Out(_)), _) => MigrationCleanup::Keep,
         // The rest of the data never came. This also holds when an operator has assigned the slot to this
         // shard meanwhile.
-        (Some(MigrationNote::In(_)), _) => MoveCleanup::Drop,
-        (Some(MigrationNote::Whole(_)), SlotOwner::ThisShard) | (None, _) => MoveCleanup::Keep,
-        (Some(MigrationNote::Whole(from)), SlotOwner::Another(shard)) if from == shard => MoveCleanup::Drop,
+        (Some(MigrationNote::In(_)), _) => MigrationCleanup::Drop,
+        (Some(MigrationNote::Whole(_)), SlotOwner::ThisShard) | (None, _) => MigrationCleanup::Keep,
+        (Some(MigrationNote::Whole(from)), SlotOwner::Another(shard)) if from == shard => {
+            MigrationCleanup::Drop
+        }
         // This shard may have owned the slot in between, and may have the only copy of these keys.
-        (Some(MigrationNote::Whole(_)), SlotOwner::Another(_)) => MoveCleanup::Keep,
-        (Some(MigrationNote::Whole(_)), SlotOwner::NoShard) => MoveCleanup::Wait,
+        (Some(MigrationNote::Whole(_)), SlotOwner::Another(_)) => MigrationCleanup::Keep,
+        (Some(MigrationNote::Whole(_)), SlotOwner::NoShard) => MigrationCleanup::Wait,
     }
 }
 
@@ -162,17 +164,17 @@ impl IncomingSlots {
         let (decoder, scratch) = (ImageDecoder::new(), Scratch::default());
         let mut arrival = Self { from, newest: BTreeMap::new(), is_kept: false, decoder, scratch };
         for &slot in slots {
-            let begun = store.slots().begin_arrival(slot, |held| match held.move_state() {
+            let begun = store.slots().begin_arrival(slot, |held| match held.migration_phase() {
                 _ if store.slots().is_import_target() => Err(MigrationError::ImportRunning),
-                MoveState::None if !is_theirs(slot) => Err(MigrationError::NotTheirs(slot)),
-                MoveState::None
+                MigrationPhase::None if !is_theirs(slot) => Err(MigrationError::NotTheirs(slot)),
+                MigrationPhase::None
                     if held.holds_keys()
                         && MigrationNote::of(held.keyspace(DatabaseId::SYSTEM)).is_none()
                         && !sabotage::is_on(Switch::LeftoversKept) =>
                 {
                     Err(MigrationError::HasKeys(slot))
                 }
-                MoveState::None => Ok(()),
+                MigrationPhase::None => Ok(()),
                 _ => Err(MigrationError::Busy(slot)),
             });
             if let Err(error) = begun {
@@ -309,19 +311,20 @@ impl IncomingSlots {
 
     /// Commands for the slots wait from now on, because it is being decided whether they become this shard's.
     pub fn hold(&self, store: &Store) {
-        self.slots().for_each(|slot| store.slots().set_move_state(slot, MoveState::ArrivedUndecided));
+        self.slots()
+            .for_each(|slot| store.slots().set_migration_phase(slot, MigrationPhase::ArrivedUndecided));
     }
 
     /// Ends [`Self::hold`]: the source serves the slots again, or the decision takes long. Clients are sent
     /// to the source.
     pub fn reopen(&self, store: &Store) {
-        self.slots().for_each(|slot| store.slots().set_move_state(slot, MoveState::Arriving));
+        self.slots().for_each(|slot| store.slots().set_migration_phase(slot, MigrationPhase::Arriving));
     }
 
     /// Ends the migration when it is certain that the slots stay with the source: deletes the data that came.
     ///
     /// # Errors
-    /// When this node cannot write. [`finish_old_moves`] deletes the data later.
+    /// When this node cannot write. [`finish_old_migrations`] deletes the data later.
     pub fn give_up(&mut self, store: &Store) -> Result<(), MigrationError> {
         let slots: Vec<SlotId> = self.slots().collect();
         let dropped = slots.iter().try_for_each(|&slot| {
@@ -343,7 +346,7 @@ impl IncomingSlots {
     /// Ends the migration of slots that stay with the source. Their notes go on hiding what could not be
     /// deleted here.
     fn leave(&self, store: &Store) {
-        self.slots().for_each(|slot| store.slots().set_move_state(slot, MoveState::None));
+        self.slots().for_each(|slot| store.slots().set_migration_phase(slot, MigrationPhase::None));
     }
 }
 
@@ -365,7 +368,7 @@ impl OutgoingSlots {
     pub fn begin(store: &Store, to: ShardId, slots: Vec<SlotId>) -> Result<(Self, Lsn), MigrationError> {
         let mut scratch = Scratch::default();
         for &slot in &slots {
-            if store.slots().with(slot, |held| held.move_state() != MoveState::None) {
+            if store.slots().with(slot, |held| held.migration_phase() != MigrationPhase::None) {
                 return Err(MigrationError::Busy(slot));
             }
             change(store, slot, &mut scratch, |set| match store.slots().is_import_target() {
@@ -389,7 +392,7 @@ impl OutgoingSlots {
         for &slot in self.slots.iter().filter(|_| !sabotage::is_on(Switch::MovingSlotsServed)) {
             let waited = Duration::from_nanos(clock::monotonic_ns().saturating_sub(began_ns));
             let left = LOCKS_TIMEOUT.saturating_sub(waited);
-            if !store.slots().try_set_move_state(slot, MoveState::Leaving, left) {
+            if !store.slots().try_set_migration_phase(slot, MigrationPhase::Leaving, left) {
                 self.open(store);
                 return Err(MigrationError::InUse(slot));
             }
@@ -414,8 +417,8 @@ impl OutgoingSlots {
     /// Other slots stay as they are.
     ///
     /// # Errors
-    /// When this node cannot write. The slots are open nevertheless, and [`finish_old_moves`] does the rest
-    /// later.
+    /// When this node cannot write. The slots are open nevertheless, and [`finish_old_migrations`] does the
+    /// rest later.
     pub fn end(&self, store: &Store, is_gone: &dyn Fn(SlotId) -> bool) -> Result<(), MigrationError> {
         let mut scratch = Scratch::default();
         let ended = self.slots.iter().try_for_each(|&slot| {
@@ -437,7 +440,9 @@ impl OutgoingSlots {
     /// Opens the slots to commands again.
     pub fn open(&self, store: &Store) {
         let closed = self.closed.swap(0, Ordering::Relaxed);
-        self.slots[..closed].iter().for_each(|&slot| store.slots().set_move_state(slot, MoveState::None));
+        self.slots[..closed]
+            .iter()
+            .for_each(|&slot| store.slots().set_migration_phase(slot, MigrationPhase::None));
     }
 }
 
@@ -447,10 +452,14 @@ impl OutgoingSlots {
 ///
 /// # Errors
 /// When this node cannot write. Some migrations may be ended then; the next call continues.
-pub fn finish_old_moves(store: &Store, owner: &dyn Fn(SlotId) -> SlotOwner) -> Result<usize, MigrationError> {
+pub fn finish_old_migrations(
+    store: &Store,
+    owner: &dyn Fn(SlotId) -> SlotOwner,
+) -> Result<usize, MigrationError> {
     let (mut scratch, mut emptied) = (Scratch::default(), 0);
     let is_over = |slot: &Slot| {
-        slot.move_state() == MoveState::None && slot.keyspace(DatabaseId::SYSTEM).contains(MOVING, 0)
+        slot.migration_phase() == MigrationPhase::None
+            && slot.keyspace(DatabaseId::SYSTEM).contains(MOVING, 0)
     };
     for id in SlotId::all() {
         if !store.slots().with(id, |slot| is_over(slot)) {
@@ -460,16 +469,16 @@ pub fn finish_old_moves(store: &Store, owner: &dyn Fn(SlotId) -> SlotOwner) -> R
             set.select(DatabaseId::SYSTEM);
             let (noted, owner) = (MigrationNote::of(set.notes(id)), owner(id));
             let cleanup = cleanup_for(noted, owner);
-            if cleanup == MoveCleanup::Wait || set.move_state(id) != MoveState::None {
+            if cleanup == MigrationCleanup::Wait || set.migration_phase(id) != MigrationPhase::None {
                 return Ok(WriterNumber::MOVING);
             }
-            if cleanup == MoveCleanup::Drop {
+            if cleanup == MigrationCleanup::Drop {
                 set.flush_moving_data(id);
                 emptied += 1;
             }
             delete_note(set, id, MOVING)?;
             Ok(match (noted, cleanup, owner) {
-                (Some(MigrationNote::Out(_)), MoveCleanup::Drop, _) => WriterNumber::MOVED_AWAY,
+                (Some(MigrationNote::Out(_)), MigrationCleanup::Drop, _) => WriterNumber::MOVED_AWAY,
                 (Some(MigrationNote::Whole(_)), _, SlotOwner::ThisShard) => WriterNumber::MOVED_HERE,
                 _ => WriterNumber::MOVING,
             })

@@ -129,7 +129,7 @@ fn a_moved_slot_has_the_writes_made_meanwhile_and_its_old_shard_deletes_it() {
     push(&to, b"{slot}left", b"of an earlier stay");
     // The migration that took the slot away has left its note.
     OutgoingSlots::begin(&to, FROM, vec![slot()]).unwrap();
-    to.slots().set_move_state(slot(), MoveState::None);
+    to.slots().set_migration_phase(slot(), MigrationPhase::None);
     let departure = OutgoingSlots::begin(&from, TO, vec![slot()]).unwrap().0;
     let mut arrival = begin_arrival(&to).unwrap();
     assert!(matches!(begin_arrival(&to), Err(MigrationError::Busy(_))));
@@ -150,7 +150,7 @@ fn a_moved_slot_has_the_writes_made_meanwhile_and_its_old_shard_deletes_it() {
     assert!(!to.slots().is_undecided(slot()), "clients need not wait here for a decision that takes long");
     // The slot now belongs to the target.
     arrival.open(&to);
-    assert_eq!(finish_old_moves(&to, &owner(SlotOwner::ThisShard)).unwrap(), 0);
+    assert_eq!(finish_old_migrations(&to, &owner(SlotOwner::ThisShard)).unwrap(), 0);
     let keys = |store: &Store| {
         let digest = |slot: &Slot| slot.keyspace(DatabaseId::ZERO).digest();
         store.slots().with(slot(), |slot| (slot.keyspace(DatabaseId::ZERO).len(), digest(slot)))
@@ -160,7 +160,7 @@ fn a_moved_slot_has_the_writes_made_meanwhile_and_its_old_shard_deletes_it() {
     assert!(token(&to) > given, "a token from before the move is not smaller");
     departure.end(&from, &|_| true).unwrap();
     assert_eq!(
-        (from.slots().key_count(), finish_old_moves(&from, &owner(SlotOwner::Another(TO))).unwrap()),
+        (from.slots().key_count(), finish_old_migrations(&from, &owner(SlotOwner::Another(TO))).unwrap()),
         (0, 0)
     );
     let (moved, token_now) = (keys(&to), token(&to));
@@ -168,7 +168,7 @@ fn a_moved_slot_has_the_writes_made_meanwhile_and_its_old_shard_deletes_it() {
     let (from, to) = (open(one.path()), open(two.path()));
     assert_eq!((keys(&from).0, keys(&to), token(&to)), (0, moved, token_now));
     assert_eq!(
-        finish_old_moves(&to, &owner(SlotOwner::Another(FROM))).unwrap(),
+        finish_old_migrations(&to, &owner(SlotOwner::Another(FROM))).unwrap(),
         0,
         "the move's note is still there"
     );
@@ -225,7 +225,7 @@ fn a_replica_shows_the_keys_of_a_slot_only_when_the_slot_belongs_to_its_master()
     assert_eq!(shown(), (0, 0));
     arrival.open(&to);
     assert_eq!(to.slots().key_count(), 1, "the master does not wait until the note is deleted");
-    finish_old_moves(&to, &owner(SlotOwner::ThisShard)).unwrap();
+    finish_old_migrations(&to, &owner(SlotOwner::ThisShard)).unwrap();
     assert_eq!(shown(), (1, 1));
 }
 
@@ -297,13 +297,13 @@ fn received_data_of_a_slot_that_did_not_move_are_deleted_also_after_a_restart() 
     drop((arrival, to));
     let to = open(two.path());
     assert_eq!(
-        finish_old_moves(&to, &owner(SlotOwner::Undecided)).unwrap(),
+        finish_old_migrations(&to, &owner(SlotOwner::Undecided)).unwrap(),
         0,
         "the owner is not decided yet"
     );
     assert_eq!(to.slots().key_count(), 1);
     assert_eq!(
-        finish_old_moves(&to, &owner(SlotOwner::ThisShard)).unwrap(),
+        finish_old_migrations(&to, &owner(SlotOwner::ThisShard)).unwrap(),
         1,
         "incomplete data must be deleted"
     );
@@ -325,7 +325,7 @@ fn a_power_cut_after_nearly_complete_loses_only_the_latest_writes() {
     drop((arrival, to));
     let to = open(two.path());
     assert_eq!(
-        (finish_old_moves(&to, &owner(SlotOwner::ThisShard)).unwrap(), to.slots().key_count()),
+        (finish_old_migrations(&to, &owner(SlotOwner::ThisShard)).unwrap(), to.slots().key_count()),
         (0, 1)
     );
     assert!(token(&to) > given);
@@ -335,22 +335,26 @@ fn a_power_cut_after_nearly_complete_loses_only_the_latest_writes() {
 fn keys_are_deleted_only_where_another_shard_has_them() {
     let (to, other) = (SlotOwner::Another(TO), SlotOwner::Another(ShardId([3; 20])));
     let of = |noted, owner| cleanup_for(Some(noted), owner);
-    assert_eq!(of(MigrationNote::Out(TO), to), MoveCleanup::Drop);
+    assert_eq!(of(MigrationNote::Out(TO), to), MigrationCleanup::Drop);
     // The slot was assigned to another shard by hand, or has stayed here.
     assert!([other, SlotOwner::ThisShard, SlotOwner::NoShard].into_iter().all(|owner| of(
         MigrationNote::Out(TO),
         owner
     )
-        == MoveCleanup::Keep));
-    assert_eq!(of(MigrationNote::Whole(FROM), SlotOwner::ThisShard), MoveCleanup::Keep);
-    assert_eq!(of(MigrationNote::Whole(FROM), SlotOwner::Another(FROM)), MoveCleanup::Drop);
-    assert_eq!(of(MigrationNote::Whole(FROM), other), MoveCleanup::Keep, "this shard may have the only copy");
+        == MigrationCleanup::Keep));
+    assert_eq!(of(MigrationNote::Whole(FROM), SlotOwner::ThisShard), MigrationCleanup::Keep);
+    assert_eq!(of(MigrationNote::Whole(FROM), SlotOwner::Another(FROM)), MigrationCleanup::Drop);
+    assert_eq!(
+        of(MigrationNote::Whole(FROM), other),
+        MigrationCleanup::Keep,
+        "this shard may have the only copy"
+    );
     assert!([to, other, SlotOwner::ThisShard, SlotOwner::NoShard].into_iter().all(|owner| of(
         MigrationNote::In(FROM),
         owner
     )
-        == MoveCleanup::Drop));
-    assert_eq!(of(MigrationNote::In(FROM), SlotOwner::Undecided), MoveCleanup::Wait);
+        == MigrationCleanup::Drop));
+    assert_eq!(of(MigrationNote::In(FROM), SlotOwner::Undecided), MigrationCleanup::Wait);
 }
 
 #[test]
@@ -386,8 +390,8 @@ fn closing_is_given_up_when_commands_hold_one_slot_after_the_other() {
                     first_is_held.wait();
                     continue;
                 };
-                let state = || store.slots().with(slots[before], |slot| slot.move_state());
-                while state() != MoveState::Leaving {
+                let state = || store.slots().with(slots[before], |slot| slot.migration_phase());
+                while state() != MigrationPhase::Leaving {
                     if has_ended.load(Ordering::Relaxed) {
                         return;
                     }
@@ -409,5 +413,7 @@ fn a_slot_does_not_come_in_over_keys_that_no_move_has_left() {
     let to = open(directory.path());
     push(&to, KEY, b"the only copy");
     assert!(matches!(begin_arrival(&to), Err(MigrationError::HasKeys(_))));
-    assert!(to.slots().with(slot(), |slot| slot.holds_keys() && slot.move_state() == MoveState::None));
+    assert!(
+        to.slots().with(slot(), |slot| slot.holds_keys() && slot.migration_phase() == MigrationPhase::None)
+    );
 }

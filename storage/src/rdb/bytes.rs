@@ -34,7 +34,7 @@ impl<'p> Reader<'p> {
         Self { bytes: Bytes(bytes), growth: GROWTH_BYTES_MAX, is_short: false }
     }
 
-    /// Reads from a part of a file, which an operator has chosen. Its values may grow without a limit.
+    /// Reads from a part of an RDB file. An operator chose the file, so `GROWTH_BYTES_MAX` does not apply.
     pub fn from_file(bytes: &'p [u8]) -> Self {
         Self { growth: usize::MAX, ..Self::new(bytes) }
     }

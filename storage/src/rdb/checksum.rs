@@ -38,7 +38,7 @@ pub fn crc64(bytes: &[u8]) -> u64 {
     crc64_after(0, bytes)
 }
 
-/// The CRC of earlier bytes, whose CRC is `crc`, and of these.
+/// Continues `crc`, the CRC of earlier bytes, over `bytes`.
 pub fn crc64_after(crc: u64, bytes: &[u8]) -> u64 {
     let (words, rest) = bytes.as_chunks();
     let crc = words.iter().fold(crc, |crc, word| {

@@ -162,8 +162,8 @@ fn listpack_entry<'p>(rest: &mut Bytes<'p>) -> Option<StringRef<'p>> {
     Some(element)
 }
 
-/// Number of bytes of the length after a listpack's entry, which has 7 bits in each. Redis goes on to the
-/// next size one number early.
+/// Size in bytes of the backward length that follows a listpack entry; each byte holds 7 bits. As in Redis,
+/// the thresholds from 16,383 on are one lower than necessary.
 fn backwards_size(entry_length: usize) -> usize {
     match entry_length {
         0..=127 => 1,
@@ -216,8 +216,8 @@ impl ListpackWriter {
         self.bytes.extend_from_slice(rest);
         let length = front.len() + rest.len();
         let size = backwards_size(length);
-        // The length is read backwards. All but the first of its bytes have a flag: another byte stands
-        // before this one.
+        // The length is read backwards. Each of its bytes but the first has the high bit set, which tells the
+        // reader that another byte precedes it.
         for place in (0..size).rev() {
             let bits = (length >> (7 * place)) as u8 & 0x7f;
             self.bytes.push(if place + 1 == size { bits } else { bits | 0x80 });

@@ -94,13 +94,13 @@ pub struct Key {
 pub enum Item {
     /// A key of one of Redis's own types.
     Key(Key),
-    /// The name of a type that holdfast does not have, such as a module's, and a key of it.
+    /// A key of a type that holdfast does not have, such as a module's: the type's name, and the key.
     ForeignKey(String, Vec<u8>),
     /// The name of a module that has stored data besides keys.
     ModuleData(String),
     /// The text of a library of functions.
     Library(Vec<u8>),
-    /// The name and the value of something that the server says about itself.
+    /// An auxiliary field (name, value), in which the server describes itself.
     Fact(Vec<u8>, Vec<u8>),
 }
 
@@ -174,7 +174,7 @@ impl<R: Read> FileReader<R> {
         io::Cursor::new(self.buffer).chain(self.input)
     }
 
-    /// A part does not say how long it is. So it is read again with twice the bytes until it is whole.
+    /// Parses the next part. Parts have no length prefix, so the buffer is doubled until one fits.
     fn next_part(&mut self) -> Result<Part, FileFault> {
         loop {
             let bytes = &self.buffer[self.used..];
@@ -205,7 +205,7 @@ impl<R: Read> FileReader<R> {
         }
     }
 
-    /// `reader` reads `bytes`.
+    /// Parses one part with `reader`, which is at the start of `bytes`. `None` if it is short or invalid.
     fn part(&self, bytes: &[u8], reader: &mut Reader<'_>) -> Option<Part> {
         let ignore = |reader: &mut Reader<'_>, lengths| {
             (0..lengths).try_for_each(|_| reader.number().map(drop)).map(|()| Part::Ignored)
@@ -294,8 +294,8 @@ pub fn libraries_of_dump(payload: &[u8]) -> Option<Vec<Vec<u8>>> {
     Some(libraries)
 }
 
-/// Writes the parts of a file. Its head is known only after them: it has the oldest version that can express
-/// them all.
+/// Writes the parts of a file. The head comes last, because it names the oldest version that can express all
+/// parts.
 pub struct PartWriter {
     out: Writer,
     form: Dialect,
@@ -304,12 +304,12 @@ pub struct PartWriter {
 }
 
 impl PartWriter {
-    /// Writes values for these servers.
+    /// A writer for the servers that read this dialect.
     pub fn new(form: Dialect) -> Self {
         Self { out: Writer::default(), form, version: VERSION, database: None }
     }
 
-    /// The bytes that were written. The caller takes them away.
+    /// The output so far, which the caller may drain.
     pub fn bytes(&mut self) -> &mut Vec<u8> {
         &mut self.out.0
     }

@@ -1,4 +1,4 @@
-//! FORMAT: the first byte of a payload, which says what follows. The head of `mod.rs` draws each kind.
+//! FORMAT: the first byte of a payload, which says what follows. `mod.rs` shows each kind's layout.
 
 pub(super) const STRING: u8 = 0;
 pub(super) const LIST: u8 = 1;

@@ -142,7 +142,7 @@ fn score_in_digits(reader: &mut Reader<'_>) -> Option<f64> {
 }
 
 fn add_scored(set: &mut SortedSet, member: &[u8], score: f64) -> Option<()> {
-    // A zero loses its sign, as in the commands: the server gives -0 a meaning of its own
+    // Adding 0.0 turns -0 into 0, as the commands do: the server gives -0 a meaning of its own
     // (`server/commands/src/partitioned_set.rs`).
     (!score.is_nan() && set.add(member, score + 0.0) == Added::New).then_some(())
 }

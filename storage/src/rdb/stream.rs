@@ -66,7 +66,7 @@ pub fn read(kind: u8, reader: &mut Reader<'_>) -> Option<Box<Stream>> {
 
 /// Reads the messages that the stream remembers (XADD with IDMP).
 fn read_messages(reader: &mut Reader<'_>, stream: &mut Stream) -> Option<()> {
-    /// What Redis writes for a stream that was never asked to remember any.
+    /// The retention that Redis writes for a stream that has never used IDMP.
     const UNUSED: Retention = Retention { duration_s: 100, names_max: 100 };
     let retention = Retention { duration_s: reader.number()?, names_max: reader.number()? };
     let mut producers = Vec::new();
@@ -75,7 +75,7 @@ fn read_messages(reader: &mut Reader<'_>, stream: &mut Stream) -> Option<()> {
         producers.push(reader.string()?);
         for _ in 0..reader.number()? {
             let (name, id) = (reader.string()?, read_id(reader)?);
-            // The stream's own format names the producer with each message.
+            // Counts as growth, because holdfast's format repeats the producer with each message.
             reader.count_growth(producers.last()?.len())?;
             messages.push((id, producer as usize, name));
         }
@@ -88,7 +88,7 @@ fn read_messages(reader: &mut Reader<'_>, stream: &mut Stream) -> Option<()> {
         && (1..=Retention::MAX.names_max).contains(&retention.names_max);
     is_valid.then(|| stream.set_retention(retention))?;
     messages.sort_unstable();
-    // A message is as old as its ID says.
+    // The payload has no time for a message, so use that of its ID.
     messages
         .iter()
         .try_for_each(|(id, producer, name)| stream.remember(&producers[*producer], name, *id, id.ms))
@@ -190,7 +190,7 @@ fn read_group(kind: u8, reader: &mut Reader<'_>, stream: &mut Stream) -> Option<
     (stream.group(&group)?.pending_len() == pending.len()).then_some(())
 }
 
-/// Writes a stream with its type; with its counters only if it `may_have_counters`.
+/// Writes a stream's type and contents. Counters are included only if needed and `may_have_counters`.
 pub fn write(stream: &Stream, may_have_counters: bool, writer: &mut Writer) {
     let Counters { last_id, added, max_deleted } = stream.counters();
     let has_counters = may_have_counters && !stream.are_counters_evident();
@@ -233,7 +233,7 @@ fn write_whole_id(id: StreamId, writer: &mut Writer) {
     writer.0.extend_from_slice(&id.seq.to_be_bytes());
 }
 
-/// All entries in listpacks, each with the ID from which it counts.
+/// All entries in listpacks, each with the base ID to which its entries' IDs are relative.
 fn nodes(stream: &Stream) -> Vec<(StreamId, Vec<u8>)> {
     let (mut nodes, mut entries, mut bytes) = (Vec::new(), Vec::new(), 0);
     for entry in stream.range(StreamId::MIN, StreamId::MAX) {
@@ -250,7 +250,7 @@ fn nodes(stream: &Stream) -> Vec<(StreamId, Vec<u8>)> {
     nodes
 }
 
-/// A listpack with these entries, and the ID from which it counts; `None` when there are no entries.
+/// A listpack with these entries, and its base ID; `None` when there are no entries.
 fn node(entries: &[StreamEntry<'_>]) -> Option<(StreamId, Vec<u8>)> {
     let first = entries.first()?;
     let mut listpack = ListpackWriter::new();

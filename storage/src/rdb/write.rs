@@ -5,14 +5,14 @@ use super::kinds::{EXPIRING_HASH, HASH, LIST, SET, SORTED_SET, STRING, VALKEY_EX
 use super::stream;
 use crate::types::{Hash, ValueRef};
 
-/// For which servers a value is written. No form of fields that expire is read by both Redis and Valkey.
+/// The servers for which a value is written. Redis and Valkey share no format for fields that expire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Dialect {
     /// Fields that expire are written as by Redis 7.4.
     Redis,
     /// Fields that expire are written as by Valkey 9.
     Valkey,
-    /// For all servers from Redis 5 on: without the expiry times of fields, and the counters of streams.
+    /// For all servers from Redis 5 on. Omits the expiry times of fields and the counters of streams.
     Oldest,
 }
 

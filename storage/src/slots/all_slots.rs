@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use super::counts::DatabaseCounts;
 use super::notes::{IMPORT_NOTE, PSYNC_NOTE};
 use super::observer::ChangeObserver;
-use super::slot::{MoveState, ReplayError, Slot};
+use super::slot::{MigrationPhase, ReplayError, Slot};
 use super::watch::WatchFlag;
 use crate::log::format::view_checked_record;
 use crate::log::{MORE_FOLLOWS, RecordKind, RecordView};
@@ -35,7 +35,7 @@ pub struct Slots {
     /// The text of the note [`IMPORT_NOTE`], and whether there is one.
     import_source: Mutex<Option<String>>,
     is_import_target: AtomicBool,
-    /// Number of slots in [`MoveState::ArrivedUndecided`].
+    /// Number of slots in [`MigrationPhase::ArrivedUndecided`].
     undecided: AtomicUsize,
     /// The subscriber to all changes. It is notified from [`Self::observe`] on.
     observer: OnceLock<Arc<dyn ChangeObserver>>,
@@ -243,13 +243,13 @@ impl Slots {
 
     /// Sets the slot's migration state. When this returns, every command that was admitted before has
     /// appended its record.
-    pub fn set_move_state(&self, id: SlotId, move_state: MoveState) {
+    pub fn set_migration_phase(&self, id: SlotId, migration_phase: MigrationPhase) {
         let before = self.with(id, |slot| {
             // If this migration fails, its note is still there.
-            slot.heeds_note |= move_state != MoveState::None;
-            std::mem::replace(&mut slot.move_state, move_state)
+            slot.heeds_note |= migration_phase != MigrationPhase::None;
+            std::mem::replace(&mut slot.migration_phase, migration_phase)
         });
-        self.count_undecided(before, move_state);
+        self.count_undecided(before, migration_phase);
     }
 
     /// The slots among `ids` that have records. Waits for commands that hold them, so call it on a thread
@@ -272,7 +272,7 @@ impl Slots {
         self.with(id, |slot| {
             check(slot)?;
             slot.heeds_note = true;
-            slot.move_state = MoveState::Arriving;
+            slot.migration_phase = MigrationPhase::Arriving;
             Ok(())
         })
     }
@@ -281,22 +281,30 @@ impl Slots {
     /// they are coming in.
     pub(crate) fn open_arrived(&self, id: SlotId) {
         self.with(id, |slot| slot.heeds_note = false);
-        self.set_move_state(id, MoveState::None);
+        self.set_migration_phase(id, MigrationPhase::None);
     }
 
-    /// As [`Self::set_move_state`], but gives up when the slot stays locked for longer than `timeout`.
+    /// As [`Self::set_migration_phase`], but gives up when the slot stays locked for longer than `timeout`.
     /// Returns whether it was set.
-    pub(crate) fn try_set_move_state(&self, id: SlotId, move_state: MoveState, timeout: Duration) -> bool {
+    pub(crate) fn try_set_migration_phase(
+        &self,
+        id: SlotId,
+        migration_phase: MigrationPhase,
+        timeout: Duration,
+    ) -> bool {
         let Some(mut slot) = self.slots[id.index()].try_lock_for(timeout) else { return false };
-        let before = std::mem::replace(&mut slot.move_state, move_state);
+        let before = std::mem::replace(&mut slot.migration_phase, migration_phase);
         self.update_totals(&mut slot);
         drop(slot);
-        self.count_undecided(before, move_state);
+        self.count_undecided(before, migration_phase);
         true
     }
 
-    fn count_undecided(&self, before: MoveState, move_state: MoveState) {
-        match (before == MoveState::ArrivedUndecided, move_state == MoveState::ArrivedUndecided) {
+    fn count_undecided(&self, before: MigrationPhase, migration_phase: MigrationPhase) {
+        match (
+            before == MigrationPhase::ArrivedUndecided,
+            migration_phase == MigrationPhase::ArrivedUndecided,
+        ) {
             (false, true) => drop(self.undecided.fetch_add(1, Ordering::SeqCst)),
             (true, false) => drop(self.undecided.fetch_sub(1, Ordering::SeqCst)),
             _ => {}
@@ -305,7 +313,7 @@ impl Slots {
 
     /// Whether it is being decided if the slot becomes this shard's. Commands for the slot wait until then.
     pub fn is_undecided(&self, id: SlotId) -> bool {
-        self.any_undecided() && self.with(id, |slot| slot.move_state == MoveState::ArrivedUndecided)
+        self.any_undecided() && self.with(id, |slot| slot.migration_phase == MigrationPhase::ArrivedUndecided)
     }
 
     /// Whether [`Self::is_undecided`] holds for any slot. A cheap check for every command, since it is hardly

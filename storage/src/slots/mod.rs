@@ -44,7 +44,7 @@ pub use all_slots::Slots;
 pub use lookups::Lookups;
 pub use observer::{ChangeObserver, KeyEventListener};
 pub use set::{LockedSlots, NotHeld, Refusal, Scratch, SlotSize};
-pub use slot::{MoveState, ReplayError, Slot};
+pub use slot::{MigrationPhase, ReplayError, Slot};
 pub use survey::{DatabaseSurvey, Survey};
 pub use waiting_clients::DatabaseKey;
 pub use watch::{QueuedClientRef, WatchFlag};

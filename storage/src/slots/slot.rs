@@ -17,10 +17,10 @@ use crate::mutation::{DecodeError, Mutation, decode_body};
 use crate::mutations_of;
 use crate::platform::sabotage::{self, Switch};
 
-/// A slot's migration state. Only the masters know it, in memory. State that replicas need, or that must
+/// A slot's migration phase. Only the masters know it, in memory. State that replicas need, or that must
 /// survive a master, is kept as a note among the slot's data ([`crate::slots::notes`]).
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub enum MoveState {
+pub enum MigrationPhase {
     /// The slot is not migrating.
     #[default]
     None,
@@ -35,7 +35,7 @@ pub enum MoveState {
     Leaving,
 }
 
-impl MoveState {
+impl MigrationPhase {
     /// Whether the keys are hidden from clients, because they still belong to another shard.
     pub(super) fn is_hidden(self) -> bool {
         matches!(self, Self::Arriving | Self::ArrivedUndecided)
@@ -66,7 +66,7 @@ pub struct Slot {
     /// A lower bound for the start of the oldest record that no checkpoint image covers, plus one. `None`
     /// while an image covers everything.
     unimaged_from: Option<NonZeroU64>,
-    pub(super) move_state: MoveState,
+    pub(super) migration_phase: MigrationPhase,
     /// Whether the slot's note decides if its keys are hidden. False only when this node, as master, has just
     /// taken the slot over and has not deleted the note yet.
     pub(super) heeds_note: bool,
@@ -139,7 +139,7 @@ impl Slot {
 
     /// Whether the keys are hidden from clients, because they still belong to another shard.
     pub(super) fn is_hidden(&self) -> bool {
-        self.move_state.is_hidden() || self.heeds_note && self.others.is_some() && self.is_coming_in()
+        self.migration_phase.is_hidden() || self.heeds_note && self.others.is_some() && self.is_coming_in()
     }
 
     #[cold]
@@ -149,8 +149,8 @@ impl Slot {
     }
 
     /// The slot's migration state.
-    pub fn move_state(&self) -> MoveState {
-        self.move_state
+    pub fn migration_phase(&self) -> MigrationPhase {
+        self.migration_phase
     }
 
     /// Whether the slot holds keys of clients. [`DatabaseId::SYSTEM`] does not count: it has the node's own

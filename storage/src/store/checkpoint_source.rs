@@ -15,7 +15,7 @@ use crate::log::LogHealth;
 use crate::node_state::ImageRow;
 use crate::platform::sabotage::{self, Switch};
 use crate::platform::{clock, files, threads};
-use crate::slots::{MoveState, Slot};
+use crate::slots::{MigrationPhase, Slot};
 
 /// Gives a checkpoint pass access to the store.
 pub(super) struct Source<'s> {
@@ -130,7 +130,7 @@ impl SlotSource for Source<'_> {
 
     fn dirty_slots(&self) -> Vec<SlotId> {
         let is_left_out = |slot: &Slot| {
-            sabotage::is_on(Switch::CoveredPastArrival) && slot.move_state() == MoveState::Arriving
+            sabotage::is_on(Switch::CoveredPastArrival) && slot.migration_phase() == MigrationPhase::Arriving
         };
         let needs_image = |slot: &Slot| slot.is_dirty() && !is_left_out(slot);
         let mut dirty: Vec<SlotId> =

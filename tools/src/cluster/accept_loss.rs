@@ -68,7 +68,7 @@ pub fn accept_loss(
         Some(at_ms) => (at_ms, format!("{} was last heard at {}", master.address(), utc(at_ms))),
         None => (clock::wall_clock_ms(), "it is not known when its master was last heard".to_owned()),
     };
-    // A node's clock may be ahead of another one's, and the last second is rounded.
+    // Saturate, because the nodes' clocks may differ, and round up.
     let seconds = until_ms.saturating_sub(newest_ms) / 1000 + 1;
     let lost = match newest_ms {
         0 => "it may be that ALL writes of these slots".to_owned(),
@@ -102,7 +102,7 @@ pub fn accept_loss(
     Ok(())
 }
 
-/// The last time at which any reachable node heard from this one.
+/// The last time at which any reachable node heard from the node `lost`, ms since 1970.
 fn last_heard_ms(nodes: &[NodeLine], lost: &str, login: &Login) -> Option<u64> {
     let heard = |line: &NodeLine| -> Option<u64> {
         let mut node =

@@ -151,7 +151,7 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
         let nodes = known.cluster_nodes()?;
         Ok(nodes.iter().any(|node| node.id == id))
     };
-    // After a FORGET, one of the two may not know of it for a moment.
+    // Wait until both nodes agree on the membership: after a FORGET, one may lag for a moment.
     let known_id: String = known.call(&["CLUSTER", "MYID"])?;
     let began = Instant::now();
     let has_joined = loop {

@@ -117,8 +117,7 @@ fn plan(machines: &[&str], copies: usize) -> Vec<Vec<usize>> {
     lined_up.sort_by_key(|&node| machines.iter().position(|machine| *machine == machines[node]));
     let mut shards: Vec<Vec<usize>> =
         (0..count).map(|shard| lined_up.iter().copied().skip(shard).step_by(count).collect()).collect();
-    // Each master goes to the machine with the fewest masters so far, and there to the node that was named
-    // first.
+    // Choose each master from the machine with the fewest masters so far. Ties go to the node named first.
     let mut led: Vec<&str> = Vec::new();
     for members in &mut shards {
         members.sort_unstable();

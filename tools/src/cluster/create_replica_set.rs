@@ -15,7 +15,7 @@ pub(super) fn create(nodes: &mut [NodeToJoin], out: &mut dyn Write) -> Result<()
     let name = common_name(nodes)?;
     check_counts(nodes)?;
     if is_formed(nodes)? {
-        // An interrupted run may have left replicas that still copy.
+        // Replicas may still be copying after an interrupted run, so wait for them.
         if nodes.iter().all(|node| node.members.len() == nodes.len()) {
             wait_until_safe(nodes)?;
         }
@@ -79,7 +79,7 @@ fn is_formed(nodes: &[NodeToJoin]) -> Result<bool> {
         member.knows(node) && (is_witness(node) || node.own.master.is_some() || !node.own.slots.is_empty())
     };
     let Some(outside) = nodes.iter().find(|node| !has_part(node)) else { return Ok(true) };
-    // For example a container that has lost its volume. Its predecessor is still a member.
+    // Refuse if a member was not named, e.g. the old identity of a container that has lost its volume.
     ensure!(
         member.members.iter().all(|line| nodes.iter().any(|node| node.own.id == line.id)),
         "{} is in a replica set that has a master, and {} has no part in it. Nothing was changed; to add that node: holdfast cluster add",

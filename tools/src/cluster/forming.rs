@@ -45,7 +45,7 @@ impl NodeToJoin {
         Ok(Self { client, own, members, machine, replica_set })
     }
 
-    /// Keys of slots that go to other nodes could never be read again.
+    /// Refuses a node with keys: keys of slots that go to other nodes could never be read again.
     pub fn check_empty(&mut self) -> Result<()> {
         ensure!(
             self.client.fields(&["INFO", "keyspace"])?.is_empty(),
@@ -57,7 +57,7 @@ impl NodeToJoin {
 
     /// Makes the node a replica of the master with this id.
     fn replicate(&mut self, master: &str) -> Result<()> {
-        // The voters are still changing, so the outcome of a change may not be known.
+        // Retry: while the voters are still changing, the outcome of a change may be unknown.
         retry(STEP_TIMEOUT, || self.client.call(&["CLUSTER", "REPLICATE", master]))
     }
 
@@ -106,7 +106,7 @@ pub(super) fn share(index: u32, count: u32) -> (u32, u32) {
     (bound(index), bound(index + 1) - 1)
 }
 
-/// Two clusters cannot be merged. So all nodes join the same one, in whichever order they were named.
+/// Joins all nodes into one cluster, the existing one if there is any: two clusters cannot be merged.
 fn meet_all(nodes: &mut [NodeToJoin]) -> Result<()> {
     let mut nodes: Vec<&mut NodeToJoin> = nodes.iter_mut().collect();
     nodes.sort_by_key(|node| (node.members.len() == 1, node.own.id.clone()));
@@ -176,7 +176,7 @@ fn wait_until_all_are_known(nodes: &mut [NodeToJoin]) -> Result<()> {
     Ok(())
 }
 
-/// Uses the addresses from the command line, because the announced addresses may need TLS.
+/// Collects the cluster's state over the named addresses, because the announced ones may need TLS.
 fn state_of(nodes: &mut [NodeToJoin]) -> Result<ClusterState> {
     let (info, lines) = (nodes[0].client.fields(&["CLUSTER", "INFO"])?, nodes[0].client.cluster_nodes()?);
     let mut answers = Vec::new();

@@ -65,7 +65,7 @@ fn find<'l>(lines: &'l [NodeLine], node: &str) -> Result<&'l NodeLine> {
     match lines.iter().filter(is_it).collect::<Vec<_>>()[..] {
         [] => bail!("{node} is no member; `holdfast status --wide` lists the members"),
         [line] => Ok(line),
-        // A member that has lost its disk, and the one that was started in its place.
+        // For example a member that has lost its disk, and its replacement at the same address.
         ref all => {
             let shown =
                 |line: &&NodeLine| format!("{}{}", line.id, if line.has("fail") { " (failed)" } else { "" });

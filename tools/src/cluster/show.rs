@@ -94,7 +94,7 @@ pub fn plan(known: &KnownMetadata, after: &Recovered, now_ms: u64) -> String {
     let registry = &known.registry;
     let mut text = String::from("\nWhat becomes of the shards:\n");
     let mut is_behind = false;
-    // A witness has a shard of its own, in which nothing can be lost.
+    // Skip the witnesses of a replica set: each has an empty shard of its own.
     for shard in after.shards.iter().filter(|shard| registry.set_name().is_none() || !shard.slots.is_empty())
     {
         let outcome = match shard.outcome {

@@ -106,7 +106,7 @@ impl Batches {
         self.outlets.len()
     }
 
-    /// Whether this master has not applied the next step.
+    /// Whether this master still needs the next step, because no earlier run has applied it there.
     pub fn is_due(&self, master: usize) -> bool {
         self.position.as_ref().is_none_or(|position| position.order() >= self.outlets[master].done)
     }
@@ -147,7 +147,7 @@ impl Batches {
         Ok(())
     }
 
-    /// Sends a master what was collected for it, and its new position.
+    /// Sends a master its pending batch and its new position.
     pub fn send(&mut self, master: usize) -> Result<()> {
         let to = self.position.as_ref().map_or_else(|| format!("copy {}", unique()), Position::text);
         let is_due = self.is_due(master);

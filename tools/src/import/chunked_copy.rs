@@ -80,7 +80,7 @@ pub(super) fn copy(
 fn time_to_live(source: &mut Source, name: &[u8]) -> Result<Option<u64>> {
     const MISSING: i64 = -2;
     let (ttl_ms,): (i64,) = source.ask(&[command("PTTL", name)])?;
-    // 0 would mean that the key does not expire.
+    // Return at least 1 for an expiring key, because 0 means no expiry.
     Ok((ttl_ms != MISSING).then(|| u64::try_from(ttl_ms).map_or(0, |ttl_ms| ttl_ms.max(1))))
 }
 
@@ -128,7 +128,7 @@ fn collect(source: &mut Source, pieces: &mut ChunkedCopy<'_>, name: &[u8], kind:
     }
 }
 
-/// `pairs` are fields and values that were added just now.
+/// Copies the expiry times of hash fields. `pairs` are the fields and values that were just added.
 fn copy_expiry_of_fields(
     source: &mut Source,
     pieces: &mut ChunkedCopy<'_>,
@@ -139,7 +139,7 @@ fn copy_expiry_of_fields(
     let question = command("HPEXPIRETIME", name).arg("FIELDS").arg(fields.len()).arg(&fields).clone();
     let times: Vec<i64> = match source.ask(&[question]) {
         Ok((times,)) => times,
-        // Such a server has no fields that expire.
+        // A server without HPEXPIRETIME has no fields that expire.
         Err(_) if source.refusal().is_some_and(|answer| text_of(answer).contains("unknown command")) => {
             Vec::new()
         }
@@ -231,13 +231,13 @@ impl ChunkedCopy<'_> {
             return Ok(false);
         }
         if self.has_begun {
-            // The target may refuse the last chunk and still run the other commands of its batch.
+            // Send the last chunk separately: if it were refused, a rename in its batch would still run.
             self.send_waiting()?;
         }
         let rename = if replace { "RENAME" } else { "RENAMENX" };
         let mut take_name = cmd("EVAL");
         take_name.arg(TAKE_NAME).arg(2).arg(&self.name).arg(name).arg(rename).arg(ttl_ms);
-        // If the only chunk is refused, there is no key to rename.
+        // A single chunk can share the rename's batch: if it is refused, there is no key to rename.
         let mut commands = std::mem::take(&mut self.waiting);
         commands.push(take_name);
         let answers = self.send(&commands)?;

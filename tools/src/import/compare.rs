@@ -34,7 +34,7 @@ const SAMPLE_LARGE_BYTES: i64 = 16 << 10;
 const SAMPLE_KEYS: usize = 1000;
 /// A key that expires within this time counts as gone on both sides, because their clocks differ.
 const CLOCKS_MS: u64 = 5000;
-/// The pass waits while more keys than this are in doubt.
+/// The pass pauses while this many differing keys are waiting to be compared again.
 const DOUBTS_MAX: usize = 100_000;
 /// A key counts as different when neither side has changed for this long while the stream was running.
 const SETTLED: Duration = Duration::from_secs(3);
@@ -125,7 +125,7 @@ pub(super) struct Comparison {
     masters: Vec<String>,
     /// The source has no PEXPIRETIME, and its replicas count times to live from their own arrival time.
     is_old: bool,
-    /// HLEN is of no use: the source counts fields that have expired until it has deleted them.
+    /// The source has hash fields that expire. HLEN is then useless, as it counts expired fields too.
     has_expiring_fields: bool,
     /// The parts that the pass has not finished, with their SCAN cursors.
     left: VecDeque<(Part, u64)>,
@@ -151,7 +151,7 @@ impl Comparison {
         }
     }
 
-    /// Whether every key has been seen.
+    /// Whether the pass has compared every key once.
     pub fn is_through(&self) -> bool {
         !self.masters.is_empty() && self.left.is_empty()
     }
@@ -161,7 +161,7 @@ impl Comparison {
         if self.is_through() { 100 } else { (100 * self.seen / self.total.max(1)).min(99) }
     }
 
-    /// The keys that differ, and are not just being changed.
+    /// The keys that differ and have been unchanged for `SETTLED`.
     pub fn differing(&self) -> impl Iterator<Item = &[u8]> {
         self.doubts.iter().flat_map(|doubts| {
             doubts
@@ -341,8 +341,8 @@ impl Comparison {
         })
     }
 
-    /// Compares both sides while the source takes no writes and the target has all of them. Returns what was
-    /// found equal.
+    /// Compares both sides while the source takes no writes and the target has caught up. Returns a summary
+    /// for the operator.
     ///
     /// # Errors
     /// When the sides differ, or `deadline` passes.

@@ -12,7 +12,7 @@ use super::switch::FINISHED;
 use super::target::{Master, State, Target};
 use crate::print::print_line;
 
-/// The stream, and its positions besides the empty one. A refusal is followed by its reason.
+/// The name of the control stream, and the values of its position. `REFUSED` is followed by the reason.
 pub(super) const STREAM: &str = "switch";
 pub(super) const ASKED: &str = "asked";
 pub(super) const TAKEN: &str = "taken";
@@ -21,7 +21,7 @@ pub(super) const REFUSED: &str = "refused ";
 /// How long a request waits to be accepted, and then for its answer.
 const TAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long to wait for the hook.
+/// How long to wait for the `--on-switch` hook.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn no_import(target: &Target, state: &State) -> String {

@@ -144,7 +144,7 @@ impl<'c> Copier<'c> {
         for name in names {
             let mut next = || answers.next().context("the source left out an answer");
             let ttl_ms: i64 = redis::from_redis_value(next()??).context("PTTL gave no number")?;
-            // 0 would mean that the key does not expire.
+            // Use at least 1 for an expiring key, because 0 means no expiry.
             let ttl_ms = u64::try_from(ttl_ms).map_or(0, |ttl_ms| ttl_ms.max(1));
             let payload: Option<Vec<u8>> = match next()? {
                 Ok(payload) => redis::from_redis_value(payload).context("DUMP gave no payload")?,
@@ -191,7 +191,7 @@ impl<'c> Copier<'c> {
         let is_copied = match self.target.run(&[self.restore(dumped)]) {
             Ok(_) => true,
             Err(error) => match answer_of(&error) {
-                // The target did not have the key a moment ago, so it comes from the batch.
+                // The target did not have the key a moment ago, so the failed batch has restored it.
                 Some(answer) if answer.code() == "BUSYKEY" => true,
                 // The target rejects this payload, or all payloads.
                 Some(answer) if matches!(answer.code(), "ERR" | "NOPERM") => {
@@ -232,7 +232,7 @@ impl<'c> Copier<'c> {
                 Err(error) => error,
             };
             reason = match (self.source.refusal(), error.downcast_ref::<Unfit>()) {
-                // The source does not show what the key holds. The other keys can be copied nevertheless.
+                // The source refuses to read this key. The other keys can still be copied.
                 (Some(refusal), _) => text_of(refusal),
                 (None, Some(unfit)) => unfit.to_string(),
                 (None, None) => return Err(error),

@@ -14,7 +14,7 @@ use super::sentinels::Sentinels;
 use super::servers::{Layout, Servers};
 use crate::nodes::{NodeClient, address_text};
 
-/// The stream that has the note.
+/// The import stream whose position stores the note.
 pub(super) const STREAM: &str = "fence";
 const SETTINGS: [&str; 2] = ["min-replicas-to-write", "min-replicas-max-lag"];
 const RAISED: [&str; 2] = ["100000", "10"];
@@ -26,7 +26,7 @@ pub(super) struct Fence {
     pub replicas: Vec<NodeClient>,
     /// The Sentinels that could promote one of these servers.
     pub sentinels: Sentinels,
-    /// See the head of this file.
+    /// The servers' settings before the fence, in the format given in the module docs.
     pub note: String,
     /// Warnings about servers where the fence may not hold.
     pub warnings: Vec<String>,
@@ -51,7 +51,7 @@ impl Fence {
                             )),
                         }
                     }
-                    // The server is running, so it may be promoted.
+                    // The replica is running and could be promoted, so it must not stay unfenced.
                     Err(error) if !error.to_string().contains("does not answer") => {
                         return Err(error.context(
                             "a replica cannot be fenced; the import's user is needed at each server",
@@ -69,7 +69,7 @@ impl Fence {
             for name in SETTINGS {
                 let (_, value): (String, u64) =
                     node.call(&["CONFIG", "GET", name]).context("the switch needs CONFIG at the source")?;
-                // Otherwise undoing the next switch would put the fence back.
+                // Refuse a fenced server: its noted "old" settings would be the fence itself.
                 ensure!(
                     value.to_string() != RAISED[0],
                     "{} is fenced by an earlier switch: CONFIG SET {name} 0 there lifts that",
@@ -116,7 +116,7 @@ fn replica_in(line: &str) -> Option<String> {
     (port > 0).then(|| address_text(host, port))
 }
 
-/// Returns whether the values were also written to the server's configuration file.
+/// Sets `SETTINGS` to `values`. Returns whether they were also written to the configuration file.
 fn set(node: &mut NodeClient, values: [&str; 2]) -> Result<bool> {
     for (name, value) in SETTINGS.into_iter().zip(values) {
         node.call::<()>(&["CONFIG", "SET", name, value])?;

@@ -57,7 +57,7 @@ fn replay_file(replay: &mut Replay, path: &Path, input: impl Read) -> Result<()>
         head if has_head(head) => {
             let mut file = FileReader::new(input)?;
             replay.load(&mut file, || true)?;
-            // Redis does not look further either. `redis-cli --rdb` leaves the end of an older, longer file.
+            // Ignore trailing bytes, as Redis does: `redis-cli --rdb` leaves an older file's tail.
             if path.extension().is_some_and(|extension| extension == "rdb") {
                 return Ok(());
             }

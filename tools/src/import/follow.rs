@@ -29,7 +29,7 @@ const LINE_PERIOD: Duration = Duration::from_secs(5);
 const SILENCE: Duration = Duration::from_secs(11);
 /// How often `--follow --switch` tries.
 const ATTEMPTS: u32 = 3;
-/// The import ends when this many copies in a row were given up, each before it had run for this long.
+/// Most restarts of the copy in a row. A copy that has run for `STEADY` resets the count.
 const COPIES_MAX: u32 = 7;
 const STEADY: Duration = Duration::from_secs(3600);
 
@@ -44,8 +44,8 @@ struct Screen {
 impl Screen {
     fn overwrite(&self, line: &str) {
         if self.is_terminal {
-            // As in `print_line`, the work goes on without a reader. Wrapping is off, or a long line would
-            // stay.
+            // Write errors are ignored, as in `print_line`. Line wrapping is turned off, because a wrapped
+            // line could not be overwritten.
             let _ = write!(std::io::stdout(), "\r\x1b[K\x1b[?7l{line}\x1b[?7h")
                 .and_then(|()| std::io::stdout().flush());
         }
@@ -94,7 +94,7 @@ impl Follow {
                 "at the switch the Sentinels forget {name}: for a way back, keep a copy of their configuration files"
             ));
         }
-        // Reported now, so that it is no surprise at the switch.
+        // Report problems with the fence now, rather than at the switch.
         match Fence::plan(&self.source, &layout) {
             Ok(fence) => fence.warnings.iter().for_each(|warning| print_line(format!("warning: {warning}"))),
             Err(_) if !states[0].at(fence::STREAM).is_empty() => {}
@@ -113,7 +113,7 @@ impl Follow {
                     Err(error) if error.is::<StartOver>() => error,
                     ended => return ended,
                 };
-                // Each copy costs the source a snapshot.
+                // Limit the restarts: each copy costs the source a snapshot.
                 failures = if began.elapsed() > STEADY { 1 } else { failures + 1 };
                 ensure!(
                     failures <= COPIES_MAX,
@@ -233,7 +233,7 @@ impl Follow {
             let masters = if self.terms.keeps_source {
                 vec![self.source.first()?]
             } else if self.source.has_sentinels() {
-                // The Sentinels may have forgotten the master already.
+                // Take the master from the fence's note: the Sentinels may have forgotten it already.
                 fence::servers_in(note).take(1).map(|(address, _)| address.to_owned()).collect()
             } else {
                 self.source.layout()?.masters

@@ -24,7 +24,7 @@ const LOOK_IN_TROUBLE: Duration = Duration::from_millis(200);
 /// The streams. They stop when this is dropped.
 pub(super) struct Live {
     pub layout: Layout,
-    /// The age of the oldest change that was received and not applied, at the last look.
+    /// The age of the oldest change that was received but not applied, as of the last `tend`.
     pub lag: Duration,
     streams: Vec<Arc<ImportStream>>,
     looked: Instant,
@@ -61,7 +61,7 @@ fn resume_at(master: &mut NodeClient, positions: &[String]) -> Result<Position> 
         is_kept,
         again("the source has not kept what was written since the last run (repl-backlog-size)")
     );
-    // An item is read from its beginning, also if some of its steps are done.
+    // Resume at the start of the item, even if some of its steps are done.
     Ok(Position { id: field("master_replid")?.clone(), step: 0, ..first })
 }
 
@@ -141,7 +141,7 @@ impl Live {
         self.lag = self.unapplied.front().map_or(Duration::ZERO, |(then, _)| then.elapsed());
         let is_in_trouble = statuses.iter().any(|status| status.trouble.is_some());
         if self.looked.elapsed() >= if is_in_trouble { LOOK_IN_TROUBLE } else { LOOK } {
-            // While no server answers, the streams say what is wrong.
+            // Ignore the error: if no server answers, the streams report the problem.
             if let Ok(layout) = source.layout() {
                 ensure!(
                     layout.owners == self.layout.owners,

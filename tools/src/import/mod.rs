@@ -317,7 +317,7 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
              shard that has their keys, then this one again. Where {to} has other values under these names, they stay, unless --replace is given",
             parts.without_key
         );
-        // With a pattern, they may be members of sets that the operator has left out on purpose.
+        // No error with a pattern: the operator may have left these sets out on purpose.
         if arguments.pattern == "*" { problems.push(text) } else { print_line(text) }
     }
     if !counts.refused.is_empty() {
@@ -344,7 +344,7 @@ fn writes_of(node: &mut NodeClient) -> Option<String> {
     node.fields(&["INFO", "persistence"]).ok()?.remove("rdb_changes_since_last_save")
 }
 
-/// The `run_id` of each node's process. They tell whether two addresses are the same node.
+/// The `run_id` of each node's process, used to detect that two addresses are the same node.
 fn processes(nodes: &[(String, u16)], login: &Login) -> Result<BTreeSet<String>> {
     let id = |(host, port): &(String, u16)| {
         let info = NodeClient::connect(host, *port, login)?.fields(&["INFO", "server"])?;

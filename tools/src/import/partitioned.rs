@@ -16,15 +16,15 @@ use crate::nodes::NodeClient;
 /// Members that are copied at once.
 pub(crate) const AT_ONCE: usize = 500;
 
-/// The directory that a key has in a backup; `None` if the key holds something else, and when the source is
-/// no holdfast.
+/// The directory of the partitioned sorted set at key `name` in a backup; `None` if the key holds something
+/// else, or the source is not holdfast.
 pub(super) fn directory_of(source: &mut Source, name: &[u8]) -> Result<Option<Vec<u8>>> {
     let answer = source.ask_each(&[cmd("HF.ZPARTS").arg("FIND").arg(name).clone()])?.pop();
     let directory = answer.and_then(Result::ok).map(redis::from_redis_value::<Option<Vec<u8>>>);
     Ok(directory.and_then(Result::ok).flatten())
 }
 
-/// Gives a key of the target a directory. Returns the target's error if it refuses.
+/// Restores a partitioned sorted set's key from its directory. Returns the target's error if it refuses.
 pub(crate) fn restore_key(
     target: &mut Connection,
     name: &[u8],
@@ -34,7 +34,7 @@ pub(crate) fn restore_key(
     let restore = [command("HF.ZRESTORE", name).arg("DIRECTORY").arg(directory).clone()];
     let mut refusal = refusal_of(target.run(&restore))?;
     if replace && refusal.as_ref().is_some_and(|answer| is_occupied(&text_of(answer))) {
-        // The key has another value. If it were this set, it would have been kept.
+        // The key holds another value: the target would not have refused if it held this set.
         target.run(&[command("DEL", name)]).context(REFUSED)?;
         refusal = refusal_of(target.run(&restore))?;
     }
@@ -131,8 +131,8 @@ pub(super) struct Outcome {
     pub(super) without_key: u64,
 }
 
-/// Copies the parts that a backup has and the target lacks, and with `replace` those that both have. The
-/// target's keys say which sets match the pattern.
+/// Copies the parts that a backup has and the target lacks; with `replace`, also those that both have.
+/// `pattern` is matched against the names of the sets in the target.
 pub(super) fn copy_parts(
     source: &mut Source,
     target: &mut Target,

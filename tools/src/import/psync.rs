@@ -18,7 +18,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Length of the marker that ends a file whose length the master did not know.
 const MARK_BYTES: usize = 40;
 
-/// The master refuses, and will do so again.
+/// The master has refused PSYNC, and retrying will not help.
 #[derive(Debug)]
 pub(super) struct Refused(String);
 
@@ -34,7 +34,7 @@ impl std::error::Error for Refused {}
 pub(super) enum Answer {
     /// A file follows, and then the stream with this id from this offset on.
     File(String, u64),
-    /// The stream goes on. It has this id from now on.
+    /// The stream continues, under this id if the master names one.
     Continue(Option<String>),
 }
 
@@ -44,7 +44,7 @@ impl<S: Read + Write> Socket for S {}
 /// The connection.
 pub(super) struct Link<'w> {
     socket: Box<dyn Socket>,
-    /// Checked whenever a read returns.
+    /// Checked before each read; `false` ends the connection.
     is_wanted: &'w dyn Fn() -> bool,
     /// Bytes that were read and not used.
     unread: Vec<u8>,
@@ -80,8 +80,8 @@ impl<'w> Link<'w> {
         };
         let mut link =
             Self { socket, is_wanted, unread: Vec::new(), buffer: vec![0; 256 << 10], heard: Instant::now() };
-        // A refusal here is either repeated at PSYNC, or harmless. Without a version, Valkey 9 sends no file
-        // with fields that expire.
+        // The replies are ignored: an error here either recurs at PSYNC or is harmless. Without `REPLCONF
+        // version`, Valkey 9 refuses to send a file with hash fields that expire.
         let greetings =
             [vec!["REPLCONF", "capa", "eof", "capa", "psync2"], vec!["REPLCONF", "version", "9.1.0"]];
         for args in login.auth_command().into_iter().chain(greetings) {
@@ -176,7 +176,7 @@ impl<'w> Link<'w> {
         }
     }
 
-    /// The next bytes of the stream; none if nothing has come for a moment.
+    /// The next bytes of the stream; empty if none arrive within `TICK`.
     pub fn read_stream(&mut self) -> Result<std::vec::Drain<'_, u8>> {
         if self.unread.is_empty() {
             self.read_more()?;

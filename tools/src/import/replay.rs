@@ -40,7 +40,7 @@ pub(super) struct Tally {
     pub changes: AtomicU64,
     /// With several files: the file in which each key appeared, by the key's hash.
     pub named_by: Mutex<HashMap<u64, usize>>,
-    /// How often each thing was left out.
+    /// Counts of the keys, commands and module settings that were left out, by description.
     pub left_out: Mutex<BTreeMap<String, u64>>,
 }
 
@@ -116,7 +116,7 @@ impl Replay {
                     source.masters[*index]
                 ))
             ),
-            // Files do not record the order of events across servers.
+            // Refuse a key that is in two files: nothing records which server's value is newer.
             Share::Some(file) => {
                 let mut named_by = self.tally.named_by.lock();
                 let hash = named_by.hasher().hash_one((self.batches.database, key));
@@ -133,7 +133,7 @@ impl Replay {
     /// Copies all of a file. Returns the database that is selected after it.
     ///
     /// # Errors
-    /// Also when the file has module keys that may not be left out. All of these are counted first.
+    /// Among others, when the file has module keys that `--without` does not cover. They are counted first.
     pub fn load(&mut self, file: &mut FileReader<impl Read>, is_wanted: impl Fn() -> bool) -> Result<u64> {
         let (mut selected, mut refused) = (0, BTreeMap::new());
         while let Some(item) = file.next_item()? {
@@ -253,7 +253,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Bytes of a command or a transaction whose end has not come.
+    /// Bytes received so far of an incomplete command or transaction.
     pub fn incomplete_bytes(&self) -> u64 {
         self.unread.len() as u64 + self.length
     }

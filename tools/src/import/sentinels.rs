@@ -17,7 +17,7 @@ fn field<'e>(entry: &'e Entry, name: &str) -> &'e str {
     entry.get(name).map_or("", String::as_str)
 }
 
-/// `None` for the import's own connection, which has no port.
+/// A server's address; `None` for the import's own connection, which has no port.
 fn address_of(entry: &Entry) -> Option<String> {
     let port = field(entry, "port").parse().ok().filter(|port| *port > 0)?;
     Some(address_text(field(entry, "ip"), port))
@@ -92,7 +92,7 @@ impl Sentinels {
             );
             ensure!(
                 named == master,
-                "the Sentinel {sentinel} names {named} as the master, and the import follows {master}. If that lasts, mend or stop \
+                "the Sentinel {sentinel} names {named} as the master, and the import follows {master}. If that lasts, correct or stop \
                  the Sentinel that is wrong"
             );
             known = known.max(1 + field(entry, "num-other-sentinels").parse::<usize>().unwrap_or(0));

@@ -27,12 +27,12 @@ pub(super) struct Servers {
 /// The current masters and their slots.
 #[derive(Clone, Debug)]
 pub(super) struct Layout {
-    /// The addresses of the masters, in the order of their first slots. So a shard keeps its index in a
+    /// The addresses of the masters, ordered by their first slots, so that a shard keeps its index after a
     /// failover.
     pub masters: Vec<String>,
     /// For each slot, the index of its master.
     pub owners: Vec<u16>,
-    /// The keys of a command must share a slot. That is not so in a replica set.
+    /// The keys of a command must share a slot. `false` for a replica set or a lone server.
     pub is_cluster: bool,
 }
 

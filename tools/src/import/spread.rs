@@ -17,7 +17,7 @@ pub(super) fn spread(batches: &mut Batches, id: CommandId, args: &[&[u8]], keys:
     let mut at_key = |args: &[&[u8]]| batches.step(target.layout.owner(args[1]), args);
     match id {
         C::Del | C::Unlink => keys.iter().for_each(|&key| at_key(&[b"UNLINK", args[key]])),
-        // The source passes a command on only if its condition has held.
+        // Drop NX and XX: the source replicates a command only if its condition was met.
         C::Mset | C::Msetnx | C::Msetex => {
             let options =
                 args[keys[keys.len() - 1] + 2..].iter().filter(|word| !is(word, "NX") && !is(word, "XX"));

@@ -21,8 +21,8 @@ use crate::login::Login;
 
 /// Time between two acknowledgements to the source, and two attempts to reach it.
 const PAUSE: Duration = Duration::from_millis(200);
-/// A master of the target that gets no commands is told the position this often, so that the next process
-/// need not go far back.
+/// How often a master of the target is told the position even if it gets no commands, so that a restarted
+/// import need not go far back.
 const TELL_ALL: Duration = Duration::from_millis(100);
 
 /// How far a stream has come.
@@ -32,9 +32,9 @@ pub(super) struct Status {
     pub address: String,
     /// The stream's id; empty before the master has named it.
     pub id: String,
-    /// The offsets up to which the stream was received, and applied by the target.
+    /// The offset up to which the stream was received.
     pub received: u64,
-    /// `None` until the target has the file.
+    /// The offset up to which the target has applied the stream; `None` until it has loaded the file.
     pub applied: Option<u64>,
     /// When the stream last received bytes.
     pub heard: Option<Instant>,
@@ -105,7 +105,7 @@ impl ImportStream {
         Ok(())
     }
 
-    /// Returns why the connection ended, if reconnecting may succeed.
+    /// Receives until the connection ends. `Ok` holds an error that a reconnect may cure; `Err` is fatal.
     fn receive_from(&self, address: &str, login: &Login) -> Result<Error> {
         let is_wanted = || !self.is_stopped.load(Relaxed) && self.status.lock().address == address;
         let Status { id, received, .. } = self.status.lock().clone();
@@ -181,7 +181,7 @@ impl ImportStream {
         while is_wanted() {
             let length = self.stream.take(&mut bytes, timeout)?.unwrap_or(0);
             let position = replay.batches.position.as_mut().expect("it is within the stream");
-            // The received data belong to the stream with this id, even if it had another id at the time.
+            // Adopt the current id: it changes in a failover, and also covers the data received before.
             position.id.clone_from(&self.status.lock().id);
             replay.arrivals.extend(self.arrivals.lock().drain(..));
             replay.take(&bytes[..length])?;

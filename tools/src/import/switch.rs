@@ -68,7 +68,7 @@ impl Switch<'_> {
             Err(error) => return Ok(Outcome::Undone(format!("{error:#}"))),
         };
         let mut masters = self.target.masters();
-        // Connected now, so that the pause is short.
+        // Open the connections now, so that the pause is short.
         masters.iter_mut().try_for_each(|master| master.change(&["STATE"]).map(drop))?;
         ensure!(
             masters[0].note(run, fence::STREAM, "", &fence.note)?,
@@ -97,8 +97,8 @@ impl Switch<'_> {
         let found = match prepared {
             Ok(found) => found,
             Err(error) => {
-                // Done first, because the next request may take seconds. `lift` reports a server that has
-                // failed.
+                // End the pause first, because the next request may take seconds. Errors are ignored here:
+                // `lift` reports them.
                 fence.masters.iter_mut().for_each(|master| drop(master.call::<()>(&["CLIENT", "UNPAUSE"])));
                 ensure!(!self.is_fence_of_another(), "another holdfast import has taken over");
                 fence::lift(self.source, &fence.note)
@@ -143,8 +143,8 @@ impl Switch<'_> {
         Ok(Outcome::Switched(lines, finished.map(drop)))
     }
 
-    /// Whether another process has switched, or is switching, while this one was stalled. That process's
-    /// fence must stay. A target that does not answer must not keep the source fenced.
+    /// Whether another process has switched, or is switching, while this one was stalled; its fence must then
+    /// stay. `false` if the target does not answer, so that the source does not stay fenced.
     fn is_fence_of_another(&self) -> bool {
         let is_of_another = |state: State| {
             state.get("run") != self.target.run
@@ -174,7 +174,7 @@ impl Switch<'_> {
         Ok(())
     }
 
-    /// Checks that no server has accepted writes that the streams do not deliver. From now on no server can.
+    /// With the fence raised, checks that no server can have accepted writes that the streams miss.
     fn check_masters(&self, fence: &mut Fence) -> Result<()> {
         let (before, now) = (&self.live.layout, self.source.layout()?);
         ensure!(
@@ -221,7 +221,7 @@ pub(super) fn leave_source(
     let released = sentinels.release();
     let left = (|| {
         for master in &mut *masters {
-            // Before the pause ends. A client that got NOREPLICAS might keep the source's address.
+            // Kill clients before the pause ends: one that got NOREPLICAS might keep the source's address.
             ["normal", "pubsub"]
                 .iter()
                 .try_for_each(|kind| master.call::<()>(&["CLIENT", "KILL", "TYPE", kind]))?;

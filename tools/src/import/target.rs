@@ -122,12 +122,12 @@ impl Target {
         Ok(states)
     }
 
-    /// The state at the first shard, if the node that was its master answers. It is asked only once.
+    /// The first shard's state, asked of its original master in a single attempt.
     pub fn glance(&self) -> Result<State> {
         self.servers.connect(&self.layout.masters[0])?.call(&["HF.IMPORT", "STATE"]).map(State)
     }
 
-    /// Sends the same request to all masters. The first master decides between a switch and `--cancel`.
+    /// Sends the same request to all masters in order. The first decides a race of switch and `--cancel`.
     pub fn change_all(self: &Arc<Self>, args: &[&str]) -> Result<Vec<State>> {
         self.masters().iter_mut().map(|master| master.change(args)).collect()
     }
@@ -150,7 +150,7 @@ impl Master {
         Ok(())
     }
 
-    /// Waits for the answer to the last request; nil when it was taken before.
+    /// Waits for the answer to the last request, resending it if needed. Nil if no request is pending.
     pub fn answer(&mut self) -> Result<Value> {
         let Some(request) = self.unanswered.take() else { return Ok(Value::Nil) };
         let (began, mut has_failed, target) = (Instant::now(), false, self.target.clone());

@@ -43,7 +43,7 @@ pub(super) fn verify(catalog: &Catalog) -> Result<()> {
     let faults: Vec<String> = lost.chain(restore_points).chain(garbled).collect();
     ensure!(
         faults.is_empty(),
-        "the archive is damaged, {}:\n  {}\nPut valid objects back if you can. `holdfast archive repair` has the masters mend what they can, and accepts the rest; a damaged restore point or backup has to be deleted",
+        "the archive is damaged, {}:\n  {}\nPut valid objects back if you can. `holdfast archive repair` has the masters repair what they can, and accepts the rest; a damaged restore point or backup has to be deleted",
         counted(faults.len() as u64, "fault"),
         faults[..faults.len().min(FAULTS_SHOWN)].join("\n  ")
     );

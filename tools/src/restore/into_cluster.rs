@@ -33,7 +33,7 @@ const BATCH: (usize, usize) = (1000, 4 << 20);
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Errors after which the same request may succeed.
 const PASSING: [&str; 5] = ["MOVED", "ASK", "CLUSTERDOWN", "TRYAGAIN", "LOADING"];
-/// Errors of that kind from a member of a replica set that is no longer the master.
+/// Retryable errors from a member of a replica set that is no longer the master.
 const PASSING_IN_REPLICA_SET: [&str; 2] = ["READONLY", "MASTERDOWN"];
 /// Number of key names shown.
 const EXAMPLES: usize = 3;
@@ -128,7 +128,7 @@ pub(super) fn print_locks(count: u64) {
 fn check_databases(source: &dyn Source, masters: &[(String, u16)], login: &Login) -> Result<()> {
     let mut numbers: Vec<u8> = (0..=u8::MAX).filter(|number| DatabaseId(*number).is_selectable()).collect();
     let all = numbers.len();
-    // A master that does not answer is waited for later.
+    // Skip a master that does not answer: the restore waits for it later.
     for mut master in masters.iter().filter_map(|(host, port)| NodeClient::connect(host, *port, login).ok()) {
         numbers.truncate(numbers.partition_point(|number| {
             let error =
@@ -187,7 +187,7 @@ pub(super) fn restore(
     let libraries = match done {
         Err(error) if sender.missing > 0 && !terms.is_dry => {
             bail!(
-                "{error:#}. {} had come back by then, and stay. When that is mended, the same command brings the rest",
+                "{error:#}. {} had come back by then, and stay. When that is corrected, the same command brings the rest",
                 counted(sender.missing, "key")
             )
         }
@@ -333,7 +333,7 @@ impl Sender {
             };
             match refusal {
                 Some(answer) if answer.code() == "ERR" => self.note_refused(&name, &text_of(&answer)),
-                // The key was missing a moment ago, so it is most likely from the batch.
+                // BUSYKEY counts as restored: the key was missing a moment ago, so the batch likely wrote it.
                 Some(answer) if answer.code() != "BUSYKEY" => {
                     bail!("the target answers {}", text_of(&answer))
                 }
@@ -347,7 +347,7 @@ impl Sender {
     /// Gives each partitioned sorted set its key, and then the parts that the target lacks.
     fn send_sets(&mut self, reading: &dyn Source) -> Result<()> {
         let (mut sets, mut parts) = (std::mem::take(&mut self.sets), BTreeMap::new());
-        // An alias needs its set.
+        // Aliases go last, because an alias needs its set.
         sets.sort_by_key(|set| set.directory.is_alias);
         let mut named = Vec::new();
         for set in &sets {
@@ -374,7 +374,7 @@ impl Sender {
                 continue;
             }
             named.push(set);
-            // Set at once, because a later run would treat the key as pre-existing.
+            // Set the expiry now: a later run would treat the key as pre-existing, and leave it alone.
             let expiry = match set.expiry_ms {
                 _ if is_there && !self.terms.replaces => continue,
                 Some(expiry_ms) => command("PEXPIREAT", &set.name).arg(expiry_ms).clone(),
@@ -409,8 +409,8 @@ impl Sender {
             };
             copy_part(&mut read, target.database(set.database)?, &set.name, part, replaces).map(drop)
         })?;
-        // A part without members has only the key that opens it. A part without that key is in an excluded
-        // shard.
+        // The remaining parts had no members. One that has its open key is an empty part; one without it is
+        // in an excluded shard.
         let mut lacking = BTreeSet::new();
         for (set, part) in parts.into_values() {
             if opened.contains(&set.directory.open_key(part)) {

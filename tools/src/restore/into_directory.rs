@@ -66,7 +66,7 @@ pub(super) fn restore(
         sync_directory(directory)
     })();
     moved.with_context(|| format!("cannot move the files out of {}", unfinished.display()))?;
-    // A node hides the keys of databases that it does not have.
+    // Suggest `--databases`, because a node hides the keys of databases beyond its setting.
     let databases = if databases > 1 { format!(" --databases {databases}") } else { String::new() };
     print_line(format!(
         "{} restored. To serve them: holdfast server --dir {} --port 6390{databases}",

@@ -102,7 +102,7 @@ pub fn restore(arguments: &RestoreArguments) -> Result<()> {
     let target = arguments.into.as_ref().and_then(|address| into_cluster::cluster_at(address, login));
     let own = match &arguments.from.node {
         Some(address) => into_cluster::cluster_at(address, login),
-        // The cluster of --into may be a new one that replaces the archived cluster.
+        // Do not assume the cluster of --into: it may be a new one that replaces the archived cluster.
         None if arguments.into.is_some() && arguments.until.is_none() && archive.catalogs.len() > 1 => None,
         None if arguments.into.is_some() => target,
         None => archive.running.filter(|_| arguments.verify || arguments.from.archive.is_none()),
@@ -141,7 +141,7 @@ pub fn restore(arguments: &RestoreArguments) -> Result<()> {
                 raises_tokens: arguments.raise_tokens,
             };
             into_cluster::restore(&reading, address, login, terms, arguments.list_kept.as_deref())?;
-            // In the original cluster, a missing user was deleted on purpose.
+            // Restore users only into another cluster: in this one, they were deleted on purpose.
             if reading.is_all() && target != Some(catalog.cluster) {
                 let users = Users { replaces: false, ..users };
                 let restored = setups.latest().and_then(|setup| users.restore(setup, address, login));
@@ -172,7 +172,7 @@ pub fn restore(arguments: &RestoreArguments) -> Result<()> {
     Ok(())
 }
 
-/// An archive that no node writes to any more is valid, but a rehearsal must not pass with it.
+/// Fails if a shard's archive ends over an hour ago: a stale archive must not pass `--verify`.
 fn check_age(reading: &Reading, catalog: &Catalog) -> Result<()> {
     const AGE_MS_MAX: u64 = 3_600_000;
     let shards = catalog.shards();

@@ -82,7 +82,7 @@ pub(super) struct Key<'k> {
     pub name: &'k [u8],
     pub value: ValueRef<'k>,
     pub expiry_ms: Option<u64>,
-    /// A client is known to have made the key again since. So if it is missing, that is no accident.
+    /// A client has written the key since the accident. If it is missing now, it stays so.
     pub is_written_since: bool,
 }
 
@@ -92,7 +92,7 @@ pub(super) type EachKey<'e> = &'e mut dyn FnMut(Key<'_>) -> Result<()>;
 /// A moment's data other than keys.
 #[derive(Default)]
 pub(super) struct Extras {
-    /// The stored form of each library of functions, and its slot. None unless all keys are wanted.
+    /// The slot and the stored form of each function library, by name. Empty unless all keys are wanted.
     pub libraries: BTreeMap<Vec<u8>, (SlotId, Vec<u8>)>,
     /// The shards that are to get a library, if not all are.
     pub shards: BTreeMap<Vec<u8>, BTreeSet<ShardId>>,
@@ -159,7 +159,7 @@ impl Source for Reading {
         self.read(&slots, &mut |key| if names.contains(key.name) { each(key) } else { Ok(()) }).map(drop)
     }
 
-    /// Reads the whole moment, unless the answer is already known.
+    /// Has to read the whole moment, unless the options or the archived setup rule out such databases.
     fn databases_from(&self, first: u8) -> Result<BTreeSet<u8>> {
         let mut found = BTreeSet::new();
         let is_wanted = self.databases.iter().max().is_none_or(|last| *last >= first);

@@ -36,8 +36,8 @@ impl Point {
         Self { timeline, lsn: record.lsn, at_ms: record.header.wall_clock_ms }
     }
 
-    /// Within a timeline the log gives the order. Across timelines only the clocks do, but two timelines of a
-    /// shard may have the same record.
+    /// Orders by LSN within a timeline, and by time across timelines. Two timelines of one shard may hold the
+    /// same record, which must not count as later than itself.
     fn is_after(self, other: Self) -> bool {
         if self.timeline == other.timeline {
             self.lsn > other.lsn
@@ -100,7 +100,7 @@ impl<'c> Replay<'c> {
         Ok(Self { timeline, lsns, cut, slots: BTreeSet::new() })
     }
 
-    /// Visits its records. Reading begins earlier, for the notes that name their writers.
+    /// Visits the records in `lsns`. Reading begins earlier, to pick up the notes that name their writers.
     fn visit(&self, catalog: &Catalog, visit: Visit<'_>) -> Result<()> {
         let (all, Range { start, end }) = (&self.timeline.chunks, self.lsns.clone());
         let before = &all[..all.partition_point(|chunk| chunk.end <= start)];
@@ -242,7 +242,7 @@ impl<'c> Accident<'c> {
         for timeline in &self.catalog.timelines {
             let own =
                 points.iter().filter(|point| point.timeline == timeline.id).map(|point| point.lsn).min();
-            // A backup repeats a part of the history, and a branch that was not chosen is not part of it.
+            // Skip backups, which repeat a part of the history, and branches that were not chosen.
             if own.is_none() && self.catalog.of_shard(timeline.id.shard).all(|other| other.id != timeline.id)
             {
                 continue;
@@ -263,8 +263,8 @@ impl<'c> Accident<'c> {
         Ok(())
     }
 
-    /// Notes which of these keys were written again. Their old values are outdated, whatever has removed the
-    /// new ones. RESTORE does not count, so that an undo can be repeated after an eviction or another flush.
+    /// Marks the keys that were written again after their removal: their old values are outdated. RESTORE
+    /// does not count, so that an undo can be repeated after an eviction or another flush.
     fn note_later_writes(&self, found: &mut BySlot) -> Result<()> {
         let points: Vec<Point> = found.values().flat_map(BTreeMap::values).map(|key| key.point).collect();
         let read = self.visit_later(&points, &mut |point, record, changes| {
@@ -293,8 +293,8 @@ impl<'c> Accident<'c> {
         })
     }
 
-    /// For each of these keys that open a part: the record that has deleted it because its set had ended.
-    /// Parts that are still open have none.
+    /// Finds the record (position, end, slot) that closed each part after its set was removed. `parts` maps a
+    /// part's open key to that removal. Parts that are still open are not in the result.
     fn closings(&self, parts: &BTreeMap<Vec<u8>, Point>) -> Result<BTreeMap<Vec<u8>, (Point, Lsn, SlotId)>> {
         let mut found: BTreeMap<Vec<u8>, (Point, Lsn, SlotId)> = BTreeMap::new();
         self.visit_later(&Vec::from_iter(parts.values().copied()), &mut |point, record, changes| {
@@ -304,8 +304,8 @@ impl<'c> Accident<'c> {
                 let Some((name, &ended)) = mutation.key().and_then(|name| parts.get_key_value(name)) else {
                     continue;
                 };
-                // A closing that seems earlier than the set's end counts, too, because clocks differ. But not
-                // if the part was opened again in time: then an earlier undo has brought the set back.
+                // A closing dated before the set's removal counts too, because clocks differ. It is dropped
+                // if the part was reopened before that removal: an earlier undo had then restored the set.
                 let is_settled =
                     |known: Point| known.is_after(ended) && !(point.is_after(ended) && known.is_after(point));
                 match mutation {

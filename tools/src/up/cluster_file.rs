@@ -83,8 +83,7 @@ impl LocalClusterConfig {
     }
 }
 
-/// The cluster in the directory of the arguments, which must name the same nodes. If there is none: a new
-/// one.
+/// The cluster stored in `--dir`, which must match the arguments; a new one if the directory has none.
 pub(super) fn config_for(arguments: &UpArguments) -> Result<LocalClusterConfig> {
     let (masters, replicas) = match arguments.replica_set {
         Some(_) => (1, 2),

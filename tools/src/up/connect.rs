@@ -1,4 +1,4 @@
-//! Connects to the nodes, with the password that their options have.
+//! Connects to the nodes, with the password from their options.
 
 use std::sync::OnceLock;
 

@@ -65,8 +65,8 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
     );
     let running: BTreeMap<u16, u32> =
         config.ports().filter_map(|port| Some((port, running_node(&arguments.dir, port)?))).collect();
-    // Once the cluster is formed, a node without a directory is one that was given up. A new node in its
-    // place would not be a member.
+    // Once the cluster is formed, skip nodes whose directory is gone: a new node in their place would not be
+    // a member.
     let (mut ports, gone): (Vec<u16>, Vec<u16>) = config
         .ports()
         .partition(|port| !config.formed || arguments.dir.join(port.to_string()).join("node").exists());
@@ -119,13 +119,13 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
     for node in &mut cluster.nodes {
         let mut answers = node.wait_until_answers(&config.host, &progress);
         if matches!(node.process, Process::Adopted(_)) && node.ended()?.is_some() {
-            // The node was killed shortly before, and its process still existed when the others were started.
+            // Start the node after all: it had just been killed, and was adopted while still exiting.
             *node = LocalNode::start(arguments, &config, &configuration, node.port)?;
             answers = node.wait_until_answers(&config.host, &progress);
         }
         match answers {
             Ok(()) => {}
-            // The other nodes are a cluster without this one.
+            // A cluster that is already formed can run without this node.
             Err(error) if config.formed && !INTERRUPTED.load(Ordering::Acquire) => {
                 eprintln!("holdfast: {error:#}");
                 failed.push(node.port);
@@ -137,7 +137,7 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
     cluster.unanswering = cluster.nodes.extract_if(.., |node| failed.contains(&node.port)).collect();
     ports.retain(|port| !failed.contains(port));
     if failed.is_empty() {
-        // Options that a node refuses are not kept for the next time.
+        // Save the options only if all nodes accepted them.
         keep_options(&arguments.dir, &options)?;
     }
     if !config.formed {
@@ -147,7 +147,7 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
         config.formed = true;
         config.save(&arguments.dir)?;
     }
-    // A node that was removed from the cluster is a cluster of its own.
+    // Do not wait for a node that was removed from the cluster: it is on its own now.
     ports.retain(|&port| is_member(&config.host, port));
     wait_until_serves(&mut cluster, &config, &ports, &progress)?;
     progress.done();

@@ -15,8 +15,8 @@ use super::arguments::UpArguments;
 /// File in the cluster's directory with the options that the nodes were last started with.
 const OPTIONS: &str = "options.conf";
 
-/// The configuration line with the cluster's secret, which is made at the first start. On the command line
-/// every user of this machine could read it.
+/// The configuration line with the cluster's secret, which is made at the first start. It is not passed on
+/// the command line, where every user of this machine could read it.
 pub(super) fn secret(dir: &Path) -> Result<String> {
     let path = dir.join("cluster-secret.conf");
     if !path.exists() {
@@ -34,7 +34,7 @@ pub(super) fn secret(dir: &Path) -> Result<String> {
 /// Keeps the nodes' options for the next start. Only this user can read them.
 pub(super) fn keep_options(dir: &Path, options: &str) -> Result<()> {
     let path = dir.join(OPTIONS);
-    // This applies to one start only. At the next start it would open the nodes again.
+    // Drop `users-from-file`: it is for one start only, and would keep overriding the stored users.
     let options: String =
         options.split_inclusive('\n').filter(|line| !line.starts_with("users-from-file")).collect();
     replace_file(&path, options.as_bytes()).with_context(|| format!("cannot write {}", path.display()))
@@ -53,7 +53,7 @@ pub(super) fn options(arguments: &UpArguments) -> Result<String> {
     let mut text = "# The nodes' options at the last holdfast up.".to_owned();
     for word in &arguments.options {
         match word.strip_prefix("--") {
-            // The nodes would start with this option, so it would be kept, and they could never form a
+            // Refuse this early: the nodes would accept it, so it would be saved, and they could never form a
             // cluster.
             Some(name) if name.eq_ignore_ascii_case("witness") => bail!(
                 "options after -- are for every node, and witnesses alone hold no data. To try a witness, start one with \

@@ -75,7 +75,7 @@ impl LocalNode {
         let mut child = command.spawn().context("cannot start a node")?;
         fs::write(directory.join("node.pid"), child.id().to_string())?;
         if let Some(mut input) = child.stdin.take() {
-            // A node that ends before it has read this says why in its log.
+            // Ignore a write error: a node that exits before reading this logs the reason.
             input.write_all(configuration.as_bytes()).ok();
         }
         Ok(Self { port, process: Process::Child(child), log, log_from })
@@ -219,7 +219,7 @@ impl LocalCluster {
 
 impl Drop for LocalCluster {
     fn drop(&mut self) {
-        // Nodes that an earlier `up` started go on.
+        // Stop only this process's children. Nodes that an earlier `up` started keep running.
         self.nodes.append(&mut self.unanswering);
         self.nodes.retain(|node| matches!(node.process, Process::Child(_)));
         if self.detached || self.nodes.is_empty() {
@@ -243,7 +243,7 @@ pub(super) fn ask_all_to_stop(host: &str, nodes: &[(u16, u32)]) {
     };
     std::thread::scope(|scope| {
         for &(port, pid) in nodes {
-            // A node that stops does not answer, so every outcome is an error.
+            // Ignore the result: a node that shuts down sends no reply, so even success is an error.
             scope.spawn(move || drop(ask(port, pid)));
         }
     });

@@ -34,10 +34,10 @@ fn wait_for(what: &str, timeout: Duration, mut done: impl FnMut() -> Result<bool
     }
 }
 
-/// Waits until the metadata group has its voters. While voters are added masters stop serving for moments,
-/// which users should not see after `up` has said that the cluster serves. After [`VOTERS_TIMEOUT`] it goes
-/// on all the same: nodes to which the user gave zones may need fewer voters, and a cluster that has lost
-/// nodes has fewer. Both still serve.
+/// Waits until the metadata group has its voters. While voters are being added, masters stop serving briefly,
+/// which users should not see once `up` has reported success. It gives up without an error after
+/// [`VOTERS_TIMEOUT`]: a cluster with user-defined zones, or one that has lost nodes, may have fewer voters
+/// and still serve.
 fn wait_for_voters(
     cluster: &mut LocalCluster,
     config: &LocalClusterConfig,

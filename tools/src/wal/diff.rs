@@ -24,7 +24,7 @@ use crate::archives::DEFAULT_NODE;
 use crate::login::Login;
 use crate::print::{Colour, Painter, counted, grouped, quoted, table};
 
-/// Keys are counted one by one up to about this much memory. Deleted ones get as much again.
+/// Approximate memory limit for per-key counts. Deleted keys are still added up to twice this.
 const KEYS_BYTES_MAX: usize = 256 << 20;
 /// Bytes that a counted key takes besides its name.
 const KEY_BYTES: usize = 128;
@@ -48,7 +48,7 @@ struct OfWriter {
     deleted: u64,
     /// The times of its first and its last deletion.
     deleted_ms: Option<(u64, u64)>,
-    /// Where its deletions are.
+    /// The range of LSNs that covers its deletions, in each timeline.
     places: BTreeMap<TimelineId, Range<Lsn>>,
 }
 
@@ -65,7 +65,7 @@ struct Diff {
     writers: BTreeMap<Who, OfWriter>,
     keys: HashMap<Vec<u8>, OfKey>,
     keys_bytes: usize,
-    /// Changes of keys for which there was no room.
+    /// Number of changes whose keys were not recorded, because of `KEYS_BYTES_MAX`.
     uncounted: u64,
 }
 

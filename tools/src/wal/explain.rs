@@ -6,9 +6,9 @@ use holdfast_ids::Lsn;
 use holdfast_storage::data_dir::DataDir;
 use holdfast_storage::log::{OpenError, reader};
 
-/// Adds to the error that nothing is lost, if `directory` is a node's log and slot images cover all its
-/// damaged or missing parts. If the images cover only the first such part, returns the error for the first
-/// part that the node needs.
+/// Refines `error` if `directory` is a node's log. If slot images cover all damaged or missing parts, it adds
+/// that nothing is lost. If they cover only some, it returns the error for the first damaged part that the
+/// node needs.
 pub(super) fn explain(directory: &Path, error: OpenError) -> anyhow::Error {
     let is_damage = matches!(
         error,

@@ -71,7 +71,7 @@ pub(super) fn history(arguments: &HistoryArguments, out: &mut dyn Write) -> Resu
                     own.map(text).collect()
                 }
             };
-            // Within a shard the log's order counts, also where its clock went back.
+            // Keep log order within a shard, even where its clock went back.
             let order_ms = latest.entry(shard).or_insert(0);
             *order_ms = record.header.wall_clock_ms.max(*order_ms);
             for what in what {

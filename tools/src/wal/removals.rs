@@ -54,7 +54,7 @@ enum Command {
     DeleteFunctions,
 }
 
-/// A removing command in one shard.
+/// One shard's part of a flush, a SWAPDB, or a deletion of functions.
 struct Removal {
     at_ms: u64,
     timeline: TimelineId,
@@ -113,7 +113,7 @@ impl Removals {
         }
     }
 
-    /// One line for each command that went to the shards one after the other. The newest first.
+    /// Prints one line for each command, merging its parts from all shards. The newest comes first.
     pub(super) fn print(&mut self, remedy: &Remedy, out: &mut dyn Write) -> Result<()> {
         self.all.sort_by_key(|(_, removal)| removal.at_ms);
         let (mut commands, mut last) = (Vec::<(Command, Vec<&Removal>)>::new(), BTreeMap::new());
@@ -173,8 +173,8 @@ impl Removals {
     }
 }
 
-/// Prints the users that were deleted within these times. Users are not in the log, so the archive knows only
-/// when a master first missed them.
+/// Prints the users that were deleted within `times`. Users are not in the log, so the time shown is that of
+/// the first archived setup without the user.
 pub(super) fn print_deleted_users(
     catalog: &Catalog,
     times: Range<u64>,

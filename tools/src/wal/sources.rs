@@ -93,7 +93,7 @@ impl Span {
         (self.since..self.until.unwrap_or(u64::MAX)).contains(&record.header.wall_clock_ms)
     }
 
-    /// Says what was read, for the end of a report.
+    /// The time span as text, for the end of a report.
     pub(super) fn text(&self) -> String {
         format!("from {} to {}", utc(self.since), self.until.map_or("now".to_owned(), utc))
     }
@@ -124,8 +124,8 @@ impl Logs {
         }
     }
 
-    /// Visits the records from an LSN on, at least those of these times. Returns what the logs lack of these
-    /// times, as far as that is known.
+    /// Visits the records from LSN `from` on, at least those between `since_ms` and `until_ms`. Returns a
+    /// message for each known gap in that time span.
     pub(super) fn read(
         &self,
         from: Lsn,
@@ -151,7 +151,7 @@ fn read_directories(
     shows_bar: bool,
     visit: Visit<'_>,
 ) -> Result<Vec<String>> {
-    // The read itself reports damage, and explains it.
+    // Ignore errors here: `read_log::read` below reports and explains them.
     let mut opened: Vec<_> =
         directories.iter().map(|directory| (reader::open_segments(directory).ok(), directory)).collect();
     opened.sort_by_key(|(found, _)| {
@@ -175,7 +175,7 @@ fn read_directories(
                     utc(record.header.wall_clock_ms)
                 ));
             }
-            // The members of a shard have the same records.
+            // Skip records that were already read from another member of this shard.
             if end.is_some_and(|end| record.lsn < end) {
                 return Ok(());
             }

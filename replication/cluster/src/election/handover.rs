@@ -23,11 +23,11 @@ const REPEAT_READY_MS: u64 = 100;
 /// The replica's side of a handover.
 #[derive(Clone, Debug, Default)]
 pub struct ReplicaSide {
-    /// The shard that this node is to lead, and since when it tries.
+    /// The shard that this node tries to lead, and since when.
     asked: Option<(ShardId, u64)>,
     /// When this node last gave up. A handover that is committed late is not taken up again.
     gave_up_ms: Option<u64>,
-    /// The shard config has shown the handover that this node tries. If it is gone again, it was aborted.
+    /// The shard config has shown this node's handover. If the handover disappears, it was aborted.
     has_begun: bool,
     ready: Option<(Epoch, LogPoint)>,
 }
@@ -72,8 +72,8 @@ pub fn handover_to_best_replica(
         let at = positions(node).filter(|at| at.can_write)?;
         match at.shard == shard {
             true => at.whole.then(|| at.freshness()),
-            // It came from another shard a moment ago, and its gossip is older than that. The master added it
-            // to the in-sync set, so it has the data.
+            // The replica has just come from another shard, and its gossip is stale. The master added it to
+            // the in-sync set, so it has the data.
             false => shard_config.in_sync.contains(&node).then(Default::default),
         }
     };
@@ -149,7 +149,7 @@ impl ReplicaSide {
         };
         let had_begun = core::mem::replace(&mut self.has_begun, mine.is_some());
         if had_begun && shard_config.pending.is_none() && in_time(self.asked) {
-            // An operator has aborted it. No proposal of it can come late, so the next one may begin at once.
+            // An operator aborted the handover. No late proposal can follow, so the next may begin at once.
             self.asked = None;
             return ReplicaStep::GaveUp(shard);
         }

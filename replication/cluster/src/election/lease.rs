@@ -11,7 +11,7 @@
 //! times. While voters change, a promotion needs majorities of both sets, until no master relies on the
 //! former one.
 //!
-//! For the same reason it does not matter why an election began. When the voters take a living master for
+//! For the same reason it does not matter why an election began. When the voters wrongly declare a master
 //! dead, its clients have to wait for a moment, but there is never a second master.
 //!
 //! A change of voters interrupts no master. Leases that the former voters granted stay valid until they run
@@ -89,8 +89,8 @@ impl WithheldLeases {
         }
     }
 
-    /// From when on no master can hold the shard's lease under an epoch below `epoch`; `None` while too few
-    /// voters withhold it.
+    /// The time from which no master of an epoch below `epoch` can hold the shard's lease; `None` while too
+    /// few voters withhold it.
     pub fn expires_at_ms(&self, detector: &Detector<'_>, shard: ShardId, epoch: Epoch) -> Option<u64> {
         let (_, withholding) = self.by_shard.get(&shard).filter(|(of, _)| *of == epoch)?;
         let expires_at_ms = |voters: &BTreeSet<NodeId>| {
@@ -117,14 +117,14 @@ impl WithheldLeases {
     }
 }
 
-/// Ends a change of voters, in two steps. First, enough members have to know the new voters. Then the former
-/// ones grant nothing to a master that does not know them: either a majority of the former voters refuses it,
-/// or there is no such master. That is recorded in the registry, so that it stays known when these members
-/// fail. Then every lease that the former voters have granted has to run out. A master that learns of the
-/// change goes on with such a lease.
+/// Ends a change of voters in two steps. First, a majority of the former voters, or all members, must know
+/// the new voters. Then a master that does not know them gets no lease from the former voters. The registry
+/// records this (`ConfirmVoters`), so that it stays known when those members fail. Second, every lease that
+/// the former voters granted must expire (`RetireFormerVoters`), because a master keeps using such a lease
+/// after it learns of the change.
 #[derive(Clone, Debug, Default)]
 pub struct VoterChange {
-    /// Since when this node knows that the voters of this version are confirmed.
+    /// The confirmed `voters_version`, and since when this node has known of the confirmation.
     confirmed: Option<(u64, u64)>,
 }
 
@@ -184,7 +184,7 @@ impl Lease {
         self.carried_until_ms = self.until_ms(detector, table);
     }
 
-    /// The time without a lease counts from now: this node could not have had one so far.
+    /// Restarts the count of time without a lease, because this node could not have had one so far.
     pub fn wait_anew(&mut self) {
         self.needed_since_ms = None;
     }

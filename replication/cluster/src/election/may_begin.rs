@@ -1,6 +1,6 @@
 //! Whether a node may begin to lead the shard whose shard config names it as master. If its data may lack
-//! acknowledged writes, an election among the in-sync set has to come first. The freshest member wins that,
-//! which may be the node itself. (Which members may win is in [`crate::election::promotion`].)
+//! acknowledged writes, an election among the in-sync set has to come first. The freshest member wins the
+//! election, which may be the node itself. (Which members may win is in [`crate::election::promotion`].)
 
 use holdfast_ids::ShardId;
 
@@ -32,8 +32,8 @@ pub fn may_begin_epoch(shard: ShardId, shard_config: &ShardConfig, log: &LogRepo
     if log.damaged && log.shard == shard && !(is_elected && log.outdated) {
         return Err(Doubt::Damaged);
     }
-    // A master that is alone in sync asks, too. It wins at once, unless the metadata leader knows that its
-    // directory is an older one.
+    // A master that is alone in sync needs an election, too. It wins at once, unless the metadata leader
+    // knows that its directory is outdated.
     if log.trusted || is_elected || shard_config.replicas.is_empty() { Ok(()) } else { Err(Doubt::Untrusted) }
 }
 

@@ -27,8 +27,7 @@ pub struct LogReport {
     /// The log and the images together hold the shard's whole data: no full copy is half done. A node without
     /// the whole data is never promoted.
     pub whole: bool,
-    /// The data are not whole only because they are of an earlier time. So the log's end says how new they
-    /// are.
+    /// The data are not whole only because they are outdated, so the log's end still says how new they are.
     pub outdated: bool,
     /// Its slot images are damaged or outdated, and not in memory. Only the node itself knows this: messages
     /// do not carry it.
@@ -44,7 +43,7 @@ pub struct LogReport {
     pub can_write: bool,
 }
 
-/// How far a node's log was on its disk, as another node has heard it.
+/// How far a node's log was durable, as reported to another node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct SyncedLog {
     /// The shard whose log it was.
@@ -61,8 +60,8 @@ impl LogReport {
         self.whole.then_some(SyncedLog { shard: self.shard, end })
     }
 
-    /// Whether this log lacks a part of what was on its node's disk. No power cut takes that, so the
-    /// directory is of an earlier time.
+    /// Whether this log lacks records that were once synced. A power cut cannot lose those, so the directory
+    /// is outdated.
     pub fn lacks(&self, synced: SyncedLog) -> bool {
         self.shard == synced.shard
             && self.written.epoch <= synced.end.epoch
@@ -114,10 +113,10 @@ pub struct Header {
     /// On a pong: the token of the answered ping, when the sender grants the receiver a lease. The lease
     /// counts from when that ping was sent ([`crate::election::lease`]).
     pub grants: Option<u64>,
-    /// On a pong: an earlier start of the receiver had its log on its disk up to here, and now it reports
-    /// less.
+    /// On a pong: an earlier start of the receiver reported its log durable up to here, and the present start
+    /// reports less.
     pub remembers: Option<LogPoint>,
-    /// Version of the users that the sender goes by ([`crate::registry::stored_users`]).
+    /// Version of the users that the sender uses ([`crate::registry::stored_users`]).
     pub users_version: u64,
     /// On a pong: the token of the answered ping, when the sender is a voter and knows no newer users than
     /// the receiver ([`crate::machine::users_lease`]).
@@ -158,7 +157,7 @@ pub enum MeetRefusal {
     TwoClusters,
     /// A living member has the id of the node that asked.
     IdTaken,
-    /// The refusing node has this `replica-set`, and the other one has not.
+    /// The refusing node has this `replica-set`, and the other node's differs.
     OtherReplicaSet(Option<String>),
 }
 
@@ -209,7 +208,7 @@ pub enum Body {
         /// Milliseconds since the voter last granted the old master a lease.
         idle_ms: u64,
     },
-    /// Where the sender is, and where it has found members that the registry has at other addresses.
+    /// The sender's address, and those of members that it found away from their registry address.
     Addresses(Vec<Whereabouts>),
     /// During an election a voter passes on the newest header of a member that the metadata leader does not
     /// hear.

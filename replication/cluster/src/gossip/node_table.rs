@@ -48,17 +48,16 @@ pub struct Peer {
     /// Voters that suspect it, with the time of their latest report. Some may have expired: the detector
     /// counts those that are valid.
     pub reports: BTreeMap<NodeId, u64>,
-    /// It votes in the metadata group.
+    /// The member votes in the metadata group.
     pub votes: bool,
     /// The driver has a connection to it.
     pub connected: bool,
     /// The header of its last message; `None` before the first one.
     pub header: Option<Header>,
-    /// Where its log ended before it started again, while the log has not reached that point since. So its
-    /// directory is of an earlier moment, or a power cut took the log's end.
+    /// Where the member's log ended before its restart, until the log reaches that point again. While this is
+    /// set, its directory is outdated, or a power cut took the log's end.
     pub lacks: Option<(ShardId, LogPoint)>,
-    /// As `lacks`, of what was on its disk. No power cut takes that, so its directory is of an earlier
-    /// moment.
+    /// As `lacks`, for the synced part. A power cut cannot lose that, so the directory is outdated.
     pub lacks_synced: Option<SyncedLog>,
 }
 
@@ -89,7 +88,7 @@ impl Peer {
         }
     }
 
-    /// Takes in the header of a new message.
+    /// Stores the header of a new message, and notes whether the log has shrunk across a restart.
     fn take_header(&mut self, header: &Header) {
         let before = self.header.as_ref().filter(|before| before.incarnation != header.incarnation);
         if let Some(at) = before.and_then(|before| before.positions).filter(|at| at.whole) {
@@ -104,7 +103,7 @@ impl Peer {
         self.header = Some(header.clone());
     }
 
-    /// The most that its log is known to have had on its disk.
+    /// The furthest point up to which the member's log is known to have been durable.
     pub fn synced(&self) -> Option<SyncedLog> {
         let reported = self.header.as_ref().and_then(|header| header.positions?.synced());
         self.lacks_synced.or(reported)
@@ -130,10 +129,9 @@ impl Peer {
         self.health() == Health::Failed && !self.answered_within(now_ms, timeout_ms)
     }
 
-    /// Whether it may have a vote in the metadata group. A node that has none yet must answer, or be heard by
-    /// other nodes: the path to it may be cut, and then its side of the cut needs the vote. A voter keeps its
-    /// vote until it says that it cannot vote any more, a majority agrees that its process has ended, or it
-    /// is lost.
+    /// Whether the member may be a voter of the metadata group. A non-voter must answer, or be heard by other
+    /// nodes: the path to it may be cut, and then its side of the cut needs the vote. A voter keeps its vote
+    /// until it reports that it cannot vote, a majority agrees that its process has ended, or it is lost.
     pub fn can_vote(&self, now_ms: u64, timeout_ms: u64) -> bool {
         let says_so = self.header.as_ref().is_none_or(|header| header.can_vote);
         let has_ended = self.failed_ms.is_some() && self.refused_ms.is_some();
@@ -221,7 +219,7 @@ impl NodeTable {
         known.filter(|(_, peer)| peer.is_unhealthy())
     }
 
-    /// The entry at an index; `None` behind the end of the table.
+    /// The entry at an index; `None` past the end of the table.
     pub fn at(&self, index: usize) -> Option<(NodeId, &Peer)> {
         Some((*self.ids.get(index)?, self.peers.get(index)?))
     }

@@ -18,7 +18,7 @@ use crate::registry::slot_table::range_len;
 /// A node's health as this node sees it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Health {
-    /// It answers, or has not had the time to answer yet.
+    /// The node answers, or has not had the time to answer yet.
     #[default]
     Fine,
     /// It has not answered for the node timeout (`fail?`, PFAIL).
@@ -40,7 +40,7 @@ pub struct Liveness {
     pub connected: bool,
     /// Voters that report it as failing (CLUSTER COUNT-FAILURE-REPORTS).
     pub failure_reports: usize,
-    /// It says that it cannot vote in the metadata group.
+    /// The node reports that it cannot vote in the metadata group.
     pub cannot_vote: bool,
     /// Where its log stands, as it last reported.
     pub positions: Option<LogReport>,

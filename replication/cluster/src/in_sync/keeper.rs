@@ -20,7 +20,7 @@ pub struct CommitTerms {
     pub durable: bool,
 }
 
-/// A change of the in-sync set that the metadata group is to be asked for.
+/// A change of the in-sync set to propose to the metadata group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InSyncChange {
     /// The `write-ack` that the shard config is to have. `None`: the change is about the set.
@@ -44,13 +44,13 @@ pub struct InSyncKeeper {
     pub generation: u64,
     /// Replicas that this node has asked to have added to the set. They may be members of the set already.
     pub joining: BTreeSet<NodeId>,
-    /// This node wants to be the only member. It may be that already.
+    /// This node has planned to be the only member. The proposal may have taken effect already.
     pub may_be_alone: bool,
     /// The shard config's `write_ack`, as this node last saw it.
     pub write_ack: WriteAck,
-    /// This node has asked to have `local` recorded there. That may be so already.
+    /// This node has proposed `write-ack local` for the shard config. That may have taken effect already.
     pub may_be_local: bool,
-    /// The end of everything that clients were told is done, by this master or an earlier one.
+    /// The end of all writes acknowledged to clients, by this master or an earlier one.
     pub acknowledged_lsn: Lsn,
 }
 
@@ -61,12 +61,12 @@ impl InSyncKeeper {
         self.acknowledged_lsn = end;
     }
 
-    /// Notes that clients may have been told that everything up to `lsn` is done.
+    /// Notes that writes up to `lsn` may have been acknowledged to clients.
     pub fn note_acknowledged(&mut self, lsn: Lsn) {
         self.acknowledged_lsn = self.acknowledged_lsn.max(lsn);
     }
 
-    /// Takes in the shard config as this node sees it now.
+    /// Applies the shard config as this node sees it now.
     pub fn follow(&mut self, in_sync: &BTreeSet<NodeId>, write_ack: WriteAck, generation: u64) {
         if self.generation != generation {
             // Earlier proposals can no longer take effect.
@@ -112,8 +112,8 @@ impl InSyncKeeper {
         }
     }
 
-    /// What a master under `write-ack local` asks for: that any member may be promoted. Otherwise its shard
-    /// would wait for members of a set that it does not keep.
+    /// The change that a master under `write-ack local` proposes: any member may be promoted. Otherwise an
+    /// election would wait for members of a set that the master does not maintain.
     pub fn plan_local(&mut self) -> Option<SetChange> {
         let is_news = self.write_ack != WriteAck::Local;
         self.may_be_local |= is_news;
@@ -132,18 +132,17 @@ impl InSyncKeeper {
             Some(SetChange::Grow(to)) => self.joining.extend(to.difference(&self.in_sync)),
             Some(SetChange::Confirm | SetChange::WriteAck(_)) => {}
             None if self.joining.is_empty() && !self.may_be_alone => {}
-            // Writes wait for a replica outside the set, or for the disk although the set has other members.
-            // A new generation ends that.
+            // An abandoned proposal still makes writes wait for a replica or for the disk. A new generation
+            // voids it.
             None => return Some(SetChange::Confirm),
         }
         change
     }
 
-    /// Whether the master may ask for `change` already. `replicas` must be those with which it was planned.
-    /// A master that is to be the only member must first have everything on its disk that clients were told
-    /// is done, because no other member vouches for it afterwards. A replica that is to be added must first
-    /// have everything that clients were told is done; some of it may date from before the commit rule took
-    /// the replica into account.
+    /// Whether the master may propose `change` yet. `replicas` must be those with which it was planned. A
+    /// master that is to be the only member must first have all acknowledged writes on its disk, because no
+    /// other member vouches for them afterwards. A replica that is to be added must first have all
+    /// acknowledged writes; some may date from before the commit rule took the replica into account.
     pub fn may_ask(&self, change: &SetChange, replicas: &[ReplicaState], durable_lsn: Lsn) -> bool {
         match change {
             SetChange::Shrink(to) if to.len() == 1 => durable_lsn >= self.acknowledged_lsn,
@@ -151,7 +150,7 @@ impl InSyncKeeper {
         }
     }
 
-    /// The change as the metadata group is to be asked for it, without the reasons.
+    /// Builds the proposal for `change`. `why_dropped` is left empty.
     pub fn proposal(&self, change: SetChange) -> InSyncChange {
         let from = self.in_sync.clone();
         let (to, write_ack) = match change {
@@ -162,7 +161,7 @@ impl InSyncKeeper {
         InSyncChange { write_ack, from, to, generation: self.generation, why_dropped: BTreeMap::new() }
     }
 
-    /// Whether every replica that is to be added has everything that clients were told is done.
+    /// Whether every replica that is to be added has all acknowledged writes.
     fn has_all(&self, change: &SetChange, replicas: &[ReplicaState]) -> bool {
         let SetChange::Grow(to) = change else { return true };
         let comes =

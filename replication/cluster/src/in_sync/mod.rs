@@ -45,7 +45,7 @@ pub struct ReplicaState {
     /// For how long it has owed an acknowledgement of records that the master has written; `u64::MAX` when it
     /// leaves or has been away for too long.
     pub lag_ms: u64,
-    /// It could be promoted, has been streaming for a while, and made up for its last backlog in time.
+    /// The replica could be promoted, has been streaming for a while, and cleared its last backlog in time.
     pub is_steady: bool,
     /// Up to where it has acknowledged the log in the master's present epoch.
     pub acked_lsn: Lsn,
@@ -54,7 +54,7 @@ pub struct ReplicaState {
 /// Why a replica is out of the in-sync set, or about to leave it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OutOfSyncReason {
-    /// It left by itself, because it stopped.
+    /// The replica left on its own, because it stopped.
     Left,
     /// It has no connection to the master.
     LinkDown,
@@ -62,8 +62,8 @@ pub enum OutOfSyncReason {
     Copying,
     /// Its disk accepts nothing more, or syncs too slowly (`appendfsync always`).
     Disk,
-    /// It is connected and has sent nothing since it was sent the records it owes an acknowledgement for. It
-    /// is paused, or its disk or the network hangs.
+    /// The replica is connected, but has sent nothing since its unacknowledged records went out. It is
+    /// paused, or its disk or the network hangs.
     Silent,
     /// It sends acknowledgements, but falls behind.
     Lag,
@@ -128,7 +128,7 @@ pub enum SetChange {
     Grow(BTreeSet<NodeId>),
     /// The same set again, which voids earlier proposals that may still be on their way.
     Confirm,
-    /// The shard config is to say by which `write-ack` this master acknowledges.
+    /// Record in the shard config which `write-ack` this master uses.
     WriteAck(WriteAck),
 }
 

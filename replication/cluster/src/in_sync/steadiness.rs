@@ -6,17 +6,17 @@ use holdfast_ids::{Lsn, NodeId};
 
 use crate::in_sync::ReplicaState;
 
-/// A replica may join the in-sync set when it has been streaming for this time, or longer if it has been
+/// A replica may join the in-sync set when it has been streaming for this long, or longer if it has been
 /// dropped often.
 const STEADY_MS: u64 = 300;
-/// For a replica that comes and goes, the time grows up to sixteen times: each time it goes, writes wait for
+/// For a flapping replica `STEADY_MS` doubles at most this many times. Each drop makes writes wait for
 /// `replica-lag-max`.
 const STEADY_DOUBLED_MAX: u32 = 4;
-/// A drop is forgotten when the replica was not dropped again for this time.
+/// A drop is forgotten when the replica was not dropped again for this long.
 const DROPS_MS: u64 = 60_000;
-/// A replica may join the in-sync set when it acknowledged what it last owed within this share of
-/// `replica-lag-max`. It is three quarters, because a replica with `appendfsync everysec` takes a second when
-/// the master waits for its disk.
+/// A replica may join the in-sync set if its last acknowledgement came within this share of
+/// `replica-lag-max`. Three quarters, because a replica with `appendfsync everysec` takes a second when the
+/// master waits for its disk.
 const ACK_SHARE_OF_LAG_MAX: (u64, u64) = (3, 4);
 
 /// What a master's log stream knows of a replica.
@@ -28,19 +28,19 @@ pub struct ReplicaFacts {
     pub is_leaving: bool,
     /// For how long it has had no connection; `None` while it has one.
     pub away_ms: Option<u64>,
-    /// For how long it has had the whole data and has followed the log; `None` while that is not so.
+    /// For how long it has been streaming with complete data; `None` while it is not.
     pub streaming_ms: Option<u64>,
     /// For how long it has owed an acknowledgement; 0 if it owes none.
     pub owes_ms: u64,
-    /// How long it took to acknowledge what it owed last; `None` if it has not done so on this connection.
+    /// How long its last outstanding acknowledgement took; `None` before the first on this connection.
     pub last_ack_took_ms: Option<u64>,
-    /// It could win an election. Otherwise it would not make the data safer.
+    /// The replica could win an election. If not, adding it to the set would not make the data safer.
     pub may_be_promoted: bool,
     /// Up to where it has acknowledged the log in the master's present epoch.
     pub acked_lsn: Lsn,
 }
 
-/// How often replicas were dropped in a row, not counting those that left by themselves, and when last.
+/// For each replica: how often it was dropped in a row, and when last. Voluntary departures do not count.
 #[derive(Clone, Default, Debug)]
 pub struct Drops(BTreeMap<NodeId, (u32, u64)>);
 
@@ -52,7 +52,7 @@ impl Drops {
         (*count, *last_ms) = (*count + 1, now_ms);
     }
 
-    /// Judges a replica. One that has been away for `away_max_ms` lags even if it owes nothing.
+    /// Computes a replica's state. One that is away for over `away_max_ms` lags even if it owes nothing.
     pub fn judge(&self, replica: &ReplicaFacts, lag_max_ms: u64, away_max_ms: u64) -> ReplicaState {
         let ReplicaFacts { node, acked_lsn, .. } = *replica;
         let drops = self.0.get(&node).map_or(0, |(count, _)| *count);

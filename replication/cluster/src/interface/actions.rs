@@ -1,5 +1,5 @@
-//! Actions that the cluster core gives its driver. The driver carries out every action, in order, and
-//! questions none.
+//! Actions that the cluster core gives its driver. The driver carries out every action, in order and
+//! unconditionally.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -23,7 +23,7 @@ pub enum Role {
     },
 }
 
-/// One order. Displays as a line for the node's log file.
+/// One action for the driver. Displays as a line for the node's log file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
     /// This node has another shard, epoch, role or master than before (also sent once after the start).
@@ -77,17 +77,17 @@ pub enum Action {
         /// Members to contact.
         seeds: Vec<NodeRecord>,
     },
-    /// `cluster-rebalance-slots`: this node, the metadata leader, has these slots moved, as by CLUSTER
-    /// MIGRATESLOTS.
+    /// `cluster-rebalance-slots`: this node, the metadata leader, requests a migration of these slots, as
+    /// CLUSTER MIGRATESLOTS does.
     MoveSlots {
         /// The slots, all of one shard.
         slots: Vec<SlotRange>,
         /// The master that gets them.
         to: NodeId,
     },
-    /// Set the data aside, and go on as with [`Self::Found`], with a new shard.
+    /// Quarantine the data, and continue as for [`Self::Found`], with a new shard.
     StartAgain {
-        /// With a new id, too.
+        /// Also take a new node id.
         hard: bool,
     },
     /// Found a cluster of which this node is the only member. Pass in [`crate::Input::Founded`] or
@@ -98,7 +98,7 @@ pub enum Action {
     PlanInSyncSet {
         /// A replica that owes an acknowledgement for longer is to be dropped.
         lag_max_ms: u64,
-        /// So is one that has no connection for longer, even if it owes nothing.
+        /// A replica that is disconnected for longer is to be dropped, even if it owes nothing.
         away_max_ms: u64,
     },
     /// Tell the master that this replica wants to be dropped from the in-sync set.
@@ -109,7 +109,7 @@ pub enum Action {
     Do(Job, Work),
 }
 
-/// The core's number for work that it has ordered.
+/// The core's id for a piece of work that it has requested.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Job(pub u64);
 
@@ -132,7 +132,7 @@ pub enum Work {
 pub enum Done {
     /// The change was made, or not, or that is not known.
     Decided(Result<Outcome, ProposalError>),
-    /// The start of the node that has answered; `None` if it has not.
+    /// The incarnation of the node that answered; `None` if it did not answer.
     Probed(Option<Incarnation>),
     /// The slots are closed.
     SlotsClosed(SlotContents),
@@ -145,15 +145,15 @@ pub enum Done {
 /// What closed slots hold.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct SlotContents {
-    /// One of them has a key.
+    /// At least one slot has a key.
     pub hold_keys: bool,
-    /// One of them moves to or from this node.
+    /// At least one slot is migrating to or from this node.
     pub are_moving: bool,
 }
 
 impl Action {
-    /// Whether an operator wants to read of it. The others come too often, or are steps of something that is
-    /// logged as a whole.
+    /// Whether the action is logged. The others are too frequent, or are steps of something that is logged as
+    /// a whole.
     pub fn is_news(&self) -> bool {
         use Action::{Fence, Join, MoveSlots, PauseWrites, ResumeWrites, Role};
         matches!(

@@ -13,7 +13,7 @@ use crate::membership::join::Target;
 use crate::registry::change::Refusal;
 use crate::registry::durations::Durations;
 
-/// Something has happened. The driver writes it to the log file, and does nothing else about it.
+/// A cluster event. The driver logs it and keeps it for the status, but does not act on it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
     /// This node is no longer a member of its cluster.
@@ -27,14 +27,14 @@ pub enum Event {
         /// Why.
         doubt: Doubt,
     },
-    /// This master has a replica dropped from the in-sync set.
+    /// This master proposes to drop a replica from the in-sync set.
     ReplicaLeavesSet {
         /// The replica.
         node: NodeId,
         /// Why.
         why: OutOfSyncReason,
     },
-    /// This master has a replica added to the in-sync set.
+    /// This master proposes to add a replica to the in-sync set.
     ReplicaJoinsSet(NodeId),
     /// A CLUSTER MEET succeeded: both nodes are members of one cluster.
     Met {
@@ -77,7 +77,7 @@ pub enum Event {
     },
     /// Whether clients are served has changed: `None` when they are, otherwise the reason why not.
     Serving(Option<DownReason>),
-    /// Clients are not served yet, for a reason that every start and every new cluster has for a moment.
+    /// Clients are not served yet, for a reason that is normal just after a start or in a new cluster.
     NotServingYet(DownReason),
     /// A node has not answered for the node timeout (PFAIL).
     Suspected(NodeId),

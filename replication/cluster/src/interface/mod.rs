@@ -46,20 +46,20 @@ pub struct Settings {
     pub replica_lag_max_ms: u64,
     /// `cluster-rebalance-masters`. Only the setting of the metadata leader has an effect.
     pub rebalance_masters: bool,
-    /// `cluster-rebalance-slots-delay`: for how long the cluster has to be well, and no other slots may have
-    /// moved, before slots move by themselves. `None`: they do not (`cluster-rebalance-slots no`). Only the
-    /// setting of the metadata leader has an effect.
+    /// `cluster-rebalance-slots-delay`: for how long the cluster has to be healthy, and no other slots may
+    /// have moved, before slots move by themselves. `None`: they do not (`cluster-rebalance-slots no`). Only
+    /// the setting of the metadata leader has an effect.
     pub rebalance_slots_after_ms: Option<u64>,
     /// `cluster-migration-barrier`: how many replicas a master keeps when one of them moves to a master that
     /// has none. `None`: none of them moves (`cluster-allow-replica-migration no`).
     pub migration_barrier: Option<usize>,
     /// `unclean-failover`. A master has this setting copied to its shard config.
     pub unclean_failover: bool,
-    /// A log that is shorter than before its node's last start may lack acknowledged writes. Off only where a
-    /// simulation shows that another rule against such logs is needed.
+    /// Whether a log that shrank across a restart counts as possibly lacking acknowledged writes. Only
+    /// simulations turn this off, to show that another rule against such logs is needed.
     pub compares_logs: bool,
-    /// The last living member in sync of a shard with slots may not leave. Off only where a simulation shows
-    /// that this is needed.
+    /// Whether the last living in-sync member of a shard with slots is refused when it wants to leave. Only
+    /// simulations turn this off, to show that the rule is needed.
     pub keeps_last_copy: bool,
 }
 
@@ -101,11 +101,11 @@ pub struct OwnRecord {
 /// This node's part in the metadata group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum GroupPart {
-    /// It has none.
+    /// This node is in no metadata group.
     None,
-    /// It has not heard from a leader lately.
+    /// This node has not heard from a leader lately.
     Leaderless,
-    /// It leads the group, or has heard from its leader lately.
+    /// This node leads the group, or has heard from its leader lately.
     HearsLeader,
 }
 
@@ -138,13 +138,13 @@ pub enum Input {
     Unreached {
         /// The address.
         target: Target,
-        /// Why, for people.
+        /// The reason, as text for messages.
         why: String,
         /// Another attempt would fail in the same way: no process listens there, or the node there refuses
         /// this one.
         is_final: bool,
     },
-    /// The driver could not carry out [`Action::Join`], for this reason. The order comes again.
+    /// The driver could not carry out [`Action::Join`], for this reason. The core repeats the action.
     JoinFailed(String),
     /// This node has founded a cluster of its own.
     Founded {
@@ -179,7 +179,7 @@ pub enum Input {
         /// The log's end.
         end: LogPoint,
     },
-    /// What [`crate::Cluster::to_remember`] gave last before this start. Passed in before any message.
+    /// The last result of [`crate::Cluster::to_remember`] before this start. Passed in before any message.
     Remembered(BTreeMap<NodeId, SyncedLog>),
     /// Whether this node holds any key. A node that does joins no other cluster.
     HoldsKeys(bool),
@@ -218,7 +218,7 @@ pub struct Send {
 pub struct Outputs {
     /// A new snapshot to publish; `None` while the previous one still holds.
     pub view: Option<Arc<View>>,
-    /// News for the log file.
+    /// Events for the log file.
     pub events: Vec<Event>,
     /// What the driver has to carry out.
     pub actions: Vec<Action>,
@@ -228,7 +228,7 @@ pub struct Outputs {
     pub propose: Vec<Change>,
     /// Gossip connections to drop and dial anew before anything is sent: they may be dead without an error.
     pub reconnect: Vec<NodeId>,
-    /// Where members say that they, or others, are. A hello with the member's id has to prove it.
+    /// Addresses that members report for themselves or others. Each must be proved by a hello.
     pub found: Vec<Whereabouts>,
     /// Messages to send.
     pub send: Vec<Send>,

@@ -16,11 +16,11 @@ pub struct Ticket(pub u64);
 /// The answer to an [`AdminRequest`].
 pub type Answer = Result<Outcome, AdminError>;
 
-/// Something that is answered when it is done, or has failed.
+/// An admin request. It is answered when it is done or has failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AdminRequest {
-    /// Have the metadata group make this change. One by which a node takes a copy of the data away (CLUSTER
-    /// FORGET, CLUSTER REPLICATE) is only proposed when the cluster can spare that node.
+    /// Propose this change to the metadata group. A change that removes a copy of the data (CLUSTER FORGET,
+    /// CLUSTER REPLICATE) is proposed only when the cluster can spare that node.
     Change(Change),
     /// CLUSTER MEET. The core tries for the node timeout, or until no attempt can succeed.
     Meet(Target),
@@ -35,7 +35,7 @@ pub enum AdminRequest {
     LeaveInSyncSet,
     /// This node is about to stop: have another one vote in its place, if one can.
     PassVoteOn,
-    /// Answer when no node goes by older users any more.
+    /// Answer when no node uses an older version of the users any more.
     AwaitUsers {
         /// The version of the users that the metadata group has committed.
         version: u64,
@@ -55,7 +55,7 @@ pub enum Failover {
     /// TAKEOVER ACCEPT-LOSS: this node leads although it lacks acknowledged writes, because no member that
     /// may have them can be reached.
     AcceptLoss {
-        /// Nothing happens. The answer says whether it would.
+        /// Dry run: nothing changes, and the answer says whether the failover would begin.
         only_asks: bool,
     },
     /// This node is a master that is about to stop. It asks its best replica to take over, preferably one
@@ -72,7 +72,7 @@ pub enum ProposalError {
     NoLeader,
     /// Raft has stopped on this node. The change was not proposed.
     Stopped(String),
-    /// It may have been made, or may still be.
+    /// The change may have been made, or may still be made.
     OutcomeUnknown(String),
 }
 
@@ -92,13 +92,13 @@ impl core::error::Error for ProposalError {}
 /// Why an [`AdminRequest`] has failed. Displays as the text of the error reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AdminError {
-    /// The state of the cluster does not allow it.
+    /// The state of the cluster does not allow the request.
     Refused(Refusal),
     /// The metadata group has not made the change.
     NotMade(ProposalError),
     /// CLUSTER MEET: nothing answers there.
     NoAnswer(Target),
-    /// This node was reset, or removed from its cluster, before it was done.
+    /// This node was reset, or removed from its cluster, before the request was done.
     StartedAgain,
     /// CLUSTER RESET while another one is under way.
     ResetUnderWay,
@@ -140,7 +140,7 @@ impl fmt::Display for AdminError {
                 f,
                 "ERR {ip}:{bus_port} does not answer: is a node running there, can its bus port be reached from here, and has it the same \
                  cluster-secret? The log of both nodes says more. If CLUSTER NODES lists it all the same, it announces an address \
-                 at which it cannot be reached: mend cluster-announce-ip there"
+                 at which it cannot be reached: correct cluster-announce-ip there"
             ),
             Self::StartedAgain => f.write_str("ERR This node was reset, or removed from its cluster, meanwhile"),
             Self::ResetUnderWay => f.write_str("ERR CLUSTER RESET is under way already"),

@@ -12,13 +12,13 @@ use super::Cluster;
 use crate::gossip::message::{Body, Whereabouts};
 use crate::interface::{Destination, Outputs};
 
-/// How many members are told each second.
+/// How many members are told of moved addresses each second.
 const TOLD_AT_ONCE: usize = 5;
 /// A message has at most this many addresses.
 const ADDRESSES_MAX: usize = 100;
 
 impl Cluster {
-    /// Some members are not where the registry has them: tells a few others.
+    /// Stores the members found away from their registry address, and tells a few random nodes.
     pub(super) fn on_moved(&mut self, now_ms: u64, moved: Vec<Whereabouts>, out: &mut Outputs) {
         self.moved = moved;
         if self.moved.is_empty() {
@@ -44,7 +44,7 @@ impl Cluster {
     }
 }
 
-/// What `sender` says, with the address that its connection comes from if it names no IP address for itself.
+/// Fills in the connection's source address if `at` is about the sender and has no IP address.
 pub(super) fn as_seen(mut at: Whereabouts, sender: NodeId, from_ip: &Option<String>) -> Whereabouts {
     if at.node == sender {
         at.ip = ip_seen(&at.ip, from_ip);

@@ -12,7 +12,7 @@ impl Cluster {
         self.start_work(Work::CloseSlots, out)
     }
 
-    /// Whether the slots are closed and hold no key. If they are open, they are closed now.
+    /// Whether the slots are closed and hold no key. If they are open, starts closing them.
     pub(super) fn may_ask_to_join(&mut self, out: &mut Outputs) -> bool {
         if self.closed_slots.to_join == ToJoin::Open {
             self.closed_slots.to_join = ToJoin::Closing(self.close_slots(out));

@@ -3,12 +3,12 @@
 //!
 //! 1. RESET closes the slots, and looks at what they hold.
 //! 2. Another member must have the node's data, and must answer now.
-//! 3. Other nodes vote in its place, if the metadata group needs its vote. Then it begins again at 1.
+//! 3. Other nodes vote in its place, if the metadata group needs its vote. Then go back to stage 1.
 //! 4. The change is proposed.
 //!
-//! A node that is reset has no lease, because its successor does not wait for the end of it. If the reset
-//! fails, the slots open again, but not before it is certain that no proposal can remove the node any more:
-//! the metadata leader may have died before it answered, and the next one commits the change.
+//! A node that is being reset gives up its lease, because its successor does not wait for the lease to
+//! expire. If the reset fails, the slots reopen, but only once no proposal can remove the node any more: the
+//! metadata leader may have died before it answered, and the next one may commit the change.
 
 use alloc::vec::Vec;
 use core::ops::ControlFlow::{self, Break, Continue};
@@ -30,8 +30,8 @@ use crate::registry::voters::{is_vote_needed, voters_without};
 
 /// Pause between two attempts.
 const PAUSE_MS: u64 = 50;
-/// For this time a departure waits for another member of the shard: to drop this replica from the in-sync
-/// set, or to say that it has the data.
+/// How long a departure waits for another member of the shard to drop this replica from the in-sync set, or
+/// to report that it has the data.
 const MEMBER_TIMEOUT_MS: u64 = 1000;
 
 /// How a departure ends.
@@ -79,7 +79,7 @@ impl Cluster {
         false
     }
 
-    /// This node has tried to start again. A reset gets this answer, all other departures are pointless.
+    /// Ends all departures after an attempt to start again. A reset gets `of_reset`; the others fail.
     pub(super) fn end_departures(&mut self, of_reset: &Answer, out: &mut Outputs) {
         for Departure { stage, ticket, .. } in self.departures.drain(..) {
             match stage {
@@ -175,7 +175,7 @@ impl Cluster {
                 Continue(())
             }
             (Stage::AskingWhetherForgotten(error), Done::Forgotten(false)) => {
-                // A refusal means that the shard config has changed. This node knows that in a moment.
+                // A refusal means that the shard config has changed. This node will see the new one soon.
                 let is_outdated = matches!(error, AdminError::NotMade(ProposalError::Refused(_)))
                     && !self.has_timed_out(now_ms, departure);
                 if departure.is_undecided || is_outdated { departure.pause(now_ms) } else { failed(error) }
@@ -263,7 +263,7 @@ impl Cluster {
         let complete: Vec<NodeId> =
             others.clone().filter(|other| self.has_copy_of(now_ms, leaving, *other)).collect();
         if complete.is_empty() && now_ms < departure.since_ms + MEMBER_TIMEOUT_MS {
-            // What they reported last may be from before a handover.
+            // Ping them, because their last reports may be from before a handover.
             for other in others {
                 if other != self.me {
                     self.send_ping(now_ms, other, out);
@@ -282,8 +282,8 @@ impl Cluster {
         })
     }
 
-    /// Goes on when one of these nodes answers on a new connection. What was heard of a node lately does not
-    /// show that it runs now.
+    /// Continues when one of these nodes answers on a new connection. Recent gossip does not prove that a
+    /// node runs now.
     fn probe(
         &mut self,
         now_ms: u64,
@@ -330,8 +330,8 @@ impl Cluster {
         }
     }
 
-    /// Goes on when the metadata group does not need the vote of the node that leaves, or when no other node
-    /// is there that could go on without it. Else the rest could never elect a leader again: a cluster of two
+    /// Continues when the metadata group does not need the leaving node's vote, or when no other node is
+    /// alive. Otherwise moves the vote first, or the rest could never elect a leader again: a cluster of two
     /// nodes has one voter.
     fn move_vote(&mut self, now_ms: u64, departure: &mut Departure, out: &mut Outputs) -> Progress {
         let (registry, leaving) = (self.registry.clone(), departure.leaving(self.me));
@@ -347,7 +347,7 @@ impl Cluster {
         let is_changing = registry.voters.contains(&leaving) && !registry.former_voters.is_empty();
         if !(is_needed || is_changing) || !registry.nodes.keys().copied().any(lives) {
             return match departure.stage {
-                // That has taken a while, in which the other checks may have become untrue.
+                // Moving the vote took a while, so repeat the earlier checks.
                 Stage::MovingVote => departure.pause(now_ms),
                 _ => self.propose_departure(departure, out),
             };
@@ -364,12 +364,12 @@ impl Cluster {
         Continue(())
     }
 
-    /// A node that fails meanwhile is noticed within the node timeout, and is then no longer waited for.
+    /// Allows two node timeouts, so that a node that fails meanwhile is noticed and no longer waited for.
     fn has_timed_out(&self, now_ms: u64, departure: &Departure) -> bool {
         now_ms >= departure.since_ms + 2 * self.settings.node_timeout_ms
     }
 
-    /// Goes on when the master has had this replica dropped. While the master does not answer, the replica
+    /// Continues when this replica is out of the in-sync set. While the master does not answer, the replica
     /// joins no other shard: the master may come back without what its disk had not synced.
     fn leave_in_sync_set(&mut self, now_ms: u64, departure: &mut Departure, out: &mut Outputs) -> Progress {
         if !is_replica_in_sync(&self.registry, self.me) {

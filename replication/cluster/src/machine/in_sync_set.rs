@@ -10,12 +10,12 @@ use crate::interface::actions::{Action, Work};
 use crate::interface::events::Event;
 use crate::registry::change::Change;
 
-/// A master drops a replica that lags only when it has had its lease without a break for this long: more than
-/// a lease outlasts a moment of connection.
+/// A master drops a lagging replica only after it has held its lease this long without a break. That is
+/// longer than a lease can outlast a brief reconnection.
 const STEADY_LEASE_MS: u64 = 2000;
 
 impl Cluster {
-    /// Has the next change planned, if this node may propose one.
+    /// Asks the log stream to plan the next change, if this node may propose one.
     pub(super) fn keep_in_sync_set(&mut self, now_ms: u64, out: &mut Outputs) {
         let Some((_, shard_config)) = self.registry.shard_of(self.me) else { return };
         if now_ms >= self.lease_until_ms(now_ms) && self.registry.serves_slots(self.me) {
@@ -30,7 +30,7 @@ impl Cluster {
         }
     }
 
-    /// Proposes the planned change, unless it would leave this node alone by its own fault.
+    /// Proposes the planned change, unless it drops replicas while this node's own connectivity is in doubt.
     pub(super) fn on_in_sync_plan(&mut self, now_ms: u64, plan: InSyncChange, out: &mut Outputs) {
         let registry = self.registry.clone();
         let Some((shard, shard_config)) = registry.shard_of(self.me) else { return };

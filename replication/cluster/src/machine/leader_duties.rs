@@ -92,7 +92,7 @@ impl Cluster {
         }
     }
 
-    /// Asks the driver to move this node to a master without a replica, when its own master can spare it.
+    /// Moves this replica to a master that has none, when its own master can spare it.
     pub(super) fn migrate_replica(&mut self, now_ms: u64, out: &mut Outputs) {
         let to = self.settings.migration_barrier.filter(|_| self.leader.is_some()).and_then(|barrier| {
             let timeout_ms = self.node_timeout_ms();
@@ -147,8 +147,8 @@ impl Cluster {
         })
     }
 
-    /// When the old master's last lease has run out; `None` while that is unknown. This node's own grants
-    /// count as well when it is a voter.
+    /// When the old master's last lease expires; `None` while that is unknown. This node's own grants count
+    /// as well when it is a voter.
     fn lease_expires_at_ms(
         &mut self,
         now_ms: u64,
@@ -171,7 +171,7 @@ impl Cluster {
         now_ms.saturating_sub(granted_ms.max(self.started_ms).unwrap_or(now_ms))
     }
 
-    /// A voter tells the metadata leader which masters it grants no more leases, and since when.
+    /// On a voter: tells the metadata leader which masters get no more leases from it, and since when.
     pub(super) fn report_withheld_leases(&mut self, now_ms: u64, out: &mut Outputs) {
         let registry = self.registry.clone();
         let Some(leader) = self.leader.filter(|leader| *leader != self.me) else { return };
@@ -189,9 +189,9 @@ impl Cluster {
         }
     }
 
-    /// A voter passes on to the metadata leader what the members of an election have reported, if the leader
-    /// suspects them. The path between them may be cut. Some voter hears both: the leader reaches a majority,
-    /// and so does a member that can lead.
+    /// On a voter: relays to the metadata leader the reports of election members that the leader suspects,
+    /// because the path between them may be cut. Some voter hears both: the leader reaches a majority, and so
+    /// does a member that can lead.
     pub(super) fn pass_on_reports(&mut self, now_ms: u64, out: &mut Outputs) {
         let registry = self.registry.clone();
         let Some(leader) = self.leader.filter(|leader| *leader != self.me && self.table.i_vote()) else {
@@ -212,13 +212,13 @@ impl Cluster {
         }
     }
 
-    /// Whether the master of slots has failed and a living replica can take over, or the master has started
-    /// again with less than it had.
+    /// Whether the master of slots has failed and a living replica can take over, or the master has restarted
+    /// with a shorter log.
     fn needs_election(&self, shard: ShardId, shard_config: &ShardConfig) -> bool {
-        // Its fence is at the present epoch once it leads, or has won an election.
+        // The master's fence reaches the present epoch once it leads, or has won an election.
         let lacks_writes = self.table.get(shard_config.master).is_some_and(|peer| {
             let at = peer.header.as_ref().and_then(|header| header.positions);
-            // Alone in sync, it leads with what a power cut has left, but not with an older directory.
+            // A master that is alone in sync may lead after a power cut, but not with an outdated directory.
             let lacks = if shard_config.in_sync.len() > 1 {
                 peer.lacks.is_some()
             } else {
@@ -285,8 +285,7 @@ impl Cluster {
             return MemberState { node, health: Health::Fine, heard: true, no_failover, positions };
         }
         let (peer, timeout_ms) = (self.table.get(node), self.node_timeout_ms());
-        // What a start before the recorded one reported is void: a power cut may have removed the end of its
-        // log since.
+        // Ignore reports of a start before the recorded one: a power cut may have shortened the log since.
         let recorded = self.registry.nodes.get(&node).map(|record| record.incarnation);
         let header = peer.and_then(|peer| peer.header.as_ref());
         let header = header.filter(|header| Some(header.incarnation) >= recorded);
@@ -308,7 +307,7 @@ impl Cluster {
         }
     }
 
-    /// This node's Raft has stopped, or the node is about to stop, or it can vote again.
+    /// Notes whether this node can vote, and tells the voters of a change at once.
     pub(super) fn on_can_vote(&mut self, now_ms: u64, can_vote: bool, out: &mut Outputs) {
         if core::mem::replace(&mut self.can_vote, can_vote) != can_vote {
             for node in self.registry.clone().other_voters(self.me) {
@@ -324,7 +323,7 @@ impl Cluster {
         let lately_ms = VOTERS_EVERY_MS + 8 * self.registry.nodes.len() as u64;
         let is_heard = |id| self.table.get(id).is_none_or(|peer| peer.heard_within(now_ms, lately_ms));
         let may_spread = self.registry.voters.iter().all(|id| is_heard(*id) && self.can_vote(now_ms, *id));
-        // A node that has just died gets no vote from one that lives.
+        // Do not move a vote from a running node to one that may have just died.
         let can_vote = |id| self.can_vote(now_ms, id) && (!may_spread || is_heard(id));
         desired_voters(&self.registry, can_vote, may_spread)
     }
@@ -374,8 +373,8 @@ impl Cluster {
     }
 }
 
-/// A replica in sync never has more than the master that sent it. If it does, an older directory was put in
-/// the place of the master's, which may lack acknowledged writes. The replica may not have answered yet.
+/// Distrusts the master's log if an in-sync replica's is longer, even one that has not answered yet. The
+/// master's directory was then replaced by an older one, which may lack acknowledged writes.
 fn distrust_older_master(election: &Election<'_>, members: &mut [MemberState]) {
     let shard_config = election.shard_config;
     let log_of =

@@ -15,7 +15,7 @@ use crate::interface::{GroupPart, Outputs};
 use crate::registry::Registry;
 use crate::registry::change::Outcome;
 
-/// Whether something has been so for longer than `ms`. `since_ms` keeps the time at which it began.
+/// Whether `is_so` has held for longer than `ms`. `since_ms` stores when it began, and is reset on `true`.
 fn lasts(is_so: bool, since_ms: &mut Option<u64>, now_ms: u64, ms: u64) -> bool {
     *since_ms = since_ms.or(Some(now_ms)).filter(|_| is_so);
     since_ms.take_if(|since_ms| now_ms - *since_ms > ms).is_some()
@@ -27,12 +27,12 @@ impl Cluster {
         self.membership.group == GroupPart::None && !self.joining.is_joining()
     }
 
-    /// Notices that this node is in no cluster. It waits for the node timeout first, because a node that
+    /// Detects that this node is in no cluster. It waits for the node timeout first, because a node that
     /// joins sees for a moment a registry without itself.
     pub(super) fn watch_membership(&mut self, now_ms: u64, out: &mut Outputs) {
         let (is_free, timeout_ms) = (!self.is_copy && !self.is_resetting(), self.settings.node_timeout_ms);
         let has_no_group = self.has_no_group();
-        // It was killed, or its CLUSTER RESET failed, while its cluster forgot it.
+        // The node was killed, or its CLUSTER RESET failed, while its cluster forgot it.
         let is_forgotten = self.registry.is_founded() && !self.registry.nodes.contains_key(&self.me);
         let is_outside = is_free && (is_forgotten || has_no_group);
         if lasts(is_outside, &mut self.membership.outside_since_ms, now_ms, timeout_ms) {
@@ -74,8 +74,8 @@ impl Cluster {
         out: &mut Outputs,
     ) {
         (self.membership, self.closed_slots) = (Membership::default(), ClosedSlots::default());
-        // Its keys were quarantined, and a MEET may come before the next tick says so. A join looks at the
-        // slots.
+        // The keys were quarantined, and a MEET may come before the next tick says so. A join checks the
+        // slots itself.
         self.holds_keys = false;
         self.end_departures(&Ok(Outcome::Done), out);
         self.fail_meets(&AdminError::StartedAgain, out);
@@ -92,7 +92,7 @@ impl Cluster {
         self.refresh_view(now_ms, out);
     }
 
-    /// [`Cluster::watch_membership`] tries again.
+    /// Handles a failure to found a cluster. [`Cluster::watch_membership`] tries again.
     pub(super) fn on_not_founded(&mut self, why: String, out: &mut Outputs) {
         // The slots stay closed: the cluster may have removed this node.
         (self.membership.is_founding, self.closed_slots) = (false, ClosedSlots::default());

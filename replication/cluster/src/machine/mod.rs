@@ -52,7 +52,7 @@ mod on_message;
 const TICK_MS: u64 = 100;
 /// A change that is still needed is proposed again after this time.
 const REPROPOSE_MS: u64 = 1000;
-/// A snapshot is renewed after this time at the latest, because ping and pong times move on.
+/// A snapshot is renewed after this time at the latest, because it shows ping and pong times.
 const VIEW_MS_MAX: u64 = 1000;
 
 /// One node's view of its cluster, and its part in it.
@@ -97,19 +97,18 @@ pub struct Cluster {
     membership: Membership,
     closed_slots: ClosedSlots,
     in_sync_set: InSyncSet,
-    /// Counts from a random number, so that work for an earlier core of this process matches none of this
-    /// one.
+    /// Starts at a random number, so that jobs of an earlier core in this process match none of this one.
     last_job: Job,
     /// The request that waits for the outcome of each proposal.
     proposed_for: BTreeMap<Job, Ticket>,
     /// The requests that wait for the outcome of a MEET.
     meeting_for: Vec<(Target, Ticket)>,
-    /// This node is master at this epoch by the shard config, and may not begin it.
+    /// The shard config names this node master at this epoch, but an election must come first.
     needs_election: Option<(ShardId, Epoch)>,
     positions: Option<LogReport>,
     /// What the previous start of this node knew of the logs of nodes that this start has not heard yet.
     remembered: BTreeMap<NodeId, SyncedLog>,
-    /// The most that voters remember of this node's log.
+    /// The furthest durable position that voters remember of this node's log.
     had_synced: Option<SyncedLog>,
     holds_keys: bool,
     /// The registry has had this node in the shard whose data it holds. If the node is missing from the
@@ -120,11 +119,11 @@ pub struct Cluster {
     moved: Vec<Whereabouts>,
     /// Nodes that this node proposed as members, with the address and the token for their welcome.
     welcoming: BTreeMap<NodeId, (Target, u64)>,
-    /// This process runs on a copy of the directory of a node that runs.
+    /// This process runs on a copy of a running node's directory.
     is_copy: bool,
     /// Since when the registry has had this start of the node.
     recorded_ms: Option<u64>,
-    /// Since when it has delayed the record of its start.
+    /// Since when this node has delayed recording its start.
     unrecorded_ms: Option<u64>,
     reported_role: Option<(ShardId, Epoch, Role)>,
     reported_fence: Option<(ShardId, Epoch)>,
@@ -276,7 +275,7 @@ impl Cluster {
             Input::Done(job, done) => self.on_done(now_ms, job, done, &mut out),
             Input::OwnRecord(myself) => {
                 if myself.incarnation != self.myself.incarnation {
-                    // What another start was told does not hold for this one.
+                    // The state of the previous incarnation does not apply to this one.
                     (self.recorded_ms, self.unrecorded_ms, self.reported_role) = (None, None, None);
                 }
                 self.myself = myself;
@@ -303,8 +302,8 @@ impl Cluster {
         out
     }
 
-    /// Whether most voters have not answered this node for half the node timeout. A node that has just
-    /// started gets as long.
+    /// Whether most voters have not answered this node for half the node timeout. Always false for that long
+    /// after a start.
     fn is_cut_off(&self, now_ms: u64) -> bool {
         let detector = detector(&self.registry, self, now_ms);
         let ran_ms = self.started_ms.map_or(0, |started_ms| now_ms.saturating_sub(started_ms));
@@ -332,7 +331,7 @@ impl Cluster {
         self.joining.is_joining()
     }
 
-    /// Whether this process runs on a copy of the directory of a node that runs ([`Input::IsCopy`]).
+    /// Whether this process runs on a copy of a running node's directory ([`Input::IsCopy`]).
     pub fn is_copy(&self) -> bool {
         self.is_copy
     }
@@ -435,8 +434,7 @@ impl Cluster {
 
     fn send_meets(&mut self, now_ms: u64, out: &mut Outputs) {
         if self.is_copy {
-            // A copy has no links, so these would only run out of time, and the error would blame the
-            // network.
+            // A copy has no links, so its meetings would time out, and the error would blame the network.
             let refused = |target| Event::MeetFailed { target, refusal: Some(Refusal::IdTaken) };
             out.events.extend(self.joining.end_meetings().map(refused));
         }
@@ -482,7 +480,7 @@ impl Cluster {
         self.propose(now_ms, update, out);
     }
 
-    /// Has the registry record the node timeout and lease time that this node is configured with.
+    /// Proposes to record this node's configured node timeout and lease time in the registry.
     fn report_durations(&mut self, now_ms: u64, out: &mut Outputs) {
         let Settings { node_timeout_ms, lease_ms, .. } = self.settings;
         let durations = Durations { node_timeout_ms, lease_ms };
@@ -582,8 +580,8 @@ impl Cluster {
         }
     }
 
-    /// Reports whether clients are served. That they are not is no failure during the first node timeout
-    /// after a start, and in a new cluster whose slots were never all assigned.
+    /// Reports whether clients are served. Not serving is no warning during the first node timeout after a
+    /// start, or in a new cluster whose slots were never all assigned.
     fn report_serving(&mut self, now_ms: u64, down: Option<DownReason>, out: &mut Outputs) {
         let timeout_ms = self.node_timeout_ms();
         let start_ends = |since_ms: &mut u64| match down {
@@ -655,8 +653,8 @@ impl Cluster {
     }
 }
 
-/// The arguments of the detector's rules. Borrows the registry apart from the core, so that the core's table
-/// can be changed.
+/// Builds the failure detector's arguments. The registry is borrowed separately from the core, so that the
+/// core's table can be changed.
 fn detector<'a>(registry: &'a Registry, cluster: &Cluster, now_ms: u64) -> Detector<'a> {
     Detector { me: cluster.me, registry, now_ms, timeout_ms: cluster.node_timeout_ms() }
 }

@@ -14,8 +14,8 @@ use crate::gossip::view::Health;
 use crate::interface::Outputs;
 use crate::registry::change::Change;
 
-/// A master that has started again waits for this time for members in sync that do not answer. Its writes
-/// would wait for them anyway.
+/// A restarted master waits this long for in-sync members that do not answer. Its writes would wait for them
+/// anyway.
 const COMPARE_LOGS_MS: u64 = 2000;
 
 impl Cluster {
@@ -33,20 +33,20 @@ impl Cluster {
         lone.filter_map(|shard_config| Some((shard_config.master, synced(shard_config.master)?))).collect()
     }
 
-    /// Takes in what a member's message says about older directories. Must be called before the message is
+    /// Compares a member's message with the remembered log positions. Must be called before the message is
     /// recorded.
     pub(super) fn compare_with_remembered(&mut self, header: &Header) {
         if let Some(peer) = self.table.get_mut(header.sender) {
             peer.lacks_synced = peer.lacks_synced.max(self.remembered.remove(&header.sender));
         }
-        // Once this node has a role, an answer may be about a log that it has given up or gone beyond.
+        // Only before this node has a role: later its log may have been truncated or extended.
         if let (Some(end), Some(mine), None) = (header.remembers, self.positions, self.reported_role) {
             self.had_synced = self.had_synced.max(Some(SyncedLog { shard: mine.shard, end }));
         }
     }
 
-    /// Whether this node is in sync by the shard config, and its log lacks what a voter has heard to be on
-    /// its disk. A log that an operator has given up (`holdfast salvage`) has no end.
+    /// Whether this node is in sync by the shard config, and its log lacks records that a voter remembers as
+    /// durable. A log that an operator gave up (`holdfast salvage`) reports no end and is exempt.
     pub(super) fn is_older_than_remembered(&self) -> bool {
         let mine =
             self.positions.filter(|mine| mine.written != LogPoint::default() || mine.durable_lsn.0 == 0);
@@ -59,10 +59,10 @@ impl Cluster {
         lacks && self.settings.compares_logs && is_in_sync()
     }
 
-    /// Whether this master should not have its new start recorded yet. If its directory is an older one, an
-    /// election has to begin first, so that the newer directory can come back
-    /// (`ShardConfig::last_acknowledging_start`). Safety does not
-    /// depend on that, and the others may reach this node only once it is recorded. So the wait has an end.
+    /// Whether this master should delay recording its new start. If its directory is outdated, an election
+    /// has to begin first, so that the newer directory can come back
+    /// (`ShardConfig::last_acknowledging_start`). The delay is bounded: safety does not depend on it, and
+    /// other nodes may reach this one only once it is recorded.
     pub(super) fn delays_own_start(&mut self, now_ms: u64, out: &mut Outputs) -> bool {
         let registry = self.registry.clone();
         let (Some((shard, shard_config)), Some(mine)) =
@@ -86,10 +86,9 @@ impl Cluster {
         waited_ms < COMPARE_LOGS_MS + self.node_timeout_ms()
     }
 
-    /// Whether this node, which is to lead after a start, has no less than the voters remember and the others
-    /// in sync have. Their logs are never longer than that of the master that wrote them, unless its
-    /// directory was replaced by an older one. Then an election decides. Members that do not answer are
-    /// waited for only for a moment.
+    /// Whether this restarted master's log is at least as long as the voters remember, and as those of the
+    /// other in-sync members. It is shorter only if the directory was replaced by an older one; then this
+    /// proposes an election. Members that do not answer are waited for only briefly.
     pub(super) fn has_newest_log(&mut self, now_ms: u64, out: &mut Outputs) -> bool {
         let registry = self.registry.clone();
         let since_ms = *self.recorded_ms.get_or_insert(now_ms);

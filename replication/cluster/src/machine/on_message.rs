@@ -179,7 +179,7 @@ impl Cluster {
         }
         let set_name = self.myself.address.set_name();
         if request.node.address.set_name() != set_name {
-            // The registry would refuse it, too, but the sender would wait in vain for the reason.
+            // The registry would refuse the node too, but the sender would never learn the reason.
             let why = MeetRefusal::OtherReplicaSet(set_name.map(String::from));
             let refused = Body::MeetRefused { token: request.token, why };
             return self.send(now_ms, Destination::Address(sender), refused, out);
@@ -210,8 +210,8 @@ impl Cluster {
         }
     }
 
-    /// Whether a living member has the id of the sender, which is in another cluster, or believes to be alone
-    /// in this one: then one of them runs on a copy of the other's directory.
+    /// Whether a living member has the sender's id, although the sender is in another cluster or believes
+    /// that it is alone. Then one of the two runs on a copy of the other's directory.
     fn is_id_taken(&self, now_ms: u64, header: &Header, is_alone: bool) -> bool {
         let is_alive = |peer: &Peer| peer.heard_within(now_ms, self.node_timeout_ms());
         let is_elsewhere = is_alone || header.cluster != self.registry.cluster;

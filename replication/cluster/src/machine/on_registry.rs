@@ -145,8 +145,8 @@ impl Cluster {
         };
         let now = (shard, shard_config.epoch, role);
         // A node takes its role only once its present start is recorded. A master then leads at the epoch
-        // that this record gave it. A replica has to wait, too: its previous start may have reported
-        // positions for an election. Once the new start is recorded, it knows of every such election.
+        // that this record gave it. A replica waits too: its previous start may have reported positions for
+        // an election, and only a registry with the new start is sure to show every such election.
         //
         // A node does not begin to lead during an election. It has reported for the election how far its log
         // goes, and that it serves nothing. It may also have reported that the end of its log is missing.

@@ -55,13 +55,13 @@ impl Cluster {
         self.last_job
     }
 
-    /// Proposes a change, whose outcome is the answer.
+    /// Proposes a change, and answers `ticket` with its outcome.
     pub(super) fn propose_for(&mut self, ticket: Option<Ticket>, change: Change, out: &mut Outputs) {
         let job = self.start_work(Work::Propose(change), out);
         self.proposed_for.extend(ticket.map(|ticket| (job, ticket)));
     }
 
-    /// Passes the result of work to the part that has ordered it. That part may have lost interest.
+    /// Passes a job's result to the part that started it. That part may no longer be waiting.
     pub(super) fn on_done(&mut self, now_ms: u64, job: Job, done: Done, out: &mut Outputs) {
         let is_this = |waited: &mut Job| *waited == job;
         if let (Some(ticket), Done::Decided(decided)) = (self.proposed_for.remove(&job), &done) {
@@ -77,7 +77,7 @@ impl Cluster {
         }
     }
 
-    /// Answers the MEETs whose outcome is among the news of this step.
+    /// Answers the MEETs whose outcome is among the events of this step.
     pub(super) fn answer_meets(&mut self, out: &mut Outputs) {
         for event in &out.events {
             let (target, answer): (_, Answer) = match event {

@@ -28,8 +28,8 @@ impl Cluster {
         let registry = self.registry.clone();
         let Some((shard, shard_config)) = registry.shard_of(self.me) else { return };
         let Some(Pending::Election { epoch, .. }) = shard_config.pending else { return };
-        // Two reports are news: that this node has stopped serving, and later that its whole log is on its
-        // disk. A member that will be alone in sync does not win before the second one.
+        // Two changes are reported at once: this node has stopped serving, and later its whole log is
+        // durable. A member that will be alone in sync does not win before the second.
         let progress =
             |at: LogReport| (at.fence >= epoch, at.fence >= epoch && at.durable_lsn >= at.written.lsn);
         let is_news =
@@ -214,10 +214,9 @@ impl Cluster {
         }
     }
 
-    /// This node's positions as it reports them to others. Of the time for which the stream has been down,
-    /// only the part before the master fell silent counts. So a long election makes no replica too stale to
-    /// win it. A node that most voters do not answer would get no lease, so it is as useless as a master as
-    /// one that cannot write.
+    /// This node's positions as it reports them to others. Stream downtime counts only until the master fell
+    /// silent, so a long election makes no replica too stale to win. A node that is cut off from most voters
+    /// would get no lease, so it reports that it cannot write.
     pub(super) fn my_positions(&self, now_ms: u64) -> Option<LogReport> {
         let mut positions = self.positions?;
         positions.can_write &= !self.is_cut_off(now_ms);

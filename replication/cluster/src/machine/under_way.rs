@@ -28,23 +28,23 @@ pub enum Goal {
 /// What a departure waits for.
 #[derive(Clone, Debug)]
 pub enum Stage {
-    /// The time of its next attempt.
+    /// Waits for the time of the next attempt.
     Pause { until_ms: u64 },
-    /// The closed slots. `is_master` is what this node was before.
+    /// Waits for the slots to close. `is_master` is this node's role before that.
     ClosingSlots { is_master: bool },
-    /// The answer of `asked`. `others` may have the data, too.
+    /// Waits for the answer of `asked`. `others` may have the data, too.
     Probing { asked: NodeId, others: Vec<NodeId> },
-    /// That the metadata group can do without the vote.
+    /// Waits until the metadata group can do without the vote.
     MovingVote,
-    /// That the master has this replica dropped.
+    /// Waits until the master has dropped this replica from the in-sync set.
     LeavingInSyncSet,
-    /// That another node has this one's vote.
+    /// Waits until another node has this node's vote.
     PassingVote,
-    /// The outcome of the removal.
+    /// Waits for the outcome of the removal.
     Removing,
-    /// Whether this node was forgotten and does not know it yet. If not, the reset ends with this error.
+    /// Asks whether this node was forgotten without knowing it. If not, the reset ends with this error.
     AskingWhetherForgotten(AdminError),
-    /// That this node has founded a cluster of its own.
+    /// Waits until this node has founded a cluster of its own.
     StartingAgain,
 }
 
@@ -56,18 +56,18 @@ pub struct Departure {
     pub ticket: Option<Ticket>,
     pub since_ms: u64,
     pub stage: Stage,
-    /// The work of the driver that it waits for.
+    /// The driver's job that the departure waits for.
     pub job: Option<Job>,
-    /// The change by which this node is reset, as the shard config was before the checks.
+    /// The change that removes this node in a reset. It expects the shard config from before the checks.
     pub removal: Option<Change>,
-    /// That change was proposed, and may still be made.
+    /// `removal` was proposed, and may still take effect.
     pub is_undecided: bool,
 }
 
-/// Whether the core has had the slots closed.
+/// Whether the core has asked the driver to close the slots.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct ClosedSlots {
-    /// [`Work::CloseSlots`] was ordered, and [`Order::OpenSlots`] not since.
+    /// `Work::CloseSlots` was requested, and `Action::OpenSlots` has not been since.
     pub is_ordered: bool,
     pub to_join: ToJoin,
 }
@@ -87,7 +87,7 @@ impl ClosedSlots {
     }
 }
 
-/// What speaks for this node being in no cluster.
+/// Evidence that this node is in no cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Membership {
     pub group: GroupPart,
@@ -106,7 +106,7 @@ impl Default for Membership {
     }
 }
 
-/// A master's changes of the in-sync set.
+/// State of a master's proposals for the in-sync set.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct InSyncSet {
     /// A change that is proposed and not decided yet.

@@ -18,7 +18,7 @@ impl Cluster {
         self.users_lease.until_ms(&self.registry)
     }
 
-    /// Takes in the registry that has replaced `before`.
+    /// Updates the users lease after the registry has replaced `before`.
     pub(super) fn follow_users(&mut self, now_ms: u64, before: &Registry, out: &mut Outputs) {
         let registry = self.registry.clone();
         let now = detector(&registry, self, now_ms);
@@ -31,13 +31,13 @@ impl Cluster {
         }
     }
 
-    /// This node is in another cluster now.
+    /// Fails all waiting changes of the users, because this node is in another cluster now.
     pub(super) fn fail_users_waits(&mut self, out: &mut Outputs) {
         out.answers
             .extend(self.users_waits.drain(..).map(|wait| (wait.ticket, Err(AdminError::StartedAgain))));
     }
 
-    /// Runs at the end of each step.
+    /// Renews the users lease, and answers or advances the waiting changes. Runs at the end of each step.
     pub(super) fn step_users(&mut self, now_ms: u64, out: &mut Outputs) {
         let registry = self.registry.clone();
         let detector = detector(&registry, self, now_ms);

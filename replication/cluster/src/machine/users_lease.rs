@@ -11,7 +11,7 @@
 //!   been gone for long delays nothing.
 //!
 //! The node timeout is used, and not the much shorter lease of a master, because every node pings the voters
-//! often enough for it anyway. The price is a slow change while a node has only just fallen silent.
+//! often enough for it anyway. The price: a change is slow just after a node has fallen silent.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -27,7 +27,7 @@ use crate::registry::durations::expired_after_ms;
 
 /// A node that lacks a confirmation, or waits for other nodes, pings this often at least.
 const ASK_AGAIN_MS: u64 = 200;
-/// The first pause of a node that waits for others. It doubles.
+/// The first pause between pings while waiting for other nodes. It doubles each time.
 const FIRST_PAUSE_MS: u64 = 4;
 
 /// For how long this node may rely on its users, and what it confirms to others as a voter.
@@ -45,13 +45,13 @@ pub struct UsersLease {
 }
 
 impl UsersLease {
-    /// Begins for a node that has just started, or has come into another cluster. What was before is unknown.
+    /// The state after a start or after joining another cluster. Earlier confirmations are unknown.
     pub fn new(detector: &Detector<'_>) -> Self {
         let former_until_ms = detector.now_ms + expired_after_ms(detector.timeout_ms);
         Self { needed_version: detector.registry.version, former_until_ms, ..Self::default() }
     }
 
-    /// Takes in a newer registry of the same cluster.
+    /// Applies a newer registry of the same cluster.
     pub fn follow(&mut self, before: &Detector<'_>, now: &Detector<'_>) {
         let voters = |registry: &Registry| (registry.voters_version, registry.group_may_follow());
         let has_other_terms =
@@ -61,7 +61,7 @@ impl UsersLease {
             self.former_until_ms = self.former_until_ms.max(now.now_ms + expired_after_ms(longest_ms));
         }
         if before.registry.nodes.keys().any(|node| !now.registry.nodes.contains_key(node)) {
-            // The voters may learn of it a little later than this node.
+            // The voters may learn of the removal a little later than this node.
             self.removed_until_ms = now.now_ms + expired_after_ms(before.timeout_ms) + ASK_AGAIN_MS;
         }
         if has_other_terms || before.registry.users.version != now.registry.users.version {
@@ -74,7 +74,7 @@ impl UsersLease {
         asking.registry_version >= self.needed_version
     }
 
-    /// Takes in the header of a member's message.
+    /// Notes from a member's header whether the cluster has users.
     pub fn on_header(&mut self, header: &Header) {
         self.has_heard_of_users |= header.users_version > 0;
     }
@@ -92,7 +92,7 @@ impl UsersLease {
         self.until_ms = self.until_ms.max(since_ms.map_or(0, |since_ms| since_ms + detector.timeout_ms));
     }
 
-    /// Until when this node may rely on its users. There is no end while it knows of none in the registry.
+    /// Until when this node may rely on its users; `u64::MAX` while the cluster is not known to have any.
     pub fn until_ms(&self, registry: &Registry) -> u64 {
         if self.has_heard_of_users || registry.users.version > 0 { self.until_ms } else { u64::MAX }
     }
@@ -111,14 +111,14 @@ impl UsersLease {
     }
 }
 
-/// The times that voters have, ascending.
+/// The results of `of_voter` for all voters that have one, ascending.
 fn sorted_of_voters(registry: &Registry, of_voter: impl Fn(NodeId) -> Option<u64>) -> Vec<u64> {
     let mut times: Vec<u64> = registry.voters.iter().copied().filter_map(of_voter).collect();
     times.sort_unstable();
     times
 }
 
-/// Waits until no node goes by older users than those of one version.
+/// Waits until no node uses an older version of the users than `version`.
 #[derive(Clone, Debug)]
 pub struct UsersWait {
     /// The waiting request.
@@ -127,7 +127,7 @@ pub struct UsersWait {
     began_ms: u64,
     /// When each node was first seen with the version.
     shown_ms: BTreeMap<NodeId, u64>,
-    /// By a node that had the version, and by a node that it suspects: when it last heard that one.
+    /// By (reporter, suspect): when the reporter, which had the version, last heard the suspect.
     heard_ms: BTreeMap<(NodeId, NodeId), u64>,
     /// When the nodes that are missing are asked again.
     pub ask_at_ms: u64,
@@ -140,7 +140,7 @@ impl UsersWait {
         Self { ticket, version, began_ms: now_ms, shown_ms, heard_ms, ask_at_ms: now_ms }
     }
 
-    /// Takes in a member's ping or pong.
+    /// Records the users version and the suspicions in a member's ping or pong.
     pub fn on_gossip(&mut self, header: &Header, reports: &[NodeReport], now_ms: u64) {
         if header.users_version < self.version {
             return;
@@ -163,7 +163,7 @@ impl UsersWait {
         table.ids().iter().copied().filter(|node| !self.shown_ms.contains_key(node)).collect()
     }
 
-    /// Whether no node goes by older users any more.
+    /// Whether no node uses an older version of the users any more.
     pub fn is_over(&mut self, lease: &UsersLease, detector: &Detector<'_>, table: &NodeTable) -> bool {
         let Detector { me, registry, now_ms, timeout_ms } = *detector;
         if registry.users.version < self.version || now_ms < lease.removed_until_ms {
@@ -187,7 +187,7 @@ impl UsersWait {
         registry.nodes.keys().all(|node| self.shown_ms.contains_key(node) || has_lapsed(*node))
     }
 
-    /// Whether it has taken so long that this node is most likely cut off itself.
+    /// Whether the wait has taken so long that this node is most likely cut off itself.
     pub fn is_given_up(&self, detector: &Detector<'_>) -> bool {
         detector.now_ms - self.began_ms > 3 * expired_after_ms(detector.timeout_ms)
     }

@@ -24,8 +24,8 @@ pub fn has_everything(reported: Option<LogReport>, shard_config: &ShardConfig) -
     reported.is_some_and(|at| at.whole && at.trusted && at.fence >= shard_config.epoch)
 }
 
-/// Whether `node` is a replica in the in-sync set. Only its master may have it dropped: if the master is
-/// alone in the set then, everything that it has acknowledged must be on its disk first.
+/// Whether `node` is a replica in the in-sync set. Only its master may propose to drop it, because a master
+/// that is left alone in the set must first have every acknowledged write on its disk.
 pub fn is_replica_in_sync(registry: &Registry, node: NodeId) -> bool {
     registry
         .shard_of(node)

@@ -13,11 +13,11 @@ use crate::registry::change::{NodeRecord, Refusal};
 
 /// A node that cannot be reached is tried for the node timeout, but at least for this long.
 const UNREACHED_MS_MIN: u64 = 5000;
-/// The same while nothing has failed. The other node may be slow, and a join takes a dozen syncs.
+/// The minimum time limit while no attempt has failed. The peer may be slow, and a join takes a dozen syncs.
 const MEET_MS_MIN: u64 = 50_000;
 /// An unanswered Meet is repeated after this time.
 const REPEAT_MEET_MS: u64 = 500;
-/// After a failure to join the cluster that admitted this node, it is tried again after this time.
+/// Pause before retrying to join the cluster that has admitted this node.
 const JOIN_AGAIN_MS: u64 = 1000;
 /// How many nodes a welcome names at most.
 const SEEDS_MAX: usize = 16;
@@ -178,16 +178,16 @@ impl Joining {
         None
     }
 
-    /// This node has left its cluster: for the one that had admitted it, or, if it was reset meanwhile, for
-    /// one of its own. Returns the meeting that failed thereby.
+    /// Notes that this node is now in `cluster`: the one that admitted it, or one of its own after a reset.
+    /// In the second case, returns the meeting that has failed.
     pub fn on_new_cluster(&mut self, cluster: ClusterId) -> Option<Target> {
         self.joining = None;
         self.admission.take_if(|admission| admission.cluster != cluster).map(|admission| admission.target)
     }
 
-    /// Ends the meetings with nodes that have become members, and the one by which this node has. Returns
-    /// their targets. A node that was a member before is still asked: the address in the registry may be
-    /// another node's by now.
+    /// Ends the meetings with nodes that have just become members, and the meeting by which this node has
+    /// joined. Returns their targets. A node that was already a member is still asked: its registry address
+    /// may belong to another node by now.
     pub fn follow(&mut self, before: &Registry, registry: &Registry, me: NodeId) -> Vec<Target> {
         let has_joined = |t: &Target| {
             let mut joined = registry.nodes.values().filter(|node| !before.nodes.contains_key(&node.id));
@@ -257,8 +257,8 @@ impl Joining {
         Some(self.meetings.remove(index).target)
     }
 
-    /// The node of the meeting with this token says that it is in this node's cluster, whose registry does
-    /// not have it. The registry may be old: the node is asked again.
+    /// Notes that the peer of this meeting claims to be in this node's cluster, although the registry does
+    /// not list it. The registry may be stale, so the peer is asked again.
     pub fn note_unknown_member(&mut self, token: u64) {
         if let Some(meeting) = self.meetings.iter_mut().find(|meeting| meeting.token == token) {
             let why = "it says that it is in this node's cluster, whose registry does not have it. Does one of them run on a copy of the other's directory?";

@@ -9,7 +9,7 @@ use holdfast_ids::NodeId;
 use crate::registry::Registry;
 use crate::registry::shard_config::ShardConfig;
 
-/// How long a master must have been without a replica. A replica that only starts again is back by then.
+/// How long a master must have been without a replica. A replica that only restarts is back by then.
 pub const WITHOUT_REPLICA_MS: u64 = 10_000;
 
 /// What a replica remembers from one call to the next.
@@ -64,7 +64,7 @@ pub fn new_master_for(
         let can_be_spared = spares.into_iter().filter(move |_| count > barrier);
         can_be_spared.map(move |replica| (replica, shard_config, count))
     });
-    // No machine should hold two copies of a shard while another has room: neither here nor there.
+    // Avoid two copies of a shard on one machine, in the new shard and in the old one.
     let goes = may_go.min_by_key(|&(replica, shard_config, count)| {
         let mut others =
             shard_config.replicas.iter().chain([&shard_config.master]).filter(|other| **other != replica);

@@ -11,27 +11,27 @@ use super::join::Target;
 use crate::registry::change::NodeRecord;
 use crate::registry::start_claim::StartClaim;
 
-/// What was sent before may be read this much later.
+/// Messages of an ended process may still arrive for this long.
 const LATE_MESSAGES_MS: u64 = 500;
-/// A node whose host refuses connections has ended if it has also been silent for this time. A firewall may
-/// refuse connections to a node that lives.
+/// A node whose host refuses connections counts as ended once it has also been silent for this long. A
+/// firewall may refuse connections to a running node.
 const ENDED_AFTER_MS: u64 = 2000;
 
-/// How a member takes a process that says to be a certain node.
+/// A member's verdict on a process that claims to be a certain node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// It is the node.
+    /// The process is that node.
     Welcome,
     /// Another start of the node was heard lately. It is not known yet whether that one has ended.
     Unclear,
     /// Another start of the node runs: this one is a copy.
     Copy {
-        /// Where the other one runs.
+        /// The address of the running start.
         at: String,
     },
     /// The directory is older than the node's last recorded start.
     Outdated {
-        /// That start.
+        /// The last recorded start.
         recorded: Incarnation,
     },
 }
@@ -41,17 +41,16 @@ pub enum Verdict {
 pub struct KnownStart {
     /// The node as the registry has it.
     record: NodeRecord,
-    /// The start with which this member deals.
+    /// The start that this member accepts as the node.
     present: Incarnation,
-    /// Where that start was seen. Where addresses are translated, that is another place than the registry
-    /// has.
+    /// Where that start was seen. With NAT this differs from the registry address.
     seen_at: Option<Target>,
-    /// It runs at another place than the one that the registry has.
+    /// That start runs at another address than the registry has.
     has_moved: bool,
     /// When it was last heard, or when this member began to listen.
     heard_ms: u64,
     refused_ms: Option<u64>,
-    /// Another start that wants to be this node, and since when.
+    /// Another start that claims to be this node, and since when.
     asking: Option<(Incarnation, u64)>,
 }
 
@@ -70,7 +69,7 @@ impl KnownStart {
         }
     }
 
-    /// Takes in the node's record. When another start was recorded, that one is the node.
+    /// Applies the node's record. A newly recorded start becomes the accepted one.
     pub fn follow(&mut self, record: &NodeRecord, now_ms: u64) {
         let has_changed = self.record.incarnation != record.incarnation;
         if self.record != *record {
@@ -98,9 +97,8 @@ impl KnownStart {
         self.refused_ms = Some(now_ms);
     }
 
-    /// Whether this member should ask the present start now whether it lives, because another one wants to be
-    /// the node. In gossip a member may hear nothing from a node for long, because others report that it
-    /// lives.
+    /// Whether this member should probe the present start now, because another start claims to be the node.
+    /// Gossip alone may not contact a node for a long time while others report it alive.
     pub fn is_in_doubt(&self, now_ms: u64, timeout_ms: u64) -> bool {
         self.asking.is_some_and(|(_, since_ms)| now_ms.saturating_sub(since_ms) <= 2 * timeout_ms)
             && now_ms.saturating_sub(self.heard_ms) > timeout_ms / 4
@@ -131,7 +129,7 @@ impl KnownStart {
             }
             let has_ended = self.refused_ms.is_some_and(|at| at > self.heard_ms)
                 && now_ms.saturating_sub(self.heard_ms) > ENDED_AFTER_MS;
-            // Before that, no node may have asked the current start for anything.
+            // Count silence from the claim: before it, the present start may not have been pinged.
             if !has_ended && now_ms.saturating_sub(self.heard_ms.max(since_ms)) <= timeout_ms {
                 return Verdict::Unclear;
             }

@@ -37,7 +37,7 @@ pub struct SetMember {
     pub service_port: u16,
     /// The port that answers as a Sentinel; 0 for none.
     pub sentinel_port: u16,
-    /// It votes and holds no data (`witness yes`).
+    /// The member votes and holds no data (`witness yes`).
     pub is_witness: bool,
 }
 
@@ -52,7 +52,7 @@ impl NodeAddress {
         self.replica_set.as_ref().is_some_and(|member| member.is_witness)
     }
 
-    /// The address for clients as text for people: `10.0.0.1:7000`.
+    /// The client address as text: `10.0.0.1:7000`.
     pub fn shown(&self) -> String {
         if self.ip.contains(':') {
             format!("[{}]:{}", self.ip, self.port)
@@ -75,7 +75,7 @@ pub struct NodeRecord {
     pub shard: ShardId,
     /// The number of the node's present start.
     pub incarnation: Incarnation,
-    /// It never becomes master by election (`cluster-replica-no-failover yes`).
+    /// The node never becomes master by election (`cluster-replica-no-failover yes`).
     pub no_failover: bool,
 }
 
@@ -128,8 +128,8 @@ pub enum Change {
         node: NodeId,
     },
     /// CLUSTER RESET: as [`Self::ResetNode`], but only while the shard config of the node's shard is as it
-    /// was when the node had closed its slots. So the node can tell when this can have no effect any more,
-    /// and does not acknowledge writes before that.
+    /// was when the node had closed its slots. So the node can tell when the proposal is void, and
+    /// acknowledges no writes before that.
     LeaveCluster {
         /// The node that leaves; it holds no keys, or it is a replica.
         node: NodeId,
@@ -258,14 +258,14 @@ pub enum Change {
         /// The new standbys; `None`: every node of the cluster becomes a member of the group.
         to: Option<BTreeSet<NodeId>>,
     },
-    /// The newest voters are known to so many members that the former ones grant nothing more to a master
-    /// that does not know them. From then on Raft's membership follows.
+    /// Records that enough members know the newest voters, so that a master that does not know them gets no
+    /// lease from the former voters. From then on Raft's membership follows.
     ConfirmVoters {
         /// The change of voters that is known
         /// ([`Registry::voters_version`](crate::Registry::voters_version)).
         voters_version: u64,
     },
-    /// Ends the time in which the former voters count as well: no master can hold a lease from them any more.
+    /// Stops counting the former voters, because no master can hold a lease from them any more.
     RetireFormerVoters {
         /// The change of voters that is finished by this
         /// ([`Registry::voters_version`](crate::Registry::voters_version)).
@@ -343,7 +343,7 @@ pub enum Change {
 /// The outcome of a committed change.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// It took effect.
+    /// The change took effect.
     Done,
     /// There was nothing to change.
     Unchanged,
@@ -354,10 +354,10 @@ pub enum Outcome {
         /// Claimed slots that the node did not get, because other shards own them.
         dropped: Vec<SlotRange>,
     },
-    /// It took effect at this epoch: that of an election or handover that began or ended, or the one that was
-    /// set.
+    /// The change took effect at this epoch: that of an election or handover that began or ended, or the one
+    /// that was set.
     Epoch(Epoch),
-    /// It was refused, and the registry is as before.
+    /// The change was refused, and the registry is as before.
     Refused(Refusal),
 }
 
@@ -431,7 +431,7 @@ pub enum Refusal {
     VotersChanged,
     /// An even or empty set of voters, or a voter that is not a member.
     BadVoters,
-    /// The standbys have changed since the proposer read them, a new one is not a member.
+    /// The standbys have changed since the proposer read them, or a new one is not a member.
     StandbysChanged,
     /// The users have changed since the proposer read them.
     UsersChanged,
@@ -483,7 +483,7 @@ pub enum Refusal {
     OtherReplicaSet {
         /// The node's `replica-set`.
         of_node: Option<String>,
-        /// That of the cluster's members.
+        /// The `replica-set` of the cluster's members.
         of_members: Option<String>,
     },
     /// Slots of a replica set were to be divided, moved or removed.

@@ -14,7 +14,7 @@ use crate::registry::Registry;
 /// At most this many changes are remembered. A node that lacks more of them gets the whole registry.
 const STEPS_MAX: usize = 1000;
 
-/// Everything that a node needs which has the registry of version `since`.
+/// The changes that bring a registry of version `since` up to date.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RegistryDelta {
     /// The version to which this is the difference; 0: `changed` is the whole registry.
@@ -42,8 +42,8 @@ impl RegistryDelta {
         }
     }
 
-    /// The difference between two registries. If `after` is not a newer one of the same cluster, it is the
-    /// whole of it.
+    /// The difference between two registries, or all of `after` if it is not a newer version of the same
+    /// cluster.
     pub fn between(before: &Arc<Registry>, after: &Arc<Registry>) -> Self {
         let mut history = RegistryHistory::default();
         history.follow(before);
@@ -77,8 +77,8 @@ impl RegistryDelta {
     }
 }
 
-/// What changed between two registries that followed each other. It says nothing about versions in between:
-/// what came and went within the step is missing.
+/// What changed between two consecutive registries of the history. Records that were added and removed within
+/// the step are missing.
 #[derive(Clone, Debug)]
 struct Step {
     from: u64,
@@ -103,8 +103,8 @@ impl RegistryHistory {
         &self.newest
     }
 
-    /// Takes in a newer registry. Versions in between may be missing. Any other registry than a newer one of
-    /// the same cluster begins a new history.
+    /// Records a newer registry; versions may be skipped. Anything but a newer registry of the same cluster
+    /// begins a new history.
     pub fn follow(&mut self, registry: &Arc<Registry>) {
         let before = core::mem::replace(&mut self.newest, registry.clone());
         if Arc::ptr_eq(&before, registry) || (before.version == registry.version && before == *registry) {
@@ -129,8 +129,7 @@ impl RegistryHistory {
         }
     }
 
-    /// What a node needs that has this version: the difference, or the whole registry if no remembered step
-    /// begins at this version.
+    /// The delta for a node at `version`, or the whole registry if no remembered step begins at that version.
     pub fn since(&self, version: u64) -> RegistryDelta {
         let first = self.steps.partition_point(|step| step.to <= version);
         if self.steps.get(first).is_none_or(|step| step.from != version) || version == 0 {

@@ -96,8 +96,8 @@ impl ClusterDurations {
         is_other
     }
 
-    /// After a recovery only `members` are left. What they are configured with is in force at once: none of
-    /// them runs, so no master can hold a lease of a former length.
+    /// Keeps only `members`, after a recovery. Their values take effect at once: none of them is running, so
+    /// no master can hold a lease of a former length.
     pub fn keep_only<R>(&mut self, members: &BTreeMap<NodeId, R>) {
         self.update_in_force(members, true);
         self.former_lease_ms = None;

@@ -69,9 +69,9 @@ pub struct Registry {
     /// The voters before the last change of voters. They are cleared once no master can hold a lease from
     /// them any more; until then a promotion needs a majority of both sets.
     pub former_voters: BTreeSet<NodeId>,
-    /// So many members know the newest voters that the former ones grant no new lease to a master that does
-    /// not know them ([`crate::election::lease`]). Before that, Raft's membership stays as it is: so it
-    /// cannot go on without a majority of the former voters before it is certain that their leases end.
+    /// Enough members know the newest voters that a master that does not know them gets no new lease from the
+    /// former voters ([`crate::election::lease`]). Until then Raft's membership stays unchanged, so that the
+    /// group cannot continue without a majority of the former voters before their leases are sure to end.
     pub voters_confirmed: bool,
     /// The registry's version as of the last change of voters. Voters grant no lease to a node whose registry
     /// is older.
@@ -259,7 +259,7 @@ impl Registry {
         self.nodes.get(&node).ok_or(Refusal::UnknownNode(node))
     }
 
-    /// Has `begin` begin an election. Unless that replaces another one, the members' starts are noted.
+    /// Begins an election with `begin`. Unless it replaces another one, records the in-sync members' starts.
     fn with_election(
         &mut self,
         shard: ShardId,

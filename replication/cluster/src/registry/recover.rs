@@ -23,7 +23,7 @@ pub const EPOCH_LEAP: u64 = 1 << 20;
 /// What happens to a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ShardOutcome {
-    /// Its master is left and goes on.
+    /// The shard's master survives and stays master.
     Stays {
         /// The master.
         master: NodeId,
@@ -57,7 +57,7 @@ pub struct RecoveredShard {
     pub slots: Vec<SlotRange>,
     /// Members that are left.
     pub left: BTreeSet<NodeId>,
-    /// What happens to it.
+    /// What happens to the shard.
     pub outcome: ShardOutcome,
 }
 

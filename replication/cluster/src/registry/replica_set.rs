@@ -20,13 +20,13 @@ impl Registry {
         self.nodes.values().next()?.address.set_name()
     }
 
-    /// Checks that a member may go on with the `replica-set` and `witness` of this address.
+    /// Checks that a member may continue with the `replica-set` and `witness` of this address.
     ///
     /// Only a node that is alone may change its `replica-set`. A cluster with some of the slots cannot become
     /// a replica set. A replica set with slots cannot become a cluster, which would hide its other databases.
     ///
     /// # Errors
-    /// When it may not.
+    /// `OtherReplicaSet` or `WitnessWithData` when it may not.
     pub fn check_own_part(&self, node: NodeId, address: &NodeAddress) -> Result<(), Refusal> {
         let Some((shard, shard_config)) = self.shard_of(node) else { return Ok(()) };
         let slots_fit = match self.slots.assigned() {
@@ -83,7 +83,7 @@ impl Registry {
     }
 }
 
-/// Slots that another shard has are never assigned again. So if all are taken at once, one shard has them.
+/// Requires all slots in one assignment. Owned slots are never reassigned, so one shard then has them all.
 fn check_new_owner(is_witness: bool, slots: &[SlotRange]) -> Result<(), Refusal> {
     match super::slots::each(slots).len() {
         _ if is_witness => Err(Refusal::WitnessHoldsNoData),

@@ -56,8 +56,8 @@ pub struct ShardConfig {
     pub incarnations: BTreeMap<NodeId, Incarnation>,
     /// The election or handover under way, if any.
     pub pending: Option<Pending>,
-    /// `write-ack` as the master last had it recorded. Under `in-sync` only members of the in-sync set may be
-    /// promoted, and a master acknowledges under `in-sync` only while this says so.
+    /// The master's last recorded `write-ack`. Under `in-sync` only members of the in-sync set may be
+    /// promoted. A master acknowledges under `in-sync` only while this field says so.
     pub write_ack: WriteAck,
     /// `unclean-failover`: whether a member outside the in-sync set may be promoted when no member of the set
     /// can be reached.

@@ -18,7 +18,7 @@ impl StartClaim {
     /// Whether this is the recorded start or a later one of the same directory.
     pub fn continues(&self, recorded: Incarnation) -> bool {
         let oldest = self.follows.last().copied().unwrap_or(self.incarnation);
-        // If a still later one was recorded, the one who asks is only behind.
+        // If `recorded` is older than all of `follows`, the caller's registry is merely behind.
         recorded == self.incarnation || self.follows.contains(&recorded) || recorded < oldest
     }
 }

@@ -7,10 +7,10 @@ use alloc::sync::Arc;
 /// The rules of each user, by its name.
 pub type UserRules = BTreeMap<String, String>;
 
-/// The users that all nodes go by.
+/// The users that all nodes use.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct StoredUsers {
-    /// How often they were changed. While it is 0, each node goes by its own configuration.
+    /// How often the users were changed. While it is 0, each node uses its own configuration.
     pub version: u64,
     /// Their rules.
     pub rules: Arc<UserRules>,
@@ -37,7 +37,7 @@ impl StoredUsers {
         }
     }
 
-    /// Makes a change, unless it is based on another version. Returns whether it was not.
+    /// Applies a change, unless it is based on another version. Returns whether it was applied.
     pub(crate) fn apply(&mut self, change: &UsersChange) -> bool {
         if change.based_on != self.version {
             return false;

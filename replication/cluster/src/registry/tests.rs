@@ -500,8 +500,8 @@ fn bump_epoch_gives_the_highest_epoch_once() {
     check_invariants(&r);
 }
 
-/// Applies random changes, including nonsensical ones, and shows each registry. Returns the last one, and how
-/// many changes were not refused.
+/// Applies random changes, including nonsensical ones, and passes each registry to `show`. Returns the last
+/// one, and how many changes were not refused.
 pub(crate) fn random_changes(seed: u64, count: u32, mut show: impl FnMut(u32, &Registry)) -> (Registry, u32) {
     let mut state = seed;
     let mut rng = |n: u64| {

@@ -28,8 +28,8 @@ fn a_dead_master_is_replaced_within_the_timeout_and_half_a_second() {
     );
 }
 
-/// Its machine refuses connections at once. So the others do not wait for the node timeout, and all other
-/// slots are served meanwhile.
+/// The master's machine refuses connections at once. So the others do not wait for the node timeout, and all
+/// other slots are served meanwhile.
 #[test]
 fn a_master_whose_process_is_gone_is_replaced_within_a_second_and_a_half_at_any_node_timeout() {
     for (timeout_ms, seeds) in [(TIMEOUT_MS, 20), (15_000, 20), (60_000, 2)] {

@@ -1,5 +1,4 @@
-//! Nodes that only half work: they do not receive, do not send, reach some others only, or lose many
-//! messages.
+//! Gray failures: nodes that do not receive, do not send, reach only some others, or lose many messages.
 
 use super::*;
 

@@ -16,7 +16,7 @@ fn target(n: u8) -> Target {
     Target { ip: "127.0.0.1".to_string(), bus_port: 17000 + u16::from(n) }
 }
 
-/// Three masters with one replica each, all well.
+/// Three masters with one replica each, all healthy.
 fn three_and_three(seed: u64) -> World {
     let world = World::with(cluster(3, 1), seed);
     assert!(world.all_ok());
@@ -50,8 +50,7 @@ mod in_sync_set;
 mod older_data;
 /// At every moment at most one node serves a slot.
 mod one_master;
-/// Nodes that only half work: they do not receive, do not send, reach some others only, or lose many
-/// messages.
+/// Gray failures: nodes that do not receive, do not send, reach only some others, or lose many messages.
 mod gray_failures;
 /// When a node is suspected, when it counts as failed, and how that ends.
 mod suspicions;

@@ -9,7 +9,7 @@ use crate::registry::change::{Change, Expected};
 
 /// What a registry says about a migration that was proposed, or may have been.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum MoveOutcome {
+pub enum MigrationOutcome {
     /// The slots belong to the new shard.
     Done,
     /// The slots do not belong to the new shard, and this proposal can no longer change that.
@@ -21,19 +21,19 @@ pub enum MoveOutcome {
 /// The outcome of moving `slots` to the shard `to`, for the master of either shard. `own` is the master's own
 /// shard and the state of that shard's config when the master agreed to the migration. A shard config never
 /// returns to an earlier state. So once it has changed, a proposal that names the earlier state is void.
-pub fn move_outcome(
+pub fn migration_outcome(
     registry: &Registry,
     slots: &[SlotRange],
     to: ShardId,
     own: &(ShardId, Expected),
-) -> MoveOutcome {
+) -> MigrationOutcome {
     if slots.iter().flat_map(|range| range.slots()).all(|slot| registry.slots.owner(slot) == Some(to)) {
-        return MoveOutcome::Done;
+        return MigrationOutcome::Done;
     }
     let (shard, expected) = own;
     match registry.shards.get(shard) {
-        Some(shard_config) if shard_config.expected() == *expected => MoveOutcome::Open,
-        _ => MoveOutcome::Void,
+        Some(shard_config) if shard_config.expected() == *expected => MigrationOutcome::Open,
+        _ => MigrationOutcome::Void,
     }
 }
 
@@ -57,10 +57,10 @@ mod tests {
         Change::MoveSlots { slots, from: shard_id(1), source: seen(1), to: shard_id(2), target: seen(2) }
     }
 
-    fn outcomes(registry: &Registry, before: &Registry) -> [MoveOutcome; 2] {
+    fn outcomes(registry: &Registry, before: &Registry) -> [MigrationOutcome; 2] {
         [1, 2].map(|n| {
             let own = (shard_id(n), before.shards[&shard_id(n)].expected());
-            move_outcome(registry, &[slots(0, 9)], shard_id(2), &own)
+            migration_outcome(registry, &[slots(0, 9)], shard_id(2), &own)
         })
     }
 
@@ -68,12 +68,12 @@ mod tests {
     fn slots_move_while_both_shard_configs_are_unchanged() {
         let before = cluster(3, 1);
         let mut registry = before.clone();
-        assert_eq!(outcomes(&registry, &before), [MoveOutcome::Open; 2]);
+        assert_eq!(outcomes(&registry, &before), [MigrationOutcome::Open; 2]);
         let change = proposal(&before);
         assert_eq!(registry.apply(&change), Outcome::Done);
         assert_eq!(registry.slots.owner(slots(0, 9).last), Some(shard_id(2)));
         assert_eq!(registry.slots.owner(slots(10, 10).last), Some(shard_id(1)));
-        assert_eq!(outcomes(&registry, &before), [MoveOutcome::Done; 2]);
+        assert_eq!(outcomes(&registry, &before), [MigrationOutcome::Done; 2]);
         assert!(matches!(registry.apply(&change), Outcome::Refused(_)), "they move only once");
     }
 
@@ -86,7 +86,7 @@ mod tests {
             let voiding = voiding_change(&registry, shard_id(shard)).unwrap();
             assert_eq!(registry.apply(&voiding), Outcome::Done);
             assert!(matches!(registry.apply(&change), Outcome::Refused(_)));
-            assert!(outcomes(&registry, &before).contains(&MoveOutcome::Void));
+            assert!(outcomes(&registry, &before).contains(&MigrationOutcome::Void));
             // A master that starts again has forgotten that it had closed the slots, or may lack their data.
             let mut registry = before.clone();
             let master = registry.nodes[&node_id(shard)].clone();

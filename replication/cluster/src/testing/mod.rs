@@ -99,7 +99,7 @@ pub fn node_number(id: NodeId) -> u8 {
     id.0[0]
 }
 
-/// A client asks for this.
+/// The input for a client's admin request.
 pub fn asked(request: AdminRequest) -> Input {
     Input::Asked(Ticket(0), request)
 }

@@ -1,7 +1,7 @@
-//! Where members are. All tasks that dial share one book. A member is known by its id, which it proves in
+//! The addresses of members, shared by all tasks that dial. A member is known by its id, which it proves in
 //! each hello; an address is only where it was last found. The registry has the addresses that a majority of
-//! the voters agreed on. If a member is not there any more, it is dialed where it, or another member, says
-//! that it is.
+//! the voters agreed on. A member that has moved is dialed at the address that it, or another member,
+//! reports.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -12,7 +12,7 @@ use holdfast_cluster::{Registry, Whereabouts};
 use holdfast_ids::NodeId;
 use parking_lot::RwLock;
 
-/// At most this many places are tried in turn for a member that does not answer.
+/// At most this many addresses are tried in turn for a member that does not answer.
 const PLACES_MAX: usize = 8;
 
 /// The addresses of a node.
@@ -30,16 +30,16 @@ pub struct AddressBook(Arc<RwLock<BTreeMap<NodeId, Entry>>>);
 
 #[derive(Clone, Default, Debug)]
 struct Entry {
-    /// What the registry has.
+    /// The address in the registry.
     recorded: NodeAddress,
     data_port: u16,
-    /// Where its bus may be. The first place is the one that is dialed.
+    /// Candidate addresses of the member's bus. The first one is dialed.
     places: Vec<SocketAddr>,
-    /// It has proved its id at the first place, and the connection to it has not failed since.
+    /// The member has proved its id at the first address, and the connection has not failed since.
     answers: bool,
     /// Where it last proved its id to this node.
     proved_at: Option<SocketAddr>,
-    /// It is where the node's last connection came from, and the next one may come from elsewhere.
+    /// The entry only has the source address of the node's last connection, which may change.
     is_seen: bool,
 }
 
@@ -49,7 +49,7 @@ impl Entry {
         Self { data_port, places, is_seen, ..Self::default() }
     }
 
-    /// Takes over a new address from the registry. A host name is looked up by the driver.
+    /// Applies a new address from the registry. A host name is looked up by the driver.
     fn record(&mut self, address: &NodeAddress) {
         if self.recorded == *address {
             return;
@@ -62,9 +62,9 @@ impl Entry {
         }
     }
 
-    /// Decides where the member is dialed after it was said to be at `place`: there, unless it answers at
-    /// another place. So a copy of its directory that is started elsewhere does not take its place while it
-    /// lives. Returns whether the connection to it should be made anew, to see whether it still answers.
+    /// Adds a reported address. It is dialed first unless the member answers elsewhere, so a copy of the
+    /// member's directory cannot displace the running member. Returns whether to reconnect, to see whether
+    /// the member still answers.
     fn hear(&mut self, place: SocketAddr) -> bool {
         if self.places.contains(&place) {
             return false; // It is tried in its turn.
@@ -82,8 +82,8 @@ fn recorded_bus(address: &NodeAddress) -> Option<SocketAddr> {
 }
 
 impl AddressBook {
-    /// Takes over the registry's nodes and drops all others, except recently forgotten nodes. These still
-    /// have to be told that they were forgotten, and the connection for that may have to be dialed again.
+    /// Adds the registry's nodes and drops all others, except recently forgotten nodes. These still have to
+    /// be told that they were forgotten, and the connection for that may have to be dialed again.
     pub fn follow(&self, registry: &Registry) {
         let is_known = |node: &NodeId| registry.nodes.contains_key(node) || registry.forgotten.contains(node);
         self.0.write().retain(|node, _| is_known(node));
@@ -106,7 +106,7 @@ impl AddressBook {
         self.0.write().insert(node, Entry::at(addresses, false));
     }
 
-    /// A node has connected from there. That counts until the registry has its address.
+    /// Notes the address from which a node has connected. It is used until the registry has one.
     pub fn saw(&self, node: NodeId, addresses: NodeAddresses) {
         let mut book = self.0.write();
         if book.get(&node).is_none_or(|known| known.is_seen) {
@@ -114,12 +114,12 @@ impl AddressBook {
         }
     }
 
-    /// A member is said to be there. Returns whether the connection to it should be made anew.
+    /// Notes a reported address of a member. Returns whether to reconnect to the member.
     pub fn hear(&self, node: NodeId, place: SocketAddr) -> bool {
         self.0.write().get_mut(&node).is_some_and(|entry| entry.hear(place))
     }
 
-    /// A node has proved its id there.
+    /// Notes that a node has proved its id at `place`.
     pub fn note_answer(&self, node: NodeId, place: SocketAddr) {
         if let Some(entry) = self.0.write().get_mut(&node) {
             entry.places.retain(|known| *known != place);
@@ -128,9 +128,9 @@ impl AddressBook {
         }
     }
 
-    /// A node could not be reached there, or does not answer any more: the next of its places is tried.
-    /// Returns whether it was there the last time that it answered, so that a host that refuses connections
-    /// shows that its process has ended.
+    /// Notes that a node is unreachable at `place`, so that its next address is tried. Returns whether it
+    /// last answered there (or never has): only then does a refused connection show that its process has
+    /// ended.
     pub fn note_failure(&self, node: NodeId, place: SocketAddr) -> bool {
         let mut book = self.0.write();
         let Some(entry) = book.get_mut(&node) else { return true };

@@ -35,7 +35,7 @@ pub struct Common {
 }
 
 impl Common {
-    /// For a node with this identity. Hellos from `members` have priority over those from strangers.
+    /// Creates the shared state. Hellos from `members` have priority over those from strangers.
     pub fn new(me: SharedIdentity, members: AddressBook, events: mpsc::Sender<ConnectionEvent>) -> Arc<Self> {
         Arc::new(Self {
             me,

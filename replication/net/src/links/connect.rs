@@ -47,8 +47,8 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
-    /// Whether the node's process is not there: its host answered that no process listens on the port, or
-    /// another node answers there.
+    /// Whether the node's process is gone: its host answered that no process listens on the port, or another
+    /// node answers there.
     pub fn is_refusal(&self) -> bool {
         match self {
             Self::Connect { error, .. } => error.kind() == io::ErrorKind::ConnectionRefused,
@@ -110,7 +110,7 @@ pub fn adopt(connection: BusConnection) -> io::Result<BusConnection> {
     })
 }
 
-/// Has small packets sent at once, and a lost peer noticed.
+/// Disables Nagle's algorithm and enables TCP keepalive.
 pub(super) fn prepare(stream: &TcpStream) -> io::Result<()> {
     platform::prepare(stream, Duration::from_secs(KEEPALIVE_S))
 }

@@ -39,13 +39,13 @@ pub enum ConnectionEvent {
         /// The node.
         node: NodeId,
     },
-    /// A node has dialed this one, and hung up without a message. If it does not take this process for its
-    /// node, only a connection in the other direction shows that.
+    /// A node dialed this one and hung up without a message. It may have rejected this process as a copy or
+    /// as outdated; only dialing it back shows that.
     LeftSilently {
-        /// Where its bus is.
+        /// The address of that node's bus.
         address: SocketAddr,
     },
-    /// A member does not take this process for the node whose directory it has.
+    /// A member rejects this process as not being the node whose directory it has.
     NotTaken {
         /// Why.
         verdict: Verdict,

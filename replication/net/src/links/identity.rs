@@ -29,7 +29,7 @@ impl SharedIdentity {
         self.0.lock().node = node;
     }
 
-    /// The node goes on as another start.
+    /// Replaces this node's start, after its directory was found to be outdated.
     pub fn set_start(&self, start: StartClaim) {
         self.0.lock().start = start;
     }

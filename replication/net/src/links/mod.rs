@@ -115,8 +115,8 @@ impl Links {
         self.to_nodes.retain(|node, _| is_member(*node));
     }
 
-    /// How many members refuse this node or were refused by it, most likely because their `cluster-secret` is
-    /// another one.
+    /// How many members refused this node or were refused by it, most likely because their `cluster-secret`
+    /// differs.
     pub fn refused_nodes(&self, is_member: impl Fn(NodeId) -> bool) -> usize {
         self.common.refusals.lock().nodes_with_other_secret().filter(|node| is_member(*node)).count()
     }
@@ -127,7 +127,7 @@ impl Links {
     }
 }
 
-/// Connects to a member, so that this node's server can ask that of the member to run commands.
+/// Connects to a member, for a connection between the two nodes' servers.
 ///
 /// # Errors
 /// When the member does not answer, or is of a version that does not know such connections.

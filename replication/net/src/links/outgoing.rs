@@ -72,7 +72,7 @@ impl Drop for Outgoing {
     }
 }
 
-/// What the driver has to know when a member does not take this process for its node.
+/// The event for the driver if a member rejected this process's start in the hello.
 fn not_taken(error: &ConnectError) -> Option<ConnectionEvent> {
     match error {
         ConnectError::Hello { error: HelloError::NotTaken { verdict, start, .. }, .. } => {
@@ -102,7 +102,7 @@ impl Drop for DownNotice {
     fn drop(&mut self) {
         let down = ConnectionEvent::Link { node: self.node, connected: false, local: None };
         if let Err(mpsc::error::TrySendError::Full(down)) = self.events.try_send(down) {
-            // This must not get lost, or the driver would take the connection for up for ever.
+            // This event must not be lost, or the driver would consider the connection up for ever.
             let events = self.events.clone();
             if let Ok(runtime) = tokio::runtime::Handle::try_current() {
                 runtime.spawn(async move { events.send(down).await });
@@ -160,8 +160,7 @@ impl GossipSender {
                 return;
             }
             if was_up {
-                // Soon, so that it shows at once if the other process has ended: then its host refuses the
-                // next connection.
+                // Redial at once: if the peer's process has ended, its host refuses the connection.
                 platform::sleep_ms(fastrand::u64(1..=AGAIN_MS_MAX)).await;
             } else {
                 platform::sleep_ms(pause_ms + fastrand::u64(..pause_ms)).await;
@@ -202,7 +201,7 @@ impl GossipSender {
         }
     }
 
-    /// What a failed dial shows: another node is at this address, or the node's process has ended.
+    /// The event for a failed dial: another node is at this address, or the node's process has ended.
     fn event_of_failure(&self, node: NodeId, error: &ConnectError) -> Option<ConnectionEvent> {
         let was_there = self.common.members.note_failure(node, self.address);
         match error {

@@ -12,28 +12,28 @@ use crate::wire::frame::FrameError;
 /// connection contains this one, and adds its own cases.
 #[derive(Debug, thiserror::Error)]
 pub enum PeerError {
-    /// No registry has its address.
+    /// The peer's address is not known.
     #[error("the other node's address is not known")]
     UnknownAddress,
-    /// It could not be reached.
+    /// The peer could not be reached.
     #[error(transparent)]
     Connect(#[from] ConnectError),
     /// The connection failed.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// It sent an invalid message.
+    /// The peer sent an invalid message.
     #[error(transparent)]
     Body(#[from] BodyError),
-    /// It closed the connection.
+    /// The peer closed the connection.
     #[error("the other node hung up")]
     Ended,
-    /// It sent nothing for this time.
+    /// The peer sent nothing for this many milliseconds.
     #[error("the other node has been silent for {0} ms")]
     Silent(u64),
-    /// It refuses what it was asked for, and says why.
+    /// The peer refused the request, for this reason.
     #[error("the other node refuses: {0}")]
     Refused(String),
-    /// It sent a message that does not belong here.
+    /// The peer sent a message that does not belong here.
     #[error("the other node sent an unexpected message: {0}")]
     UnexpectedMessage(&'static str),
 }
@@ -59,8 +59,8 @@ macro_rules! from_peer_errors {
     )*};
 }
 
-/// Limits how long a peer may be silent, for a task that waits for other things besides. It drops
-/// [`SilenceLimit::next_body`] when one of them happens and calls it again, and the peer's time goes on.
+/// Limits how long a peer may be silent, for use in `select!`. The time keeps running when
+/// [`SilenceLimit::next_body`] is cancelled and called again.
 pub struct SilenceLimit {
     timeout_ms: u64,
     /// Since when this node waits for a message; `None` while it works on the last one.
@@ -89,8 +89,8 @@ impl SilenceLimit {
     }
 }
 
-/// The body of the next message on a connection, if it arrives within `timeout_ms`. Nothing is lost when the
-/// call is dropped before it is done.
+/// The body of the next message on a connection, if it arrives within `timeout_ms`. Cancel-safe: dropping the
+/// future loses nothing.
 ///
 /// # Errors
 /// When the connection fails or ends, or the time is up.

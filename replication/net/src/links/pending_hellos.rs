@@ -26,8 +26,7 @@ struct Inner {
     /// By order of arrival.
     pending_hellos: BTreeMap<u64, PendingHello>,
     next: u64,
-    /// Addresses from which a node has proved the secret. Where addresses are translated they differ from the
-    /// announced ones.
+    /// Addresses from which a node has proved the secret. With NAT they differ from the announced ones.
     proved: BTreeSet<IpAddr>,
 }
 
@@ -46,7 +45,7 @@ pub struct HelloPlace {
 }
 
 impl PendingHellos {
-    /// With all places free. Connections from addresses of `members` are closed last.
+    /// Creates an empty set. Connections from addresses of `members` are closed last.
     pub fn new(members: AddressBook) -> Self {
         Self { inner: Arc::default(), members }
     }

@@ -36,8 +36,8 @@ pub fn ms_of(monotonic_ns: u64) -> u64 {
     MONOTONIC_START_MS + monotonic_ns / 1_000_000
 }
 
-/// A new key in PKCS #8; `None` when the operating system gives no random bytes. It takes them from there in
-/// a simulation too, as TLS does: they change only the values of encrypted bytes.
+/// A new key in PKCS #8; `None` when the operating system gives no random bytes. Like TLS, it uses real
+/// random bytes even in a simulation: they change only the values of encrypted bytes.
 pub fn new_ed25519_key() -> Option<Vec<u8>> {
     Some(Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).ok()?.as_ref().to_vec())
 }

@@ -56,8 +56,8 @@ pub fn prepare(stream: &TcpStream, every: Duration) -> io::Result<()> {
     SockRef::from(stream).set_tcp_keepalive(&keepalive)
 }
 
-/// Has a connection fail when the peer's system takes nothing of what was sent for this time. Only Linux can
-/// do that; elsewhere the system's own limit holds.
+/// Makes a connection fail when sent data stay unacknowledged for `limit` (`TCP_USER_TIMEOUT`). Linux only;
+/// elsewhere the system's own limit applies.
 ///
 /// # Errors
 /// When the operating system refuses the option.
@@ -122,7 +122,7 @@ pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     tokio::task::spawn_blocking(work)
 }
 
-/// Blocks until `what` is done. Work that runs [`spawn_blocking`] waits for tasks of the bus with it.
+/// Blocks until `what` is done. For work inside [`spawn_blocking`] that must wait for tasks of the bus.
 ///
 /// # Errors
 /// When the calling thread belongs to no runtime.

@@ -41,7 +41,7 @@ pub fn listen(bound: Bound) -> io::Result<TcpListener> {
     }
 }
 
-/// A simulated machine has one address.
+/// Does nothing: a simulated machine has one address.
 pub fn set_source_address(_address: Option<IpAddr>) {}
 
 /// Connects to another node.
@@ -52,7 +52,7 @@ pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     TcpStream::connect(address).await
 }
 
-/// Has small packets sent at once. The simulated network has no keepalive.
+/// Disables Nagle's algorithm. The simulated network has no keepalive.
 ///
 /// # Errors
 /// Never.
@@ -60,7 +60,7 @@ pub fn prepare(stream: &TcpStream, _every: Duration) -> io::Result<()> {
     stream.set_nodelay(true)
 }
 
-/// Does nothing: the simulated network sends no packet again.
+/// Does nothing: the simulated network never retransmits.
 ///
 /// # Errors
 /// Never.
@@ -107,7 +107,7 @@ pub fn adopt(reader: OwnedReadHalf, writer: OwnedWriteHalf) -> io::Result<(Owned
     Ok((reader, writer))
 }
 
-/// Runs the work a little later, as a task of the node. Other tasks run where the work lets them.
+/// Runs the work a little later, as a task of the node. Other tasks run only where the work yields.
 pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     tokio::task::spawn_local(async move {
         tokio::task::yield_now().await;
@@ -123,7 +123,7 @@ pub async fn wait_for_simulated_disk(log: &Log) {
     }
 }
 
-/// Waits until `what` is done. Work that runs [`spawn_blocking`] waits for tasks of the bus with it.
+/// Waits until `what` is done. For work inside [`spawn_blocking`] that must wait for tasks of the bus.
 ///
 /// # Errors
 /// When called from anywhere else: all tasks share a thread.

@@ -1,10 +1,10 @@
 //! Which certificate a node shows on the bus, and which ones it accepts. A certificate alone never admits a
 //! node: the hello demands the secret in any case.
 //!
-//! By default a node shows a certificate that its process has made, and accepts any. With the operator's
-//! authorities it accepts only certificates that they have signed and not revoked. Such a certificate must be
-//! valid for a server, also that of a dialer, so one that is issued only for clients does not count. Names
-//! are not compared, because nodes change their addresses.
+//! By default a node shows a self-signed certificate, and accepts any. With the operator's certificate
+//! authorities it accepts only certificates that they have signed and not revoked. Even a dialer's
+//! certificate must be valid for server authentication; a client-only one is refused. Names are not compared,
+//! because nodes change their addresses.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -71,7 +71,7 @@ impl Authorities {
     }
 }
 
-/// What one node shows and accepts, as rustls needs it.
+/// A node's TLS configuration for dialing and listening.
 #[derive(Debug)]
 pub struct TlsSetup {
     pub(super) dialer: Arc<ClientConfig>,
@@ -80,7 +80,7 @@ pub struct TlsSetup {
 }
 
 impl TlsSetup {
-    /// Shows `chain`. With `authorities`, other nodes must show a certificate of these.
+    /// Presents `chain`. With `authorities`, peers must present a certificate signed by one of them.
     ///
     /// # Errors
     /// When the certificate or the key cannot be used.
@@ -189,7 +189,7 @@ impl PeerCheck {
     }
 }
 
-/// The error decides which alert the other node gets.
+/// Converts the error for rustls. Its variant decides which TLS alert the peer gets.
 fn refusal(error: webpki::Error) -> Error {
     Error::InvalidCertificate(match error {
         webpki::Error::CertRevoked => CertificateError::Revoked,

@@ -10,8 +10,8 @@ use crate::wire::frame::{FrameCodec, FrameError, FrameKind};
 /// Bytes reserved for reading while the length of the next frame is unknown.
 const READ_RESERVE_BYTES: usize = 8 << 10;
 
-/// A buffer that a long frame has made larger than this is not kept: a single command of 500 MB would cost
-/// that much memory on each connection that it ever went through.
+/// A buffer that has grown beyond this size is freed. Otherwise a single command of 500 MB would keep that
+/// much memory on each connection that it went through.
 const KEPT_BYTES_MAX: usize = 4 << 20;
 
 /// The receiving half of a connection.
@@ -52,8 +52,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         self.received_bytes
     }
 
-    /// The next body, or `None` when the connection ended after a whole frame. Nothing is lost when the call
-    /// is dropped before it is done.
+    /// The next body, or `None` when the connection ended after a whole frame. Cancel-safe: dropping the
+    /// future loses nothing.
     ///
     /// # Errors
     /// When the connection fails or a frame is invalid. The connection cannot be read any further then.
@@ -61,7 +61,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         loop {
             if let Some(body) = self.codec.decode(&mut self.unread)? {
                 if body.len() > KEPT_BYTES_MAX {
-                    // The body and the bytes that follow it share their memory. Copied, they do not keep it.
+                    // Copy the bytes after the body, so that they do not keep its allocation alive.
                     self.unread = BytesMut::from(&self.unread[..]);
                 }
                 return Ok(Some(body));
@@ -121,8 +121,8 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         .await
     }
 
-    /// Runs `work` and sends `sign` every `period_ms` until it is done, so that the peer does not take this
-    /// busy node for a dead one.
+    /// Runs `work` and sends `sign` every `period_ms` until it is done, so that the peer does not consider
+    /// this busy node dead.
     ///
     /// # Errors
     /// When the connection fails; the work is dropped then.

@@ -130,7 +130,7 @@ pub enum Message<'a> {
         from: u64,
     },
     /// The answer to AskLog: whole records from the wanted one on, which the sender has verified. At least
-    /// one, as many as a chunk holds, and none from beyond the point where the two logs part.
+    /// one, as many as a chunk holds, and none from beyond the point where the two logs diverge.
     LogBytes {
         /// LSN of the first byte.
         at: u64,
@@ -138,17 +138,15 @@ pub enum Message<'a> {
         #[serde(with = "serde_bytes")]
         bytes: Vec<u8>,
     },
-    /// The answer of the shard's master to AskLog, if its log has other records at the wanted LSN, because
-    /// the asking node was replaced as master: no member acknowledged what the asking node has there. (Older
-    /// versions answer Refused.)
+    /// The answer of the shard's master to AskLog, if the asking node's records at the wanted LSN were never
+    /// acknowledged, or if the master has already deleted them from its log. (Older versions answer Refused.)
     OtherHistory {
-        /// The epoch at which the sender leads. It is newer than all epochs in the question.
+        /// The epoch at which the sender leads.
         epoch: u64,
         /// Up to here the two logs are the same.
         same: u64,
     },
-    /// The replica is about to stop or to join another shard. The master is to have it dropped from the
-    /// in-sync set.
+    /// The replica is about to stop or to join another shard. The master should drop it from the in-sync set.
     Leaves {
         /// The epoch in which the replica follows.
         epoch: u64,

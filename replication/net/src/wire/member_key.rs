@@ -1,5 +1,5 @@
-//! FORMAT: the key with which the members of a cluster without `cluster-secret` know each other. The node
-//! that founds the cluster makes it, and a node that joins fetches it. No command shows it.
+//! FORMAT: the key with which the members of a cluster without `cluster-secret` authenticate each other. The
+//! node that founds the cluster makes it, and a node that joins fetches it. No command shows it.
 //!
 //! ```text
 //! metadata/member-key    32 random bytes, then their XXH3 as u64, little-endian
@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::platform;
 
 const FILE: &str = "member-key";
-/// A start of the metadata group's log removes files with such a name.
+/// Temporary file. The metadata group's log removes leftovers with such a name when it opens.
 const NEW_FILE: &str = "member-key.new";
 
 /// The key of one cluster.

@@ -12,7 +12,7 @@ pub struct Published {
     /// The message's text.
     #[serde(with = "serde_bytes")]
     pub message: Vec<u8>,
-    /// It was published to a shard channel (SPUBLISH).
+    /// The message was published to a shard channel (SPUBLISH).
     #[serde(default, skip_serializing_if = "is_false")]
     pub is_sharded: bool,
 }

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::platform;
 use crate::wire::member_key::MemberKey;
 
-/// Keeps the secret of a password apart from a `cluster-secret`, and from the hash that ACL LIST shows.
+/// Prefix that keeps a password's secret distinct from a `cluster-secret` and from the hash in ACL LIST.
 const OF_PASSWORD: &[u8] = b"holdfast bus: password\0";
 
 /// Returns the password that lets a node join at this moment, if there is one. It may be empty.
@@ -31,7 +31,7 @@ pub type JoinPassword = Arc<dyn Fn() -> Option<String> + Send + Sync>;
 pub struct Secrets {
     /// `cluster-secret`.
     pub current: Option<Vec<u8>>,
-    /// The secret that it replaces. This node lets in nodes that know only this one, and they let it in.
+    /// The secret that `current` replaces. Nodes that know only this one can still connect, both ways.
     pub previous: Option<Vec<u8>>,
     /// Set if the member key and the password count: there is no `cluster-secret`, or was none until now.
     pub join_password: Option<JoinPassword>,
@@ -67,7 +67,7 @@ pub struct SharedSecrets(Arc<Shared>);
 struct Shared {
     configured: Secrets,
     membership: Mutex<Membership>,
-    /// Until then this node's users are the cluster's, so that the password counts.
+    /// Until this time this node's users are known to be current, so the password is accepted.
     users_known_until_ms: AtomicU64,
     /// Nodes that have shown that they know `cluster-secret`.
     informed: Mutex<BTreeSet<NodeId>>,
@@ -110,12 +110,12 @@ impl SharedSecrets {
         *self.0.membership.lock()
     }
 
-    /// This node is in another cluster now.
+    /// Sets the cluster that this node is in, and its key.
     pub fn set_membership(&self, membership: Membership) {
         *self.0.membership.lock() = membership;
     }
 
-    /// This node's users are the cluster's until this time.
+    /// Sets until when this node's users are known to be current.
     pub fn rely_on_users_until(&self, until_ms: u64) {
         self.0.users_known_until_ms.store(until_ms, Ordering::Release);
     }

@@ -21,7 +21,7 @@ const SERIAL_NUMBER_1: &[u8] = &[2, 1, 1];
 const ED25519: &[u8] = &[SEQUENCE, 5, 6, 3, 0x2b, 0x65, 0x70];
 const COMMON_NAME: &[u8] = &[6, 3, 0x55, 4, 3];
 
-/// A new key, and a certificate for it that never ends.
+/// A new key, and a certificate for it that never expires.
 pub(super) fn self_signed() -> Result<(CertificateDer<'static>, PrivateKeyDer<'static>), Error> {
     let pkcs8 = platform::new_ed25519_key().ok_or(Error::FailedToGetRandomBytes)?;
     let key = Ed25519KeyPair::from_pkcs8(&pkcs8).map_err(|error| Error::General(error.to_string()))?;

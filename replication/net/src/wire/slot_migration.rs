@@ -64,7 +64,7 @@ pub enum Message<'a> {
     },
     /// What changed since the images, in the order of the source's log.
     Records {
-        /// Only records of the slots that migration.
+        /// Only records of the migrating slots.
         #[serde(borrow)]
         records: Vec<Record<'a>>,
     },
@@ -74,8 +74,8 @@ pub enum Message<'a> {
         /// Number of the barrier.
         number: u64,
     },
-    /// As Mark, but everything sent so far has to be on the target's disk too. That is all that the slots
-    /// held a moment ago.
+    /// As `Barrier`, but everything sent so far must also be on the target's disk. Sent just before the slots
+    /// close.
     Near {
         /// Number of the barrier.
         number: u64,
@@ -104,7 +104,7 @@ pub enum Message<'a> {
     },
     /// The migration failed.
     Refused {
-        /// Why, for people.
+        /// The reason, as text for messages.
         reason: String,
     },
     /// Asks the receiver to move some of its slots.
@@ -135,7 +135,7 @@ pub enum Message<'a> {
         /// As [`holdfast_cluster::slots::migration_queue::SlotRequest::position`].
         position: u64,
     },
-    /// The source has committed the order, and will move the slot.
+    /// The source has committed the queued migration, and will move the slot.
     Ordered,
 }
 

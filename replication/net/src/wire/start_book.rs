@@ -31,7 +31,7 @@ struct Inner {
 pub struct StartBook(Arc<Mutex<Inner>>);
 
 impl StartBook {
-    /// Takes over the registry's nodes. `timeout_ms` is the node timeout as this node is configured.
+    /// Follows the registry's nodes. `timeout_ms` is the node timeout as this node is configured.
     pub fn follow(&self, registry: &Registry, timeout_ms: u64) {
         let (mut inner, now_ms) = (self.0.lock(), platform::now_ms());
         inner.timeout_ms = registry.durations.node_timeout_ms(timeout_ms);
@@ -68,7 +68,7 @@ impl StartBook {
         is_present
     }
 
-    /// The nodes whose place another start wants, and that should be asked whether they live.
+    /// The nodes whose id another start claims, and that should be probed now.
     pub fn in_doubt(&self) -> Vec<NodeId> {
         let (inner, now_ms) = (self.0.lock(), platform::now_ms());
         let is_in_doubt = |known: &KnownStart| known.is_in_doubt(now_ms, inner.timeout_ms);

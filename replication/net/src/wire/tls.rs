@@ -38,7 +38,7 @@ pub async fn dial<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     certificates: &Certificates,
 ) -> io::Result<Halves<R, W>> {
     let setup = certificates.current().map_err(invalid)?;
-    // For an address no name is sent.
+    // With an IP address as server name, rustls sends no SNI.
     let tls = ClientConnection::new(setup.dialer.clone(), Ipv4Addr::UNSPECIFIED.into()).map_err(invalid)?;
     handshake(socket, Session::new(tls.into(), certificates, setup)).await
 }
@@ -101,7 +101,7 @@ impl Session {
     }
 
     /// Fails once the peer's certificate is revoked, or its authority removed. The connection outlasts the
-    /// certificate's end, so that a renewal interrupts nothing.
+    /// certificate's expiry, so that a renewal interrupts nothing.
     fn check_peer(&mut self) -> io::Result<()> {
         if let Some(setup) = self.certificates.newer_than(&self.accepted_by) {
             setup.check(self.tls.peer_certificates().unwrap_or_default(), self.began).map_err(invalid)?;
@@ -215,7 +215,7 @@ impl<W: AsyncWrite + Unpin> TlsWriter<W> {
         (socket, move |socket| Self { socket, session, encrypted, sent })
     }
 
-    /// Sends what rustls itself has to say.
+    /// Sends rustls's own records: handshake messages and alerts.
     async fn send_own_messages(&mut self) -> io::Result<()> {
         self.session.lock().take_records(&mut self.encrypted)?;
         self.flush().await

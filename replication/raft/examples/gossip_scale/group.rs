@@ -16,7 +16,7 @@ use holdfast_storage::platform::simulation::{InstalledWorld, disk, install};
 use tokio::sync::mpsc;
 use turmoil::Sim;
 
-use crate::member::{self, Order, Past, Start};
+use crate::member::{self, Past, Request, Start};
 use crate::system::System;
 use crate::world::DELAY_MS_MAX;
 
@@ -44,7 +44,7 @@ pub struct Sent {
 struct Member {
     id: NodeId,
     /// `None` if the node was killed.
-    orders: Option<mpsc::UnboundedSender<Order>>,
+    requests: Option<mpsc::UnboundedSender<Request>>,
     /// What the group has decided, as far as this node knows.
     state: GroupState,
 }
@@ -105,13 +105,13 @@ impl Group {
     fn start_node(&mut self, record: NodeRecord, past: Option<Rc<Past>>) -> usize {
         let at = self.members.len();
         let ip: IpAddr = record.address.ip.parse().expect("a machine's address");
-        let (sender, orders) = mpsc::unbounded_channel();
-        self.members.push(Member { id: record.id, orders: Some(sender), state: GroupState::default() });
+        let (sender, requests) = mpsc::unbounded_channel();
+        self.members.push(Member { id: record.id, requests: Some(sender), state: GroupState::default() });
         let directory = format!("{}/{ip}/{at}", disk::ROOT).into();
         let start = Start { record, directory, past, node_timeout_ms: self.node_timeout_ms };
         let news = self.news.clone();
         let report = move |state| news.borrow_mut().push((at, state));
-        let run = self.system.clone().run_node(at, member::run(start, orders, report));
+        let run = self.system.clone().run_node(at, member::run(start, requests, report));
         self.machine(ip).send(Box::pin(run)).expect("the machine runs");
         at
     }
@@ -140,7 +140,7 @@ impl Group {
 
     /// Whether this is so for every running node, as far as it knows.
     pub fn all_know(&self, is_so: impl Fn(&GroupState) -> bool) -> bool {
-        let mut running = self.members.iter().filter(|member| member.orders.is_some());
+        let mut running = self.members.iter().filter(|member| member.requests.is_some());
         running.all(|member| is_so(&member.state))
     }
 
@@ -158,12 +158,12 @@ impl Group {
 
     /// Kills a node.
     pub fn kill(&mut self, node: usize) {
-        self.members[node].orders = None;
+        self.members[node].requests = None;
     }
 
     /// A node proposes a change.
     pub fn propose(&self, node: usize, change: Change) {
-        self.order(node, Order::Propose(change));
+        self.request(node, Request::Propose(change));
     }
 
     /// A node without a cluster joins this one through a member. That member has it admitted, and then tells
@@ -177,18 +177,18 @@ impl Group {
     /// Gossip arrived at a node. It may show that the sender has a newer registry.
     pub fn on_gossip(&self, node: usize, header: &Header) {
         if header.registry_version > self.members[node].state.registry.version {
-            self.order(node, Order::Gossip(Box::new(header.clone())));
+            self.request(node, Request::Gossip(Box::new(header.clone())));
         }
     }
 
     /// A node notices that the process of another one has ended.
     pub fn note_ended(&self, node: usize, ended: NodeId) {
-        self.order(node, Order::Ended(ended));
+        self.request(node, Request::Ended(ended));
     }
 
-    fn order(&self, node: usize, order: Order) {
-        if let Some(orders) = &self.members[node].orders {
-            orders.send(order).ok();
+    fn request(&self, node: usize, request: Request) {
+        if let Some(requests) = &self.members[node].requests {
+            requests.send(request).ok();
         }
     }
 
@@ -211,7 +211,7 @@ impl Group {
         let Some((joining, through)) = self.joining else { return };
         let registry = &self.members[through].state.registry;
         if registry.nodes.contains_key(&self.members[joining].id) {
-            self.order(joining, Order::Join(registry.cluster, seeds(registry)));
+            self.request(joining, Request::Join(registry.cluster, seeds(registry)));
             self.joining = None;
         }
     }

@@ -65,7 +65,7 @@ impl Past {
 }
 
 /// What the rest of the node asks of its part in the group.
-pub enum Order {
+pub enum Request {
     /// The cluster core proposes a change.
     Propose(Change),
     /// A gossip message arrived. This is its header.
@@ -88,14 +88,18 @@ pub struct Start {
     pub node_timeout_ms: u64,
 }
 
-/// Runs until the sender of `orders` is dropped. Then all tasks and connections end at once, as those of a
+/// Runs until the sender of `requests` is dropped. Then all tasks and connections end at once, as those of a
 /// killed process do. `report` gets what the group has decided, as far as this node knows.
-pub async fn run(start: Start, orders: mpsc::UnboundedReceiver<Order>, report: impl Fn(GroupState)) {
+pub async fn run(start: Start, requests: mpsc::UnboundedReceiver<Request>, report: impl Fn(GroupState)) {
     let tasks = LocalSet::new();
-    tasks.run_until(take_part(start, orders, report)).await;
+    tasks.run_until(take_part(start, requests, report)).await;
 }
 
-async fn take_part(start: Start, mut orders: mpsc::UnboundedReceiver<Order>, report: impl Fn(GroupState)) {
+async fn take_part(
+    start: Start,
+    mut requests: mpsc::UnboundedReceiver<Request>,
+    report: impl Fn(GroupState),
+) {
     let Start { record, directory, past, node_timeout_ms } = start;
     if let Some(past) = past {
         past.write(&directory, record.id).await.expect("a simulated disk takes everything");
@@ -113,16 +117,16 @@ async fn take_part(start: Start, mut orders: mpsc::UnboundedReceiver<Order>, rep
     state.mark_changed();
     loop {
         tokio::select! {
-            order = orders.recv() => match order {
-                Some(Order::Propose(change)) => {
+            request = requests.recv() => match request {
+                Some(Request::Propose(change)) => {
                     let group = group.clone();
                     // The registry shows whether the change was made. The core proposes again what is still
                     // needed.
                     platform::spawn(async move { group.propose(change).await.ok() });
                 }
-                Some(Order::Gossip(header)) => group.on_gossip(&header),
-                Some(Order::Ended(node)) => group.note_ended(node),
-                Some(Order::Join(cluster, seeds)) => {
+                Some(Request::Gossip(header)) => group.on_gossip(&header),
+                Some(Request::Ended(node)) => group.note_ended(node),
+                Some(Request::Join(cluster, seeds)) => {
                     group.join(identity.clone(), cluster, &seeds).await.expect("the log can be written");
                 }
                 None => return,

@@ -46,13 +46,12 @@ use crate::messages::{LoggedChange, PackedRegistry, RaftMember, TypeConfig};
 
 type Entry = openraft::Entry<TypeConfig>;
 
-/// Stands in the segments' headers in place of a shard, as the log's owner.
+/// The log's owner in segment headers, in place of a shard id.
 const OWNER: ShardId = ShardId(*b"holdfast metadata...");
 const SEGMENT_BYTES: u64 = 1 << 20;
 /// Pause between two attempts to write on a full disk, ms.
 const NO_SPACE_PAUSE_MS: u64 = 200;
-/// After this many differences a synced registry is written as a whole again, and the log before it is
-/// released.
+/// After this many deltas a synced registry is written whole again, and the log before it is released.
 const SYNCED_STEPS_MAX: usize = 1000;
 /// At most this many entries are read at once.
 const ENTRIES_AT_ONCE: u64 = 64;
@@ -96,12 +95,12 @@ pub struct Group {
 /// The registry that this node received by registry sync.
 #[derive(Clone, Debug)]
 pub struct SyncedRegistry {
-    /// The registry. In a node that has joined a cluster and does not know it yet, it is not founded and has
-    /// only nodes that can be asked.
+    /// The registry. On a node that has joined a cluster but not received its registry yet, it is not founded
+    /// and lists only the seed nodes.
     pub registry: Arc<Registry>,
     /// The newest entry of the group's log that is in the registry.
     pub entry: Option<LogId<u64>>,
-    /// How many differences it is made of.
+    /// How many deltas were applied since the last whole registry.
     steps: usize,
 }
 
@@ -148,7 +147,7 @@ struct State {
     skips_until: u64,
     snapshot: Option<StoredSnapshot>,
     entries: BTreeMap<u64, Entry>,
-    /// `None` as soon as Raft has brought as much.
+    /// The registry from registry sync; `None` once Raft has caught up with it.
     synced: Option<SyncedRegistry>,
     /// Whether the founding of the registry is among the entries, or in the snapshot.
     is_founded: bool,
@@ -224,9 +223,8 @@ impl State {
         self.entries.values().rev().find_map(in_entry).or_else(in_snapshot).is_some_and(|voters| voters > 1)
     }
 
-    /// A leader that starts again does not go on as leader, as openraft would have it: its directory may be
-    /// an older copy. It would then replace entries that are committed. The others elect it only if it has
-    /// them.
+    /// Keeps a restarted leader from resuming as leader, which openraft would allow. Its directory may be an
+    /// older copy, and it would then replace committed entries. The others elect it only if it has them.
     fn give_up_lead(&mut self) {
         if self.has_other_voters()
             && let Some(vote) = &mut self.vote
@@ -376,17 +374,17 @@ impl LogStore {
     /// cannot write any more.
     ///
     /// # Errors
-    /// When it cannot be written.
+    /// When the log cannot be written.
     pub async fn begin(&mut self, group: Group) -> io::Result<()> {
         self.begin_knowing(group, &[]).await
     }
 
-    /// The same. `seeds` are members of the cluster that can be asked for the registry. They are kept even if
-    /// the cluster is small: it may grow while this node is away, and then its leader does not send the
-    /// registry to every node.
+    /// As `begin`, and stores `seeds`: members that can be asked for the registry. They are kept even if the
+    /// cluster is small: it may grow while this node is away, and then its leader does not send the registry
+    /// to every node.
     ///
     /// # Errors
-    /// When it cannot be written.
+    /// When the log cannot be written.
     pub async fn begin_knowing(&mut self, group: Group, seeds: &[NodeRecord]) -> io::Result<()> {
         let mut begun = self.inner.writing.lock().await;
         let mut records = vec![Record::Begin(group)];
@@ -421,7 +419,7 @@ impl LogStore {
     /// before is void.
     ///
     /// # Errors
-    /// When it cannot be written.
+    /// When the log cannot be written.
     pub async fn begin_with(
         &mut self,
         group: Group,
@@ -442,7 +440,7 @@ impl LogStore {
     /// Stores a snapshot durably. One that is older than the present snapshot is dropped.
     ///
     /// # Errors
-    /// When it cannot be written.
+    /// When the log cannot be written.
     pub async fn save_snapshot(&self, snapshot: StoredSnapshot) -> io::Result<()> {
         let _writing = self.wait_for_turn().await?;
         let is_older = {
@@ -456,11 +454,11 @@ impl LogStore {
         Ok(())
     }
 
-    /// Stores the synced registry, as the difference to the one before. It survives the end of the process; a
-    /// power cut may take back the newest differences.
+    /// Stores the synced registry as a delta to the one before. It survives the end of the process; a power
+    /// cut may lose the newest deltas.
     ///
     /// # Errors
-    /// When it cannot be written.
+    /// When the log cannot be written.
     pub async fn save_synced(&self, registry: &Arc<Registry>, entry: Option<LogId<u64>>) -> io::Result<()> {
         let writing = self.wait_for_turn().await?;
         let (before, steps) = self.synced().map(|synced| (synced.registry, synced.steps)).unwrap_or_default();
@@ -470,8 +468,7 @@ impl LogStore {
         if steps >= SYNCED_STEPS_MAX { self.rewrite().await } else { Ok(()) }
     }
 
-    /// Notes no commit before that of the entry with this index, so that no start goes by a registry of the
-    /// past.
+    /// Stores no commit index below `index`, so that a restart does not begin with a historical registry.
     pub fn skip_until(&self, index: u64) {
         self.inner.state.lock().skips_until = index;
     }
@@ -633,7 +630,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError<u64>> {
-        // That the candidate of a stored vote has won may get lost: its next request says it again.
+        // Sync only a new vote. A lost `committed` flag is restored by the leader's next request.
         let is_new = self.vote().is_none_or(|stored| stored.leader_id != vote.leader_id);
         self.write(vec![Record::Vote(*vote)], is_new).await.map_err(write_error)
     }
@@ -647,8 +644,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             return Ok(());
         }
         if self.inner.disk.is_slow() {
-            // The log's thread would sync it, and the next entry would wait for that. It goes with that
-            // entry.
+            // Store the hint with the next entry. Written now, it would be synced and delay that entry.
             self.inner.state.lock().apply(Record::Committed(committed));
             return Ok(());
         }
@@ -657,7 +653,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn read_committed(&mut self) -> Result<Option<LogId<u64>>, StorageError<u64>> {
         let state = self.inner.state.lock();
-        // The hint may be newer than the entries, if they were truncated. Then it says nothing.
+        // After a truncation the hint may point beyond the entries. It is ignored then.
         Ok(state.committed.filter(|committed| state.last_log_id().is_some_and(|last| *committed <= last)))
     }
 

@@ -69,7 +69,7 @@ pub struct LoggedChange(#[serde(with = "holdfast_net::wire::pack")] pub Change);
 /// The outcome of a change, as the node that asked for it receives it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum LoggedOutcome {
-    /// It took effect.
+    /// The change took effect.
     Done,
     /// There was nothing to change.
     Unchanged,
@@ -100,7 +100,7 @@ impl From<Outcome> for LoggedOutcome {
 }
 
 impl LoggedOutcome {
-    /// The outcome as the core has it.
+    /// Converts to the core's `Outcome`.
     ///
     /// # Errors
     /// The text of the error reply, when the change was refused.
@@ -189,7 +189,7 @@ pub enum Answer {
     /// To [`Question::News`].
     News(Box<News>),
     /// To [`Question::News`]: every node of this cluster is a member of the metadata group and gets the
-    /// registry from its leader. A node that is behind is told all the same.
+    /// registry from its leader. A node that is behind still gets news.
     #[serde(rename = "NotFed")]
     NoSync,
 }

@@ -45,15 +45,14 @@ impl SyncClient {
                 let state = GroupState { registry: synced.registry, ..GroupState::default() };
                 publisher.set_synced(Decided { state, entry: synced.entry });
             } else {
-                // The node joined the cluster and was stopped before it had the registry. It knows whom to
-                // ask.
+                // The node joined, but stopped before it had the registry. The stored nodes are its seeds.
                 clients.book.learn(synced.registry.nodes.values());
             }
         }
         Self { publisher, sync_source: Arc::default(), newer_registry: watch::Sender::new(None) }
     }
 
-    /// Whether another node tells this one what the group decides.
+    /// Whether this node gets the group's decisions from registry sync.
     pub fn uses_sync(&self) -> bool {
         self.publisher.uses_sync()
     }
@@ -65,7 +64,7 @@ impl SyncClient {
         }
     }
 
-    /// The answer to a node that has this; `None` while nothing is new for it. `leader` is the leader of
+    /// The answer to a node that has `having`; `None` while nothing is new for it. `leader` is the leader of
     /// which this node has heard lately.
     pub fn news_for(&self, having: &Having, leader: Option<NodeId>) -> Option<News> {
         self.sync_source.lock().news_for(having, &self.newest(leader))

@@ -4,7 +4,7 @@
 //! asks the node that has it, and changes its sync source.
 //!
 //! This module has no socket and no clock. A node in the group uses it, too, but asks no other node while
-//! Raft brings it everything.
+//! Raft keeps it current.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::messages::sync::{Having, News, digest};
 use crate::publisher::{Decided, GroupState};
 use crate::settings::Settings;
 
-/// A node is behind when another one has had a newer registry for this time. Its sync source should have told
+/// A node is behind when another one has had a newer registry for this long. Its sync source should have told
 /// it within a few milliseconds.
 const BEHIND_MS: u64 = 200;
 /// Pause after a question that was not answered.
@@ -29,7 +29,7 @@ const IDLE_MS: u64 = 60_000;
 pub struct Situation<'a> {
     /// The newest decisions it has.
     pub newest: &'a Decided,
-    /// The version of the registry that Raft has brought.
+    /// The version of the registry that Raft has delivered.
     pub version_of_raft: u64,
     /// Nodes whose addresses are known, for as long as there is no registry.
     pub seeds: &'a [NodeId],
@@ -64,11 +64,11 @@ struct Ahead {
 struct Asked {
     node: NodeId,
     at_ms: u64,
-    /// The node has something new for this one. No other node could tell it sooner.
+    /// The asked node is known to have a newer registry, so asking another one would not be faster.
     has_news: bool,
 }
 
-/// One node's part as a receiver of news.
+/// The schedule of one node's registry sync.
 pub struct SyncSchedule {
     me: NodeId,
     settings: Settings,
@@ -81,13 +81,13 @@ pub struct SyncSchedule {
     avoided: Option<NodeId>,
     ahead: Option<Ahead>,
     not_before_ms: u64,
-    /// This node's Raft brings nothing any more.
+    /// This node's Raft has stopped.
     raft_has_stopped: bool,
     /// What the last answer said about leader and voters.
     told: Having,
-    /// The last answer did not lead to the registry that the sync source has. Everything is taken anew.
+    /// The last delta did not reproduce the sync source's registry, so the whole registry is requested.
     is_wrong: bool,
-    /// How often that happened.
+    /// How often `is_wrong` was set.
     times_wrong: u64,
 }
 
@@ -171,24 +171,23 @@ impl SyncSchedule {
             return Having { version: 0, ..self.told.clone() };
         }
         if self.told.version != registry.version {
-            // It came from Raft, or from the disk.
+            // This registry came from Raft or from the disk, so its digest is not known yet.
             (self.told.version, self.told.digest) = (registry.version, digest(registry));
         }
         self.told.clone()
     }
 
-    /// Takes in the answer of `node`. Returns what this node knows now.
+    /// Applies the answer of `node`. Returns the new state; `None` if the result has the wrong digest.
     pub fn on_news(&mut self, node: NodeId, newest: &Decided, news: News) -> Option<Decided> {
         self.asked = None;
         let News { delta, digest: wanted, entry, leader, voting } = news;
         let mut now = newest.clone();
-        // An answer that arrives twice, or late, fits nowhere.
+        // A duplicate or late delta does not apply, and is ignored.
         let is_whole = delta.as_ref().is_some_and(|delta| delta.since == 0);
         let registry = delta.and_then(|delta| delta.apply_to(&newest.state.registry));
         let is_older = |registry: &Registry| registry.version < newest.state.registry.version;
         if let Some(registry) = registry.filter(|registry| !is_older(registry)) {
-            // What was taken as a whole is as good as the sync source's own, even if another version writes
-            // it in another way.
+            // A whole registry needs no check. Its digest may differ if another version encodes it.
             self.is_wrong = !is_whole && digest(&registry) != wanted;
             if self.is_wrong {
                 self.times_wrong += 1;
@@ -222,7 +221,7 @@ impl SyncSchedule {
         self.not_before_ms = now_ms + self.timeout_ms();
     }
 
-    /// How long Raft gets to bring what other nodes have already.
+    /// How long Raft may lag behind other nodes before registry sync steps in.
     fn timeout_ms(&self) -> u64 {
         if self.raft_has_stopped { BEHIND_MS } else { self.settings.timeout_ms() }
     }

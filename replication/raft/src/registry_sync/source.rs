@@ -19,7 +19,7 @@ pub struct SyncSource {
 }
 
 impl SyncSource {
-    /// What is new for a node that has this; `None` while nothing is.
+    /// What is new for a node that has `having`; `None` while nothing is.
     pub fn news_for(&mut self, having: &Having, newest: &Decided) -> Option<News> {
         let GroupState { registry, leader, voting, .. } = &newest.state;
         self.follow(registry);

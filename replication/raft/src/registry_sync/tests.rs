@@ -65,7 +65,7 @@ fn founded() -> Registry {
 
 struct Node {
     is_up: bool,
-    /// It does not know the question.
+    /// The node runs an older version without registry sync.
     is_older: bool,
     decided: Decided,
     synced: SyncSchedule,
@@ -100,7 +100,7 @@ struct World {
     lost: usize,
     twice: usize,
     gossips: bool,
-    /// Each difference lacks a record.
+    /// Each delta lacks a record.
     leaves_out: bool,
     questions: usize,
 }
@@ -179,7 +179,7 @@ impl World {
             1 | 2 => Change::AssignSlots { node, slots },
             3 => Change::UnassignSlots { slots },
             4 => Change::Replicate { node, master: other, node_is_empty: true },
-            // Nodes without a part here come and go.
+            // Nodes that are not simulated join and leave.
             5 => {
                 let node = record(NODES + self.random.below(4));
                 Change::AddNode { node, epoch: Epoch::ZERO, claims: slots }

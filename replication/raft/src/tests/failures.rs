@@ -156,7 +156,7 @@ async fn a_member_that_joins_late_gets_a_snapshot_and_keeps_it() {
     wait_until_equal(&[&one, &two]).await;
 }
 
-/// The addresses and starts in an old registry would make it refuse the leader.
+/// The addresses and starts in an old registry would make the member refuse the leader.
 #[tokio::test(flavor = "current_thread")]
 async fn a_member_that_joins_late_publishes_no_registry_of_the_past() {
     let (one, two) = (fresh(1).await, fresh(2).await);
@@ -412,7 +412,7 @@ async fn a_node_whose_raft_has_stopped_says_so_and_goes_on_through_other_members
     .await;
 }
 
-/// It has moved to another address, which no other node knows yet.
+/// The node has moved to another address, which no other node knows yet.
 #[tokio::test(flavor = "current_thread")]
 async fn a_node_that_no_member_reaches_can_propose_although_the_leader_that_it_knew_is_gone() {
     let voting = group_of(3).await;

@@ -218,7 +218,7 @@ async fn group_of(count: u8) -> Vec<Node> {
     nodes
 }
 
-/// Has Raft follow the registry's voters. The core of the leader does that when enough members know them.
+/// Lets Raft follow the registry's voters. The core of the leader does that when enough members know them.
 async fn confirm_voters(node: &Node) {
     wait_until("the voters are confirmed", async || {
         let voters_version = node.registry().voters_version;

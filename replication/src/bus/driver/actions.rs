@@ -7,16 +7,16 @@ use holdfast_net::links::connect::connect;
 use holdfast_net::platform;
 use holdfast_net::wire::frame::FrameKind;
 use holdfast_storage::log::FsyncPolicy;
-use holdfast_storage::slots::{MoveState, Slot};
+use holdfast_storage::slots::{MigrationPhase, Slot};
 use holdfast_storage::store::Store;
 use tokio::sync::oneshot;
 
 use super::membership::ended;
 use super::{Driver, TaskResult};
-use crate::status::moves::{MoveRequest, new_migration_name};
+use crate::status::moves::{MigrationRequest, new_migration_name};
 use crate::stream::role::RoleAction;
 
-/// A node that is asked whether it lives gets the node timeout to answer, but at least this time.
+/// Lower bound of a liveness probe's timeout, which is otherwise the node timeout.
 const PROBE_MS_MIN: u64 = 2000;
 
 impl Driver {
@@ -33,8 +33,8 @@ impl Driver {
             Action::OpenSlots => self.pass_on(RoleAction::Reopen),
             Action::AskToLeaveInSyncSet => self.stream.member.leave_requested.notify_waiters(),
             Action::PlanInSyncSet { lag_max_ms, away_max_ms } => {
-                // Without its replica a write would wait for this node's disk, which is as slow. A record may
-                // just miss one sync of the replica, and then needs the next.
+                // Allow for slow disks: without the replica a write would wait for this node's equally slow
+                // disk. A record may just miss one sync of the replica, and then needs the next.
                 let log = self.store.log();
                 let waits_for_disks = log.fsync_policy() == FsyncPolicy::Always;
                 let lag_max_ms = lag_max_ms + if waits_for_disks { 3 * log.slow_sync_ms() } else { 0 };
@@ -44,12 +44,12 @@ impl Driver {
                     .plan_in_sync_change(lag_max_ms, away_max_ms)
                     .map(Input::InSyncPlan);
             }
-            // The core sees in the registry whether they have moved.
+            // No answer is needed: the core learns from the registry whether the slots have moved.
             Action::MoveSlots { slots, to } => {
-                self.services.move_slots(MoveRequest { name: new_migration_name(), slots, to }, None)
+                self.services.move_slots(MigrationRequest { name: new_migration_name(), slots, to }, None)
             }
             Action::Do(job, work) => self.begin(job, work),
-            // These wait for the disk, and nothing else is done meanwhile: the node is between two clusters.
+            // These block the driver on the disk. That is acceptable while the node is between two clusters.
             Action::Join { cluster, seeds } => return self.join(cluster, &seeds).await,
             Action::StartAgain { hard } => return Some(self.start_again(hard).await),
             Action::Found => return Some(self.found_own_cluster().await),
@@ -102,12 +102,12 @@ impl Driver {
     }
 }
 
-/// What closed slots hold. No migration begins while they are closed. Each slot is inspected, because the
-/// total key count lacks the keys of slots that have only just arrived.
+/// Reports whether any slot holds keys or is migrating. The slots must be closed. No migration begins then.
+/// Each slot is inspected, because the total key count lacks the keys of slots that have only just arrived.
 pub(super) fn contents(store: &Store) -> SlotContents {
     let any = |is_so: fn(&Slot) -> bool| SlotId::all().any(|id| store.slots().with(id, |slot| is_so(slot)));
     SlotContents {
-        are_moving: any(|slot| slot.move_state() != MoveState::None),
+        are_moving: any(|slot| slot.migration_phase() != MigrationPhase::None),
         hold_keys: any(Slot::holds_keys),
     }
 }

@@ -1,5 +1,5 @@
-//! Finds members that are not where the registry has them: by what other members say, by host names, and by
-//! `cluster-seeds`. The node that answers at an address proves its id there, so a wrong address does no harm.
+//! Finds members that are not at their registry address, using gossip, host names and `cluster-seeds`. The
+//! node that answers at an address proves its id, so a wrong address does no harm.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -21,7 +21,7 @@ const ASKED_MAX: usize = 16;
 const PORTS_MAX: usize = 4;
 
 impl Driver {
-    /// A member is said to be there, or has proved it.
+    /// Notes a reported or proven address of a member. Drops its link if the address book switches to it.
     pub(super) fn hear(&mut self, node: NodeId, place: SocketAddr) {
         if self.book.hear(node, place) {
             self.links.drop_link(node);
@@ -40,8 +40,7 @@ impl Driver {
         fastrand::shuffle(&mut hosts);
         hosts.truncate(ASKED_MAX);
         if !self.group.has_leader() {
-            // Nodes that share a machine read the same file, and none of them would find the others at its
-            // own port.
+            // Also try the members' ports: nodes on one machine share the seed list, but not the port.
             let known = self.group_state.borrow().registry.clone();
             let of_members: BTreeSet<u16> = known.nodes.values().map(|node| node.address.bus_port).collect();
             for (host, port) in &self.config.announced.seeds {
@@ -64,7 +63,7 @@ impl Driver {
         }
     }
 
-    /// Notes where members may be, and asks who is at the addresses of `cluster-seeds`.
+    /// Handles a DNS result: notes a member's addresses, or probes the addresses of a seed.
     pub(super) fn on_looked_up(&mut self, wanted: &WantedHost, found: io::Result<Vec<SocketAddr>>) {
         self.look_ups.under_way.remove(wanted);
         let (node, host, _) = wanted;
@@ -81,7 +80,7 @@ impl Driver {
         }
     }
 
-    /// Tells others something else about this node from now on.
+    /// Changes what this node announces about itself.
     pub(super) async fn announce(&mut self, announced: Announced) {
         let mut myself = self.cluster.myself().clone();
         let known_ip = std::mem::take(&mut myself.address.ip);

@@ -12,13 +12,13 @@ use holdfast_storage::store::Store;
 use super::membership::{found_cluster, random};
 use crate::bus::config::StartError;
 
-/// Whether the directory has never been a member's, and has something that a new cluster must continue.
+/// Whether the directory was never a member's, and has an epoch or data that a new cluster must continue.
 pub(super) fn is_of_lone_node(store: &Store, myself: &OwnRecord) -> bool {
     !store.directory().identity().in_group
         && (store.log().epoch() > Epoch::ZERO || takes_slots(store, myself))
 }
 
-/// Keys that were written count even if they are gone: a queue may be empty at the moment of the restart.
+/// Whether the node takes all slots. Deleted keys count too: a queue may happen to be empty at the restart.
 fn takes_slots(store: &Store, myself: &OwnRecord) -> bool {
     let is_written =
         |id| store.slots().with(id, |slot| slot.sequence() > SlotSequence(0) || slot.holds_keys());
@@ -26,7 +26,7 @@ fn takes_slots(store: &Store, myself: &OwnRecord) -> bool {
         && SlotId::all().any(is_written)
 }
 
-/// Founds the cluster. It may be repeated until the directory is noted as a member's.
+/// Founds the cluster. Safe to repeat until the directory is marked as a member's.
 pub(super) async fn found_with_data(
     group: &MetadataGroup,
     me: &SharedIdentity,
@@ -34,10 +34,10 @@ pub(super) async fn found_with_data(
     myself: &OwnRecord,
 ) -> Result<(), StartError> {
     let (node, takes_slots) = (store.node_id(), takes_slots(store, myself));
-    // The archive of a lone node has its shard's id in place of a cluster's. With that id it goes on.
+    // A lone node's archive uses the shard id as its cluster id. Reusing that id continues the archive.
     let cluster = ClusterId(if takes_slots { store.shard_id().0 } else { random()? });
     found_cluster(group, me, store, myself, cluster).await?;
-    // A new epoch, because a power cut may have taken records of the last one that a client has seen.
+    // Begin a new epoch: a power cut may have lost records of the last one that a client has seen.
     let epoch = store.log().epoch().next();
     group.propose(Change::SetConfigEpoch { node, epoch }).await.map_err(StartError::NotGrown)?;
     if takes_slots {

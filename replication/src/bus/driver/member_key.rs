@@ -24,7 +24,7 @@ pub(super) fn kept_key(me: &SharedIdentity, store: &Store) -> Result<Option<Memb
     MemberKey::read(&path).map_err(|source| StartError::MemberKey { path, source })
 }
 
-/// Makes the key of a cluster that this node has founded. The key of its former cluster is gone then.
+/// Creates the key of a cluster that this node has founded, replacing the key of its former cluster.
 pub(super) fn make_key(me: &SharedIdentity, store: &Store, cluster: ClusterId) -> Result<(), StartError> {
     let key = me.identity().secrets.uses_member_key().then(MemberKey::random).transpose()?;
     keep(me, store, Membership { cluster, key })
@@ -38,7 +38,7 @@ fn keep(me: &SharedIdentity, store: &Store, membership: Membership) -> Result<()
 }
 
 impl Driver {
-    /// Gets the key of the cluster that has admitted this node from one of its members, and keeps it.
+    /// Fetches the key from a member of the cluster that has admitted this node, and stores it.
     pub(super) async fn fetch_key(
         &mut self,
         cluster: ClusterId,

@@ -44,7 +44,7 @@ mod open;
 mod on_request;
 /// Carries out the core's actions.
 mod actions;
-/// Finds members that are not where the registry has them.
+/// Finds members that are not at their registry address.
 mod addresses;
 /// What this node does when other members reject it as a copy of the node, or as an older directory.
 mod own_start;
@@ -59,13 +59,13 @@ mod grow;
 const TICK_MS: u64 = 100;
 /// Interval of less urgent work.
 const SLOW_TICK_MS: u64 = 1000;
-/// The bus's thread is this late only when the whole process, or the machine, stood still.
+/// A tick this late means that the whole process, or the machine, was paused.
 const STOOD_STILL_MS: u64 = 2000;
 
-/// A host name and bus port that are looked up because this node may be there. `None`: any member may be.
+/// A DNS lookup: the member that is searched for (`None` for a seed), the host name and the bus port.
 type WantedHost = (Option<NodeId>, String, u16);
 
-/// The host names that are looked up.
+/// State of the DNS lookups.
 #[derive(Default)]
 struct LookUps {
     under_way: BTreeSet<WantedHost>,
@@ -75,7 +75,7 @@ struct LookUps {
 
 /// The result of a task that the driver started.
 enum TaskResult {
-    /// Work that the core has ordered.
+    /// The result of work that the core requested.
     Done(Job, Done),
     /// The addresses of a host where members may be.
     LookedUp(WantedHost, io::Result<Vec<SocketAddr>>),
@@ -96,7 +96,7 @@ pub struct Driver {
     connection_events: mpsc::Receiver<ConnectionEvent>,
     requests: RequestReceiver,
     askers: Askers,
-    /// What copies the shard's log.
+    /// Replicates the shard's log.
     stream: ShardStream,
     /// Reports of the task that makes this node master or replica.
     done: mpsc::UnboundedReceiver<RoleDone>,
@@ -104,15 +104,15 @@ pub struct Driver {
     follow_users: FollowUsers,
     task_results: mpsc::UnboundedReceiver<TaskResult>,
     result_sender: mpsc::UnboundedSender<TaskResult>,
-    /// What is sent here is stored for the next start.
+    /// Values sent here are stored on disk for the next start.
     remembered_logs: watch::Sender<RememberedLogs>,
-    /// The data directory notes, or is about to, that this start is recorded.
+    /// The registry has recorded this start, and the data directory says so or is about to.
     is_start_noted: bool,
-    /// The starts that this directory's data are from, after it was found to be older than a later start.
+    /// Set when the directory is found outdated: the incarnations that its data come from.
     starts_of_data: Vec<Incarnation>,
     look_ups: LookUps,
     last_slow_tick_ms: u64,
-    /// A hundred milliseconds after the last tick at the latest; earlier when the core asks for it.
+    /// At most `TICK_MS` after the last tick; earlier when the core asks for it.
     next_tick_ms: u64,
 }
 
@@ -192,8 +192,8 @@ impl Driver {
         }
     }
 
-    /// Whether this node can use a vote. Raft waits for the disk, and a disk that hangs for the shard's log
-    /// hangs for Raft's, too, as soon as Raft writes.
+    /// Whether this node can act as a voter. A hanging shard log counts too: the same disk will block Raft's
+    /// next write.
     fn can_vote(&self) -> bool {
         let disk_hangs = self.group.has_hanging_disk() || self.stream.member.has_hanging_disk();
         !disk_hangs && !self.group_state.borrow().has_stopped
@@ -291,7 +291,7 @@ impl Driver {
         }
     }
 
-    /// Tells the core what the metadata group has decided, if it does not know that yet.
+    /// Passes the metadata group's newest state to the core, if it has changed.
     async fn catch_up(&mut self) {
         if self.group_state.has_changed().unwrap_or(false) {
             self.on_group_state().await;
@@ -305,7 +305,7 @@ impl Driver {
         if registry.is_founded() {
             let cluster = registry.cluster;
             self.follow_registry(&registry);
-            // Whether this node may lead depends on them.
+            // Positions first: whether this node may lead depends on them.
             self.feed_positions().await;
             self.feed(Input::Registry(as_the_core_sees(registry))).await;
             if self.group.cluster() != Some(cluster) {
@@ -346,7 +346,7 @@ impl Driver {
     async fn on_task_result(&mut self, result: TaskResult) {
         match result {
             TaskResult::Done(job, done) => {
-                // So that a client finds its change in force when it gets its answer.
+                // Apply the registry first, so that a client's change is in force when it is answered.
                 self.catch_up().await;
                 self.feed(Input::Done(job, done)).await;
             }
@@ -388,10 +388,10 @@ impl Driver {
         if let Some(view) = view {
             self.publish(view);
         }
-        // After the view, because it holds for the users in that.
+        // Stored after the view, because the deadline applies to that view's users.
         self.status.users_known_until_ms.store(users_known_until_ms, Ordering::Release);
-        // Before its start is recorded this node may lack a change of the users that was made while it was
-        // down. It would tell the member key to whom they keep out.
+        // Until its start is recorded, this node may lack a change of the users made while it was down. It
+        // could then give the member key to a peer whose password was revoked.
         self.secrets.rely_on_users_until(if self.is_start_noted { users_known_until_ms } else { 0 });
         for event in events {
             match event.is_warning() {

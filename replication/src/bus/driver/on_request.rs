@@ -11,7 +11,7 @@ impl Driver {
     pub(super) async fn on_request(&mut self, request: Request, answer: Answer) {
         match request {
             Request::Core(ask) => {
-                // A client may know of a change that the core has not been told yet.
+                // A client may know of a registry change that the core has not seen yet.
                 self.catch_up().await;
                 let ticket = self.askers.add(answer);
                 return self.feed(Input::Asked(ticket, ask)).await;
@@ -22,7 +22,7 @@ impl Driver {
             Request::MoveSlots { request, is_waited_for: false } => self.services.move_slots(request, None),
             Request::QueueSlot(request) => return self.services.queue_slot(request, answer),
             Request::WithdrawQueued(slots) => return self.services.withdraw_queued(slots, answer),
-            Request::CancelMoves => self.services.cancel_moves(),
+            Request::CancelMoves => self.services.cancel_migrations(),
             Request::Settings(settings) => {
                 self.config.settings = settings;
                 self.feed(Input::Settings(settings)).await;

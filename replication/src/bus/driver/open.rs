@@ -24,14 +24,14 @@ use crate::bus::config::{BusConfig, ServerCallbacks, StartError, check_own_part,
 use crate::bus::remembered_logs;
 use crate::bus::services::Services;
 use crate::handle::{ClusterPart, Handle};
-use crate::migration::MoveContext;
+use crate::migration::MigrationContext;
 use crate::pubsub::{Dialer, PubSub};
 use crate::requests::Requests;
 use crate::standalone;
 use crate::status::Status;
 use crate::stream::shard_stream::{ShardStream, StreamConfig};
 
-/// At most this many events of connections wait for the driver; then the connections that have more wait.
+/// Capacity of the driver's queue of connection events. When it is full, connections wait.
 const CONNECTION_EVENTS_MAX: usize = 1024;
 
 impl Driver {
@@ -72,7 +72,7 @@ impl Driver {
         check_secret(&config.secrets, &registry)?;
         let Membership { cluster, key } = me.identity().secrets.membership();
         if config.secrets.current.is_none() && key.is_none() {
-            // Only a password would be left, and the members would lose each other when that is revoked.
+            // Without a key only a password would authenticate members, and revoking it would split them.
             if registry.nodes.len() > 1 {
                 return Err(StartError::SecretRemoved);
             }
@@ -102,7 +102,7 @@ impl Driver {
         let pubsub = stream_thread.enter(|| PubSub::start(dialer, status.clone(), deliver));
 
         let (request_sender, requests) = Requests::new();
-        let move_context = Arc::new(MoveContext {
+        let migration_context = Arc::new(MigrationContext {
             me: me.clone(),
             member: stream.member.clone(),
             replicas: stream.replicas.clone(),
@@ -117,7 +117,7 @@ impl Driver {
             cancellations: watch::Sender::new(0),
             last_decision: parking_lot::Mutex::default(),
         });
-        let services = Services::start(stream_thread, pubsub.clone(), accept_server, move_context);
+        let services = Services::start(stream_thread, pubsub.clone(), accept_server, migration_context);
 
         let (event_sender, connection_events) = mpsc::channel(CONNECTION_EVENTS_MAX);
         let listeners = std::mem::take(&mut config.listeners);
@@ -163,8 +163,8 @@ impl Driver {
     }
 }
 
-/// Opens this node's part in the metadata group. In a fresh directory it founds a cluster. It also does so
-/// when it was stopped while it founded one of its own, because another cluster had removed it.
+/// Opens this node's part in the metadata group. Founds a cluster if the directory is fresh, or if the node
+/// stopped while founding its own cluster after another cluster had removed it.
 async fn open_group(
     config: &BusConfig,
     store: &Store,
@@ -174,14 +174,14 @@ async fn open_group(
 ) -> Result<MetadataGroup, StartError> {
     let directory = store.directory();
     let (path, timeout_ms) = (directory.metadata(), config.settings.node_timeout_ms);
-    // The group dials other members at once.
+    // Set the key first, because the group dials other members as soon as it opens.
     let (secrets, key) = (me.identity().secrets, kept_key(me, store)?);
     secrets.set_membership(Membership { key, ..Membership::default() });
     let group = MetadataGroup::open(&path, directory.boot(), me.identity(), book.clone(), timeout_ms).await?;
     match group.cluster() {
         Some(cluster) if directory.identity().in_group => secrets.set_membership(Membership { cluster, key }),
-        // Also if the first start ended halfway: the node has served nothing since. A header that was put
-        // back from the time before does not replace a group with other members.
+        // Also repeats an interrupted first start: the node has served nothing since. The count of nodes
+        // keeps a restored older header from replacing a group that has other members.
         _ if grow::is_of_lone_node(store, myself) && group.watch().borrow().registry.nodes.len() <= 1 => {
             grow::found_with_data(&group, me, store, myself).await?;
         }

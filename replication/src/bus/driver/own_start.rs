@@ -1,4 +1,4 @@
-//! What this node does when the other members do not take it for the node whose directory it has
+//! What this node does when other members reject it as a copy of the node, or as an outdated directory
 //! ([`holdfast_cluster::membership::starts`]).
 
 use holdfast_cluster::Verdict;
@@ -17,8 +17,8 @@ use crate::bus::config::StartError;
 use crate::stream::role::RoleAction;
 
 impl Driver {
-    /// Notes in the data directory that the cluster has recorded this start. A later start shows by it that
-    /// the directory is not older.
+    /// Notes in the data directory that the cluster has recorded this start. The next start uses the note to
+    /// prove that the directory is not outdated.
     pub(super) fn note_recorded_start(&mut self, registry: &Registry) {
         let recorded = registry.nodes.get(&self.me.identity().node).map(|record| record.incarnation);
         if self.is_start_noted || recorded != Some(self.cluster.myself().incarnation) {
@@ -76,7 +76,7 @@ impl Driver {
         }
     }
 
-    /// Asks the nodes whose place another start wants whether they live.
+    /// Probes each node whose id is claimed by another start, to learn whether the original still runs.
     pub(super) fn ask_nodes_in_doubt(&self) {
         let identity = self.me.identity();
         for node in identity.starts.in_doubt() {
@@ -90,8 +90,8 @@ impl Driver {
         }
     }
 
-    /// A member does not take this process for the node whose directory it has. `start` is the start that it
-    /// judged.
+    /// Handles a member's verdict that this process is a copy or outdated. `start` is the incarnation that
+    /// the member judged.
     pub(super) async fn on_not_taken(&mut self, start: Incarnation, verdict: Verdict) {
         if self.cluster.is_copy() || start != self.cluster.myself().incarnation {
             return;
@@ -120,8 +120,8 @@ impl Driver {
         }
     }
 
-    /// Goes on as a start that follows the recorded one, with data that count as damaged, and without what
-    /// this directory knew of the metadata group: its votes there may be of an earlier time, too.
+    /// Continues as the successor of the `recorded` start. The data count as damaged. The metadata group's
+    /// local state is discarded, because its votes may be outdated too.
     async fn follow_later_start(&mut self, recorded: Incarnation) -> Result<(), StartError> {
         let Some(cluster) = self.group.cluster() else { return Ok(()) };
         // If this process has led until now, it stops.

@@ -10,7 +10,7 @@ use holdfast_net::wire::secrets::Secrets;
 use holdfast_raft::log_store::{Group, LogStore};
 use holdfast_storage::migration::IncomingSlots;
 use holdfast_storage::mutation::Mutation;
-use holdfast_storage::slots::{MoveState, Scratch};
+use holdfast_storage::slots::{MigrationPhase, Scratch};
 use holdfast_storage::store::StoreConfig;
 
 use super::*;
@@ -161,8 +161,8 @@ async fn a_node_goes_on_alone_when_the_only_voter_has_left_their_cluster() {
     }
 }
 
-/// The note that a slot is coming in is deleted a moment after it has arrived, and not at all while the slots
-/// are closed. Until then the total of all keys lacks its keys.
+/// A slot's incoming migration state is cleared a moment after it arrives, and never while the slots are
+/// closed. Until then the total key count lacks its keys.
 #[test]
 fn closed_slots_show_a_move_and_the_keys_of_a_slot_that_has_just_arrived() {
     const KEY: &[u8] = b"key";
@@ -177,6 +177,6 @@ fn closed_slots_show_a_move_and_the_keys_of_a_slot_that_has_just_arrived() {
     data.commit().unwrap();
     store.slots().close_to_commands();
     assert_eq!(actions::contents(&store), SlotContents { hold_keys: true, are_moving: false });
-    store.slots().set_move_state(slot, MoveState::ArrivedUndecided);
+    store.slots().set_migration_phase(slot, MigrationPhase::ArrivedUndecided);
     assert!(actions::contents(&store).are_moving);
 }

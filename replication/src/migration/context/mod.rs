@@ -6,15 +6,15 @@ use std::sync::Arc;
 
 use holdfast_cluster::registry::Registry;
 use holdfast_cluster::registry::change::{Change, Expected, Outcome};
-use holdfast_cluster::slots::outcome::{MoveOutcome, move_outcome, voiding_change};
+use holdfast_cluster::slots::outcome::{MigrationOutcome, migration_outcome, voiding_change};
 use holdfast_ids::{Epoch, Lsn, NodeId, ShardId, SlotId, SlotRange};
 use holdfast_net::links::SharedIdentity;
 use holdfast_net::links::address_book::AddressBook;
 use holdfast_net::platform;
 use holdfast_raft::GroupState;
 use holdfast_storage::log::AppendError;
-use holdfast_storage::migration::missed::{LackingSlots, finish_missed_moves};
-use holdfast_storage::migration::{MigrationError, SlotOwner, finish_old_moves};
+use holdfast_storage::migration::missed::{LackingSlots, finish_missed_migrations};
+use holdfast_storage::migration::{MigrationError, SlotOwner, finish_old_migrations};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
@@ -24,19 +24,18 @@ use crate::stream::member::ShardMember;
 use crate::stream::replicas::Replicas;
 use crate::stream::sender::Mastership;
 
-/// Pause between two checks of something that takes a moment.
+/// Polling interval for conditions that hold almost at once.
 const LOOK_AGAIN_MS: u64 = 1;
 /// Pause between two attempts to make a proposal void, and to end an interrupted migration.
 pub(super) const PAUSE_MS: u64 = 50;
-/// Waits at most this long for something that should happen soon. The other side waits for an answer for a
-/// node timeout.
+/// Limit on waits for something that should happen soon. The peer waits one node timeout for an answer.
 pub(super) const TIMEOUT_MS: u64 = 3000;
 /// Pause between two checks while nothing has changed.
 const IDLE_MS: u64 = 60_000;
 /// Pause after old keys could not be quarantined, because each try writes them all.
 const QUARANTINE_RETRY_MS: u64 = 10_000;
 
-/// For this time a decision of the metadata group shows that it works.
+/// A decision of the metadata group proves for this long that the group works.
 const JUST_DECIDED_MS: u64 = 1000;
 
 /// A proposal of this node that the metadata group has decided.
@@ -48,7 +47,7 @@ pub struct Decision {
 }
 
 /// What slot migrations need from this node.
-pub struct MoveContext {
+pub struct MigrationContext {
     /// This node's identity for hellos.
     pub me: SharedIdentity,
     /// This node's data.
@@ -68,7 +67,7 @@ pub struct MoveContext {
     pub requests: WeakRequests,
     /// `cluster-node-timeout`
     pub node_timeout_ms: u64,
-    /// Slots that this node is moving away now. Their notes are not leftovers of an interrupted migration.
+    /// Slots that this node is moving away now. Their migration state is not left over from an interruption.
     pub leaving_slots: Mutex<BTreeSet<SlotId>>,
     /// Notified when a migration has ended, with or without success.
     pub move_ended: Notify,
@@ -78,14 +77,14 @@ pub struct MoveContext {
     pub last_decision: Mutex<Option<Decision>>,
 }
 
-impl MoveContext {
+impl MigrationContext {
     /// The newest registry. It is not founded while this node has none.
     pub fn registry(&self) -> Arc<Registry> {
         self.group_state.borrow().registry.clone()
     }
 
-    /// This node's shard with its shard config. `None` if this node does not lead it in this mastership, or
-    /// an election or handover is under way.
+    /// This node's shard with its shard config. `None` if `mastership` has ended, or an election or handover
+    /// is under way.
     pub fn led_shard(&self, mastership: Mastership) -> Option<(ShardId, Expected)> {
         let registry = self.registry();
         let (shard, shard_config) = registry.shard_of(self.me.identity().node)?;
@@ -96,7 +95,7 @@ impl MoveContext {
         is_so.then(|| (shard, shard_config.expected()))
     }
 
-    /// A node as people read it: its address, or its id if the address is not known.
+    /// A node's name for messages: its address, or its id if the address is not known.
     pub fn name_of(&self, node: NodeId) -> String {
         let registry = self.registry();
         registry.nodes.get(&node).map_or_else(|| node.to_string(), |record| record.address.shown())
@@ -112,8 +111,8 @@ impl MoveContext {
         Ok(outcome)
     }
 
-    /// Whether the metadata group has decided this node's last proposal within this time, a moment ago, and
-    /// under its present leader. Then [`Self::group_decides`] need not ask.
+    /// Whether the metadata group decided this node's last proposal recently, under its present leader, and
+    /// took at most `within_ms`. Then [`Self::group_decides`] need not ask.
     pub fn has_just_decided(&self, within_ms: u64) -> bool {
         let last = *self.last_decision.lock();
         last.is_some_and(|last| {
@@ -123,16 +122,16 @@ impl MoveContext {
         })
     }
 
-    /// Whether the metadata group decides within this time what this node proposes. It does not while it has
-    /// no leader, or when this node does not reach the leader.
+    /// Tests with a no-op proposal whether the metadata group decides within `within_ms`. It does not while
+    /// it has no leader, or when this node cannot reach the leader.
     pub async fn group_decides(&self, within_ms: u64) -> bool {
         // The cluster uses these rules already, so this changes nothing, however late it is decided.
         let change = Change::BeginRules { rules: self.registry().rules };
         matches!(platform::within_ms(within_ms, self.propose(change)).await, Some(Ok(_)))
     }
 
-    /// Has the registry give the slots to the shard `to` with `change`. Returns when their owner is decided
-    /// and this node's commands are routed by it. `own` is as for [`Self::have_moved`].
+    /// Proposes `change`, which gives the slots to the shard `to`. Returns when their owner is decided and
+    /// this node's commands are routed by it. `own` is as for [`Self::have_moved`].
     ///
     /// # Errors
     /// When the slots have not moved, and `change` cannot move them any more.
@@ -160,14 +159,14 @@ impl MoveContext {
         loop {
             let registry = self.registry();
             let now = if registry.is_founded() {
-                move_outcome(&registry, slots, to, own)
+                migration_outcome(&registry, slots, to, own)
             } else {
-                MoveOutcome::Open
+                MigrationOutcome::Open
             };
             match now {
-                MoveOutcome::Done => return true,
-                MoveOutcome::Void => return false,
-                MoveOutcome::Open => {}
+                MigrationOutcome::Done => return true,
+                MigrationOutcome::Void => return false,
+                MigrationOutcome::Open => {}
             }
             if let Some(change) = voiding_change(&registry, own.0)
                 && let Err(error) = self.propose(change).await
@@ -220,11 +219,11 @@ impl MoveContext {
         }
     }
 
-    /// Ends interrupted migrations, and migrations that an unclean failover has taken out of the log. Returns
+    /// Ends interrupted migrations, and migrations whose records were lost in an unclean failover. Returns
     /// the number of slots that the interrupted ones have left empty.
-    fn finish_moves(&self) -> Result<usize, MigrationError> {
+    fn finish_migrations(&self) -> Result<usize, MigrationError> {
         let (store, registry) = (&self.member.store, self.registry());
-        let (emptied, shard) = (finish_old_moves(store, &|slot| self.owner_of(slot))?, store.shard_id());
+        let (emptied, shard) = (finish_old_migrations(store, &|slot| self.owner_of(slot))?, store.shard_id());
         let unclean_epoch =
             registry.shards.get(&shard).map_or(Epoch::ZERO, |shard_config| shard_config.unclean_epoch);
         if unclean_epoch > Epoch::ZERO {
@@ -237,7 +236,7 @@ impl MoveContext {
             }
             let slots = registry.moved(shard).filter(|slot| registry.has_moved_out(shard, *slot));
             let missed =
-                finish_missed_moves(store, slots, &|slot| self.registry().has_moved_out(shard, slot))?;
+                finish_missed_migrations(store, slots, &|slot| self.registry().has_moved_out(shard, slot))?;
             if let Some((slots, file)) = missed {
                 tracing::warn!(
                     slots = SlotRange::list(slots),
@@ -251,7 +250,7 @@ impl MoveContext {
 
     /// Ends interrupted migrations, whenever this node begins to lead, a slot's owner changes, or a migration
     /// has ended.
-    pub async fn end_interrupted_moves(self: Arc<Self>) {
+    pub async fn end_interrupted_migrations(self: Arc<Self>) {
         let (mut mastership, mut group_state) = (self.mastership.clone(), self.group_state.clone());
         let mut seen = None;
         let mut is_due = false;
@@ -262,7 +261,7 @@ impl MoveContext {
             is_due |= now != seen;
             if is_due && now.is_some() {
                 let context = self.clone();
-                let work = move || context.finish_moves();
+                let work = move || context.finish_migrations();
                 match platform::spawn_blocking(work).await {
                     Ok(Ok(emptied)) => {
                         is_due = false;

@@ -56,7 +56,7 @@ fn state(registry: &Arc<Registry>) -> GroupState {
 
 /// What a node has for slot migrations. The test plays the driver and the metadata group.
 pub(crate) struct Fixture {
-    pub(crate) context: MoveContext,
+    pub(crate) context: MigrationContext,
     /// What is asked of the driver.
     pub(crate) requested: RequestReceiver,
     pub(crate) mastership: watch::Sender<Option<Mastership>>,
@@ -66,7 +66,7 @@ pub(crate) struct Fixture {
 }
 
 impl Fixture {
-    /// For the node with this number, which knows this registry and leads nothing yet.
+    /// A fixture for node `me`, which knows this registry and leads nothing yet.
     pub(crate) fn of(me: u8, registry: &Arc<Registry>) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path(), StoreConfig::default()).unwrap().0;
@@ -75,7 +75,7 @@ impl Fixture {
         let (requests, requested) = Requests::new();
         let (mastership, of_context) = watch::channel(None);
         let (decisions, group_state) = watch::channel(state(registry));
-        let context = MoveContext {
+        let context = MigrationContext {
             me: SharedIdentity::new(Identity::new(node(me), "secret")),
             member: ShardMember::new(store.clone(), 1, u64::MAX),
             replicas: Replicas::new(store, status.clone(), book.clone()),

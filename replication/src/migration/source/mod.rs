@@ -20,9 +20,9 @@ use holdfast_storage::log::{Log, ReadError, RecordKind};
 use holdfast_storage::migration::{MigrationError, OutgoingSlots};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::context::{MoveContext, PAUSE_MS, TIMEOUT_MS};
+use super::context::{MigrationContext, PAUSE_MS, TIMEOUT_MS};
 use crate::requests::RequestFailure;
-use crate::status::moves::{Migration, MigrationName, MigrationStage, MoveRequest};
+use crate::status::moves::{Migration, MigrationName, MigrationRequest, MigrationStage};
 use crate::stream::sender::Mastership;
 
 /// Slots with about this many bytes of memory are moved together. The log since the beginning of their copy
@@ -32,26 +32,26 @@ const PART_BYTES: usize = 1 << 30;
 const CHUNK_BYTES: usize = 256 << 10;
 /// At most this many chunks of a slot's image wait for the target to take them.
 const PIECES_AHEAD_MAX: usize = 2;
-/// The slots are closed when the target has answered a barrier within this time, or as fast as it usually
-/// does, and at most this many bytes were written since: the rest is sent in a moment.
+/// The slots are closed when the target answers a barrier within `NEAR_MS` (or its usual time) and at most
+/// `NEAR_BYTES` are left to send.
 const NEAR_MS: u64 = 10;
 const NEAR_BYTES: u64 = 256 << 10;
-/// On a long link more than that is always on its way. So the slots are also closed after this time of
-/// rounds, if at most `FAR_BYTES` are left.
+/// On a high-latency link more than `NEAR_BYTES` are always in flight. So the slots are also closed after
+/// catching up for this long, if at most `FAR_BYTES` are left.
 const ROUNDS_MS: u64 = 1000;
-/// After this many rounds with more left, the migration is given up.
+/// The migration fails if more than `FAR_BYTES` are left after this many rounds.
 const ROUNDS_MAX: u32 = 300;
 const FAR_BYTES: u64 = 8 << 20;
-/// Clients wait at most this long for the target's last answer, and two of its usual answers. Then the slots
-/// are served again, and the source tries once more. Each attempt waits this much longer than the one before.
+/// Clients wait for the target's last answer at most this long, plus twice its fastest answer time. Then the
+/// slots reopen, and the source tries again. Each attempt waits this much longer than the one before.
 const CLOSED_MS: u64 = 50;
 /// Clients wait at most this long until the last records are sent. Then the slots are served again, and the
 /// migration is given up.
 const SENDING_MS_MAX: u64 = 500;
-/// The slots are closed only when the metadata group has just decided something within this time. Each
-/// attempt waits this much longer than the one before.
+/// The slots are closed only if the metadata group has just decided a proposal within this time. Each attempt
+/// allows this much more than the one before.
 const DECISION_MS: u64 = 200;
-/// A decision gets the time of this many of the target's answers more: it needs a new connection to the
+/// A decision may take longer by this many of the target's answer times: it needs a new connection to the
 /// leader, and two syncs.
 const DECISION_ANSWERS: u64 = 8;
 /// At most this many attempts to close the slots, with this pause between them.
@@ -59,8 +59,8 @@ const CLOSINGS_MAX: u64 = 10;
 const CLOSING_PAUSE_MS: u64 = 200;
 
 /// A migration that waits for its turn.
-struct QueuedMove {
-    request: MoveRequest,
+struct PendingMigration {
+    request: MigrationRequest,
     /// How often clients had cancelled all migrations before this one was queued.
     cancelled_before: u64,
     answer: oneshot::Sender<Result<(), RequestFailure>>,
@@ -68,14 +68,14 @@ struct QueuedMove {
 
 /// The slot migrations from this node. They are carried out one after the other.
 #[derive(Clone)]
-pub struct MoveQueue {
-    context: Arc<MoveContext>,
-    sender: mpsc::UnboundedSender<QueuedMove>,
+pub struct MigrationRunner {
+    context: Arc<MigrationContext>,
+    sender: mpsc::UnboundedSender<PendingMigration>,
 }
 
-impl MoveQueue {
+impl MigrationRunner {
     /// Starts the task that carries out the migrations.
-    pub fn start(context: Arc<MoveContext>) -> Self {
+    pub fn start(context: Arc<MigrationContext>) -> Self {
         let (sender, queued) = mpsc::unbounded_channel();
         let source =
             MoveSource { context: context.clone(), cancellations: context.cancellations.subscribe() };
@@ -85,7 +85,7 @@ impl MoveQueue {
 
     /// Queues and lists a migration of slots of this node's shard. The returned future only waits for the
     /// result: the slots have moved, or why they have not.
-    pub fn add(&self, request: MoveRequest) -> impl Future<Output = Result<(), RequestFailure>> + use<> {
+    pub fn add(&self, request: MigrationRequest) -> impl Future<Output = Result<(), RequestFailure>> + use<> {
         let from = self.context.me.identity().node;
         self.context.status.moves.add(Migration::new(
             request.name,
@@ -97,7 +97,7 @@ impl MoveQueue {
         let (answer, answered) = oneshot::channel();
         let cancelled_before = *self.context.cancellations.borrow();
         // If the task has ended, this fails, and `answered` ends with an error.
-        self.sender.send(QueuedMove { request, cancelled_before, answer }).ok();
+        self.sender.send(PendingMigration { request, cancelled_before, answer }).ok();
         let stopping = |_| Err(RequestFailure::OutcomeUnknown("ERR the node is stopping".into()));
         async move { answered.await.unwrap_or_else(stopping) }
     }
@@ -148,13 +148,13 @@ holdfast_net::from_peer_errors!(SourceError);
 
 /// Carries out the queued moves.
 struct MoveSource {
-    context: Arc<MoveContext>,
+    context: Arc<MigrationContext>,
     cancellations: watch::Receiver<u64>,
 }
 
 /// A migration of one part of a request's slots, with its connection.
-struct OutgoingMove<'a> {
-    context: &'a MoveContext,
+struct OutgoingMigration<'a> {
+    context: &'a MigrationContext,
     mastership: Mastership,
     ranges: &'a [SlotRange],
     slots: &'a [SlotId],
@@ -162,17 +162,16 @@ struct OutgoingMove<'a> {
     reader: BusReader,
     writer: BusWriter,
     barriers: u64,
-    /// The shortest time in which the target has answered a barrier: the round trips, and its replicas'
-    /// answers.
+    /// The target's fastest answer to a barrier. It includes the round trips to the target and its replicas.
     fastest_ms: Option<u64>,
 }
 
 impl MoveSource {
     /// Carries out migrations until the driver has stopped. A change of `cancellations` ends the migrations
     /// that were queued before it.
-    async fn run(mut self, mut queued: mpsc::UnboundedReceiver<QueuedMove>) {
-        while let Some(QueuedMove { request, cancelled_before, answer }) = queued.recv().await {
-            let MoveRequest { name, slots, to } = request;
+    async fn run(mut self, mut queued: mpsc::UnboundedReceiver<PendingMigration>) {
+        while let Some(PendingMigration { request, cancelled_before, answer }) = queued.recv().await {
+            let MigrationRequest { name, slots, to } = request;
             let result = self.carry_out(name, &slots, to, cancelled_before).await;
             let (stage, text) = match &result {
                 Ok(()) => (MigrationStage::Success, String::new()),
@@ -267,7 +266,7 @@ impl MoveSource {
         let connected = connect(&identity, address, FrameKind::SlotMigration, Some(to)).await?;
         let BusConnection { reader, writer, .. } = connected.0;
         let (ranges, to) = (&ranges[..], (to, shard));
-        let mut outgoing = OutgoingMove {
+        let mut outgoing = OutgoingMigration {
             context,
             mastership,
             ranges,
@@ -300,7 +299,7 @@ impl MoveSource {
     }
 }
 
-impl OutgoingMove<'_> {
+impl OutgoingMigration<'_> {
     /// Marks the slots as moving, copies them, hands them over, and drops them here.
     async fn run(
         &mut self,
@@ -431,7 +430,7 @@ impl OutgoingMove<'_> {
         Ok(())
     }
 
-    /// Sends what was written since `at`, until hardly anything is left. Returns how far it came.
+    /// Sends the records written since `at`, until little is left. Returns the LSN that it reached.
     async fn catch_up(
         &mut self,
         mut at: Lsn,
@@ -475,8 +474,7 @@ impl OutgoingMove<'_> {
             }
             self.send(&Message::Last { number: closing, tokens: by_number(tokens) }).await
         };
-        // When this is given up, a part of a message may have been sent. So the connection cannot be used any
-        // more.
+        // A timeout may leave a partly sent message, so the connection cannot be used afterwards.
         platform::within_ms(SENDING_MS_MAX, rest).await.ok_or(SourceError::Stuck)??;
         let limit_ms = match sabotage::is_on(Switch::SilentTargetAwaited) {
             true => self.context.node_timeout_ms,
@@ -502,7 +500,7 @@ impl OutgoingMove<'_> {
         loop {
             match Message::decode(&self.receive().await?)? {
                 Message::Ready { number, target } if number == closing => return Ok(target),
-                // This answers an earlier attempt, which was given up. Or the target is busy.
+                // An answer to an earlier, abandoned attempt, or a sign that the target is busy.
                 Message::Ready { .. } | Message::Waiting => {}
                 _ => return Err(PeerError::UnexpectedMessage("it is not the answer to the last one").into()),
             }
@@ -599,16 +597,16 @@ impl OutgoingMove<'_> {
     }
 }
 
-/// Ends a slot migration from the shard `own`. If they have moved, their keys are deleted here.
+/// Ends a slot migration from the shard `own`. If the slots have moved, their keys are deleted here.
 async fn end(
-    context: &MoveContext,
+    context: &MigrationContext,
     departure: Arc<OutgoingSlots>,
     own: ShardId,
     have_moved: bool,
 ) -> Result<(), SourceError> {
     let (store, group_state) = (context.member.store.clone(), context.group_state.clone());
-    // Asked while the slot is locked. The target's shard has got these keys, also if the slot has moved on to
-    // a third one since. They stay only if an operator has taken the slot away from there by hand.
+    // Called under the slot's lock. The target's shard has received these keys, even if the slot has moved on
+    // to a third shard since. They stay only if an operator has unassigned the slot or given it back.
     let has_gone = move |slot| {
         let owner = group_state.borrow().registry.slots.owner(slot);
         have_moved && owner.is_some_and(|owner| owner != own)
@@ -624,7 +622,7 @@ fn by_number(tokens: Vec<(SlotId, i64)>) -> Vec<(u16, i64)> {
     tokens.into_iter().map(|(slot, token)| (slot.number(), token)).collect()
 }
 
-/// Slots as people read them: `0-99 200`.
+/// Formats slots for messages: `0-99 200`.
 pub(crate) fn slots_text(slots: &[SlotRange]) -> String {
     SlotRange::list(slots.iter().flat_map(|range| range.slots()))
 }

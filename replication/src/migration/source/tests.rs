@@ -3,7 +3,7 @@
 use holdfast_net::platform::TcpListener;
 use holdfast_net::wire::hello::{self, Identity};
 use holdfast_storage::mutation::Mutation;
-use holdfast_storage::slots::{MoveState, Scratch};
+use holdfast_storage::slots::{MigrationPhase, Scratch};
 
 use super::super::context::tests::{Fixture, node, shard, slots, two_masters};
 use super::*;
@@ -28,7 +28,7 @@ async fn keys_are_deleted_also_when_their_slot_has_moved_on_to_a_third_shard() {
     }
 }
 
-/// Plays the target: takes everything, and says so after this time.
+/// Plays the target: accepts everything, and answers each barrier after `round_trip_ms`.
 async fn take_all(listener: TcpListener, round_trip_ms: u64) {
     let (stream, _) = listener.accept().await.unwrap();
     let accepted = hello::accept(stream.into_split(), &Identity::new(node(2), "secret"), "").await;
@@ -50,7 +50,7 @@ async fn move_of<'a>(
     ranges: &'a [SlotRange],
     slots: &'a [SlotId],
     round_trip_ms: u64,
-) -> OutgoingMove<'a> {
+) -> OutgoingMigration<'a> {
     let context = &fixture.context;
     let mastership = Mastership { shard: shard(1), epoch: context.registry().shards[&shard(1)].epoch };
     fixture.mastership.send_replace(Some(mastership));
@@ -62,7 +62,17 @@ async fn move_of<'a>(
     let connected = connect(&context.me.identity(), address, FrameKind::SlotMigration, Some(node(2))).await;
     let BusConnection { reader, writer, .. } = connected.unwrap().0;
     let to = (node(2), shard(2));
-    OutgoingMove { context, mastership, ranges, slots, to, reader, writer, barriers: 0, fastest_ms: None }
+    OutgoingMigration {
+        context,
+        mastership,
+        ranges,
+        slots,
+        to,
+        reader,
+        writer,
+        barriers: 0,
+        fastest_ms: None,
+    }
 }
 
 #[tokio::test(flavor = "current_thread")]
@@ -83,9 +93,9 @@ async fn slots_are_not_closed_while_the_metadata_group_does_not_answer() {
     let mut outgoing = move_of(&fixture, &ranges, &ids, 0).await;
     let (_cancel, cancellations) = watch::channel(0);
     let watching = async {
-        let state = || context.member.store.slots().with(ids[0], |slot| slot.move_state());
+        let state = || context.member.store.slots().with(ids[0], |slot| slot.migration_phase());
         for _ in 0..100 {
-            assert_eq!(state(), MoveState::None, "clients would wait until the group answers");
+            assert_eq!(state(), MigrationPhase::None, "clients would wait until the group answers");
             platform::sleep_ms(10).await;
         }
     };

@@ -18,20 +18,20 @@ use holdfast_storage::migration::{IncomingSlots, MigrationError};
 use holdfast_storage::store::Store;
 use tokio::sync::watch;
 
-use super::context::{MoveContext, TIMEOUT_MS};
+use super::context::{MigrationContext, TIMEOUT_MS};
 use crate::requests::{Request, RequestFailure};
-use crate::status::moves::{Migration, MigrationName, MigrationStage, MoveRequest};
+use crate::status::moves::{Migration, MigrationName, MigrationRequest, MigrationStage};
 use crate::stream::sender::Mastership;
 
 /// At most this many bytes of this shard's log may be uncommitted while slots arrive, so that clients' writes
 /// do not wait behind more.
 const UNCOMMITTED_BYTES_MAX: u64 = 1 << 20;
 /// Clients that ask this node for the slots wait at most this long until everything that has arrived is
-/// committed. Then they are sent to the source.
+/// committed. Then they are redirected to the source.
 const UNCOMMITTED_MS_MAX: u64 = 50;
-/// The same from then on, until this node learns who owns the slots. The source has closed them, so clients
-/// gain nothing there. It may also know of the decision earlier than this node, and would send them back at
-/// once, until they give up.
+/// Once everything is committed, clients wait at most this long for this node to learn who owns the slots.
+/// Redirecting them gains nothing: the source has closed the slots, or knows the decision already and would
+/// redirect them back until they give up.
 const UNDECIDED_MS_MAX: u64 = 500;
 /// The source may be silent for this many node timeouts, since it may wait for the metadata group for one.
 const TIMEOUTS_OF_SILENCE: u64 = 2;
@@ -59,7 +59,7 @@ enum TargetError {
 
 holdfast_net::from_peer_errors!(TargetError);
 
-/// What a message asks for after it was written to the log.
+/// What the target must do after it has written a message to the log.
 enum AfterWrite {
     Nothing,
     Barrier {
@@ -71,8 +71,8 @@ enum AfterWrite {
 }
 
 /// A slot migration to this shard.
-struct IncomingMove<'a> {
-    context: &'a MoveContext,
+struct IncomingMigration<'a> {
+    context: &'a MigrationContext,
     mastership: Mastership,
     source: NodeId,
     slots: &'a [SlotRange],
@@ -88,7 +88,7 @@ struct IncomingMove<'a> {
 }
 
 /// Serves a node that connected to move slots.
-pub async fn serve(context: Arc<MoveContext>, connection: BusConnection) {
+pub async fn serve(context: Arc<MigrationContext>, connection: BusConnection) {
     let connection = match adopt(connection) {
         Ok(connection) => connection,
         Err(error) => return tracing::warn!(%error, "a connection for slots could not be taken over"),
@@ -107,7 +107,7 @@ pub async fn serve(context: Arc<MoveContext>, connection: BusConnection) {
             }
             Message::Ask { name, slots, to } => {
                 let name = name.try_into().map_err(|_| invalid("its name is not that of a move"))?;
-                let request = MoveRequest { name, slots, to };
+                let request = MigrationRequest { name, slots, to };
                 move_for_node(&context, Request::MoveSlots { request, is_waited_for: true }, &mut writer)
                     .await
             }
@@ -128,10 +128,9 @@ pub async fn serve(context: Arc<MoveContext>, connection: BusConnection) {
     }
 }
 
-/// Another node passes on its clients' migration requests, beginning with the one in `body`, until it has no
-/// more.
+/// Serves the single-slot requests that another node forwards, beginning with the one in `body`.
 async fn serve_orders(
-    context: &MoveContext,
+    context: &MigrationContext,
     mut body: Bytes,
     reader: &mut BusReader,
     writer: &mut BusWriter,
@@ -149,7 +148,7 @@ async fn serve_orders(
 
 /// Another node asks this one to move slots of its shard.
 async fn move_for_node(
-    context: &MoveContext,
+    context: &MigrationContext,
     request: Request,
     writer: &mut BusWriter,
 ) -> Result<(), TargetError> {
@@ -170,7 +169,7 @@ async fn move_for_node(
 }
 
 async fn receive_slots(
-    context: &MoveContext,
+    context: &MigrationContext,
     source: NodeId,
     name: MigrationName,
     to: ShardId,
@@ -186,8 +185,8 @@ async fn receive_slots(
     if ids.is_empty() {
         return Err(invalid("it offers no slot").into());
     }
-    // Before the migration is listed as one that has begun: from then on only `cancellations` tells that a
-    // client has cancelled it.
+    // Subscribe before listing the migration as begun: after that only `cancellations` reports a client's
+    // cancellation.
     let cancellations = context.cancellations.subscribe();
     let mut begun = Migration::new(name, false, slots.clone(), source, context.me.identity().node);
     begun.stage = MigrationStage::Copying;
@@ -196,7 +195,7 @@ async fn receive_slots(
     }
     let result = match begin(context, theirs, &ids).await? {
         Ok(arrival) => {
-            let mut incoming = IncomingMove {
+            let mut incoming = IncomingMigration {
                 context,
                 mastership,
                 source,
@@ -218,14 +217,14 @@ async fn receive_slots(
         Err(error) => (MigrationStage::Failed, error.to_string()),
     };
     context.status.moves.set_stage(name, stage, &text);
-    // Has the received data dropped if the slots stay where they were.
+    // Wakes the cleanup task, which drops the received data if the slots did not move.
     context.move_ended.notify_one();
     result
 }
 
 /// This node's mastership of the shard. Waits a little, because the source may have learned of it before this
 /// node.
-async fn wait_for_mastership(context: &MoveContext, shard: ShardId) -> Option<Mastership> {
+async fn wait_for_mastership(context: &MigrationContext, shard: ShardId) -> Option<Mastership> {
     let began_ms = platform::now_ms();
     loop {
         let mastership = (*context.mastership.borrow()).filter(|mastership| mastership.shard == shard);
@@ -237,11 +236,11 @@ async fn wait_for_mastership(context: &MoveContext, shard: ShardId) -> Option<Ma
     }
 }
 
-/// Hides the slots. If they are just moving the other way, waits a little for that migration to end. It may
-/// also be a migration from the same source, whose connection has broken: then the slots may belong to this
-/// shard in the end.
+/// Hides the slots. If they are still migrating, waits briefly for that migration to end. It may go the other
+/// way, or come from the same source over a broken connection, in which case this shard may end up owning the
+/// slots.
 async fn begin(
-    context: &MoveContext,
+    context: &MigrationContext,
     from: ShardId,
     ids: &[SlotId],
 ) -> Result<Result<IncomingSlots, MigrationError>, TargetError> {
@@ -262,7 +261,7 @@ async fn begin(
     }
 }
 
-impl IncomingMove<'_> {
+impl IncomingMigration<'_> {
     /// Receives messages until the slots belong to this shard. After an error they may still be given to it.
     async fn run(&mut self, reader: &mut BusReader, writer: &mut BusWriter) -> Result<(), TargetError> {
         writer.send(&Message::Accepted.encode()?).await?;
@@ -305,7 +304,7 @@ impl IncomingMove<'_> {
                 AfterWrite::Nothing if platform::now_ms() < said_ms + self.context.node_timeout_ms / 4 => {
                     continue;
                 }
-                // The source may wait for a barrier that has thousands of images before it.
+                // Keepalive: the source may be waiting for a barrier behind thousands of images.
                 AfterWrite::Nothing => writer.send(&Message::Waiting.encode()?).await?,
                 AfterWrite::Barrier { number, durable } => {
                     let end = self.end_of_log();
@@ -365,7 +364,7 @@ impl IncomingMove<'_> {
         self.arrival = Some(arrival);
         let then = written?;
         if let AfterWrite::Nothing = then {
-            // After other messages the caller waits for all of it, and only as long as clients may wait here.
+            // Backpressure. After other messages the caller waits for the whole log to commit.
             let end = self.end_of_log();
             self.wait_for_commit(Lsn(end.0.saturating_sub(UNCOMMITTED_BYTES_MAX))).await?;
         }

@@ -17,11 +17,15 @@ fn ids() -> Vec<SlotId> {
 }
 
 /// Slots that begin to move to node 2.
-async fn incoming<'a>(fixture: &'a Fixture, registry: &Registry, slots: &'a [SlotRange]) -> IncomingMove<'a> {
+async fn incoming<'a>(
+    fixture: &'a Fixture,
+    registry: &Registry,
+    slots: &'a [SlotRange],
+) -> IncomingMigration<'a> {
     let (context, epoch) = (&fixture.context, registry.shards[&shard(2)].epoch);
     let mastership = Mastership { shard: shard(2), epoch };
     fixture.mastership.send_replace(Some(mastership));
-    IncomingMove {
+    IncomingMigration {
         context,
         mastership,
         source: node(1),
@@ -57,7 +61,7 @@ async fn clients_wait_here_for_the_decision_once_the_source_knows_that_everythin
         let (stream, _) = listener.accept().await.unwrap();
         let accepted = hello::accept(stream.into_split(), &Identity::new(node(1), "secret"), "").await;
         let BusConnection { mut reader, mut writer, .. } = accepted.unwrap();
-        // A target that is still taking what came before says so, or the source would give it up.
+        // A busy target sends `Waiting`, or the source would time out.
         reader.next().await.unwrap();
         platform::sleep_ms(context.node_timeout_ms / 4 + 1).await;
         writer.send(&Message::Records { records: Vec::new() }.encode().unwrap()).await.unwrap();

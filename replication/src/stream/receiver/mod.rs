@@ -27,7 +27,7 @@ use crate::status::replication::{LinkState, MasterLink};
 /// Pause between two attempts to reach the master: first and longest.
 const PAUSE_MS: u64 = 50;
 const PAUSE_MAX_MS: u64 = 1000;
-/// The longest pause before all data are copied once more.
+/// The longest pause before a failed full copy is retried.
 const COPY_PAUSE_MAX_MS: u64 = 60_000;
 /// Pause between two attempts to write on a full disk.
 const NO_SPACE_PAUSE_MS: u64 = 200;
@@ -57,7 +57,7 @@ pub struct ReceiverContext {
     pub member: Arc<ShardMember>,
     /// Where the server sees the state of the connection.
     pub status: Arc<Status>,
-    /// The address of the master.
+    /// For looking up the master's address.
     pub book: AddressBook,
     /// `cluster-node-timeout`
     pub node_timeout_ms: u64,
@@ -68,7 +68,7 @@ pub struct ReceiverContext {
 }
 
 impl ReceiverContext {
-    /// For this node's data.
+    /// Creates the context, and subscribes to the log's positions.
     pub fn new(
         me: SharedIdentity,
         member: Arc<ShardMember>,
@@ -140,7 +140,7 @@ impl LogReceiver {
 }
 
 /// The pause after this many copies in a row have failed. A disk that is too small for the data stays so
-/// until someone acts, and each copy costs the master and the network as much as a good one.
+/// until an operator acts, and each copy costs the master and the network as much as a good one.
 fn pause_before_copy_ms(failed_copies: u32) -> u64 {
     match failed_copies {
         0 => 0,
@@ -153,7 +153,7 @@ struct FollowTask {
     target: FollowTarget,
     stopped: watch::Receiver<bool>,
     copy: Option<CopyIn>,
-    /// Applies records to slots that a client's command holds for long. Meanwhile the log goes on.
+    /// Applies records that wait for a slot locked by a long command. Meanwhile the log keeps growing.
     applying: Option<Applying>,
     /// The error that was logged last. The same error is not logged again as a warning.
     last_logged: Option<String>,
@@ -207,9 +207,9 @@ impl FollowTask {
         self.apply_rest().await;
     }
 
-    /// Waits until all that was received is in the slots, because this node may lead next. So nothing is
-    /// thrown away here if the data do not fit: as master this node loads them again (role.rs), and otherwise
-    /// the next master sends everything.
+    /// Waits until all received records are applied, because this node may lead next. For the same reason a
+    /// mismatch discards nothing here: as master this node reloads its data (`role.rs`), and otherwise the
+    /// next master sends a full copy.
     async fn apply_rest(&mut self) {
         loop {
             self.apply_waiting();
@@ -225,7 +225,7 @@ impl FollowTask {
         }
     }
 
-    /// If received records wait for a slot, has them applied on another thread.
+    /// If received records wait for a slot, applies them on another thread.
     fn apply_waiting(&mut self) {
         let store = &self.context.member.store;
         if self.applying.is_none() && store.has_waiting_records() {
@@ -245,7 +245,7 @@ impl FollowTask {
     }
 
     fn log_error(&mut self, error: &FollowError) {
-        /// Master and replica may learn of new roles this much later than each other.
+        /// Master and replica may learn of their new roles up to this far apart.
         const SETTLING_MS: u64 = 1000;
         let text = error.to_string();
         let since_ms = *self.failing_since_ms.get_or_insert_with(platform::now_ms);
@@ -258,7 +258,7 @@ impl FollowTask {
         }
     }
 
-    /// The pause before the master is asked again. It is longer if that means a new copy.
+    /// The pause before reconnecting. It is longer if a failed full copy must begin again.
     fn pause_ms(&self, usual_ms: u64) -> u64 {
         match self.copy {
             Some(_) => usual_ms,
@@ -329,8 +329,7 @@ impl FollowTask {
     ) -> Result<R, FollowError> {
         let (member, epoch) = (self.context.member.clone(), self.target.epoch);
         let replaced = platform::spawn_blocking(move || member.run_for_master(epoch, work)).await??;
-        // If it found that records do not fit, that was about the old data. The new data would be thrown
-        // away, too.
+        // Drop the apply task: a mismatch that it reports concerns the old data, and would discard the new.
         self.applying = None;
         Ok(replaced)
     }
@@ -355,11 +354,11 @@ impl FollowTask {
                 data_port: self.context.data_port,
             };
         }
-        // Outdated data are quarantined as a whole, so no master has less than this node.
+        // Report an empty log: outdated data are quarantined whole, so no master counts as behind them.
         let is_outdated = store.directory().identity().outdated;
         let end = if is_outdated { LogPoint::default() } else { self.context.member.written() };
-        // With damaged images only a full copy helps, and this `first_lsn` makes the master send one. It
-        // refuses if it is behind this log's end, so that this node does not copy a master that has less.
+        // With damaged images only a full copy helps, and this `first_lsn` makes the master send one. The
+        // master still refuses if it is behind this log's end, so no data are lost.
         let first_lsn = if store.is_damaged() { Lsn(u64::MAX) } else { log.first_lsn() };
         Message::Follow {
             shard: self.target.shard.0.to_vec(),
@@ -469,8 +468,8 @@ impl FollowTask {
             }
         }
         if self.has_other_data() && !matches!(message, Message::Refused { .. } | Message::CopyBegins { .. }) {
-            // Not earlier: the node at the other end may be following this one, and then both would end up
-            // without data.
+            // Only now that the master has accepted: the peer may be following this node, and then both would
+            // end up without data.
             self.start_over().await?;
         }
         let needs_images = self.context.member.store.is_damaged();

@@ -1,6 +1,5 @@
-//! What a master knows of its replicas, and what follows from it: which part of the log is kept for them,
-//! which writes may be acknowledged to clients, which replicas should be in the in-sync set, and what clients
-//! are shown.
+//! A master's state of its replicas. It decides which part of the log is kept for them, which writes may be
+//! acknowledged to clients, which replicas should be in the in-sync set, and what clients are shown.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +23,7 @@ use crate::status::replication::ReplicaInfo;
 /// Status of the replicas and the in-sync set, for clients.
 mod status;
 
-/// A replica that announced that it leaves counts as leaving for this time.
+/// A replica that announces its departure counts as leaving for this long.
 const LEAVES_MS: u64 = 10_000;
 
 /// The log positions that a replica acknowledged last.
@@ -40,7 +39,7 @@ pub struct ReplicaProgress {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// It gets images. After them the log is sent from this LSN on.
+    /// The replica receives images. After them the log is sent from this LSN on.
     Copying(Lsn),
     Streaming,
     Away,
@@ -50,21 +49,20 @@ struct Replica {
     stage: Stage,
     progress: ReplicaProgress,
     heard_ms: u64,
-    /// Since when it has been at this stage.
+    /// When the replica entered this stage.
     since_ms: u64,
-    /// The end of the log that it still has to acknowledge, and since when it owes it.
+    /// The LSN that the replica has yet to acknowledge, and since when it has been outstanding.
     unacked: Option<(Lsn, u64)>,
-    /// How long it took to acknowledge what it last owed on this connection; `None` if it has not done so
-    /// yet.
+    /// How long its last outstanding acknowledgement took; `None` before the first on this connection.
     last_ack_took_ms: Option<u64>,
     /// It has all images of a full copy, but not yet the log up to this LSN, which was written meanwhile.
     completes_copy_at: Option<Lsn>,
-    /// It was told to truncate its log at this LSN, or to throw it away (zero). An acknowledgement of a
-    /// longer log is from before that.
+    /// It was told to truncate its log at this LSN, or to discard it (zero). An acknowledgement beyond this
+    /// LSN is stale.
     truncates_at: Option<Lsn>,
     /// The number of its connection. The late end of an older connection says nothing about a newer one.
     connection: u64,
-    /// It announced that it leaves, and counts as leaving until then.
+    /// The replica announced its departure, and counts as leaving until this time.
     leaves_until_ms: u64,
 }
 
@@ -94,7 +92,7 @@ impl Replica {
     }
 }
 
-/// What this node is to its replicas.
+/// This node's role, as far as acknowledging writes is concerned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReplicationRole {
     /// Nothing may be acknowledged: the cluster is deciding which node is master.
@@ -107,10 +105,10 @@ pub enum ReplicationRole {
 
 struct State {
     role: ReplicationRole,
-    /// The rule in force.
+    /// The `write-ack` in force.
     write_ack: WriteAck,
-    /// `write-ack local` was configured. It takes effect when everything logged until then is committed under
-    /// the stricter rule.
+    /// Set when `write-ack local` was configured. It takes effect once the log is committed up to this LSN
+    /// under the stricter rule.
     relax_at: Option<Lsn>,
     replicas: BTreeMap<NodeId, Replica>,
     /// The other members of this node's shard in the registry.
@@ -147,7 +145,7 @@ pub struct Replicas {
 }
 
 impl Replicas {
-    /// Without replicas. Nothing may be acknowledged yet.
+    /// Creates the state with no replicas and an undecided role, so nothing is acknowledged yet.
     pub fn new(store: Arc<Store>, status: Arc<Status>, book: AddressBook) -> Arc<Self> {
         let state = State {
             role: ReplicationRole::Undecided,
@@ -183,14 +181,14 @@ impl Replicas {
         self.update(&mut state);
     }
 
-    /// Takes over the shard config. Log is kept for the other members of the shard, even while they are away.
+    /// Applies a new shard config. Log is kept for the other members of the shard, even while they are away.
     pub fn set_members(&self, members: BTreeSet<NodeId>, shard_config: &ShardConfig) {
         let ShardConfig { in_sync, write_ack, generation, .. } = shard_config;
         let mut state = self.state.lock();
         state.replicas.retain(|node, _| members.contains(node));
         let dropped: Vec<NodeId> = state.keeper.in_sync.difference(in_sync).copied().collect();
         for &node in &dropped {
-            // It has to be steady again before it may rejoin.
+            // A dropped replica has to be steady again before it may rejoin.
             if let Some(replica) = state.replicas.get_mut(&node) {
                 replica.since_ms = platform::now_ms();
             }
@@ -201,7 +199,7 @@ impl Replicas {
         self.update(&mut state);
     }
 
-    /// Sets what this node is from now on. What replicas acknowledged before does not count any more.
+    /// Sets this node's role. Unless it is `Undecided`, replicas' earlier acknowledgements are forgotten.
     pub fn set_role(&self, role: ReplicationRole) {
         let mut state = self.state.lock();
         state.role = role;
@@ -246,10 +244,10 @@ impl Replicas {
         platform::now_ms() < self.status.lease_until_ms()
     }
 
-    /// The change of the in-sync set to ask the metadata group for now, if any. Writes wait for a replica
-    /// that is to be added from here on, until [`Replicas::set_members`] brings a newer generation of the
-    /// shard config. A replica that has been away for `away_ms_max` is dropped even if it owes nothing. Under
-    /// `write-ack local` the set is not kept, and the shard config is to say so.
+    /// The change of the in-sync set to propose now, if any. From this call on, writes wait for a replica
+    /// that is to be added, until [`Replicas::set_members`] brings a newer generation of the shard config. A
+    /// replica that has been away for `away_ms_max` is dropped even if it has acknowledged everything. Under
+    /// `write-ack local` the set is not maintained, and the change records that in the shard config.
     pub fn plan_in_sync_change(&self, lag_max_ms: u64, away_ms_max: u64) -> Option<InSyncChange> {
         let mut state = self.state.lock();
         if !matches!(state.role, ReplicationRole::Master(_)) {
@@ -267,8 +265,8 @@ impl Replicas {
         let positions = self.store.log().positions();
         state.keeper.note_acknowledged(positions.committed_lsn());
         let change = state.keeper.plan(&replicas, lag_max_ms);
-        // From here on writes are acknowledged by the rule that the plan needs, and everything acknowledged
-        // until now is known.
+        // Enforce the plan's commit rule first, so that `may_ask` sees everything acknowledged under the old
+        // rule.
         self.update(&mut state);
         let may_ask = |change: &SetChange| state.keeper.may_ask(change, &replicas, positions.durable_lsn());
         let wanted = state.keeper.proposal(change.filter(may_ask)?);
@@ -289,9 +287,8 @@ impl Replicas {
         let now_ms = platform::now_ms();
         let stage_ms = now_ms.saturating_sub(replica.since_ms);
         let is_streaming = replica.stage == Stage::Streaming && replica.completes_copy_at.is_none();
-        // A replica that has been behind since before this master's epoch has acknowledged nothing in time.
-        // That keeps it out of the set as well as what this node knows of earlier epochs, so both are
-        // switched off.
+        // Two checks keep out a replica that has lagged since before this epoch: the time of its last
+        // acknowledgement, and the acknowledged LSN of earlier epochs. The sabotage must disable both.
         let is_forgotten = sabotage::is_on(Switch::EarlierEpochsForgotten);
         ReplicaFacts {
             node,
@@ -393,8 +390,8 @@ impl Replicas {
         self.change(node, connection, |replica| replica.heard_ms = platform::now_ms());
     }
 
-    /// Notes that a replica leaves, so that it is dropped from the in-sync set. If it is still there after
-    /// `LEAVES_MS`, because the cluster refused the change for which it left, it may join the set again.
+    /// Notes that a replica announced its departure, so that it is dropped from the in-sync set. If it is
+    /// still here after `LEAVES_MS` (the cluster refused its departure), it may join the set again.
     pub fn on_leave(&self, node: NodeId, connection: u64) {
         self.change(node, connection, |replica| replica.leaves_until_ms = platform::now_ms() + LEAVES_MS);
     }
@@ -438,7 +435,7 @@ impl Replicas {
         self.store.log().fsync_policy() == FsyncPolicy::Always
     }
 
-    /// Updates the store and the server with what follows from the state.
+    /// Derives the commit limit, the log retention and the replicas' status from the state.
     fn update(&self, state: &mut State) {
         self.note_unacked(state);
         self.update_commit(state);
@@ -452,8 +449,7 @@ impl Replicas {
             Stage::Away => None,
         });
         let for_full_copy = copying.chain(state.moves_need.values().copied()).min();
-        // The position of a replica that has not told one is unknown: for it as much log is kept as the limit
-        // allows.
+        // For a replica that has reported no position, keep as much log as the limit allows.
         let position =
             |node: &NodeId| state.replicas.get(node).map_or(Lsn::ZERO, |replica| replica.progress.written);
         // A new replica may follow before this node's registry has it.
@@ -530,7 +526,7 @@ impl Replicas {
         state.keeper.note_acknowledged(told);
     }
 
-    /// Takes into account what has changed elsewhere: the log's `appendfsync`, and the time.
+    /// Re-evaluates the state after outside changes: the log's `appendfsync`, and the passing of time.
     pub fn refresh(&self) {
         self.update(&mut self.state.lock());
     }

@@ -56,7 +56,7 @@ impl Replicas {
         })
     }
 
-    /// What a write waits for now, and how each replica of the shard stands to the in-sync set.
+    /// What a write waits for now, and each replica's state with respect to the in-sync set.
     pub fn sync_state(&self) -> SyncState {
         let mut state = self.state.lock();
         self.note_unacked(&mut state);

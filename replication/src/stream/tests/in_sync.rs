@@ -348,7 +348,7 @@ async fn what_a_replica_still_receives_while_it_becomes_master_is_applied_before
     });
     begins.recv().unwrap();
     replica.actions.send(RoleAction::Role { shard: SHARD, epoch: Epoch(3), role: Role::Master }).unwrap();
-    // By then the replica has ended, and the fence waits for that thread.
+    // By then the receiver has stopped, and raising the fence waits for that thread.
     platform::sleep_ms(200).await;
     let mut scratch = Scratch::default();
     let read = replica.store.lock(&[SlotId::from_key(b"key1")], 1, &mut scratch);

@@ -44,7 +44,7 @@ async fn pair() -> (Node, Node) {
     master.fill(0..2000);
     replica.follows(&master, 1).await;
     replica.catches_up_with(&master).await;
-    // So that full segments are sealed now, and not only when the log's threads get to it.
+    // Sync, so that full segments are sealed now rather than later by the log's threads.
     master.store.log().sync().unwrap();
     replica.store.log().sync().unwrap();
     assert!(
@@ -213,7 +213,7 @@ async fn a_replaced_master_gives_up_a_damaged_end_of_its_log_that_no_member_has(
     let same = old.end();
     new.run_action(RoleAction::Fence { shard: SHARD, epoch: Epoch(2) }).await;
     old.fill(50..100);
-    // So that bad bytes there are damage, and no torn tail.
+    // Sync, so that bad bytes there count as damage and not as a torn tail.
     old.store.log().sync().unwrap();
     new.leads(2).await;
     new.status.set_lease_until(u64::MAX);

@@ -141,8 +141,8 @@ fn run(context: &mut DataContext<'_, '_>, steps: &[Step]) -> CommandResult {
     let mut buffer = itoa::Buffer::new();
     let string = data.string(key)?.unwrap_or(StringRef::Bytes(b"")).bytes(&mut buffer);
     let length = string.len() as u64;
-    // Each change in the log contains the key. So fields are written together when the bytes between them are
-    // not more than the key's.
+    // Each logged mutation repeats the key. So two fields share a mutation when the gap between them is no
+    // longer than the key.
     let gap = if end_of_writes.is_some() { key.len() as u64 } else { 0 };
     let mut windows: Vec<Window> =
         ranges(steps, gap).into_iter().map(|range| Window::of(string, range)).collect();

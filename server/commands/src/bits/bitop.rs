@@ -115,7 +115,7 @@ pub fn bitop(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// The keys whose strings decide the result. Of many keys, each is there at most twice.
+/// The keys whose strings decide the result. In a long list of keys, each appears at most twice.
 fn needed<'a>(operation: Operation, keys: &[&'a [u8]]) -> Vec<&'a [u8]> {
     if operation.sets_first_apart() {
         return first_and_distinct(keys);

@@ -35,7 +35,7 @@ impl GeoPosition {
         Cell::of(self, SCORE_STEPS).bits() as f64
     }
 
-    /// The position in the letters of geohash.org. The grid for them reaches to the poles.
+    /// The position as a geohash.org string. Its grid, unlike that of the scores, reaches the poles.
     pub fn letters(self) -> [u8; 11] {
         const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         const POLE: f64 = 90.0;

@@ -27,7 +27,7 @@ impl Polygon {
         self.vertices.len()
     }
 
-    /// The position from which distances are measured: above the mean of the vertices as points in space.
+    /// The position from which distances are measured: the vertices' 3D mean, projected onto the sphere.
     pub fn center(&self) -> GeoPosition {
         let sum = self.vertices.iter().fold([0.0; 3], |[x, y, z], vertex| {
             let (longitude, latitude) = (vertex.longitude.to_radians(), vertex.latitude.to_radians());
@@ -37,13 +37,13 @@ impl Polygon {
         GeoPosition { longitude: y.atan2(x).to_degrees(), latitude: z.atan2(x.hypot(y)).to_degrees() }
     }
 
-    /// Whether the position is within the bounds. Only then [`Self::contains`] looks at every side.
+    /// Whether the position is in the bounding box. [`Self::contains`] tests the sides only if it is.
     pub fn is_near(&self, position: GeoPosition) -> bool {
         let Area { west, east, south, north } = self.bounds;
         (west..=east).contains(&position.longitude) && (south..=north).contains(&position.latitude)
     }
 
-    /// Whether an odd number of sides is to the east of the position.
+    /// Whether the position is inside: ray casting finds an odd number of sides to its east.
     pub fn contains(&self, position: GeoPosition) -> bool {
         let GeoPosition { longitude, latitude } = position;
         let is_to_the_east = |(from, to): &(&GeoPosition, &GeoPosition)| {

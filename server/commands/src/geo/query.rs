@@ -55,7 +55,7 @@ pub struct Target<'a> {
 enum Origin {
     Member,
     Position,
-    /// It follows from the vertices.
+    /// Computed from the polygon's vertices.
     Polygon,
 }
 
@@ -69,7 +69,7 @@ pub struct GeoQuery<'a> {
     descending: Option<bool>,
     /// Most members to return.
     pub count: Option<usize>,
-    /// Whether any members within the area will do, and not only the nearest.
+    /// ANY: the first members found within the area suffice; they need not be the nearest.
     pub any: bool,
     pub with_distance: bool,
     pub with_score: bool,
@@ -215,8 +215,8 @@ impl<'a> GeoQuery<'a> {
         Some(Shape { center, form, unit_m })
     }
 
-    /// Whether the farthest members come first. `None`: they come in the order in which they are found. When
-    /// only some members are wanted, these are the nearest, unless any will do.
+    /// Whether the farthest members come first. `None`: they come in the order in which they are found. COUNT
+    /// without ANY implies nearest first.
     pub fn descending(&self) -> Option<bool> {
         self.descending.or((self.count.is_some() && !self.any).then_some(false))
     }

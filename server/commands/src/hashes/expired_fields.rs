@@ -1,5 +1,4 @@
-//! Fields that have expired. They are deleted when a command changes them, or when a client watches their
-//! key.
+//! Deletes expired hash fields when a command changes them, or when a client watches their key.
 
 use holdfast_storage::mutation::{DeleteReason, Mutation};
 use holdfast_storage::slots::LockedSlots;
@@ -26,7 +25,7 @@ pub fn delete_some_expired_fields(data: &mut LockedSlots<'_>, key: &[u8]) {
     }
 }
 
-/// Deletes those of these fields that have expired. A command that writes them must treat them as missing.
+/// Deletes the given fields if they have expired. A command that writes them must treat them as missing.
 pub fn delete_expired_of<'f>(data: &mut LockedSlots<'_>, key: &[u8], fields: impl Iterator<Item = &'f [u8]>) {
     let now_ms = data.now_ms();
     let Some(ValueRef::Hash(hash)) = data.keyspace(key).peek(key, now_ms) else { return };

@@ -53,7 +53,7 @@ impl<'f> DistinctFields<'f> {
     }
 }
 
-type Words<'r, 'a> = &'r [&'a [u8]];
+type ArgSlice<'r, 'a> = &'r [&'a [u8]];
 
 /// Splits the arguments from `arguments[first]` on: what stands before `FIELDS numfields`, and the fields
 /// after it. A field takes `width` arguments.
@@ -61,7 +61,7 @@ fn around_fields<'r, 'a>(
     arguments: &'r [&'a [u8]],
     first: usize,
     width: usize,
-) -> CommandResult<(Words<'r, 'a>, Words<'r, 'a>)> {
+) -> CommandResult<(ArgSlice<'r, 'a>, ArgSlice<'r, 'a>)> {
     let args = arguments.get(first..).unwrap_or_default();
     let index = args.iter().position(|word| is(word, "FIELDS")).ok_or(CommandError::Syntax)?;
     let (before, [_fields, count, fields @ ..]) = args.split_at(index) else {
@@ -76,7 +76,7 @@ fn around_fields<'r, 'a>(
 }
 
 /// The fields of a command that has nothing between its key and FIELDS.
-fn only_fields<'r, 'a>(arguments: &'r [&'a [u8]]) -> CommandResult<Words<'r, 'a>> {
+fn only_fields<'r, 'a>(arguments: &'r [&'a [u8]]) -> CommandResult<ArgSlice<'r, 'a>> {
     if !is(arguments[2], "FIELDS") {
         let text = "ERR Mandatory argument FIELDS is missing or not at the right position";
         return Err(CommandError::Text(text.into()));

@@ -33,7 +33,7 @@ pub fn hrandfield(context: &mut DataContext<'_, '_>) -> CommandResult {
     let mut pairs = Pairs { reply, with_values };
     if size.may_repeat {
         pairs.begin(size.count);
-        // Nearly all fields may have expired. So the others are collected once.
+        // Nearly all fields may have expired, so collect the live ones once instead of sampling repeatedly.
         let live: Option<Vec<_>> = hash.has_expired().then(|| hash.iter().collect());
         for _ in 0..size.count {
             pairs.push(match &live {

@@ -6,7 +6,7 @@ use super::registers::{REGISTERS, Registers};
 /// Highest rank that an element can have.
 const RANK_MAX: usize = 64 - REGISTERS.ilog2() as usize + 1;
 
-/// Number of registers with each rank. Six bits can hold higher ranks than there are.
+/// Number of registers with each rank. Six bits can hold values above the highest possible rank.
 pub type Histogram = [u32; 64];
 
 /// The estimated count for these registers.

@@ -26,7 +26,7 @@ pub fn exists(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// TOUCH key [key …]: `get` notes that the key was accessed
+/// TOUCH key [key …]: counts the existing keys. Looking them up with `get` records the access.
 pub fn touch(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     reply.count(arguments[1..].iter().filter(|key| data.get(key).is_some()).count());

@@ -167,7 +167,7 @@ impl ScanPosition {
     }
 }
 
-/// Visits keys from `place` on until it has seen `count` of them. Returns the position at which to continue.
+/// Visits keys from `position` on until it has seen `count` of them. Returns where to continue.
 fn walk(
     data: &LockedSlots<'_>,
     mut position: ScanPosition,

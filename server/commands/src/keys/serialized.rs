@@ -17,7 +17,7 @@ pub fn dump(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// The options of RESTORE, besides key, time to live and payload.
+/// Types and helpers that the blocking commands share.
 #[derive(Default)]
 struct RestoreOptions {
     replaces: bool,

@@ -41,8 +41,8 @@ pub fn lrange(context: &mut DataContext<'_, '_>) -> CommandResult {
     };
     let range = range_from_head(start, stop, list.len());
     reply.array(range.len());
-    // `for_each` and not `for`: inside it the list goes node by node. A `for` loop would check at each
-    // element which part comes next.
+    // `for_each` iterates node by node. A `for` loop would check at each element which part of the list comes
+    // next.
     list.range(range.start, range.len()).for_each(|element| reply.bulk(element));
     Ok(())
 }

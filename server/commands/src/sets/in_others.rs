@@ -6,11 +6,11 @@ use holdfast_storage::types::Set;
 
 /// The members of a set or a sorted set.
 pub trait Members<'s> {
-    /// How many there are.
+    /// Number of members.
     fn count(&self) -> usize;
-    /// Whether this is one of them.
+    /// Whether `member` is in the set.
     fn has(&self, member: &[u8]) -> bool;
-    /// All of them.
+    /// Iterates over all members.
     fn all(&self) -> Box<dyn Iterator<Item = Bin<'s>> + 's>;
 }
 

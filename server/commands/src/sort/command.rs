@@ -71,7 +71,7 @@ fn wanted(data: &mut LockedSlots<'_>, key: &[u8], query: &mut SortQuery<'_>) -> 
         None => return Ok(Vec::new()),
         Some(ValueRef::Set(set)) => {
             if !query.is_sorted() {
-                // A set has no order. Redis sorts it in this way for STORE and in scripts, holdfast always.
+                // A set has no order, so sort it alphabetically. Redis does so only for STORE and in scripts.
                 (query.by, query.alpha) = (None, true);
             }
             set.iter().map(Cow::into_owned).collect()

@@ -13,7 +13,7 @@ use crate::context::{CommandResult, DataContext, whole};
 use crate::distinct::first_and_distinct;
 use crate::sets::in_others::{Members, in_others};
 
-/// So many keys are combined one by one, as in Redis, even if some are the same.
+/// Up to this many keys are combined one by one, as in Redis, even if some are duplicates.
 const SEPARATE_MAX: usize = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -269,11 +269,11 @@ impl<'s> CombineQuery<'s> {
         Ok(query)
     }
 
-    /// Reads a key once, or twice, however often it is named. Only the last digit of a sum may change by
-    /// that.
+    /// Merges repeated keys, so that each is read at most twice. This can change only the last digit of a
+    /// sum, through rounding.
     fn join_repeated(&mut self, keys: &[&[u8]]) {
         let mut places = HashMap::new();
-        // Each source with the highest weight that it is named with, and for a sum with that of all together.
+        // Each source with its lowest weight, paired with its highest. For SUM and COUNT both are the total.
         let mut joined: Vec<(Source<'s>, f64)> = Vec::new();
         for (key, source) in keys.iter().zip(&self.sources) {
             let place = *places.entry(*key).or_insert(joined.len());

@@ -125,16 +125,16 @@ impl RangeVariant {
 
 /// Which members a client wants.
 pub enum Interval<'a> {
-    /// Those with these ranks, in the order of the reply.
+    /// The members with these ranks, in the order of the reply.
     Rank {
         /// The first one; counted from the end, when negative.
         start: i64,
         /// The last one; counted from the end, when negative.
         stop: i64,
     },
-    /// Those with these scores.
+    /// The members in a range of scores.
     Score(ScoreRange),
-    /// Those with these names.
+    /// The members in a lexicographic range.
     Lex(LexRange<'a>),
 }
 

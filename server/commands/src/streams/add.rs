@@ -49,9 +49,9 @@ fn text(text: &'static str) -> CommandError {
 }
 
 impl<'a> TrimArguments<'a> {
-    ///
-    /// `is_passed_on`: an import runs it, as Redis has passed it on to its replicas. Then the ID is given,
-    /// and the trimming is exact, but LIMIT and IDMP are still there.
+    /// Parses the options. `adds`: the command is XADD.
+    /// `is_passed_on`: an import replays the command as Redis propagated it to its replicas. Then the ID is
+    /// explicit and the trimming is exact, but LIMIT and IDMP are still present.
     fn parse(arguments: Arguments<'a>, adds: bool, is_passed_on: bool) -> CommandResult<Self> {
         let mut options = OptionReader::after(arguments, 2);
         let (mut keep, mut is_approximate, mut limit, mut sender) = (None, false, None, None);
@@ -119,7 +119,7 @@ impl<'a> TrimArguments<'a> {
         if limit.is_some() && !is_approximate && !is_passed_on {
             return Err(text(NOT_APPROXIMATE));
         }
-        // Approximate trimming stops after this many entries, so that no command takes long. The next entry
+        // Approximate trimming stops after this many entries, so that no command takes long. The next XADD
         // continues it.
         let usual = match STREAM_NODE_MAX_ENTRIES.get() as u64 {
             0 => 10_000,

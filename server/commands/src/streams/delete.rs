@@ -39,8 +39,8 @@ impl References {
     }
 }
 
-/// How many entries ACKED examines in one command, from the first one on that a group still refers to. The
-/// next command goes on.
+/// Maximum number of entries that ACKED examines per command, starting at the first entry that a group still
+/// refers to. The next command continues.
 const EXAMINED_MAX: usize = 10_000;
 
 const DELETED: i64 = 1;
@@ -218,8 +218,8 @@ fn first_reference(stream: &Stream) -> Option<StreamId> {
     references.min()
 }
 
-/// For each group, the pending entries that were at the stream's beginning and are removed. Also those that
-/// were deleted before: Redis 8.2 keeps references to them when it trims, which its developers call a bug
+/// For each group, the pending IDs before the stream's first entry. This includes entries that were deleted
+/// earlier: Redis 8.2 keeps references to them when it trims, which its developers call a bug
 /// (<https://github.com/redis/redis/pull/15581>).
 fn pending_before_first_entry(stream: &Stream) -> PendingIds {
     let first = if stream.is_empty() { StreamId::MAX } else { stream.first_entry_id() };

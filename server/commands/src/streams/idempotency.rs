@@ -41,7 +41,7 @@ fn set_retention(key: &[u8], Retention { duration_s, names_max }: Retention) -> 
     Mutation::IdempotencySet { key: key.into(), duration_s, names_max }
 }
 
-/// Who has sent a message, and under which name.
+/// A message's identity: its producer and its idempotent ID (`name`).
 pub(super) struct Message<'a> {
     producer: &'a [u8],
     name: Cow<'a, [u8]>,
@@ -61,7 +61,7 @@ impl<'a> Message<'a> {
         Ok(Self { producer, name })
     }
 
-    /// The entry that the message became when it was sent before. Counts it as a duplicate then.
+    /// The entry that an earlier send of this message created, if any. A hit is counted as a duplicate.
     pub(super) fn earlier_entry(&self, stream: &Stream, now_ms: u64) -> Option<StreamId> {
         let known = stream.idempotency()?;
         known.entry_of(self.producer, &self.name, now_ms).inspect(|_| known.count_duplicate())
@@ -75,7 +75,7 @@ impl<'a> Message<'a> {
         id: StreamId,
     ) -> CommandResult<impl Iterator<Item = Mutation<'a>> + use<'a>> {
         let stream = data.stream(key)?;
-        // The log gets the retention, because a replica may have another configuration.
+        // Log the retention, because a replica may have another configuration.
         let is_first = stream.and_then(Stream::idempotency).is_none();
         let first = is_first.then(|| set_retention(key, retention_of(stream)));
         let (producer, name, at_ms) = (self.producer.into(), self.name, data.now_ms());

@@ -36,7 +36,7 @@ pub static XREADGROUP: BlockingCommand = BlockingCommand {
     })
 };
 
-/// Entries for a client that has waited and gave no number: by then the stream may have very many.
+/// Default COUNT for a client that has blocked, because the stream may have grown a lot meanwhile.
 const COUNT_AFTER_WAITING: usize = 1000;
 
 const UNBALANCED_XREAD: &str =

@@ -11,7 +11,7 @@ use super::groups::no_key_or_group;
 use super::ids::id;
 use crate::context::{CommandResult, DataContext, TypedValues};
 
-/// What becomes of an entry's number of deliveries.
+/// How XNACK changes an entry's delivery count.
 #[derive(Clone, Copy)]
 enum Deliveries {
     /// SILENT

@@ -12,9 +12,9 @@ use crate::context::{CommandResult, DataContext, TypedValues};
 
 /// The types of numbers that INCREX supports.
 trait Number: Copy {
-    /// How errors call a text that is no such number.
+    /// Error wording for text that does not parse as this type.
     const NOT_VALID: &'static str;
-    /// The error when the difference that SATURATE makes is no such number.
+    /// The error when the increment that SATURATE applies does not fit in this type.
     const TOO_FAR: &'static str;
     /// The lowest and the highest finite number.
     fn extremes() -> [Self; 2];
@@ -97,7 +97,7 @@ enum Increment {
     Float(LongDouble),
 }
 
-/// The parsed request. Its bounds are still texts, because their type may be named after them.
+/// The parsed request. The bounds stay text, because BYINT or BYFLOAT may come after them.
 #[derive(Default)]
 struct IncrexArguments<'a> {
     options: SetOptions<'a>,
@@ -198,7 +198,7 @@ impl<'a> IncrexArguments<'a> {
             None => Expiry::Keep,
         };
         data.mutate(&Mutation::SetString { key: key.into(), value: value.into(), expiry });
-        // A mutation of its own, because it has a key event of its own.
+        // A separate mutation, because it triggers its own keyspace event.
         if self.options.persist && data.expiry_ms(key).is_some() {
             data.mutate(&Mutation::Persist { key: key.into() });
         }

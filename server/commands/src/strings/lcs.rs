@@ -99,7 +99,7 @@ fn reply_indexes(reply: &mut ReplyWriter<'_>, ranges: &[Range], length: usize, o
     reply.count(length);
 }
 
-/// A part that the subsequence takes unbroken from both strings.
+/// A run of the subsequence that is contiguous in both strings.
 struct Range {
     a: usize,
     b: usize,

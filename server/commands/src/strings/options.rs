@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::context::CommandResult;
 
-/// A time as a client gives it: from now on, or on the wall clock.
+/// An expiry time as a client gives it: relative to now, or as a Unix time.
 #[derive(Clone, Copy)]
 pub struct TimeOption<'a> {
     number: &'a [u8],

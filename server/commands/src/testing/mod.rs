@@ -74,7 +74,7 @@ pub struct CommandTester {
     pub gate_lsn: Lsn,
     /// The lookups of keys by the last command.
     pub lookups: Lookups,
-    /// Runs commands that have come to a partitioned sorted set.
+    /// Runs commands that meet a partitioned sorted set.
     partitioned: fn(CommandId, &mut DataContext<'_, '_>) -> CommandResult,
 }
 
@@ -109,7 +109,7 @@ impl CommandTester {
         }
     }
 
-    /// Lets `partitioned` run the commands that come to a partitioned sorted set.
+    /// Lets `partitioned` run the commands that meet a partitioned sorted set.
     pub fn with_partitioned(
         self,
         partitioned: fn(CommandId, &mut DataContext<'_, '_>) -> CommandResult,

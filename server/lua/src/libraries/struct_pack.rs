@@ -231,7 +231,7 @@ fn unpack(
         at += items.padding(&item, at);
         let mut size = item.size();
         if item.kind == ItemType::Bytes(0) {
-            // The value before it is its length. The string takes that value's place.
+            // The previous value is the string's length. The string replaces that value.
             size = match values.pop() {
                 Some(Value::Integer(number)) => usize::try_from(number).map_err(|_| short())?,
                 Some(Value::Number(number)) if number >= 0.0 => number as usize,

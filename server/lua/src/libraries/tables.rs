@@ -2,11 +2,11 @@
 
 use mlua::{Table, Value};
 
-/// Largest text that a library makes from one value, in bytes. The text for a table that contains itself
+/// Largest output that a library produces from one value, in bytes. The text for a table that contains itself
 /// several times would never end.
 pub const BYTES_MAX: usize = 512 << 20;
 
-/// Most values that a library returns. Lua has no room for more.
+/// Maximum number of values that a library function returns. Lua's stack has no room for more.
 pub const RESULTS_MAX: usize = 8000;
 
 /// The length of a table that is a list, with the keys 1 to n and no others. `None` for other tables.

@@ -1,4 +1,4 @@
-//! Redis's error texts. A text that only one command uses stands with that command, as
+//! Redis's error texts. A text that only one command uses is defined with that command, as
 //! [`CommandError::Text`].
 
 use std::borrow::Cow;
@@ -81,14 +81,14 @@ pub enum CommandError {
     },
     /// In cluster mode: the command's keys belong to several slots.
     CrossSlot,
-    /// The part of a partitioned sorted set cannot answer just now. The node that asked tries again.
+    /// A part of a partitioned sorted set cannot answer at the moment. The requesting node retries.
     TryAgain,
-    /// A script has got to a slot that is in use, or just being handed over to another master. The request is
-    /// rolled back and run again, so no client sees this error.
+    /// A script needs a slot that is in use, or is being handed over to another master. The request is rolled
+    /// back and run again, so no client sees this error.
     SlotClosed,
-    /// A limit that Redis does not have, with the whole text.
+    /// The command exceeds a limit that Redis does not have. Holds the complete error text.
     OwnLimit(Cow<'static, str>),
-    /// A transaction or script has met a limit on its way, and has to be rolled back. With the whole text.
+    /// A transaction or script hit a limit midway and must be rolled back. Holds the complete error text.
     Aborted(Box<str>),
     /// The cluster cannot serve requests.
     ClusterDown,
@@ -121,8 +121,8 @@ pub enum CommandError {
 const _: () = assert!(size_of::<CommandError>() <= 32);
 
 impl CommandError {
-    /// Whether Redis would not stop halfway through a transaction or script for this. Then holdfast does not
-    /// either: it takes back what was done ([`Self::Aborted`]).
+    /// Whether this error rolls back a transaction or script ([`Self::Aborted`]). Redis would not fail midway
+    /// for such a reason, so holdfast must not leave the work half done.
     pub fn aborts_group(&self) -> bool {
         matches!(
             self,

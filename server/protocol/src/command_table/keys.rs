@@ -67,7 +67,7 @@ fn specs_of(spec: &'static CommandSpec) -> &'static [KeySpec] {
 #[derive(Clone)]
 pub struct KeyIndexes<'a> {
     arguments: Arguments<'a>,
-    /// Specifications not yet looked at.
+    /// Specifications not yet examined.
     specs: &'static [KeySpec],
     range: IndexRange,
     /// Index of the key that the command stores into, if [`store_key`] finds one.
@@ -190,7 +190,7 @@ fn keyword_position(arguments: Arguments<'_>, keyword: &str, from: i32) -> Optio
     }
 }
 
-/// The option STREAMS of XREAD and XREADGROUP. A group or a consumer may have that name, too.
+/// Index of the STREAMS option of XREAD and XREADGROUP. Skips a group or consumer that has the same name.
 fn streams_position(arguments: Arguments<'_>) -> Option<usize> {
     let mut index = 1;
     while !arguments.get(index)?.eq_ignore_ascii_case(b"STREAMS") {

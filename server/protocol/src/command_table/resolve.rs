@@ -36,7 +36,7 @@ impl LastName {
         arguments: Arguments<'_>,
     ) -> Result<(CommandId, &'static CommandSpec), CommandError> {
         let (id, spec) = resolve(arguments)?;
-        // Which row of a container it is depends on the next argument, too.
+        // Containers are not cached, because their row also depends on the subcommand.
         self.found = id.spec().subcommands.is_empty().then_some((id, spec));
         self.name.clear();
         self.name.extend_from_slice(arguments[0]);

@@ -1,4 +1,4 @@
-//! What a row of the command table consists of. The rows are in `rows/`; `build.rs` makes Rust of them.
+//! The types that make up a row of the command table. `build.rs` generates the rows from `rows/`.
 
 /// Defines an enum whose members have names. Sets of its members are stored as bits.
 macro_rules! named {
@@ -24,7 +24,7 @@ named! {
     /// What a command is allowed and expected to do (COMMAND INFO, "Flags"). Besides Redis's flags there are
     /// `MayReplicate` (it reaches other nodes although it is no write), `AllowSubscribed` (a RESP2 client may
     /// send it while it is subscribed), `NotQueued` (it runs at once even after MULTI), `Audited` (the node's
-    /// log says who has sent it), and `OneKey` (it has one key, the argument after its name; `build.rs` finds
+    /// log records the sender), and `OneKey` (it has one key, the argument after its name; `build.rs` finds
     /// that out).
     Flag {
         Write "write", Readonly "readonly", DenyOom "denyoom", Admin "admin", Pubsub "pubsub", NoScript "noscript",
@@ -150,15 +150,15 @@ pub struct CommandSpec {
 /// What COMMAND DOCS says about a command.
 #[derive(Debug)]
 pub struct Documentation {
-    /// What it does, in our own words. HELP shows it, too.
+    /// What the command does, in our own words. HELP shows it, too.
     pub summary: &'static str,
-    /// The version of Redis that has it first; for holdfast's own commands the version of holdfast.
+    /// The Redis version that introduced the command; for holdfast's own commands, the holdfast version.
     pub since: &'static str,
     /// The group of commands that it belongs to.
     pub group: &'static str,
     /// For example `deprecated`.
     pub flags: &'static [&'static str],
-    /// The version that advises against it.
+    /// The version that deprecated the command.
     pub deprecated_since: Option<&'static str>,
     /// What to use instead.
     pub replaced_by: Option<&'static str>,
@@ -171,16 +171,16 @@ pub struct Documentation {
 pub struct ArgumentSpec {
     /// Its name in the documentation.
     pub name: &'static str,
-    /// `string`, `integer`, `key` …; `block` for several in a row, `oneof` for a choice, `pure-token` for a
-    /// mere word.
+    /// `string`, `integer`, `key` …; `block` for a sequence, `oneof` for a choice, `pure-token` for a
+    /// keyword.
     pub kind: &'static str,
     /// For a key: the number of the [`KeySpec`] that finds it.
     pub key_spec_index: Option<i64>,
-    /// The word that stands before it.
+    /// The keyword that precedes the argument.
     pub token: Option<&'static str>,
-    /// The version that has it first, if the command is older.
+    /// The version that introduced the argument, if the command is older.
     pub since: Option<&'static str>,
-    /// The version that advises against it.
+    /// The version that deprecated the argument.
     pub deprecated_since: Option<&'static str>,
     /// `optional`, `multiple`, `multiple_token`.
     pub flags: &'static [&'static str],

@@ -4,8 +4,8 @@
 use super::arguments::is;
 use crate::resp::Arguments;
 
-/// For a command with such a key: the index of its first option, and the names of the other options that take
-/// arguments, with the number of these. `None` for a command whose keys the table finds.
+/// For a command with a STORE option: the index of its first option, and the name and argument count of each
+/// other option that takes arguments. `None` for a command whose keys the table finds.
 fn options(name: &str) -> Option<(usize, &'static [(&'static str, usize)])> {
     match name {
         "sort" => Some((2, &[("BY", 1), ("GET", 1), ("LIMIT", 2)])),
@@ -15,13 +15,13 @@ fn options(name: &str) -> Option<(usize, &'static [(&'static str, usize)])> {
     }
 }
 
-/// Whether the command `name` can store into such a key.
+/// Whether the command `name` has a STORE option.
 pub fn has_store_option(name: &str) -> bool {
     options(name).is_some()
 }
 
-/// Index of that key among the arguments, if there is one. Options are skipped as the commands themselves
-/// skip them, so that the slot of the key that the command will write is locked.
+/// Index of the destination key among the arguments, if there is one. Options are skipped as the commands
+/// themselves skip them, so that the slot of the key that the command will write is locked.
 pub fn find(name: &str, arguments: Arguments<'_>) -> Option<usize> {
     let (mut index, options) = options(name)?;
     let mut found = None;

@@ -40,14 +40,13 @@ impl CommandId {
     }
 }
 
-/// So many that one of the first seeds fits: with 4096, 260 names take thousands of tries.
+/// Large enough that an early seed has no collisions. With 4096 buckets, 260 names take thousands of tries.
 const BUCKETS: usize = 16_384;
 
-/// Finds a row by name. No two names share a place: at compile time seeds are tried until every name has its
-/// own.
+/// A perfect hash table from name to row. At compile time, seeds are tried until no two names collide.
 struct Lookup {
     seed: u32,
-    /// Index of a row + 1, or 0 for an empty place.
+    /// Index of a row + 1, or 0 for an empty bucket.
     buckets: [u16; BUCKETS],
 }
 

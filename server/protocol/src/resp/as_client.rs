@@ -31,15 +31,15 @@ pub enum Answer {
     Integer(i64),
     /// A string, also a simple one.
     Bulk(Vec<u8>),
-    /// Nothing.
+    /// A null string or null array.
     Null,
     /// An array.
     Array(Vec<Answer>),
 }
 
 impl Answer {
-    /// Reads the reply at the front of `bytes`, and moves `bytes` behind it. `None`: it is not complete, or
-    /// no reply.
+    /// Parses the reply at the front of `bytes` and advances `bytes` past it. `None` if the reply is
+    /// incomplete or malformed.
     pub fn read(bytes: &mut &[u8]) -> Option<Self> {
         Self::read_at(bytes, 0)
     }

@@ -1,7 +1,7 @@
-//! Parses the requests at the front of the read buffer in one pass, as many as their memory is fetched
-//! together for. It takes only complete requests in the usual form, as nearly all are. Every other request is
-//! left to [`RequestParser::next`](super::RequestParser::next), which remembers how far it came and reports
-//! what is wrong.
+//! Parses a batch of requests from the front of the read buffer in one pass, so that their data can be
+//! prefetched together. It takes only complete requests in the usual form, as nearly all are. Any other
+//! request is left to [`RequestParser::next`](super::RequestParser::next), which can resume and reports
+//! errors.
 
 use holdfast_storage::slots::prefetch_batch::BATCH_MAX;
 use smallvec::SmallVec;
@@ -17,7 +17,7 @@ const WORDS: usize = 64;
 pub struct Batch<'b> {
     args: SmallVec<[&'b [u8]; WORDS]>,
     requests: [RequestEnd; BATCH_MAX],
-    /// How many of `requests` there are.
+    /// Number of entries of `requests` in use.
     count: usize,
     /// Index of the next request to take.
     next: usize,

@@ -18,7 +18,7 @@ pub enum Protocol {
     Resp3,
 }
 
-/// The most bytes that a string takes in a reply besides its own.
+/// Upper bound on the framing around a bulk string, in bytes.
 const BULK_FRAME_BYTES: usize = 24;
 
 /// Writes one client's replies in its protocol.
@@ -27,19 +27,19 @@ pub struct ReplyWriter<'a> {
     protocol: Protocol,
     /// Once `out` is this long, bulk strings are left out; see [`Self::with_output_limit`].
     bytes_max: usize,
-    /// Up to this length there is memory for `out`.
+    /// `out` may grow to this length before available memory is checked again.
     room_bytes: usize,
 }
 
-/// So much output is written without asking whether there is memory for it.
+/// Bytes of output that may be written before the first check of available memory.
 const UNCHECKED_BYTES: usize = 64 << 20;
 
 /// The start of an aggregate whose length is not known yet; see [`ReplyWriter::begin_aggregate`].
 #[must_use = "an aggregate without its length breaks the protocol"]
 pub struct AggregateStart(usize);
 
-/// Whether an output of this length may double while the machine has so many bytes of memory left. So it
-/// takes less than half of what was left when it began.
+/// Whether output of `length` bytes may double, given the machine's available memory. The rule keeps a reply
+/// below half of the memory that was available when it began.
 fn may_double(length: usize, available_bytes: u64) -> bool {
     length as u64 <= available_bytes / 4
 }
@@ -58,12 +58,12 @@ impl<'a> ReplyWriter<'a> {
         Self { bytes_max, room_bytes, ..self }
     }
 
-    /// The length of the output from which on it is incomplete.
+    /// The output length at which bulk strings start to be left out.
     pub fn bytes_max(&self) -> usize {
         self.bytes_max
     }
 
-    /// Whether the output may become longer than `room_bytes`. Then it may double.
+    /// Checks whether the output may grow beyond `room_bytes`. If so, lets it double before the next check.
     #[cold]
     fn finds_room(&mut self) -> bool {
         let length = self.out.len();
@@ -148,8 +148,8 @@ impl<'a> ReplyWriter<'a> {
         self.header(b':', count);
     }
 
-    /// Makes room for strings of these lengths. A large reply whose buffer grows step by step takes several
-    /// times its size meanwhile.
+    /// Reserves space for strings of these lengths. A buffer that grows step by step temporarily takes
+    /// several times the size of a large reply.
     pub fn reserve_bulks(&mut self, lengths: impl Iterator<Item = usize>) {
         let bytes = lengths.map(|length| length + BULK_FRAME_BYTES).sum::<usize>();
         // If the system refuses so much at once, the buffer grows step by step after all.

@@ -140,7 +140,7 @@ pub fn migration(
             }
             let protocol = context.session.protocol;
             Ok(Next::ReplyLater(Box::pin(async move {
-                let ended = if meant > 0 { handle.cancel_moves().await } else { Ok(Vec::new()) };
+                let ended = if meant > 0 { handle.cancel_migrations().await } else { Ok(Vec::new()) };
                 let is_cancelled = |one: &&Migration| one.stage == MigrationStage::Cancelled;
                 encoded(protocol, |reply| match ended {
                     Ok(ended) => reply.integer(ended.iter().filter(is_cancelled).count() as i64),
@@ -240,7 +240,7 @@ pub fn cancel_slot_migrations(context: &mut NodeContext<'_, '_, '_>, handle: Han
         return Err(refused("ERR No migrations ongoing"));
     }
     let answer: Answer = Box::pin(async move {
-        let mut ended = handle.cancel_moves().await?;
+        let mut ended = handle.cancel_migrations().await?;
         ended.retain(|one| one.stage == MigrationStage::Success);
         let moved = ended.iter().flat_map(|one| &one.slots).map(ToString::to_string);
         let moved: Vec<String> = moved.collect();
@@ -333,7 +333,7 @@ pub fn assign_or_move(node: &Arc<Node>, handle: Handle, request: SlotRequest) ->
     let (node, from) = (node.clone(), route.shard);
     Box::pin(async move {
         handle.queue_slot(request).await?;
-        node.migration_states.expect_move(slot, from, platform::monotonic_ms());
+        node.migration_states.expect_migration(slot, from, platform::monotonic_ms());
         Ok(())
     })
 }
@@ -342,7 +342,8 @@ pub fn assign_or_move(node: &Arc<Node>, handle: Handle, request: SlotRequest) ->
 /// started right after a reshard finds all masters in agreement.
 pub fn nodes_after_moves(context: &mut NodeContext<'_, '_, '_>, handle: Handle) -> Next {
     const LOOK_AGAIN_MS: u64 = 2;
-    let mut expected = context.node.migration_states.expected_moves(&handle.view(), platform::monotonic_ms());
+    let mut expected =
+        context.node.migration_states.expected_migrations(&handle.view(), platform::monotonic_ms());
     if expected.is_empty() || context.in_transaction {
         let text = nodes_text(context.node, &handle, context.call.data.now_ms());
         context.call.reply.verbatim(b"txt", text.as_bytes());

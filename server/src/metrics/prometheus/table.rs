@@ -88,7 +88,7 @@ const ROWS: &[(&str, &str, &str)] = &[
     ("log_quarantined", "holdfast_log_quarantined_files", "Ends of the log that failovers have quarantined"),
     ("failed_checkpoints", "holdfast_failed_checkpoints", "Checkpoints that failed since the last good one"),
     ("scrub_damage_found", "holdfast_damage_found_total", "Damage that the scrub has found"),
-    ("scrub_damage_unmended", "holdfast_damage_unrepaired", "Damage that could not be repaired"),
+    ("scrub_damage_unrepaired", "holdfast_damage_unrepaired", "Damage that could not be repaired"),
     ("disk_free_bytes", "holdfast_disk_free_bytes", "Free space on the log's disk"),
     ("checkpoint_needs_bytes", "holdfast_checkpoint_needs_bytes", "Space that the next checkpoint may need"),
 ];

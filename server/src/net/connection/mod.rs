@@ -52,8 +52,8 @@ const SHARED_BYTES: usize = 64 * 1024;
 const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
 /// The output limit for an unauthenticated client: enough for a few errors.
 const UNAUTHENTICATED_OUTPUT_PAUSE_BYTES: usize = 4 * 1024;
-/// Most bytes that such a client may send without completing a command. A login needs two names and a
-/// password.
+/// Maximum bytes that an unauthenticated client may send without completing a command. A login needs two
+/// names and a password.
 const UNAUTHENTICATED_QUERY_BYTES_MAX: usize = 64 * 1024;
 /// The prefix of a reply that clients of a replica set do not understand.
 const CLUSTER_DOWN: &[u8] = b"-CLUSTERDOWN ";
@@ -86,7 +86,7 @@ pub async fn accept(
                 worker.node.refused_logins.add(info.address, "", &why, platform::monotonic_ms());
                 return None;
             }
-            // Health checks only connect.
+            // Not logged: health checks connect and close without a handshake.
             Err(_) => return None,
         },
         () = killed => return None,
@@ -250,7 +250,7 @@ impl Connection {
         .await
     }
 
-    /// Runs all complete requests that were read. A recalled session leaves where it would have to wait.
+    /// Runs all complete requests that were read. A recalled session leaves at the first one that must wait.
     async fn run_unread(&mut self) -> io::Result<Then> {
         loop {
             let reason = self.run_requests();
@@ -294,7 +294,7 @@ impl Connection {
                         return Err(disconnected());
                     }
                     let is_down = self.worker.node.replica_set().is_some() && bytes.starts_with(CLUSTER_DOWN);
-                    // Only the tools send CLUSTER to a member, and they know this error.
+                    // Clients get MASTERDOWN instead. Only tools send CLUSTER, and they know this error.
                     if is_down && !row.spec().name.starts_with("cluster") {
                         bytes.splice(..CLUSTER_DOWN.len(), *b"-MASTERDOWN ");
                     }
@@ -361,7 +361,7 @@ impl Connection {
         }
     }
 
-    /// The request that has waited is going to run again. CLIENT REPLY SKIP still counts for it.
+    /// Prepares to rerun a request that has waited: restores CLIENT REPLY SKIP if that applied to it.
     fn run_again(&mut self, is_wanted: bool) {
         if !is_wanted && self.session.reply_mode == ReplyMode::On {
             self.session.reply_mode = ReplyMode::Skip;
@@ -435,7 +435,7 @@ impl Connection {
         true
     }
 
-    /// Ends a listening or blocked connection if a change of the users requires it, or may have.
+    /// Whether the client may stay. Kills it if a change of the users requires that, or may have been missed.
     fn may_stay(&mut self) -> bool {
         let node = &self.worker.node;
         let knows_users =
@@ -453,8 +453,8 @@ impl Connection {
             output.unpublished_bytes += published.memory_bytes();
             self.worker.gate.hold_message(lsn, published, Rc::downgrade(&self.outlet));
         }
-        // Also without a byte to send (CLIENT REPLY OFF): the gate has the log written up to what the client
-        // has changed.
+        // Submit even with nothing to send (CLIENT REPLY OFF), so that the gate writes the client's changes
+        // to the log.
         if output.pending() > 0 || output.first_held_lsn().is_some() {
             self.worker.gate.submit(&self.outlet);
         } else {
@@ -463,7 +463,7 @@ impl Connection {
     }
 }
 
-/// The most unsent output, in bytes, with which further commands of this client are run.
+/// The client's commands pause while its unsent output exceeds this many bytes.
 fn output_max(session: &Session, config: &Config) -> usize {
     match config.client_output_buffer_limit.normal.hard_bytes {
         _ if !session.login.is_authenticated => UNAUTHENTICATED_OUTPUT_PAUSE_BYTES,
@@ -472,7 +472,7 @@ fn output_max(session: &Session, config: &Config) -> usize {
     }
 }
 
-/// Ends the connection without a line in the log.
+/// An error that ends the connection without a log line.
 fn disconnected() -> io::Error {
     io::ErrorKind::BrokenPipe.into()
 }
@@ -487,10 +487,10 @@ enum StopReason {
     EndOfTurn,
     /// No more is run until some output was sent.
     OutputIsFull,
-    /// The client gets a message that its last request has published. That comes before the next reply.
+    /// The client subscribes to a message that it has just published, and must get it before the next reply.
     OwnMessage,
-    /// The reply to a request comes later. With a length in bytes, the request counts as run only then, and
-    /// may run again on another master. Otherwise it has run.
+    /// The reply comes later. With `Some(length)` in bytes, the request stays in the input until then, and
+    /// may run again on another master. With `None` it is already consumed.
     Later(LaterReply, Option<usize>),
     /// The next request, of this length in bytes, is blocked until there is something to take. It counts as
     /// run once it has its answer.

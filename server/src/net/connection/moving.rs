@@ -22,14 +22,14 @@ use crate::platform::sabotage::{self, Switch};
 
 /// In the order of their numbers in [`MovedSession::reply_mode`].
 const REPLY_MODES: [ReplyMode; 4] = [ReplyMode::On, ReplyMode::Off, ReplyMode::SkipNext, ReplyMode::Skip];
-/// Pause between two looks at messages that wait for the log.
+/// Polling interval, in ms, while messages or replies wait for the log.
 const CHECK_PERIOD_MS: u64 = 1;
 
 impl Connection {
-    /// Makes the session what `start` says.
+    /// Initializes the session from `start`.
     ///
     /// # Errors
-    /// When a moved session cannot go on as it was.
+    /// When a moved session cannot be restored.
     pub(super) fn begin(&mut self, start: Start) -> io::Result<()> {
         let (node, session) = (&self.worker.node, &mut self.session);
         match start {
@@ -48,8 +48,8 @@ impl Connection {
     /// `None`: it cannot move, and its connection is closed.
     pub(super) async fn leave(&mut self) -> io::Result<Option<Box<Carried>>> {
         let (node, info) = (self.worker.node.clone(), self.session.info.clone());
-        // Their publishers are told that this subscriber has got them. The successor may recall it before
-        // this node knows that it has become a replica; its slots are closed by then.
+        // Wait for held messages: their publishers are told that this subscriber got them. The successor may
+        // recall the session before this node knows that it is a replica; its slots are closed by then.
         while self.session.subscriptions.count() > 0
             && (node.is_replica() || !node.store.slots().are_open_to_commands())
             && node.service.workers_with_messages.load(Acquire) > 0
@@ -62,7 +62,7 @@ impl Connection {
         self.take_in_mail().await?;
         if !sabotage::is_on(Switch::RepliesLeftBehind) {
             self.drain_below(0).await?;
-            // A request whose reply is not wanted has changed something, too.
+            // Also wait for the log for requests whose replies were turned off (CLIENT REPLY).
             while self.outlet.output.borrow().waits_for_log() {
                 platform::sleep_ms(CHECK_PERIOD_MS).await;
                 self.check_connected()?;
@@ -99,7 +99,7 @@ fn login_of(Session { login, .. }: &Session) -> Option<MovedLogin> {
         .then(|| MovedLogin { user: login.user.name.to_string(), passwords: passwords_of(&login.user) })
 }
 
-/// Everything but the login, which may still change.
+/// The session's state for a move, without the login, which may still change.
 fn describe(session: &Session) -> MovedSession {
     let info = &session.info;
     let library = info.library.lock().clone();
@@ -173,7 +173,7 @@ fn resume(node: &Node, session: &mut Session, moved: MovedSession) -> Result<(),
 
 fn log_in(node: &Node, session: &mut Session, login: &MovedLogin) -> Result<(), &'static str> {
     let (is_sure, table) = (node.is_sure_of_users(), node.users.table());
-    // CLIENT KILL USER does not reach a session between two masters, so one whose user is off ends here.
+    // CLIENT KILL USER cannot reach a session in transit, so a session of a disabled user ends here.
     let is_same = |user: &User| passwords_of(user) == login.passwords && user.is_on();
     let user = table.get(login.user.as_bytes()).filter(|user| is_same(user)).ok_or("its user has changed")?;
     let proof = match &login.passwords {

@@ -36,7 +36,7 @@ struct PsyncConnection<'c> {
     psync_replica: PsyncReplica,
     /// Positions that were sent, and that the psync replica has not reached yet.
     sent: VecDeque<Place>,
-    /// Nothing more is sent when the log is in another era.
+    /// The log's era when the connection began. Nothing more is sent once it changes.
     era: u64,
 }
 
@@ -98,12 +98,12 @@ impl PsyncConnection<'_> {
         }
     }
 
-    /// A psync replica retries after a LOADING error, whatever its text is.
+    /// Refuses with LOADING, after which a psync replica retries whatever the text says.
     async fn refuse(&mut self, why: &str) -> io::Result<()> {
         self.send(format!("-LOADING There is no copy now: {why}\r\n").as_bytes()).await
     }
 
-    /// Returns the stream that follows the file, if one is wanted.
+    /// Makes and sends the file. Returns the stream that follows it, if the client wants one.
     async fn send_file(&mut self) -> io::Result<Option<PsyncStream>> {
         let (node, wishes) = (self.node.clone(), self.connection.session.psync_replica.clone());
         let (is_file_only, has_psync) = (wishes.is_file_only, wishes.goes_on_at.is_some());
@@ -157,7 +157,7 @@ impl PsyncConnection<'_> {
         // After SYNC a client sends no acknowledgements, so the bytes sent count as its offset.
         let is_silent = self.connection.session.psync_replica.goes_on_at.is_none();
         loop {
-            // A former master may have records that its shard has given up, until it has met its successor.
+            // A former master sends nothing until it has met its successor: it may have discarded records.
             let is_adrift = self
                 .node
                 .replication()
@@ -184,7 +184,7 @@ impl PsyncConnection<'_> {
             if commands.is_empty() {
                 let idle = Box::pin(platform::sleep_ms(IDLE_MS));
                 if self.connection.while_connected(idle, true, true).await? == Err(Then::Leave) {
-                    // It connects again, and goes on at the next master.
+                    // The psync replica reconnects, and resumes at the next master.
                     return Err(disconnected());
                 }
                 self.listen()?;
@@ -199,7 +199,7 @@ impl PsyncConnection<'_> {
         }
     }
 
-    /// Waits for the work, and tells the client each second that the node lives.
+    /// Waits for `work`, and sends the client a newline each second as a keep-alive.
     async fn keep_waiting<T>(&mut self, work: impl Future<Output = T>) -> io::Result<T> {
         let mut work = pin!(work);
         loop {
@@ -211,7 +211,7 @@ impl PsyncConnection<'_> {
         }
     }
 
-    /// Sends bytes. Gives up on a client that neither takes any nor says anything for `repl-timeout`.
+    /// Sends bytes. Gives up on a client that neither reads nor sends anything for `repl-timeout`.
     async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.listen()?;
         {
@@ -239,10 +239,10 @@ impl PsyncConnection<'_> {
         }
     }
 
-    /// Reads what the psync replica has said.
+    /// Processes the psync replica's acknowledgements.
     ///
     /// # Errors
-    /// When it must be sent nothing more.
+    /// When the stream must end.
     fn listen(&mut self) -> io::Result<()> {
         let (connection, psync_replica) = (&mut *self.connection, &mut self.psync_replica);
         if connection.input_is_over || !connection.may_stay() {

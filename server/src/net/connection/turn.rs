@@ -22,7 +22,7 @@ impl Connection {
         if !scratch.follow_users(&self.worker.node, &mut self.session)
             || self.session.info.killed.load(Ordering::Relaxed)
         {
-            // The next client's input is read into the same buffer.
+            // Discard the input, because the next client reads into the same buffer.
             shared.clear();
             return StopReason::Close;
         }
@@ -44,8 +44,7 @@ impl Connection {
                 break StopReason::EndOfTurn;
             }
             if limits.authenticated != self.session.login.is_authenticated {
-                // The limits for parsing are those of the moment when a request is run, so the rest of the
-                // batch is parsed again.
+                // The login has changed the parsing limits, so parse the rest of the batch again.
                 limits = scratch.request_limits(&self.session);
                 output_max = self::output_max(&self.session, scratch.config());
                 batch = Batch::default();

@@ -1,7 +1,7 @@
 //! Input that a connection has read and not yet run. Between turns that is the beginning of a request, and
 //! nearly always nothing.
 
-/// The bytes. Those that were run stay in front until it is worthwhile to move the rest.
+/// The input buffer. Consumed bytes stay at the front until it is worthwhile to move the rest.
 #[derive(Default)]
 pub struct Unread {
     bytes: Vec<u8>,

@@ -20,9 +20,9 @@ use crate::request::reply_gate::Output;
 const LAST_OUTPUT_TIMEOUT_MS: u64 = 5000;
 
 impl Connection {
-    /// Waits for `work`, or says what follows instead: [`Then::Close`] if `ends_with_client` is set and the
-    /// client has closed its side, meanwhile or before; [`Then::Leave`] if `ends_with_recall` is set and the
-    /// session is recalled. A recall also withdraws a blocked request, unless it is being served.
+    /// Waits for `work`. Ends early with [`Then::Close`] if `ends_with_client` is set and the client has
+    /// closed its side, now or earlier; with [`Then::Leave`] if `ends_with_recall` is set and the session is
+    /// recalled. A recall also withdraws a blocked request, unless it is being served.
     pub(super) async fn while_connected<T>(
         &mut self,
         mut work: Pin<Box<dyn Future<Output = T>>>,
@@ -31,7 +31,7 @@ impl Connection {
     ) -> io::Result<Result<T, Then>> {
         self.session.info.is_waiting.store(true, Ordering::Relaxed);
         let done = loop {
-            // Nothing more is read then, so that nothing would end a wait without a limit.
+            // After the end of input nothing more is read, so nothing else would end an unlimited wait.
             if self.input_is_over && ends_with_client {
                 break Err(Then::Close);
             }
@@ -55,8 +55,8 @@ impl Connection {
     }
 
     /// Waits until at most `limit` bytes of output are unsent and the socket takes more. Unless `limit` is 0,
-    /// as at the end of the connection, it also waits until others have got most of what the client has
-    /// published.
+    /// as at the end of the connection, it also waits until most of the client's published messages are
+    /// delivered.
     ///
     /// # Errors
     /// When the client has disconnected, or when it sends no more and takes no output for
@@ -96,8 +96,8 @@ impl Connection {
     }
 
     /// Waits for the next event of a waiting connection: a wake signal, a socket that takes more output, or
-    /// input. Input is read and kept. Otherwise the end of the client's side, which comes after it, would go
-    /// unnoticed, and a client that sends everything before it reads would never get on.
+    /// input. Input is read and kept. Otherwise a close behind that input would go unnoticed, and a client
+    /// that sends everything before it reads would deadlock.
     ///
     /// # Errors
     /// When the client has disconnected or sends too much.
@@ -120,7 +120,7 @@ impl Connection {
                 session.info.query_buffer_bytes.store(unread.len(), Ordering::Relaxed);
             }
         }
-        // Other waits end first, so that a client that deletes its own user gets the answer.
+        // Check only blocked clients. Other waits finish, so a client that deletes its user gets the reply.
         if self.session.info.blocked.lock().is_some() {
             self.may_stay();
         }
@@ -136,8 +136,8 @@ impl Connection {
     }
 }
 
-/// Reads into the worker's shared buffer first, so that a waiting connection needs no memory for input that
-/// does not come.
+/// Reads into the worker's shared buffer first, so that a waiting connection allocates memory only when input
+/// arrives.
 async fn read_ahead(worker: &Worker, input: &mut FromClient, unread: &mut Unread) -> io::Result<usize> {
     poll_fn(|context| {
         let mut shared = worker.input.borrow_mut();

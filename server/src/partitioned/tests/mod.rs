@@ -1,4 +1,4 @@
-//! Partitioned sets beside ordinary ones, without a cluster: one set of slots stands for all masters.
+//! Compares partitioned sets with ordinary ones, without a cluster: one set of slots plays all masters.
 
 /// How sets begin and end, and how they come back from backups.
 mod lifetime;
@@ -22,7 +22,7 @@ use super::select::PartitionedSet;
 use crate::admin::context::encoded;
 use crate::node::testing::TestNode;
 
-/// Questions about several parts are answered as if there were so many masters.
+/// Joint requests are answered as if there were this many masters.
 const MASTERS: usize = 3;
 
 /// What other clients do between two rounds of questions.
@@ -621,7 +621,7 @@ fn other_nodes_may_ask_for_several_parts_at_once_when_all_of_them_are_open_and_h
         .node
         .store
         .slots()
-        .set_move_state(directory.slot(1), holdfast_storage::slots::MoveState::Arriving);
+        .set_migration_phase(directory.slot(1), holdfast_storage::slots::MigrationPhase::Arriving);
     assert!(client.call(&count).starts_with("TRYAGAIN"));
 }
 

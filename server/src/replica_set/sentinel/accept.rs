@@ -20,9 +20,9 @@ use crate::net::worker;
 use crate::node::Node;
 use crate::platform::{self, Bound, TcpStream};
 
-/// What the system may buffer for a connection, in each direction.
+/// Maximum size of a connection's kernel socket buffers, in each direction.
 const SOCKET_BYTES_MAX: usize = 16 << 10;
-/// A change of the configuration shows in the answers after this time.
+/// Refresh interval of the topology, ms. Bounds how long a configuration change takes to show in replies.
 const REFRESH_MS: u64 = 1000;
 
 /// What the listeners share.
@@ -80,7 +80,7 @@ pub async fn serve(node: Arc<Node>, listeners: Vec<Bound>, tls: Option<Tls>) {
     for listener in listeners {
         tasks.spawn_local(accept(port.clone(), listener));
     }
-    // Most views differ only in the times of pings. Those wake no connection.
+    // Most views differ only in ping times. Publish only real changes, so that connections are not woken.
     let follow = async {
         while !matches!(platform::within_ms(REFRESH_MS, views.changed()).await, Some(Err(_))) {
             let topology = newest();

@@ -23,11 +23,11 @@ use crate::node::Node;
 use crate::node::permission::{self, Place};
 use crate::platform;
 
-/// During an election a question waits for this long. An answer without a master makes applications fail.
+/// How long a query waits for an election to end, ms. A reply without a master makes applications fail.
 const ELECTION_WAIT_MS: u64 = 2000;
 /// Interval between two checks of the lease.
 const LEASE_CHECK_PERIOD_MS: u64 = 10;
-/// The most subscriptions of a client. Redis's Sentinel has fewer channels.
+/// Maximum number of subscriptions per client. Redis's Sentinel has fewer channels than this.
 const SUBSCRIPTIONS_MAX: usize = 64;
 /// The longest name of a channel, a pattern or a client.
 const NAME_BYTES_MAX: usize = 128;
@@ -46,9 +46,9 @@ const HELP: [&str; 8] = [
 /// What becomes of the connection after a command.
 #[derive(PartialEq, Eq)]
 pub enum After {
-    /// It stays open.
+    /// The connection stays open.
     Continue,
-    /// It is closed when the reply, if there is one, is sent.
+    /// The connection is closed after the reply, if any, is sent.
     Close,
 }
 
@@ -60,13 +60,13 @@ pub struct Client {
     node: Arc<Node>,
     cluster: Handle,
     topology: watch::Receiver<Arc<Topology>>,
-    /// Its user and protocol.
+    /// The client's user and protocol.
     pub session: Session,
     /// Credentials from an AUTH that needed no check. They are checked when a command needs a login.
     unchecked: Option<Credentials>,
     /// The password or certificate of the client's login.
     proof: Proof,
-    /// These are not in the session, because a user's permissions to channels do not apply to events.
+    /// Kept outside the session, because a user's channel permissions do not apply to Sentinel events.
     subscriptions: Subscriptions,
 }
 
@@ -104,12 +104,12 @@ impl Client {
         }
     }
 
-    /// Whether the client has to log in before it may ask.
+    /// Whether the client must log in before it may send queries.
     pub fn lacks_login(&self) -> bool {
         self.node.config.snapshot().sentinel_auth && !self.session.login.is_authenticated
     }
 
-    /// Whether it has a subscription.
+    /// Whether the client has any subscription.
     pub fn is_subscribed(&self) -> bool {
         self.subscriptions.count() > 0
     }
@@ -178,7 +178,8 @@ impl Client {
         Ok(After::Continue)
     }
 
-    /// Some applications always send a password, and it may be that of their former Sentinels.
+    /// Stores the credentials, and checks them at once only with `sentinel-auth`: some applications always
+    /// send a password, possibly that of their former Sentinels.
     fn auth(&mut self, user: Option<&[u8]>, password: &[u8]) -> CommandResult {
         self.unchecked = Some((user.map(<[u8]>::to_vec), password.to_vec()));
         if self.node.config.snapshot().sentinel_auth { self.demand_login() } else { Ok(()) }
@@ -232,7 +233,7 @@ impl Client {
                 self.session.set_name(name);
                 reply.ok();
             }
-            // No list shows these clients, so nothing would read it.
+            // Accepted and ignored: no CLIENT LIST shows these clients.
             (b"setinfo", [_, _]) => reply.ok(),
             _ => {
                 return Err(refused(
@@ -308,7 +309,7 @@ impl Client {
         platform::within_ms(ELECTION_WAIT_MS, settled).await;
         let topology = self.topology.borrow().clone();
         if topology.standing != Standing::Current || self.names_itself_without_lease() {
-            // The client asks another member then.
+            // Close, so that the client asks another member.
             return Ok(After::Close);
         }
         let is_ours = name.is_none_or(|name| name == topology.name.as_bytes());
@@ -343,8 +344,8 @@ impl Client {
     /// SENTINEL FAILOVER needs permission to run FAILOVER, whatever `sentinel-auth` says.
     async fn fail_over(&mut self, arguments: Arguments<'_>) -> CommandResult {
         self.demand_login()?;
-        // The users may have changed while the request waited for an election. And CLIENT KILL does not find
-        // this client, so its login has to end when its user is off or has another password.
+        // The users may have changed while the request waited for an election. CLIENT KILL cannot reach this
+        // client, so check here whether its user was disabled or has another password.
         if !permission::follow_users(&self.node, &mut self.session, platform::monotonic_ns())
             || !self.proof.fits(&self.session.login.user)
         {
@@ -362,7 +363,7 @@ impl Client {
             Err(error) => audited.log_error(&error.to_string()),
         }
         outcome.map_err(|error| refused(error.for_sentinel()))?;
-        // The client's next question must find the new master.
+        // Wait for the new topology, so that the client's next query finds the new master.
         let epoch = route_of_set(&self.cluster.view().routes).map_or(0, |route| route.epoch.0);
         platform::within_ms(ELECTION_WAIT_MS, self.topology.wait_for(|it| it.epoch >= epoch)).await;
         Ok(())

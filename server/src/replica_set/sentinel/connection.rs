@@ -27,11 +27,11 @@ const READ_BYTES: usize = 512;
 /// A client that has not taken a reply after this time is disconnected.
 const WRITE_MS_MAX: u64 = 5000;
 
-/// Subscribers hear of a new master this much later than the questions that have waited for it. ioredis gives
-/// up for good if `+switch-master` arrives while it asks for the master.
+/// Delay of the `+switch-master` event, ms, so that queries that waited for the election are answered first.
+/// ioredis gives up for good if the event arrives while it asks for the master.
 const SWITCH_DELAY_MS: u64 = 500;
 
-/// Serves a client until it disconnects or breaks a limit, or until this member hears no majority.
+/// Serves a client until it disconnects or breaks a limit, or until this member loses the majority.
 ///
 /// # Errors
 /// When the connection has failed.

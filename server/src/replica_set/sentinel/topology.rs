@@ -8,14 +8,14 @@ use holdfast_ids::NodeId;
 use crate::cluster::route::route_of_set;
 use crate::config::{Config, EndpointType};
 
-/// How far this member can rely on what it knows.
+/// How far this member can trust its view of the replica set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Standing {
-    /// It hears a majority, and has the registry of the voters.
+    /// This member reaches a majority, and its registry is up to date.
     Current,
-    /// The voters may know of a newer master. That lasts a moment.
+    /// The voters may know of a newer master. This state is brief.
     Behind,
-    /// It hears no majority.
+    /// This member reaches no majority.
     CutOff,
 }
 
@@ -24,13 +24,13 @@ pub enum Standing {
 pub struct Instance {
     /// The member.
     pub id: NodeId,
-    /// Its address or host name. It is empty while a first member has met no other one.
+    /// The member's address or host name. Empty until the first member has met another one.
     pub host: String,
     /// The port for this role.
     pub port: u16,
-    /// Clients should not use it (`s_down`).
+    /// Whether clients should avoid this instance (`s_down`).
     pub is_down: bool,
-    /// It may become master.
+    /// Whether the member may become master.
     pub may_lead: bool,
 }
 
@@ -39,7 +39,7 @@ pub struct Instance {
 pub struct Topology {
     /// The name of the replica set.
     pub name: String,
-    /// How far this member can rely on the rest.
+    /// How far the other fields can be trusted.
     pub standing: Standing,
     /// `None` until the replica set is formed. During an election it is the old master, which is down.
     pub master: Option<Instance>,
@@ -51,7 +51,7 @@ pub struct Topology {
     pub sentinels: Vec<Instance>,
     /// How many members vote.
     pub voters: usize,
-    /// How many of them answer.
+    /// How many voters are reachable.
     pub usable_voters: usize,
     /// `cluster-node-timeout`.
     pub down_after_ms: u64,
@@ -60,7 +60,8 @@ pub struct Topology {
 /// A message for subscribers: its channel and its text.
 pub type Event = (&'static str, String);
 
-/// A Sentinel client cannot use a redirection's placeholder for an unknown host, so it gets the address.
+/// The host to announce. Falls back to the IP address, because Sentinel clients cannot use the placeholder
+/// that redirections have for an unknown host.
 fn host_of(address: &NodeAddress, preferred: EndpointType) -> &str {
     match preferred {
         EndpointType::Hostname if !address.hostname.is_empty() => &address.hostname,
@@ -81,7 +82,7 @@ impl Topology {
             may_lead: !node.record.no_failover,
         };
         let route = route_of_set(&view.routes);
-        // An outdated answer with the service port still leads to the master.
+        // Prefer the service port: it still leads to the master when this answer is outdated.
         let master = route.and_then(|route| {
             let node = view.node(route.master)?;
             let port = Some(announced(node).service_port).filter(|port| *port != 0);
@@ -90,7 +91,7 @@ impl Topology {
         let shard_config = route.and_then(|route| view.registry.shards.get(&route.shard));
         let follows = |node: &NodeView| match shard_config.map(|shard_config| shard_config.write_ack) {
             Some(WriteAck::InSync) => node.in_sync,
-            // The in-sync set is not kept up to date then.
+            // In the other modes the in-sync set is not maintained, so use the replication state.
             _ => node.liveness.positions.is_some_and(|at| at.whole && at.stream_down_ms == 0),
         };
         let replicas = route.into_iter().flat_map(|route| view.replicas_of(route.master));
@@ -121,7 +122,7 @@ impl Topology {
         self.voters / 2 + 1
     }
 
-    /// Whether a better answer is to be expected in a moment.
+    /// Whether the topology is in transition, so that a query should wait for a better answer.
     pub fn is_changing(&self) -> bool {
         self.standing == Standing::Behind
             || self.standing == Standing::Current && self.master.as_ref().is_some_and(|it| it.is_down)

@@ -26,19 +26,19 @@ use crate::request::reply_gate::Outlet;
 
 /// A client waits for a master for `cluster-node-timeout` and this much longer.
 pub(super) const ELECTION_MS_MAX: u64 = 5000;
-/// Most bytes that are read at a time, and all that is read from a client that waits for a master.
+/// Maximum bytes per read. Also limits the input buffered for a client that waits for a master.
 const READ_BYTES: usize = 64 << 10;
 /// When its session has ended, a client must take some of its last replies within this time.
 const LAST_OUTPUT_TIMEOUT_MS: u64 = 5000;
-/// How long input is still read after the last reply. A socket that is closed with unread input is reset, and
-/// replies that are on their way may be lost.
+/// How long input is still read and discarded after the last reply, ms. Closing a socket with unread input
+/// resets it, which can lose replies in flight.
 const LINGER_MS: u64 = 500;
 
 /// Serves a client of `service-port` until its connection ends.
 pub async fn serve(worker: Rc<Worker>, links: Rc<Links>, stream: ClientStream, client: ConnectedClient) {
     let Some((mut input, outlet, start)) = connection::accept(&worker, stream, &client).await else { return };
     let (info, mut carried) = (&client.info, Carried { start, unread: Vec::new() });
-    // The time for a login is counted where the session runs.
+    // Disable the login timeout here: the node that runs the session enforces it.
     info.is_logged_in.store(true, Ordering::Relaxed);
     while let Some((epoch, link)) =
         Box::pin(find_master(&worker, &links, &mut input, info, &mut carried)).await
@@ -68,7 +68,7 @@ pub async fn serve(worker: Rc<Worker>, links: Rc<Links>, stream: ClientStream, c
 }
 
 /// Waits for a master, and begins a session epoch with it. Returns its epoch, and the link to it unless it is
-/// this node. `None`: no master came in time, or the client has left. Its requests do not run then.
+/// this node. `None`: no master came in time, or the client has left; its pending requests do not run.
 async fn find_master(
     worker: &Worker,
     links: &Rc<Links>,
@@ -79,8 +79,8 @@ async fn find_master(
     let node = &worker.node;
     let mut service_route = node.service.service_route.subscribe();
     let mut timeout = pin!(platform::sleep_ms(node.config.snapshot().cluster_node_timeout + ELECTION_MS_MAX));
-    // A client may send its commands, close its side and then read the replies. But one that does so after it
-    // had to wait has given up.
+    // A client may send its commands, half-close, and then read the replies. But a client that half-closes
+    // and has had to wait is taken to have given up.
     let mut has_hung_up = false;
     let mut has_waited = matches!(&carried.start, Start::Moved(session) if session.blocked.is_some());
     loop {
@@ -178,14 +178,14 @@ struct Requests<'a> {
     ahead: Vec<u8>,
     /// The end of the input was read after the recall. The next session epoch reads it again.
     is_over: bool,
-    /// [`Kind::Stopping`] is sent.
+    /// Whether [`Kind::Stopping`] has been sent.
     has_told_of_stop: bool,
     /// [`Kind::End`] or [`Kind::Recall`], once that is sent.
     sent_last: Option<Kind>,
 }
 
 impl Requests<'_> {
-    /// Sends what the client has sent, as far as the master has room. Ready when the client was killed.
+    /// Forwards the client's input as far as the master's credit allows. Ready when the client was killed.
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let (channel, client) = (self.channel, &self.channel.client);
         while client.wake.poll_received(context).is_ready() {}
@@ -220,8 +220,8 @@ impl Requests<'_> {
         self.poll_read_ahead(context)
     }
 
-    /// A recalled session leaves when its client has taken the replies, and many clients take none before
-    /// they have sent their whole pipeline. Never ready.
+    /// Buffers the client's input after a recall. The session leaves only when the client has read its
+    /// replies, and many clients read none until they have sent their whole pipeline. Never ready.
     fn poll_read_ahead(&mut self, context: &mut Context<'_>) -> Poll<()> {
         while self.channel.may_read_ahead.get() && !self.is_over {
             let bytes = self.unsent.len() + self.ahead.len();

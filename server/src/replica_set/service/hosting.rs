@@ -19,7 +19,7 @@ use crate::request::reply_gate::Outlet;
 /// Serves a link that another member has opened, until it ends.
 pub async fn host(worker: Rc<Worker>, connection: BusConnection) {
     let (node, member) = (&worker.node, connection.peer);
-    // Forwarded clients have the permissions of their users, but bring their own address and login.
+    // Only members may forward: a forwarded client's address and login are taken on trust.
     if node.replica_set().is_none_or(|set| set.view().node(member).is_none()) {
         return tracing::debug!(%member, "a node that is no member of a replica set with this one forwards clients");
     }
@@ -90,10 +90,10 @@ fn open(worker: &Rc<Worker>, link: &Rc<Link>, number: u64, opening: Opening) {
         let outlet = Outlet::new(ToClient::Forwarded(channel.clone()), info);
         let left =
             connection::run_session(worker, input, outlet, Carried { start, unread: Vec::new() }).await;
-        // Its id is free again before it can come back.
+        // Free the client's id first, because the session may come back to this node.
         drop(client);
         link.channels.borrow_mut().remove(&number);
-        // Unless the other member has recalled it, input may still be on its way.
+        // Return the session only if the other member recalled it. Otherwise input may still be in flight.
         let returned = left.filter(|_| channel.last() == Some(Last::Recall));
         let returned = returned.and_then(|(_, carried)| body::encode(&carried).ok());
         if !returned.is_some_and(|bytes| channel.send_session(Kind::Return, &bytes)) {

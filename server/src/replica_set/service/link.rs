@@ -17,8 +17,8 @@ use crate::platform::sabotage::{self, Switch};
 
 /// Time between two messages of [`Kind::Alive`].
 const ALIVE_PERIOD_MS: u64 = 500;
-/// A link with clients ends when nothing has come for `cluster-node-timeout` and this much longer. A script
-/// may keep the other side's worker busy for that time.
+/// A link with clients is closed after `cluster-node-timeout` plus this many ms without input. A script may
+/// keep the other side's worker busy for that long.
 const BUSY_MS_MAX: u64 = 5000;
 
 /// The channels of a link, and their pending output.
@@ -28,7 +28,7 @@ pub(super) struct Link {
     pub channels: RefCell<BTreeMap<u64, Rc<Channel>>>,
 }
 
-/// For how long a link has had clients since its last byte came.
+/// Tracks how long a link with clients has received nothing.
 #[derive(Default)]
 struct Silence {
     received_bytes: u64,
@@ -36,8 +36,8 @@ struct Silence {
 }
 
 impl Link {
-    /// Runs until the link breaks, or it or its member falls silent, and returns why. `on_message` gets
-    /// every message but `Data`, `Credit` and `Alive`, with its frame. All channels have ended afterwards.
+    /// Runs until the link breaks, or the link or its member falls silent, and returns the reason.
+    /// `on_message` gets every message but `Data`, `Credit` and `Alive`, with its frame. Ends all channels.
     pub async fn run(
         &self,
         node: &Node,
@@ -74,8 +74,8 @@ impl Link {
         }
     }
 
-    /// To be called once a period. `false`: the link carries nothing any more, although its member may still
-    /// answer on others. That happens when a firewall forgets a connection, and TCP takes minutes to notice.
+    /// Sends `Alive`; call once per period. `false`: the link is dead, although its member may still answer
+    /// on other links. That happens when a firewall forgets a connection, and TCP takes minutes to notice.
     fn keep_alive(&self, node: &Node, silence: &mut Silence, received_bytes: u64) -> bool {
         if received_bytes > silence.received_bytes {
             *silence = Silence { received_bytes, lasted_ms: 0 };
@@ -84,7 +84,7 @@ impl Link {
             return true;
         }
         self.outbox.put(Message { kind: Kind::Alive, channel: 0, body: &[] });
-        // Periods are counted, so that a time in which this worker was busy itself counts only once.
+        // Count periods, not elapsed time, so that a stall of this worker counts as only one period.
         silence.lasted_ms += ALIVE_PERIOD_MS;
         silence.lasted_ms <= node.config.snapshot().cluster_node_timeout + BUSY_MS_MAX
             || sabotage::is_on(Switch::SilentLinkKept)
@@ -140,12 +140,12 @@ impl Link {
     }
 }
 
-/// Returns when the member stops answering. One that has just come back may still count as silent, although
-/// its link works.
+/// Returns when the member stops answering. First waits until it counts as answering, because a member that
+/// has just come back may still count as silent although its link works.
 async fn falls_silent(node: &Node, member: NodeId) {
     let mut service_route = node.service.service_route.subscribe();
     for is_silent in [false, true] {
-        // The node has the sender.
+        // Cannot fail: the node owns the sender.
         service_route
             .wait_for(|service_route| service_route.silent.contains(&member) == is_silent)
             .await

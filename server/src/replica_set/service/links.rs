@@ -31,11 +31,11 @@ pub struct Links {
 /// A link that this worker has dialed.
 pub(super) struct Dialed {
     link: Link,
-    /// `None` while it is being dialed.
+    /// Whether the link is up. `None` while it is being dialed.
     is_up: watch::Sender<Option<bool>>,
 }
 
-/// A channel, for as long as its client uses it.
+/// An open channel. Dropping it closes the channel and removes it from its link.
 pub(super) struct OpenChannel {
     pub channel: Rc<Channel>,
     dialed: Rc<Dialed>,
@@ -51,7 +51,7 @@ impl Drop for OpenChannel {
 }
 
 impl Links {
-    /// Call it on the worker's thread.
+    /// Creates the worker's links. Must be called on the worker's thread.
     pub fn start(worker: &Worker) -> Rc<Self> {
         let node = worker.node.clone();
         let links = Rc::new(Self { node, by_member: RefCell::default(), channels_opened: Cell::new(0) });
@@ -61,7 +61,7 @@ impl Links {
         links
     }
 
-    /// A handshake takes several round trips. They are over before the successor leads.
+    /// Dials the successor as soon as a handover begins, so that the handshake is done before it leads.
     async fn dial_successors(self: Rc<Self>) {
         let mut service_route = self.node.service.service_route.subscribe();
         while service_route.changed().await.is_ok() {

@@ -23,10 +23,10 @@ use crate::node::service_state::{ServiceRoute, ServiceTarget};
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
 
-/// If only this member cannot reach the master, it closes the port after this time. A master that no member
-/// reaches counts as failed sooner.
+/// If only this member cannot reach the master, it closes the port after this many ms. A master that no
+/// member reaches counts as failed sooner.
 const SUSPECTED_MS_MAX: u64 = 2000;
-/// A recalled session that has not left after this time is closed: its client takes no replies.
+/// A recalled session that has not left after this many ms is closed: its client is not reading replies.
 const MOVE_MS_MAX: u64 = 10_000;
 /// A member that stops waits this long for its clients to get their last replies.
 const STOP_MS_MAX: u64 = 5000;
@@ -65,11 +65,11 @@ pub async fn watch_master(node: Arc<Node>) {
 
 struct Watch {
     node: Arc<Node>,
-    /// Since when there is no master for this member; monotonic clock.
+    /// When this member lost its master, in ms on the monotonic clock. `None` while it has one.
     lacking_since_ms: Option<u64>,
-    /// Tells the successor of the last handover what to wait for.
+    /// The task that briefs the successor of the latest handover.
     briefing: JoinSet<()>,
-    /// Waits for the sessions of the last master.
+    /// The task that waits for the previous master's sessions before this master serves requests.
     opening: JoinSet<()>,
 }
 
@@ -99,7 +99,7 @@ impl Watch {
                     succession::brief(node.clone(), successor, shard.epoch),
                 );
             }
-            // It was given up.
+            // The handover was abandoned.
             (None, Some(_))
                 if service_route.target == before.target
                     && service_route.target != ServiceTarget::STOPPING =>
@@ -161,7 +161,7 @@ fn change_target(
     let (arrivals, epoch) = (&node.service.arrivals, shard.epoch);
     match (before, target) {
         (ServiceTarget::Closed(_), ServiceTarget::Closed(_)) => return,
-        // Sessions of a newer epoch stay: another member may know of it already.
+        // Keep sessions of a newer epoch: another member may already know of that epoch.
         (_, ServiceTarget::Closed(why)) => {
             tracing::warn!(why, "service-port is closed");
             return disconnect(node, |of| of <= epoch);
@@ -187,7 +187,7 @@ fn change_target(
     }
 }
 
-/// Disconnects the clients whose sessions are with the master of such an epoch.
+/// Disconnects the clients whose session epoch satisfies `is_over`.
 fn disconnect(node: &Node, is_over: impl Fn(Epoch) -> bool) {
     let clients = node.clients.all();
     clients
@@ -196,7 +196,7 @@ fn disconnect(node: &Node, is_over: impl Fn(Epoch) -> bool) {
         .for_each(|client| client.kill());
 }
 
-/// Recalls the sessions of the clients whose sockets this member has.
+/// Recalls the sessions of this member's own sockets whose epoch satisfies `is_over`.
 fn recall_own(node: &Node, is_over: impl Fn(Epoch) -> bool) {
     let clients = node.clients.all();
     clients.iter().filter(|client| client.socket.get().is_some()).for_each(|client| client.recall(&is_over));
@@ -212,7 +212,7 @@ async fn open_after_arrivals(node: Arc<Node>, epoch: Epoch) {
             }
             changed.await;
         }
-        // Otherwise the first writes would get NOREPLICAS.
+        // Wait for `min-replicas-to-write`, or the first writes would get NOREPLICAS.
         while node.good_replicas(&node.config.snapshot()).is_some_and(|(good, wanted)| good < wanted) {
             platform::sleep_ms(1).await;
         }
@@ -226,8 +226,8 @@ async fn open_after_arrivals(node: Arc<Node>, epoch: Epoch) {
     arrivals.open(epoch);
 }
 
-/// For a member that stops: closes `service-port`, and its clients between two commands. So each request has
-/// its reply or has not run.
+/// Called when the member stops: closes `service-port`, and closes each client between two commands. So every
+/// request has either been answered or not run.
 pub async fn close_clients(node: &Node) {
     if node.replica_set().is_none() {
         return;
@@ -243,10 +243,10 @@ pub async fn close_clients(node: &Node) {
     };
     platform::within_ms(QUIET_TIMEOUT_MS, all_moved).await;
     node.service.service_route.send_modify(|service_route| service_route.target = ServiceTarget::STOPPING);
-    // After a handover the other members recall theirs.
+    // After a handover, the other members recall the sessions that they forward here.
     let is_to_close = |client: &Arc<ClientInfo>| client.socket.get().is_some() || !node.is_replica();
-    // When one connection of Celery's worker is closed, it drops the others, and with them a job that BRPOP
-    // has just brought. So workers get no more jobs, and time to confirm the last ones, before any close.
+    // When one connection of a Celery worker closes, it drops the others, and with them a job that BRPOP has
+    // just delivered. So before any close, withhold new jobs and leave time to confirm the last ones.
     if of_service_port().filter(is_to_close).inspect(|client| client.withhold_jobs()).count() > 0 {
         platform::sleep_ms(QUIET_MS).await;
     }

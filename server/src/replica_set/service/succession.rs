@@ -20,7 +20,7 @@ use crate::platform;
 const CHECK_PERIOD_MS: u64 = 1;
 /// Interval between two checks for disconnected subscribers.
 const RECOUNT_PERIOD_MS: u64 = 10;
-/// A new master waits this long for its predecessor's scripts and subscribers, and for
+/// A new master waits at most this many ms for its predecessor's scripts and subscribers, and for
 /// `min-replicas-to-write`.
 pub(super) const ARRIVAL_MS_MAX: u64 = 1000;
 
@@ -40,7 +40,7 @@ async fn try_to_brief(node: &Node, successor: NodeId, epoch: Epoch) -> Result<()
         let mut connection = set.dial_server(successor, FrameKind::Clients).await?;
         send_scripts(node, &mut connection.writer, &mut sent).await.map(|()| connection)
     };
-    // Counted at once, because subscribers leave as soon as the successor leads.
+    // Count subscribers as soon as commands stop, because they leave as soon as the successor leads.
     let count = async {
         while node.store.slots().are_open_to_commands() {
             platform::sleep_ms(CHECK_PERIOD_MS).await;
@@ -57,7 +57,7 @@ async fn try_to_brief(node: &Node, successor: NodeId, epoch: Epoch) -> Result<()
     send_scripts(node, &mut connection.writer, &mut sent).await?;
     announce(&mut connection.writer, epoch, subscribers.len()).await?;
     let successor_has_begun = async {
-        // The node has the sender.
+        // The wait cannot fail: the node owns the sender.
         let mut service_route = node.service.service_route.subscribe();
         service_route
             .wait_for(|service_route| service_route.successor != Some(successor))
@@ -76,7 +76,7 @@ async fn try_to_brief(node: &Node, successor: NodeId, epoch: Epoch) -> Result<()
     Ok(())
 }
 
-/// Corrects the number whenever a subscriber's connection ends here. All clients would wait for it otherwise.
+/// Lowers the announced count when a subscriber disconnects, so that the successor does not wait for it.
 async fn recount(
     writer: &mut BusWriter,
     epoch: Epoch,

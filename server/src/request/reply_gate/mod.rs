@@ -1,6 +1,6 @@
-//! Sends replies in order, and holds each back until the log has reached the LSN that it shows. There is one
-//! gate per worker. The worker's connections hand over their output; [`ReplyGate::flush`] writes the log once
-//! for all of them and sends the replies that may be sent.
+//! Sends replies in order, and holds each back until the log has reached the LSN of the data that it shows.
+//! There is one gate per worker. The worker's connections hand over their output; [`ReplyGate::flush`] writes
+//! the log once for all of them and sends the replies that may be sent.
 
 /// One connection's output.
 mod output;
@@ -55,8 +55,7 @@ struct HeldMessage {
 }
 
 impl HeldMessage {
-    /// Takes the message out, and counts it no longer as unheard in the output of the client that published
-    /// it.
+    /// Returns the message, and removes it from the publishing client's count of undelivered messages.
     fn release(self) -> Publication {
         if let Some(outlet) = self.outlet.upgrade() {
             let mut output = outlet.output.borrow_mut();
@@ -98,7 +97,7 @@ pub struct ReplyGate {
     held_outlets: RefCell<BinaryHeap<Reverse<HeldOutlet>>>,
     /// Notified by the worker's connections when they submit output, and by the log when a position moves.
     wake: Arc<Notify>,
-    /// The log's era when the held replies were made.
+    /// The log's era when the held replies were made. The era changes when the log is truncated.
     era: Cell<u64>,
     /// Buffers for output, which are lent to connections that have some.
     spares: RefCell<Vec<Vec<u8>>>,
@@ -111,7 +110,7 @@ const SPARES_KEPT: usize = 64;
 const SPARE_BYTES_MAX: usize = 64 * 1024;
 
 impl ReplyGate {
-    /// A gate that sends replies through `sends`.
+    /// A gate that sends replies through `sender`.
     pub fn new(sender: BatchSender) -> Self {
         Self {
             sender: RefCell::new(sender),
@@ -132,7 +131,7 @@ impl ReplyGate {
         self.wake.clone()
     }
 
-    /// From now on replies wait for this log.
+    /// Records the current era of `log`, for which replies wait from now on.
     pub fn follow(&self, log: &Log) {
         self.era.set(log.positions().era());
     }
@@ -165,8 +164,8 @@ impl ReplyGate {
         submitted.push(outlet.clone());
     }
 
-    /// As [`Self::submit`], but the output is sent before what was submitted earlier. A client that was
-    /// blocked gets its element before the client that has added it gets its reply, as in Redis.
+    /// As [`Self::submit`], but the output is sent before what was submitted earlier. As in Redis, a blocked
+    /// client gets its element before the client that added it gets its reply.
     pub fn submit_first(&self, outlet: &Rc<Outlet>) {
         self.submit(outlet);
         let mut submitted = self.submitted.borrow_mut();
@@ -184,7 +183,7 @@ impl ReplyGate {
         self.wake.notify_one();
     }
 
-    /// The next message that others may get, now that the log has reached this position.
+    /// Pops the next held message whose LSN is at most `reached`.
     fn next_safe_message(&self, reached: Lsn) -> Option<Publication> {
         let mut held_messages = self.held_messages.borrow_mut();
         if held_messages.peek().is_none_or(|Reverse(first)| first.lsn > reached) {
@@ -195,8 +194,8 @@ impl ReplyGate {
 
     /// One turn: writes the log up to what the submitted replies show, sends the replies that have reached
     /// the configured level, and keeps the rest. Returns the bytes sent. Published messages that are safe by
-    /// now are handed to `publish`, all at once, before any reply is sent, so that a client which has its
-    /// reply can rely on that.
+    /// now are handed to `publish`, all at once, before any reply is sent, so that a reply implies that its
+    /// messages were published.
     pub fn flush(&self, log: &Log, level: AckLevel, publish: impl FnOnce(Vec<Publication>)) -> usize {
         let mut submitted = std::mem::take(&mut *self.submitted.borrow_mut());
         let newest = submitted
@@ -230,7 +229,7 @@ impl ReplyGate {
                 !shows_data
             });
             self.break_off_held();
-            // These messages may tell of changes that were taken back.
+            // These messages may report changes that were rolled back.
             self.held_messages.borrow_mut().drain().for_each(|Reverse(message)| drop(message.release()));
         }
         let safe: Vec<_> = std::iter::from_fn(|| self.next_safe_message(reached)).collect();
@@ -265,7 +264,7 @@ impl ReplyGate {
         sent
     }
 
-    /// How often replies were sent to a client since the last call.
+    /// Returns the number of sends to clients since the last call, and resets it.
     pub fn take_writes(&self) -> u64 {
         self.writes.take()
     }
@@ -280,8 +279,8 @@ impl ReplyGate {
         let outputs: Vec<_> = due.iter().map(|outlet| outlet.output.borrow()).collect();
         let (mut indexes, mut open) = (Vec::with_capacity(due.len()), Vec::with_capacity(due.len()));
         for (index, (outlet, output)) in due.iter().zip(&outputs).enumerate() {
-            // A blocked socket is left out: only an ordinary write to it tells the waiting task whether it
-            // takes more.
+            // Skip a blocked socket: only an ordinary write tells the waiting task whether the socket accepts
+            // more.
             if output.sent < output.open
                 && !output.is_blocked
                 && let Some(socket) = outlet.stream.socket()

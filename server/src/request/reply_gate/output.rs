@@ -22,11 +22,11 @@ pub struct Output {
     pub(super) sent: usize,
     /// `(end, lsn)`: bytes below `end` (counted from the front of `bytes`) wait for `lsn`; ascending in both.
     pub(super) gates: VecDeque<(usize, Lsn)>,
-    /// How far the log was written when the connection's turn began. One write takes everything above it.
+    /// The log's written LSN when the connection's turn began. One log write covers everything above it.
     written: Lsn,
     /// Bytes at the front of `bytes` that no gate holds back.
     pub(super) open: usize,
-    /// The socket took no more bytes. The connection's task waits until it takes some.
+    /// The socket's send buffer is full. The connection's task waits until it is writable.
     pub is_blocked: bool,
     /// Sending failed, or the log can never reach the LSN of a held reply. The connection is closed.
     pub is_broken: bool,
@@ -39,9 +39,9 @@ pub struct Output {
     /// Messages that the client has published since its output was last submitted, each with the LSN that
     /// must be safe before others may get it.
     pub published: Vec<(Lsn, Publication)>,
-    /// The client is subscribed to something that its last request has published.
+    /// Whether the client subscribes to a message that its last request has published.
     pub awaits_own_message: bool,
-    /// Memory of the published messages that others may not get yet, bytes.
+    /// Memory of the published messages that are still held back, bytes.
     pub unpublished_bytes: usize,
 }
 
@@ -56,9 +56,9 @@ impl Output {
     pub fn gate(&mut self, lsn: Lsn) {
         let end = self.bytes.len();
         match self.gates.back_mut() {
-            // An earlier reply of this connection waits for as much or more, and replies stay in order. Or
-            // both replies show records that are not written yet: one write takes both, so they are released
-            // together.
+            // Merge with the previous gate in two cases. It waits for the same or a later LSN, and replies
+            // stay in order. Or both replies wait for unwritten records: one log write covers both, so they
+            // are released together.
             Some((last_end, last_lsn)) if *last_lsn >= lsn || *last_lsn > self.written => {
                 *last_end = end;
                 *last_lsn = lsn.max(*last_lsn);
@@ -81,8 +81,8 @@ impl Output {
         }
     }
 
-    /// Everything that was written, and the LSN that has to be safe before it may be shown. For output that
-    /// no gate sends.
+    /// Returns all output, and the LSN that must be safe before it is sent. For output that does not go
+    /// through a reply gate.
     pub fn take_all(self) -> (Vec<u8>, Lsn) {
         let lsn = self.gates.back().map_or(Lsn::ZERO, |&(_, lsn)| lsn);
         (self.bytes, lsn)
@@ -124,8 +124,8 @@ impl Output {
         }
     }
 
-    /// Sends what no gate holds back, as far as the socket takes it. The first `sent_already` bytes of it
-    /// were sent before; the returned number includes them.
+    /// Sends the released bytes, as far as the socket accepts them. The first `sent_already` of them went out
+    /// in a batch before; the returned count includes those.
     fn send(&mut self, stream: &ToClient, sent_already: usize) -> usize {
         let before = self.sent;
         self.sent += sent_already;
@@ -208,7 +208,7 @@ impl Outlet {
         count
     }
 
-    /// Goes on sending after the socket took no more. Called by the connection's task.
+    /// Continues sending once a full socket is writable again. Called by the connection's task.
     pub fn resume(&self) -> usize {
         let count = self.send_open(0);
         self.output.borrow_mut().take_empty_buffer();
@@ -220,8 +220,8 @@ impl Outlet {
         self.info.wake.send();
     }
 
-    /// Tells the client that its connection has ended. The gate keeps an outlet with held replies, and so its
-    /// socket, until the log has come that far. On a master that is cut off it never does.
+    /// Shuts the socket down if replies are still held. The gate keeps such an outlet, and so its socket,
+    /// until the log reaches their LSN, which never happens on a master that is cut off.
     pub fn hang_up(&self) {
         if let (true, ToClient::Socket(socket)) = (self.output.borrow().is_held, &self.stream) {
             socket.shut_down();

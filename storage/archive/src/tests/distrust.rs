@@ -135,7 +135,7 @@ fn a_garbled_image_is_found_without_being_asked_and_a_loss_is_reported_until_it_
     garble(&objects, &name);
     let shards = [shard.store.shard_id()].into();
     let role = Role { cluster: CLUSTER, leads: true, slots: SlotRange::fold(SlotId::all()), shards };
-    // Another `archive-keep` makes a check due at once.
+    // A changed `archive-keep` makes a check due at once.
     let often = Settings { delay_ms: 1, keep_ms: Some(2 * DAY_MS), ..settings(RARELY) };
     for _ in 0..100_000 {
         shard.uploader.step_and_check(&shard.store, &|| role.clone(), often).unwrap();
@@ -282,7 +282,7 @@ fn named(objects: &Arc<dyn Objects>, part: &str) -> Vec<String> {
 }
 
 #[test]
-fn users_that_are_missing_are_mended_or_reported_and_never_replaced_by_those_of_another_time() {
+fn missing_users_are_uploaded_again_or_reported_and_never_replaced_by_those_of_another_time() {
     for (lost, is_deleted) in (0..3).flat_map(|lost| [(lost, false), (lost, true)]) {
         let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
         let mut shard = Shard { keep_ms: Some(DAY_MS), ..Shard::open(directory.path(), &objects) };
@@ -384,7 +384,7 @@ fn a_key_that_is_removed_too_early_is_reported_until_it_is_back() {
     *file.lock() = new.clone();
     let shards = [shard.store.shard_id()].into();
     let role = Role { cluster: CLUSTER, leads: true, slots: SlotRange::fold(SlotId::all()), shards };
-    // Another `archive-keep` makes a check due at once.
+    // A changed `archive-keep` makes a check due at once.
     let often = Settings { delay_ms: 1, keep_ms: Some(2 * DAY_MS), ..settings(RARELY) };
     let mut error = |settings| {
         next_millisecond();
@@ -471,7 +471,7 @@ fn log_that_is_uploaded_afresh_raises_no_new_doubt() {
 }
 
 #[test]
-fn in_a_folder_an_empty_index_is_mended_and_half_an_upload_is_deleted() {
+fn in_a_folder_an_empty_index_is_repaired_and_half_an_upload_is_deleted() {
     let root = tempfile::tempdir().unwrap();
     let folder = root.path().join("archive");
     let objects = crate::platform::open(&format!("file://{}", folder.display()), true, "").unwrap();

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use holdfast_ids::{ClusterId, CommitLimit, DatabaseId, Epoch, Lsn, SlotId, SlotRange};
 use holdfast_storage::checkpoint::image_format::ImageBuilder;
 use holdfast_storage::log::view_checked_record;
-use holdfast_storage::migration::{IncomingSlots, OutgoingSlots, SlotOwner, finish_old_moves};
+use holdfast_storage::migration::{IncomingSlots, OutgoingSlots, SlotOwner, finish_old_migrations};
 use holdfast_storage::mutation::{Expiry, ListEnd, Mutation};
 use holdfast_storage::platform::clock::wall_clock_ms;
 use holdfast_storage::slots::{LockedSlots, Scratch};
@@ -239,7 +239,7 @@ fn only_committed_log_is_uploaded_and_a_newer_epoch_replaces_a_lost_end() {
         "the images have too much"
     );
 
-    // With `write-ack local` it counts as committed, and is lost all the same.
+    // With `write-ack local` the second push counts as committed, but a failover still loses it.
     shard.store.log().positions().set_commit_limit(CommitLimit::default());
     shard.upload(ALWAYS);
     let (lost, with_lost) = shard.restore_point();
@@ -415,7 +415,7 @@ fn a_master_uploads_at_once_when_its_last_slots_have_gone() {
     );
 }
 
-/// The lengths of the list are those of one shard or the other: never less than both have had.
+/// For any pair of cuts, the restored list has the length that clients saw on one of the two shards.
 #[test]
 fn a_cut_at_any_two_records_of_a_move_neither_loses_nor_doubles_the_slot() {
     let (root, objects, slot) = (tempfile::tempdir().unwrap(), storage(), SlotId::from_key(b"list"));
@@ -450,7 +450,7 @@ fn a_cut_at_any_two_records_of_a_move_neither_loses_nor_doubles_the_slot() {
     of_to.push((end(&to), 3));
     leaving.end(&from.store, &|_| true).unwrap();
     of_from.push((end(&from), 2));
-    finish_old_moves(&to.store, &|_| SlotOwner::ThisShard).unwrap();
+    finish_old_migrations(&to.store, &|_| SlotOwner::ThisShard).unwrap();
     of_to.push((end(&to), 3));
     to.change(slot, |data| _ = data.flush_slot(slot));
     from.upload(RARELY);
@@ -469,7 +469,7 @@ fn a_cut_at_any_two_records_of_a_move_neither_loses_nor_doubles_the_slot() {
             _ => 0,
         }
     };
-    // Before its first note the source is the owner, too. Either is right when the clocks differ that much.
+    // Before the source's first migration note, both shards can claim the slot, and either result is right.
     for (&(here, had), &(there, has)) in
         of_from.iter().flat_map(|here| of_to.iter().map(move |there| (here, there)))
     {

@@ -13,12 +13,12 @@ use crate::contents::{self, ImageObject, ImagePart, Index, Row, epoch_before};
 use crate::error::Result;
 use crate::names::{IndexName, Object, PASSES_PER_MS};
 
-/// Log of this age gets an index, and an object of this age is not reused if one of its images is outdated.
-/// Two indexes later no deleted value is needed any more. With the hour between two prunings, the value is
-/// gone within a day after `archive-keep`.
+/// A new index is due once the last one is this old and has log after it. An object of this age is not reused
+/// if one of its images is outdated. So two indexes later no deleted value is needed any more. With the hour
+/// between two prunings, the value is gone within a day after `archive-keep`.
 const OUTDATED_MS_MAX: u64 = 10 * 3_600_000;
-/// No object is reused for longer. A bucket rule that keeps objects this much longer than a moment's age
-/// therefore spares the moment.
+/// An older object is never reused. So a moment stays restorable under a bucket rule that keeps objects this
+/// much longer than the moment's age.
 const REUSED_MS_MAX: u64 = 7 * 86_400_000;
 
 /// Whether an index is due.
@@ -176,7 +176,7 @@ impl Pass {
                 // The image begins anew if the slot was emptied meanwhile.
                 row.parts.clear();
             } else if self.upload_if_full(step, leading, OBJECT_BYTES)? {
-                // One slot may have all the data, and the log must not wait for it.
+                // Upload log in between: one slot may hold all the data, and must not delay the log.
                 while step.upload_log(leading)? && leading.round.is_some() && step.can_continue(leading) {}
             }
             (row.sequence, row.raw_bytes) = (header.stamp.sequence.0, header.raw_end());
@@ -211,7 +211,7 @@ impl Pass {
         Ok(true)
     }
 
-    /// Images may contain uncommitted records, so they count only once the archive has that log.
+    /// Uploads the index once the log up to its end is archived, as images may hold uncommitted records.
     fn finish(&mut self, step: &mut Step<'_>, leading: &mut Leading, name: IndexName) -> Result<bool> {
         if leading.archived < name.end {
             return Ok(false);

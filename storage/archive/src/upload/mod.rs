@@ -12,7 +12,7 @@ mod images;
 /// Uploads the users and the configuration.
 mod setup;
 /// Schedules checks, and repairs the damage that they find.
-mod mend;
+mod checks;
 
 use std::sync::Arc;
 
@@ -27,9 +27,9 @@ use crate::names;
 use crate::objects::Objects;
 use crate::setup::Setup;
 use crate::timeline::ShardListing;
+use checks::Checks;
+pub use checks::Verdict;
 use images::Pass;
-use mend::Checks;
-pub use mend::Verdict;
 use step::{Leading, Step, known_shards};
 pub use step::{Progress, Role, Settings};
 
@@ -126,7 +126,7 @@ impl Uploader {
     /// # Errors
     /// When the storage or the node's own disk fails. The next step tries again.
     pub fn step(&mut self, store: &Store, role_now: &dyn Fn() -> Role, settings: Settings) -> Result<bool> {
-        // In this order: a node that ceases to be master begins a new era, and its log changes only then.
+        // Read the era first: a node that ceases to be master begins a new era before its log changes.
         let era = store.log().positions().era();
         let role = role_now();
         let place = (role.cluster, store.shard_id());
@@ -160,7 +160,7 @@ impl Uploader {
             return Ok(true);
         }
         if leading.shards != role.shards {
-            // A master that has given away its last slots may be removed in a moment.
+            // Upload at once: a master that has given away its last slots may soon be removed.
             (leading.shards, leading.next_round_ms, self.checks.next_look_ms) = (role.shards.clone(), 0, 0);
         }
         self.checks.act(&mut step, leading, &mut self.pass, &role);
@@ -181,8 +181,8 @@ impl Uploader {
         Ok(has_more || !step.can_continue(leading))
     }
 
-    /// A replica learns how far its master has archived, because it keeps the remaining log for a takeover.
-    /// It would then write to the storage that it sees, so that must be its master's storage.
+    /// On a replica: reads how far the master has archived, so as to keep the remaining log for a takeover.
+    /// Also checks that it sees the same storage as its master, since it will write there after a takeover.
     fn follow(&mut self, role: &Role, shard: ShardId, settings: Settings) -> Result<()> {
         let now_ms = clock::monotonic_ms();
         if now_ms < self.next_complete_ms {
@@ -199,7 +199,7 @@ impl Uploader {
         let stands_still = now_ms - self.followed_ms > 2 * (COMPLETE_PERIOD_MS + settings.delay_ms);
         let is_absent = complete.is_none() || stands_still;
         let absent = Vec::from_iter((is_absent && role.shards.contains(&shard)).then_some(shard));
-        // Its shard may get slots in a moment.
+        // Retry soon even if the shard has no slots: it may get some at any time.
         self.next_complete_ms = now_ms + self.checks.note_absent(absent, is_absent, COMPLETE_PERIOD_MS);
         Ok(())
     }
@@ -238,7 +238,7 @@ impl Step<'_> {
     ) -> Result<bool> {
         let mut pass = match running.take() {
             Some(pass) => pass,
-            // While the log is far behind, an index would make a restore read all that for nothing.
+            // Wait until the log has caught up, or a restore from this index would replay the backlog.
             None if leading.round.is_none() && images::is_due(self, leading) => {
                 Pass::new(self, leading, role)
             }

@@ -25,13 +25,13 @@ const LOST_MS_MAX: u64 = 30_000;
 enum Relation {
     /// The log continues it from this LSN on.
     Continues(Lsn),
-    /// The timeline appears to be the log's past, but the records in between are gone.
+    /// The timeline seems to be an earlier part of the log, but the records in between are gone.
     Precedes,
     /// The timeline has records that the log lacks.
     Diverges,
 }
 
-/// The shard's newest `complete`. The timeline with the highest number may have been given up.
+/// The shard's newest `complete` among its heads. The highest-numbered timeline may have been abandoned.
 pub(super) fn newest_complete(timelines: &[Timeline]) -> Option<&Complete> {
     let completes = heads(timelines).into_iter().filter_map(|timeline| timeline.complete.as_ref());
     completes.max_by_key(|complete| complete.at_ms)
@@ -48,7 +48,7 @@ pub(super) fn begin(
 ) -> Result<Option<Leading>> {
     let (log, cluster, shard) = (step.store.log(), role_now().cluster, step.store.shard_id());
     let mut timelines = ShardListing::read(step.objects, cluster, shard)?.timelines;
-    // After the listing: a master that still has its lease has no successor whose claim it could have seen.
+    // Check the role after listing: if the lease still holds, no listed claim is from a successor.
     let role = role_now();
     if !role.leads || role.cluster != cluster || log.positions().era() != era {
         return Ok(None);
@@ -75,7 +75,7 @@ pub(super) fn begin(
         |timeline: &Timeline| relations[timelines.partition_point(|other| other.id < timeline.id)];
     let tops = heads(&timelines);
     if role.slots.is_empty() && tops.iter().any(|head| relation_to(head) == Relation::Diverges) {
-        // A master without slots has no lease, and so may have a successor.
+        // A master without slots has no lease, so it may have been replaced without knowing it.
         return Err(ArchiveError::Node("the archive has a newer log of this shard than this node".into()));
     }
     let continued = timelines.iter().rev().find_map(|timeline| match relation_to(timeline) {
@@ -90,8 +90,8 @@ pub(super) fn begin(
     });
     let own = continued.and_then(|(timeline, _)| timeline.complete.clone());
     let (is_new, mut complete) = (own.is_none(), own.unwrap_or_else(|| inherited(&timelines, id)));
-    // The operator chooses between two heads. If this timeline's `complete` was lost, that choice may have
-    // been made already.
+    // Succeed the other heads only if there is no fork, which is for the operator to resolve. Exception: if
+    // this timeline's `complete` was lost, the operator may already have chosen it.
     let others: Vec<&Timeline> = tops.iter().copied().filter(|head| head.id != id).collect();
     if tops.len() == 1 || is_new && continued.is_some() {
         for head in others.iter().filter(|head| relation_to(head) != Relation::Diverges) {
@@ -134,7 +134,7 @@ pub(super) fn begin(
         Some((timeline, _)) => take_over(step.objects, timeline.clone(), &mut leading)?,
         None => None,
     };
-    // If the whole log is there, it needs no images.
+    // A new archive needs no images if the node still has its log from the first record on.
     let is_empty = timelines.iter().all(|timeline| timeline.objects().next().is_none());
     let first_ms = if is_empty && !id.is_backup { first_record_ms(log)? } else { None };
     if first_ms.is_some() {
@@ -142,7 +142,7 @@ pub(super) fn begin(
     } else if let Some(left) = left.filter(|_| continued.is_none())
         && timelines.iter().all(|timeline| timeline.id != left.id)
     {
-        // The timeline was deleted as a whole. Only this master still knows what it had.
+        // The previous timeline was deleted as a whole. Record its tip, so that the loss is reported.
         let (was, now) = (&left.complete, &mut leading.complete);
         let last_ms = was.first_ms.map_or(0, |_| step.progress.complete_ms);
         let tip = Tip { number: left.id.number, lsn: left.archived.0, turn: was.claim.turn, last_ms };
@@ -195,7 +195,7 @@ fn inherited(timelines: &[Timeline], id: TimelineId) -> Complete {
         if let Some(said) = &timeline.complete {
             complete.given_up_ms = complete.given_up_ms.max(said.given_up_ms);
             complete.garbled.extend(said.garbled.iter().cloned());
-            // The loss of a whole timeline is still to be reported.
+            // Keep the tips of timelines that are gone, so that their loss is still reported.
             for tip in
                 said.succeeds.iter().filter(|tip| timelines.iter().all(|own| own.id.number != tip.number))
             {
@@ -206,7 +206,7 @@ fn inherited(timelines: &[Timeline], id: TimelineId) -> Complete {
     complete
 }
 
-/// When the log began; `None` if its beginning was released.
+/// Time of the log's first record (now, if it is empty), ms since 1970; `None` if that was released.
 fn first_record_ms(log: &Log) -> Result<Option<u64>> {
     let mut first = Vec::new();
     match log.read_records(Lsn::ZERO, 1, &mut first) {
@@ -221,7 +221,7 @@ fn relation(log: &Log, objects: &dyn Objects, timeline: &Timeline, is_lone: bool
     let history = log.epoch_history();
     let of_index = timeline.indexes.last().map(|index| index.epoch);
     let Some(newest) = timeline.chunks.last().map(|chunk| chunk.name.epoch).max(of_index) else {
-        // Its master stopped before it uploaded anything, or everything was deleted.
+        // The timeline is empty: its master stopped before any upload, or everything was deleted.
         return Ok(Relation::Precedes);
     };
     let newer = history.iter().find(|(epoch, _)| *epoch > newest);
@@ -230,13 +230,13 @@ fn relation(log: &Log, objects: &dyn Objects, timeline: &Timeline, is_lone: bool
     let of_index = || timeline.indexes.iter().find(|index| index.end == at).map(|index| index.epoch);
     let is_same_epoch =
         chunk.map(|chunk| chunk.name.epoch).or_else(of_index) == Some(epoch_before(&history, at));
-    // Nothing deposes a lone node's predecessor, so it may still be running.
+    // A lone node must not cut off the timeline's end: its writer is not fenced, and may still be running.
     let lacks_end = at < timeline.end();
     if !is_same_epoch || at > log.positions().written_lsn() || lacks_end && (is_lone || chunk.is_none()) {
         return Ok(Relation::Diverges);
     }
     let is_same = if at < log.first_lsn() { Relation::Precedes } else { Relation::Continues(at) };
-    // A directory from a backup may have grown to this length again, in the same epoch.
+    // Compare the last record: a restored directory may have reached this LSN again, in the same epoch.
     let (last_lsn, last) = match chunk {
         Some(chunk) => {
             let Some(chunk) = if_valid(LogChunk::read(objects, &timeline.id, &chunk.name))? else {
@@ -245,8 +245,8 @@ fn relation(log: &Log, objects: &dyn Objects, timeline: &Timeline, is_lone: bool
             let Some(last) = chunk.records().find(|record| record.end() == at) else {
                 return Ok(Relation::Diverges);
             };
-            // The timeline's log beyond this point would no longer count. That is right for the last moments
-            // before a failover, but not for the days since a directory was copied.
+            // Continuing here discards the timeline's log after `at`. That is right for the last moments
+            // before a failover, but not for days of log written since this directory was copied.
             let newest_ms = timeline.chunks.last().map_or(0, |chunk| chunk.name.newest_ms);
             if lacks_end && newest_ms.saturating_sub(last.header.wall_clock_ms) > LOST_MS_MAX {
                 return Ok(Relation::Diverges);
@@ -259,13 +259,13 @@ fn relation(log: &Log, objects: &dyn Objects, timeline: &Timeline, is_lone: bool
     Ok(match log.read_records(last_lsn, 1, &mut own) {
         Ok(_) if last.is_none_or(|last| own == last) => is_same,
         Err(ReadError::TooOld { .. }) => is_same,
-        // Another record is there, or none begins there.
+        // The log has a different record at this LSN, or no record begins there.
         Ok(_) | Err(_) => Relation::Diverges,
     })
 }
 
-/// Goes on from the timeline's newest index, if it and all log since are there. Returns the moment since
-/// which nothing is missing.
+/// Adopts the timeline's newest index, if its images and all log since are there. Returns the time since
+/// which nothing is missing, ms since 1970.
 fn take_over(objects: &dyn Objects, mut timeline: Timeline, leading: &mut Leading) -> Result<Option<u64>> {
     let archived = leading.archived;
     if timeline.indexes.first().is_some_and(|index| index.end > archived) {
@@ -273,7 +273,7 @@ fn take_over(objects: &dyn Objects, mut timeline: Timeline, leading: &mut Leadin
         leading.complete.first_ms = None;
     }
     timeline.forget_named(&leading.complete.garbled);
-    // The log missing at the timeline's end is uploaded next.
+    // Ignore the end that `complete` reports: any log missing there is uploaded next.
     timeline.complete = None;
     let Some(&name) = timeline.indexes.iter().rfind(|index| index.end <= archived) else { return Ok(None) };
     let checked = timeline.read_index(objects, name).and_then(|index| {

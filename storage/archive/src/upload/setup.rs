@@ -11,10 +11,10 @@ use crate::names::{Object, SetupName};
 use crate::setup::{self, Entry, Setup};
 use crate::timeline::CLOCKS_DIFFER_MS_MAX;
 
-/// An unchanged setup is written again after this time, so that no rule of a bucket expires the only one.
+/// An unchanged setup is rewritten after this time, so that a bucket rule never expires the only copy.
 const RENEWAL_MS: u64 = 12 * 3_600_000;
 
-/// A setup from a clock that was ahead would not apply to the moments before its time.
+/// Whether a setup needs no renewal. One dated in the future does: it would not cover the present.
 fn is_recent(name: SetupName) -> bool {
     let now_ms = clock::wall_clock_ms();
     (now_ms.saturating_sub(RENEWAL_MS)..now_ms + CLOCKS_DIFFER_MS_MAX).contains(&name.at_ms)
@@ -50,7 +50,7 @@ impl Step<'_> {
         let name = match newest {
             Some(newest) if is_recent(newest) && stored.as_ref() == Some(&**wanted) => newest,
             _ => {
-                // The number 0 would count for all older moments, too.
+                // Avoid 0 if earlier setups may be lost: setup 0 applies to all older moments too.
                 let number =
                     newest.map_or(leading.was_undescribed.into(), |newest| newest.number.saturating_add(1));
                 let name = SetupName { number, at_ms: clock::wall_clock_ms() };

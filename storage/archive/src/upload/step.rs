@@ -39,7 +39,7 @@ pub struct Role {
 pub struct Settings {
     /// How long an acknowledged write may be missing from the archive, ms.
     pub delay_ms: u64,
-    /// An index is due after this many bytes of log, or as many as all images have.
+    /// An index is due once the log since the last one reaches both this size and that of all images.
     pub index_bytes: u64,
     /// This is a backup: it gets one index, and no log from before that.
     pub is_backup: bool,
@@ -59,7 +59,7 @@ pub struct Progress {
     pub timeline: Option<TimelineId>,
     /// The archive has all writes acknowledged before this time, ms since 1970.
     pub complete_ms: u64,
-    /// The time up to which that has been published to readers of the archive.
+    /// The value of `complete_ms` that readers of the archive can see.
     pub published_ms: u64,
     /// The first moment that this timeline can restore; `None` until it has an index.
     pub restorable_from_ms: Option<u64>,
@@ -80,7 +80,7 @@ pub(super) struct Leading {
     pub(super) index: Option<(IndexName, Index)>,
     /// The index's objects contain images that the index does not use.
     pub(super) has_outdated_images: bool,
-    /// The weight of the log since that index.
+    /// Bytes of log since that index, with each chunk counted as at least `CHUNK_WEIGHT_MIN`.
     pub(super) weight: u64,
     /// The running round: the end of the log to upload, and the time at which the log ended there.
     pub(super) round: Option<(Lsn, u64)>,
@@ -94,7 +94,7 @@ pub(super) struct Leading {
     pub(super) setup: Option<Arc<Setup>>,
     /// When a changed setup may be written, monotonic clock, ms. With 0 the stored one is checked at once.
     pub(super) next_setup_ms: u64,
-    /// The timeline had lost its object `complete`, so it may have had setups of which nothing is known.
+    /// The timeline's `complete` was missing, so it may have had setups that this master does not know.
     pub(super) was_undescribed: bool,
     /// The index can no longer restore the newest moment. Its rows with missing images were removed.
     pub(super) needs_index: bool,
@@ -109,11 +109,11 @@ pub(super) struct Leading {
 /// Why a master has to find a timeline again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Ended {
-    /// The storage lacks the timeline's object `complete`.
+    /// The timeline's `complete` object is missing or damaged.
     Gone,
     /// Another writer has claimed the timeline.
     Claimed,
-    /// Another writer's log hides this one's there.
+    /// A newer master's log hides this master's log in the timeline.
     Overwritten,
 }
 
@@ -163,10 +163,10 @@ impl Step<'_> {
             && self.store.log().first_lsn() <= leading.archived
     }
 
-    /// Checks that the timeline is still this writer's. Someone may also have emptied the bucket, or another
-    /// file system may be mounted there.
+    /// Checks that the timeline is still this writer's, and sets `leading.ended` if not. This also detects an
+    /// emptied bucket, or another file system mounted at the path.
     pub(super) fn check_claim(&mut self, leading: &mut Leading) -> Result<()> {
-        // The objects of a backup have gone to its client.
+        // A backup has no claim to read back: its objects go to the client.
         if self.settings.is_backup || leading.ended.is_some() {
             return Ok(());
         }
@@ -191,14 +191,14 @@ impl Step<'_> {
         Ok(())
     }
 
-    /// Uploads a chunk of log if one is due. Returns whether it has.
+    /// Uploads a chunk of log if one is due. Returns whether one was due.
     pub(super) fn upload_log(&mut self, leading: &mut Leading) -> Result<bool> {
         let log = self.store.log();
         if leading.round.is_none() && clock::monotonic_ms() >= leading.next_round_ms {
             // The last tenth of the delay is for the upload.
             leading.next_round_ms = clock::monotonic_ms() + self.settings.delay_ms / 10 * 9;
             let at_ms = clock::wall_clock_ms();
-            // Not the committed LSN: on a new master it is below what the predecessor has acknowledged.
+            // Not the committed LSN: on a new master, that can be below the last acknowledged write.
             let end = log.positions().written_lsn();
             leading.round = Some((end, at_ms));
             if end > log.positions().durable_lsn() {
@@ -223,7 +223,7 @@ impl Step<'_> {
             }
         }
         if let Some((_, at_ms)) = leading.round.take_if(|(end, _)| leading.archived >= *end) {
-            // A round that has waited for the storage has uploaded later records, too.
+            // Keep a later `complete_ms`: a delayed round has also uploaded records after its end.
             let known_ms = Some(self.progress.complete_ms).filter(|ms| *ms <= clock::wall_clock_ms());
             self.progress.complete_ms = at_ms.max(known_ms.unwrap_or_default());
         }

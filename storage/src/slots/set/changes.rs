@@ -15,7 +15,7 @@ use crate::platform::sabotage::{self, Switch};
 use crate::slots::notes::{TOKENS, tokens_above};
 use crate::slots::observer::KeyEventListener;
 use crate::slots::records::{SlotRecords, Stamp};
-use crate::slots::slot::{MoveState, Slot};
+use crate::slots::slot::{MigrationPhase, Slot};
 use crate::slots::writers::WriterNumber;
 
 impl LockedSlots<'_> {
@@ -58,7 +58,7 @@ impl LockedSlots<'_> {
     /// Whether the slot's keys still belong to another shard and the command holds other slots, too; it then
     /// takes the slot as empty.
     fn is_arriving_among_others(&self, position: usize) -> bool {
-        self.held[position].slot.move_state == MoveState::Arriving && self.held.len() > 1
+        self.held[position].slot.migration_phase == MigrationPhase::Arriving && self.held.len() > 1
     }
 
     /// Removes all keys from a held slot, in all databases that clients can select.
@@ -145,7 +145,7 @@ impl LockedSlots<'_> {
             (self.has_changes, self.may_refuse) = (true, false);
             self.scratch.uncommitted.add_record(bytes);
             self.scratch.records[position].push(self.database, mutation, self.log.record_size());
-            if self.database.is_selectable() && !held.slot.move_state.is_hidden() {
+            if self.database.is_selectable() && !held.slot.migration_phase.is_hidden() {
                 self.slots.observer().inspect(|observer| observer.changed(held.id, mutation));
             }
             if held.slot.may_have_watchers() {

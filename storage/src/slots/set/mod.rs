@@ -21,7 +21,7 @@ use super::lookups::Lookups;
 use super::notes;
 use super::observer::KeyEventListener;
 use super::records::SlotRecords;
-use super::slot::{MoveState, Slot};
+use super::slot::{MigrationPhase, Slot};
 pub use super::uncommitted::Refusal;
 use super::uncommitted::Uncommitted;
 use crate::keyspace::{ExpiredFields, Keyspace};
@@ -218,7 +218,8 @@ impl<'a> LockedSlots<'a> {
             _ => Held::lock_several(slots, ids),
         };
         // Read under the locks, because [`Slots::close_to_commands`] waits for these locks.
-        let makes_commands_wait = |held: &Held<'_>| held.slot.move_state.makes_commands_wait(ids.len() == 1);
+        let makes_commands_wait =
+            |held: &Held<'_>| held.slot.migration_phase.makes_commands_wait(ids.len() == 1);
         let may_change = slots.are_open_to_commands() && !held.iter().any(makes_commands_wait);
         Self {
             slots,
@@ -448,7 +449,7 @@ impl LockedSlots<'_> {
         if !is_served() {
             return Err(NotHeld::NotServed);
         }
-        let makes_commands_wait = added.slot.move_state.makes_commands_wait(true);
+        let makes_commands_wait = added.slot.migration_phase.makes_commands_wait(true);
         if makes_commands_wait && self.has_changes {
             return Err(NotHeld::Busy);
         }
@@ -515,21 +516,21 @@ impl LockedSlots<'_> {
         self.held[position].slot.keyspace(DatabaseId::SYSTEM)
     }
 
-    /// A held slot's migration state; [`MoveState::None`] for a slot that is not held.
-    pub(crate) fn move_state(&self, id: SlotId) -> MoveState {
-        self.position(id).map_or(MoveState::None, |position| self.held[position].slot.move_state)
+    /// A held slot's migration state; [`MigrationPhase::None`] for a slot that is not held.
+    pub(crate) fn migration_phase(&self, id: SlotId) -> MigrationPhase {
+        self.position(id).map_or(MigrationPhase::None, |position| self.held[position].slot.migration_phase)
     }
 
     /// Whether a held slot is coming in from another shard. A command that holds others, too, takes it as
     /// empty.
     pub fn has_arriving(&self) -> bool {
-        self.held.iter().any(|held| held.slot.move_state == MoveState::Arriving)
+        self.held.iter().any(|held| held.slot.migration_phase == MigrationPhase::Arriving)
     }
 
     /// Whether a held slot is on its way to or from another shard, or has not been cleaned up since.
     pub fn has_moving(&self) -> bool {
         let has_note = |slot: &Slot| slot.keyspace(DatabaseId::SYSTEM).contains(notes::MOVING, 0);
-        self.held.iter().any(|held| held.slot.move_state != MoveState::None || has_note(&held.slot))
+        self.held.iter().any(|held| held.slot.migration_phase != MigrationPhase::None || has_note(&held.slot))
     }
 
     /// Begins a copy of each held slot that is not empty.

@@ -24,7 +24,7 @@ use crate::log::tests::record_of;
 use crate::log::{AppendError, FsyncPolicy, LogConfig};
 use crate::mutation::{DeleteReason, Expiry, Mutation, SmallList};
 use crate::platform::files::faults::{self, Operation};
-use crate::slots::{MoveState, Refusal, Scratch, Slot, Slots};
+use crate::slots::{MigrationPhase, Refusal, Scratch, Slot, Slots};
 
 fn config() -> StoreConfig {
     let log = LogConfig {
@@ -691,8 +691,8 @@ fn the_totals_follow_changes_of_every_kind() {
         slots.commit().unwrap();
         check_totals(store.slots(), &used);
     }
-    for state in [MoveState::Arriving, MoveState::None] {
-        store.slots().set_move_state(used[0], state);
+    for state in [MigrationPhase::Arriving, MigrationPhase::None] {
+        store.slots().set_migration_phase(used[0], state);
         check_totals(store.slots(), &used);
     }
     store.slots().clear();

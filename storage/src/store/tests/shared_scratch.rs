@@ -8,7 +8,7 @@ use holdfast_ids::{DatabaseId, SlotId};
 use crate::log::{FsyncPolicy, LogConfig};
 use crate::mutation::{Expiry, Mutation};
 use crate::slots::testing::Client;
-use crate::slots::{DatabaseKey, LockedSlots, MoveState, NotHeld, QueuedClientRef, Scratch};
+use crate::slots::{DatabaseKey, LockedSlots, MigrationPhase, NotHeld, QueuedClientRef, Scratch};
 use crate::store::{Store, StoreConfig};
 
 fn open(path: &Path) -> Arc<Store> {
@@ -57,7 +57,7 @@ fn a_command_gets_a_second_slot_unless_a_script_may_be_waiting_for_its_first() {
     assert!(!slots.holds(other) && slots.hold(other) && slots.holds(other));
     // The slot of a command that has changed something cannot be waited for by running the command again.
     let third = SlotId::from_key(b"third");
-    store.slots().set_move_state(third, MoveState::Leaving);
+    store.slots().set_migration_phase(third, MigrationPhase::Leaving);
     set(&mut slots, "one");
     assert_eq!(slots.hold_if(third, || true), Err(NotHeld::Busy));
     assert!(slots.may_change());

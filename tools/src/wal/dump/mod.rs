@@ -64,7 +64,7 @@ pub(super) fn dump(logs: &Logs, filter: &Filter, out: &mut dyn Write) -> Result<
         Logs::Archive(..) => None,
     };
     let mut print = |timeline: TimelineId, record: &RecordView<'_>, reader: &mut ChangeReader| {
-        // A directory has only one shard.
+        // Show the shard only for an archive: a directory has only one.
         print_record(
             matches!(logs, Logs::Archive(..)).then_some(timeline.shard),
             record,

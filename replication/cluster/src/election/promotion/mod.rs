@@ -29,7 +29,7 @@ pub struct Rules {
 }
 
 impl Rules {
-    /// How long a replica's stream may have been down at most when its master fell silent.
+    /// The longest that a replica's stream may have been down when its master fell silent.
     fn staleness_ms_max(&self) -> u64 {
         match self.validity_factor {
             0 => u64::MAX,
@@ -66,8 +66,8 @@ pub struct MemberState {
     pub node: NodeId,
     /// Its health as the leader sees it.
     pub health: Health,
-    /// It was heard within the node timeout, and its host has refused no connection since it last answered. A
-    /// voter may have heard it in the leader's place.
+    /// The member was heard within the node timeout, by the leader or by a voter that passed its header on.
+    /// Its host has refused no connection since it last answered.
     pub heard: bool,
     /// `cluster-replica-no-failover yes`.
     pub no_failover: bool,
@@ -187,10 +187,9 @@ impl Election<'_> {
                 && self.all_in_sync(members, |s| s.health == Health::Failed || self.reported(s).is_some())
     }
 
-    /// The in-sync member that has more of the log than all eligible members. It wins although it must not
-    /// lead (`cluster-replica-no-failover`): without it, acknowledged writes would be lost. `None` while the
-    /// eligible members are only away, because then the shard waits for them: at least one has to be back and
-    /// have lost records.
+    /// The in-sync member that has more of the log than all eligible members. It wins despite
+    /// `cluster-replica-no-failover`, because acknowledged writes would be lost otherwise. `None` until an
+    /// eligible member is back and has lost records: while they are only away, the shard waits for them.
     fn only_holder_of_writes(
         &self,
         members: &[MemberState],
@@ -240,7 +239,7 @@ impl Election<'_> {
         let member = members.iter().find(|s| s.node == candidate);
         let is_sure = |at: LogReport| at.trusted || self.shard_config.write_ack == WriteAck::Local;
         let wins = |s: &MemberState| self.answer(s).is_some_and(is_sure) && self.keeps_write_ack(candidate);
-        // Its data need not even be complete: the operator has said that there is nothing better.
+        // The candidate's data need not be complete: the operator has said that there is nothing better.
         let wins_with_loss = |s: &MemberState| {
             self.shard_config.loss_is_accepted()
                 && self.reported(s).is_some_and(|at| at.can_write)

@@ -1,12 +1,12 @@
 //! `cluster-rebalance-masters`: when a machine is back and its nodes are in sync, masters move until they are
 //! spread evenly over the machines again (`cluster-zone`, by default the address). Pure; the metadata leader
-//! proposes the result, and the handover is the one of CLUSTER FAILOVER. No data is copied: each shard stays
+//! proposes the result, and the handover works as for CLUSTER FAILOVER. No data is copied: each shard stays
 //! on the machines that it is on.
 //!
 //! Masters never move back and forth. Each handover brings a master from a machine to one with at least two
-//! fewer, or makes room for that on the way. No handover begins before the whole cluster has been well and
-//! unchanged for a while. After a failed one it must be so for twice as long, and also when a new master
-//! fails soon: on a machine that comes and goes, each failure costs its clients a failover.
+//! fewer, or is a step towards that. No handover begins before the whole cluster has been healthy and
+//! unchanged for a while. That time doubles after a failed handover, and when a new master fails soon: on a
+//! flapping machine, each failure costs its clients a failover.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -16,22 +16,22 @@ use holdfast_ids::{NodeId, ShardId, Zone};
 use crate::registry::Registry;
 use crate::registry::change::Change;
 
-/// For how many node timeouts the cluster has to be well and unchanged before a handover begins.
+/// For how many node timeouts the cluster has to be healthy and unchanged before a handover begins.
 pub const CALM_TIMEOUTS: u64 = 3;
 /// Each failed handover doubles that time, but at most this many times.
 const DOUBLINGS_MAX: u32 = 6;
 
-/// A master that was brought back has to be well for this time, before its machine counts as valid again.
+/// A master that a handover installed must stay healthy for this long before the failure count is reset.
 const HEALTHY_MS: u64 = 600_000;
 
 /// What the metadata leader remembers from one call to the next.
 #[derive(Clone, Debug, Default)]
 pub struct Rebalance {
-    /// The registry's version at the last call, and since when the cluster has been well and unchanged.
+    /// The registry's version at the last call, and since when the cluster has been healthy and unchanged.
     calm: Option<(u64, u64)>,
     /// The handover that was begun last.
     begun: Option<Move>,
-    /// The last master that a handover has brought, and since when it leads.
+    /// The last master that a handover installed, and since when it has led.
     brought: Option<(NodeId, u64)>,
     failures: u32,
 }
@@ -75,7 +75,7 @@ impl Rebalance {
         let next = next_move(registry)?;
         let expected = registry.shards.get(&next.shard)?.expected();
         self.begun = Some(next);
-        // If the proposal gets lost, the cluster has to be well for the whole time again before the next one.
+        // If the proposal is lost, the whole calm period must pass again before the next one.
         self.calm = Some((registry.version, now_ms));
         Some(Change::BeginHandover { shard: next.shard, expected, to: next.to })
     }
@@ -103,7 +103,7 @@ impl Rebalance {
     }
 }
 
-/// Whether masters or slots may move: all nodes are well, all replicas are in sync, and no election or
+/// Whether masters or slots may move: all nodes are healthy, all replicas are in sync, and no election or
 /// handover is under way.
 pub fn may_move(registry: &Registry, is_healthy: impl Fn(NodeId) -> bool) -> bool {
     registry.nodes.values().all(|node| !node.zone.0.is_empty() && is_healthy(node.id))

@@ -17,7 +17,7 @@ pub const REPORT_VALIDITY_TIMEOUTS: u64 = 2;
 /// is cleared.
 pub const FAIL_UNDO_TIMEOUTS: u64 = 2;
 
-/// The common arguments of all rules: the node that watches, the registry, and the time.
+/// The common arguments of all rules: the observing node, the registry, and the time.
 #[derive(Clone, Copy)]
 pub struct Detector<'a> {
     /// This node.
@@ -43,7 +43,7 @@ impl Detector<'_> {
 
     /// The host of `node` refuses connections to the node's bus port: the process has ended. Returns whether
     /// the node was not suspected before. A host or network that is down refuses nothing, so the node timeout
-    /// is still needed for those. A firewall may refuse connections to a node that lives. Therefore a refusal
+    /// is still needed for those. A firewall may refuse connections to a running node. Therefore a refusal
     /// only makes an election begin sooner and decides nothing else.
     pub fn on_connection_refused(&self, table: &mut NodeTable, node: NodeId) -> bool {
         // A node that has not been heard since this node started may be starting, too.
@@ -204,8 +204,7 @@ impl Detector<'_> {
         }
     }
 
-    /// This node stood still for a while and may have missed answers. The time of unanswered pings counts
-    /// from now.
+    /// Restarts the timeouts of unanswered pings, after this node was paused and may have missed answers.
     pub fn restart_ping_timeouts(&self, table: &mut NodeTable) {
         for (_, peer) in table.iter_mut() {
             if let Some(ping_sent) = &mut peer.ping_sent_ms {

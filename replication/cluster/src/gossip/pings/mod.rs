@@ -15,7 +15,7 @@ use super::random::Random;
 
 /// How often a random node is pinged.
 const RANDOM_PING_EVERY_MS: u64 = 1000;
-/// How many random nodes are compared for that; the one with the oldest pong is pinged.
+/// How many random nodes are sampled for the random ping; the one with the oldest pong is pinged.
 const RANDOM_PING_SAMPLE: usize = 5;
 /// How often a voter pings every node in a small cluster, so that it notices a silent node at once.
 const VOTER_PING_EVERY_MS_MIN: u64 = 250;
@@ -161,7 +161,7 @@ pub fn reports_for(
 ) -> Vec<NodeReport> {
     let ids = table.ids();
     let may_accuse = table.count_unhealthy() > 0 && detector.is_answered(table);
-    // A silent node only needs the ping itself. It will hardly receive the reports.
+    // A silent node is unlikely to receive the message, so it gets few reports.
     let is_silent = to.and_then(|to| table.get(to)).is_some_and(Peer::is_unhealthy);
     let mut chosen =
         if table.i_vote() && may_accuse && !is_silent { suspects(table, rng) } else { Vec::new() };
@@ -208,7 +208,7 @@ fn suspects(table: &NodeTable, rng: &mut Random) -> Vec<usize> {
     open.into_iter().chain(settled).map(|(index, _)| index).take(SUSPECTS_MAX).collect()
 }
 
-/// Takes in what `reporter` told about others. Returns whether a majority may suspect a node now. Only
+/// Applies the reports of `reporter` on other nodes. Returns whether a majority may suspect a node now. Only
 /// voters' suspicions count.
 pub fn on_reports(
     detector: &Detector<'_>,

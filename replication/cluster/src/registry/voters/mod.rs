@@ -28,7 +28,7 @@ pub const GROUP_MEMBERS_MAX: usize = 12;
 /// become smaller then: when the other nodes stop as well, the return of any of these voters helps.
 ///
 /// A voter that can vote loses its vote only to spread the votes better, and only if `may_spread`: all voters
-/// have to be well. Otherwise its vote might go to a node that has just died, as another voter has.
+/// have to be healthy. Otherwise its vote might go to a node that has just died together with another voter.
 pub fn desired_voters(
     registry: &Registry,
     can_vote: impl Fn(NodeId) -> bool,
@@ -86,8 +86,8 @@ pub fn is_vote_needed(
     voters.contains(&node) && voters.iter().filter(goes_on).count() * 2 <= voters.len()
 }
 
-/// The voters with whom the metadata group goes on without `leaving`. `None` while an earlier change of the
-/// voters is not finished, or when too few of the others are alive.
+/// The voters that the metadata group should have without `leaving`. `None` if it is no voter, while an
+/// earlier change of voters is unfinished, or when too few of the others are alive.
 pub fn voters_without(
     registry: &Registry,
     leaving: NodeId,

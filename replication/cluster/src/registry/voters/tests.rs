@@ -41,8 +41,8 @@ fn zones_of(registry: &Registry) -> Vec<&str> {
     zones
 }
 
-/// How many of the sets of `size` things leave a majority of the voters, and how many such sets there are.
-/// `lost_votes` has the number of votes that are lost with each thing.
+/// Of all ways to lose `size` units (machines or processes): how many leave a majority of the voters, and how
+/// many there are. `lost_votes` has the votes of each unit.
 fn survived(lost_votes: &[usize], size: usize) -> (usize, usize) {
     let voters: usize = lost_votes.iter().sum();
     let sets = (0u32..1 << lost_votes.len()).filter(|set| set.count_ones() as usize == size);

@@ -21,7 +21,7 @@ use holdfast_ids::{NodeId, ShardId, SlotId, SlotRange};
 
 use crate::registry::Registry;
 
-/// Answers wait while more slots than this are ordered, or slots with more bytes of memory.
+/// Answers wait while more slots than this are queued, or while the queued slots take more bytes of memory.
 const ORDERED_SLOTS_MAX: usize = 512;
 const ORDERED_BYTES_MAX: u64 = 32 << 20;
 
@@ -42,25 +42,25 @@ pub struct SlotRequest {
 pub struct QueuedMigration {
     /// The shard that is to get the slot, whichever node leads it by then.
     pub to: ShardId,
-    /// Bytes of memory that the slot took when it was ordered.
+    /// Bytes of memory that the slot took when it was queued.
     pub bytes: u64,
 }
 
 /// What the source does with a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Admission {
-    /// It commits a queued migration to this shard.
+    /// Commit a queued migration to this shard.
     Take(ShardId),
-    /// It has that order already.
+    /// The migration to this shard is queued already.
     Taken(ShardId),
-    /// It moves the slot before it answers.
+    /// Move the slot before answering.
     MoveFirst,
 }
 
 /// Why a request is refused, or its answer is an error.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum QueueError {
-    /// The last migration of ordered slots has failed for this reason.
+    /// The last migration of queued slots failed for this reason.
     Failing(String),
     /// Queued migrations were dropped, and their slots have not moved.
     Dropped,
@@ -87,11 +87,11 @@ impl fmt::Display for QueueError {
 /// The source's next step for its migration queue.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum NextStep {
-    /// There is no order.
+    /// The queue is empty.
     Wait,
-    /// It deletes these queued migrations: they are done, or no longer possible.
+    /// Delete these queued migrations: they are done, or no longer possible.
     Delete(Vec<SlotId>),
-    /// It moves these slots.
+    /// Move these slots.
     Move {
         /// All slots that are queued for one shard.
         slots: Vec<SlotRange>,
@@ -111,12 +111,12 @@ pub struct MigrationQueue {
 }
 
 impl MigrationQueue {
-    /// Takes the queued migrations that a master finds when it begins to lead.
+    /// Creates the queue from the migrations that a master finds when it begins to lead.
     pub fn new(queue: BTreeMap<SlotId, QueuedMigration>) -> Self {
         Self { queue, ..Self::default() }
     }
 
-    /// The ordered slots, each with its order.
+    /// The queued migrations, by slot.
     pub fn all(&self) -> &BTreeMap<SlotId, QueuedMigration> {
         &self.queue
     }
@@ -136,7 +136,7 @@ impl MigrationQueue {
         self.queue.values().map(|queued| queued.bytes).sum()
     }
 
-    /// Judges a request to the master of the shard `own`.
+    /// Decides what the master of the shard `own` does with a request.
     ///
     /// # Errors
     /// When the request is refused.
@@ -169,7 +169,7 @@ impl MigrationQueue {
         self.queue.insert(slot, queued);
     }
 
-    /// The answer to the client that has ordered `slot` to the shard `to`; `None` while it has to wait.
+    /// The answer to the client that requested moving `slot` to the shard `to`; `None` while it has to wait.
     pub fn answer(&self, registry: &Registry, slot: SlotId, to: ShardId) -> Option<Result<(), QueueError>> {
         if let Some(why) = &self.failure {
             return Some(Err(QueueError::Failing(why.clone())));

@@ -14,7 +14,7 @@ struct Source {
 }
 
 impl Source {
-    /// It has ordered these slots to shard 2.
+    /// A source with these slots queued for shard 2.
     fn with(ordered: impl IntoIterator<Item = u16>) -> Self {
         let queued = |number| (slot(number), QueuedMigration { to: shard_id(2), bytes: 1 });
         Self {

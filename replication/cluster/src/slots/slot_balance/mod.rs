@@ -33,7 +33,7 @@ pub struct SlotBalance {
 
 impl SlotBalance {
     /// The slots that have to move now, if any, and the shard that gets them. `is_healthy` tells whether a
-    /// node is healthy and under no suspicion. A migration begins when the cluster has been well for
+    /// node is healthy and under no suspicion. A migration begins when the cluster has been healthy for
     /// `calm_ms`, and no other slots have moved.
     pub fn step(
         &mut self,
@@ -55,7 +55,7 @@ impl SlotBalance {
         if now_ms < self.wait_until_ms {
             return None;
         }
-        // If the migration fails, or none is needed, the next look is after this time.
+        // If the migration fails, or none is needed, the next check is after this time.
         self.wait_until_ms = now_ms.saturating_add(calm_ms);
         let (slots, to) = next_move(registry)?;
         let mut expected = registry.slots.clone();
@@ -73,7 +73,7 @@ pub fn next_move(registry: &Registry) -> Option<(Vec<SlotRange>, ShardId)> {
         let slots = registry.slots.of_shard(shard).flat_map(SlotRange::slots);
         shards.push((shard, slots.map(SlotId::number).collect()));
     }
-    // The plan begins with the first one, which gives to the last one.
+    // Sort so that the plan's first move goes from the shard with the most slots to that with the fewest.
     shards.sort_by_key(|(_, slots)| Reverse(slots.len()));
     let most = shards.first()?.1.len();
     if most * shards.len() * 10 <= registry.slots.assigned() * 11 {

@@ -8,7 +8,7 @@ use crate::testing::world::World;
 use crate::testing::{cluster, node_id, shard_id, slots};
 use crate::{Input, Settings};
 
-/// For how long all has to be well in these tests.
+/// How long the cluster has to be healthy in these tests.
 const CALM_MS: u64 = 600_000;
 
 /// Three masters with 8000, 5384 and 3000 slots.

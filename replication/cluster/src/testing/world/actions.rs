@@ -82,7 +82,7 @@ impl World {
             }
             Work::CloseSlots => Done::SlotsClosed(self.nodes[&id].contents),
             Work::AskWhetherForgotten => {
-                // As the real one, it asks only while its own registry has it.
+                // Like the real driver, a node asks only while its own registry lists it.
                 let has_it = |registry: &Registry| registry.nodes.contains_key(&id);
                 Done::Forgotten(has_it(&self.nodes[&id].applied) && !has_it(&self.groups[&group].registry))
             }

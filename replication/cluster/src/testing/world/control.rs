@@ -213,7 +213,7 @@ impl World {
         self.events.iter().find(|(_, _, event)| is(event)).map(|(at, _, _)| *at)
     }
 
-    /// Whether any core has given a matching order.
+    /// Whether any core has issued a matching action.
     pub fn has_action(&self, is: impl Fn(&Action) -> bool) -> bool {
         self.actions.iter().any(is)
     }

@@ -40,7 +40,7 @@ pub struct Node {
     remembered: BTreeMap<NodeId, SyncedLog>,
     pub positions: LogReport,
     pub log: LogPoint,
-    /// So many bytes at the end of its log are not on its disk.
+    /// This many bytes at the end of its log are not on its disk.
     pub unsynced_bytes: u64,
     role: Option<(ShardId, Epoch, Role)>,
     fence: Epoch,

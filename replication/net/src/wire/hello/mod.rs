@@ -19,8 +19,8 @@
 //! A node may know several secrets (`secrets.rs`). The listener takes the first of its own that the dialer
 //! has proved, and answers with that. It chooses the highest version that both speak.
 //!
-//! A copy of a node's directory has the node's id and secret, but another start. Neither side goes on with a
-//! start that is not the node's (`start_book.rs`).
+//! A copy of a node's directory has the node's id and secret, but another start. Both sides refuse a start
+//! that is not the node's (`start_book.rs`).
 
 use std::io::{self, ErrorKind};
 
@@ -179,7 +179,7 @@ pub enum HelloError {
     Secret {
         /// The id that it claims.
         claimed: NodeId,
-        /// It has no secret at all.
+        /// The other node has no secret at all.
         has_none: bool,
     },
     /// The other node knows the secret, but is not the one that was dialed.
@@ -197,7 +197,7 @@ pub enum HelloError {
     /// directory.
     #[error("another process has this node's id: one of the two runs on a copy of the other's directory")]
     Twin,
-    /// The other node does not take this process for the node whose id it has.
+    /// The other node rejects this process as not being the node whose id it has.
     #[error("node {by} does not take this process for the node whose directory it has: {}", verdict_text(.verdict))]
     NotTaken {
         /// The other node.

@@ -35,7 +35,7 @@ fn welcome(proof: ByteBuf) -> Welcome {
     Welcome { version: 2, node: Id::new(TWO.0), start, verdict: Verdict::Welcome, membership, proof }
 }
 
-/// An end that has done the TLS handshake, which takes no secret.
+/// A peer that has completed the TLS handshake, which needs no secret.
 struct Stranger {
     binding: [u8; 32],
     reader: FrameReader<TlsReader<ReadHalf<DuplexStream>>>,

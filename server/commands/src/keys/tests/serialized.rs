@@ -86,7 +86,7 @@ fn mistakes_are_refused_in_redis_words_and_order() {
     );
 }
 
-/// A bench with a string at `t`, and the payload that DUMP returns for it.
+/// A tester with a string at `t`, and the payload that DUMP returns for it.
 fn dumped() -> (CommandTester, Vec<u8>) {
     let mut tester = CommandTester::new(Protocol::Resp2);
     tester.run("SET t value");

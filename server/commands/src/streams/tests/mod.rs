@@ -389,7 +389,7 @@ fn a_group_that_is_far_behind_does_not_slow_down_trimming() {
     for number in 10_001..=10_500 {
         tester.run(&format!("XADD s ACKED MAXLEN 10 {number} f v"));
     }
-    // To look at each of the unread entries takes some milliseconds.
+    // Examining every unread entry would take some milliseconds per command.
     assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
     assert_eq!(tester.run("XLEN s"), Reply::Integer(10_500));
 }

@@ -132,7 +132,7 @@ fn released_entries_have_no_consumer_and_are_claimed_in_the_order_of_their_relea
     );
 }
 
-/// Redis 8.8 has a newer payload for them, which older versions cannot read.
+/// Redis 8.8 dumps released entries in a newer format, which older versions cannot read.
 #[test]
 fn a_dump_gives_released_entries_to_a_consumer_without_a_name() {
     let mut tester = with_group(2);

@@ -287,7 +287,7 @@ struct Open {
     next: Next,
 }
 
-/// Where its next value goes.
+/// Where the next value of an open list or object goes.
 enum Next {
     Index(i64),
     Field(Vec<u8>),

@@ -13,14 +13,13 @@ pub(super) enum Invalid {
 pub struct Settings {
     /// Whether a list with too many missing elements is encoded as an object. Otherwise it is refused.
     pub(super) converts_sparse: bool,
-    /// A list misses too many elements if its length is more than this many times the number of its elements.
-    /// 0: never.
+    /// A list is too sparse if its length exceeds this many times the number of its elements. 0: never.
     pub(super) sparse_ratio: i64,
-    /// A list up to this length never misses too many elements.
+    /// A list up to this length is never too sparse.
     pub(super) sparse_safe: i64,
     pub(super) encode_depth_max: i64,
     pub(super) decode_depth_max: i64,
-    /// Most significant digits of a number.
+    /// Maximum number of significant digits in an encoded number.
     pub(super) digits: i64,
     /// Has no effect here. It exists because scripts may set it.
     pub(super) keeps_buffer: bool,

@@ -86,8 +86,8 @@ fn is_newer(spec: &CommandSpec) -> bool {
         || CHANGED_AFTER_7_0.split(' ').any(|name| name == spec.name)
 }
 
-/// Keeps what clients compute with. Sentences are each project's own, and subcommands are compared on their
-/// own.
+/// Keeps the fields that clients evaluate. Descriptions differ between projects, and subcommands are compared
+/// separately.
 fn facts(value: Value) -> Value {
     const LEFT_OUT: [&[u8]; 6] =
         [b"summary", b"replaced_by", b"complexity", b"history", b"notes", b"subcommands"];

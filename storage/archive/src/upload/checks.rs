@@ -23,7 +23,7 @@ use crate::timeline::{self, ShardListing};
 
 /// Number of names that one listing request returns.
 const NAMES_PER_REQUEST: usize = 1000;
-/// A look is due after this many times `archive-delay`, for each request of the last one.
+/// Pause between looks, in multiples of `archive-delay` per request of the last look.
 const LOOK_DELAYS: u64 = 5;
 /// As `LOOK_DELAYS`, for a check. One object is also re-read in this time.
 const CHECK_DELAYS: u64 = 3;
@@ -45,7 +45,7 @@ pub struct Verdict {
     /// What the newest moment may lack, until that is repaired and checked.
     pub damage: Option<String>,
     /// The master is checking or repairing that damage, and needs no help.
-    pub is_mending: bool,
+    pub is_reuploading: bool,
     /// Moments that `archive-keep` promises are lost up to this time, ms since 1970.
     pub lost_until_ms: Option<u64>,
     /// Why the last check has failed.
@@ -54,7 +54,7 @@ pub struct Verdict {
     pub checked_ms: u64,
     /// A requested repair is not finished yet.
     pub is_repairing: bool,
-    /// What the last repair has done, in sentences.
+    /// Messages for the operator about what the last repair has done.
     pub repaired: Vec<String>,
 }
 
@@ -75,9 +75,9 @@ pub(super) struct Checks {
     /// The next check belongs to a repair, and reads everything.
     reads_all: bool,
     memory: Memory,
-    /// Up to which time, and which count of uploaded bytes, reading has been credited.
+    /// The time and the count of uploaded bytes when the budget for re-reading was last topped up.
     credited: Option<(u64, u64)>,
-    /// When old objects were deleted last, by the wall clock, and with which `archive-keep`.
+    /// Wall-clock time of the last pruning, and the `archive-keep` that it used.
     pruned: Option<(u64, Option<u64>)>,
     /// Log that is to be uploaded again.
     holes: Vec<(Lsn, Lsn)>,
@@ -109,8 +109,8 @@ impl Checks {
         (self.reads_all, self.next_check_ms) = (true, 0);
     }
 
-    /// Notes which shards are absent. Returns the pause until the next look, which begins short while
-    /// something `is_awaited`, and grows up to `period_ms`.
+    /// Records which shards are absent. Returns the pause until the next look, in ms: `period_ms`, or, while
+    /// `is_awaited` is set, a short pause that grows up to `period_ms`.
     pub(super) fn note_absent(&mut self, absent: Vec<ShardId>, is_awaited: bool, period_ms: u64) -> u64 {
         self.verdict.absent = absent;
         self.absent_pause_ms = match is_awaited {
@@ -139,7 +139,7 @@ impl Checks {
         let rivals: Vec<u64> = tops.iter().filter(is_new).copied().collect();
         if !rivals.is_empty() || !tops.contains(&id.number) {
             self.verdict.rivals.extend(rivals);
-            (self.verdict.is_mending, self.next_check_ms) = (true, 0);
+            (self.verdict.is_reuploading, self.next_check_ms) = (true, 0);
             self.running = self.running.map(|_| false);
         }
         let mut listed = Vec::new();
@@ -182,12 +182,12 @@ impl Checks {
         Ok(())
     }
 
-    /// Schedules a check for this doubt at once. A running check may have listed the objects before the cause
-    /// arose.
+    /// Schedules a check at once if `leading` suspects damage. A running check is discarded, because its
+    /// listing may predate the damage.
     pub(super) fn note_doubt(&mut self, leading: &mut Leading) {
         if let Some(doubt) = leading.doubt.take() {
             self.verdict.damage.get_or_insert(doubt);
-            (self.verdict.is_mending, self.next_check_ms) = (true, 0);
+            (self.verdict.is_reuploading, self.next_check_ms) = (true, 0);
             self.running = self.running.map(|_| false);
         }
     }
@@ -204,7 +204,7 @@ impl Checks {
         let prunes = self.pruned.is_none_or(|(at_ms, keep_ms)| {
             wall_ms.abs_diff(at_ms) >= PRUNE_PERIOD_MS || keep_ms != settings.keep_ms
         });
-        // Readers must know of a shorter `archive-keep` before objects are deleted by it.
+        // A shorter `archive-keep` must be published to readers before it is used to delete objects.
         let is_busy = self.running.is_some()
             || self.findings.is_some()
             || !self.holes.is_empty()
@@ -287,7 +287,7 @@ impl Checks {
         complete
             .succeeds
             .retain(|tip| found.others.iter().chain(&found.missed).any(|other| other.number == tip.number));
-        // A master without slots has no lease, and so may have a successor.
+        // Claim the timeline back, but only with slots: without them a master has no lease, and may be stale.
         if found.is_succeeded && !role.slots.is_empty() {
             complete.claim.turn = complete.claim.turn.saturating_add(1);
         }
@@ -320,14 +320,14 @@ impl Checks {
         if let Some((_, index)) = leading.index.as_mut().filter(|_| found.damage.is_some()) {
             let is_lost = |object: usize| found.lost_images.contains(&index.objects[object]);
             index.rows.retain(|row| !row.parts.iter().any(|part| is_lost(part.object)));
-            // A running pass may have taken over these rows.
+            // Drop a running pass: it may have reused these rows.
             (leading.needs_index, *pass) = (true, None);
         }
-        verdict.is_mending =
+        verdict.is_reuploading =
             found.damage.is_some() || refills.is_some() || found.is_succeeded && !role.slots.is_empty();
         let unreadable = found.unreadable.first().map(|name| format!("{name} is garbled"));
         verdict.damage = found.damage.or(refills).or(unreadable);
-        if !verdict.is_mending {
+        if !verdict.is_reuploading {
             step.progress.restorable_from_ms = found.restorable_from_ms.or(step.progress.restorable_from_ms);
             verdict.lost_until_ms = found.lost_until_ms;
             if verdict.is_repairing && !self.reads_all {
@@ -337,14 +337,18 @@ impl Checks {
         leading.has_news |= *complete != before;
         verdict.checked_ms = clock::wall_clock_ms();
         // A repair ends with a check that has nothing to change.
-        let is_at_rest = !verdict.is_mending && !leading.has_news && !self.reads_all;
-        if verdict.is_repairing && verdict.lost_until_ms.is_some() && !verdict.is_mending && !self.reads_all {
+        let is_at_rest = !verdict.is_reuploading && !leading.has_news && !self.reads_all;
+        if verdict.is_repairing
+            && verdict.lost_until_ms.is_some()
+            && !verdict.is_reuploading
+            && !self.reads_all
+        {
             verdict.repaired.push("older moments are lost, and are no longer reported".to_owned());
         }
         verdict.is_repairing &= !is_at_rest;
         let requests = 2 + (found.listed / NAMES_PER_REQUEST) as u64;
         self.pause_ms = (step.settings.delay_ms * CHECK_DELAYS * requests).min(PRUNE_PERIOD_MS);
-        self.next_check_ms = if verdict.is_mending || verdict.is_repairing {
+        self.next_check_ms = if verdict.is_reuploading || verdict.is_repairing {
             0
         } else {
             clock::monotonic_ms() + self.pause_ms
@@ -356,7 +360,7 @@ impl Checks {
         self.holes.retain(|(from, end)| from < end && *from >= step.store.log().first_lsn());
         let Some((from, end)) = self.holes.last_mut() else { return Ok(false) };
         step.check_claim(leading)?;
-        // A look lists only the chunks that begin with the index or later.
+        // Split at the index's `from`: a look lists only the chunks that begin there or later.
         let border = leading.index.as_ref().map(|(name, _)| name.from).filter(|border| *border > *from);
         if let Some(name) = step.upload_chunk(leading, *from, border.unwrap_or(*end).min(*end))? {
             *from = name.end;
