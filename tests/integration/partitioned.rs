@@ -5,7 +5,7 @@
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpStream};
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
@@ -14,7 +14,7 @@ use holdfast_harness::cluster::{ClusterUnderTest, Suite, slot_of};
 use holdfast_harness::cluster_pool::ClusterPool;
 use holdfast_harness::foreign_clients::python;
 use holdfast_test_support::skip::skip_test;
-use holdfast_test_support::wait::TIMEOUT;
+use holdfast_test_support::wait::{TIMEOUT, wait_for_more};
 
 const SUITE: Suite = crate::suite("partitioned");
 const OPTIONS: &[&str] = &["--cluster-require-full-coverage", "no"];
@@ -239,7 +239,7 @@ fn a_master_that_is_killed_takes_no_acknowledged_member_with_it() {
     let victim = leaderboard.master(&cluster, 2);
     let heir = cluster.replica_of(victim, victim);
     cluster.wait_replicas_caught_up();
-    let (stop, began) = (AtomicBool::new(false), Instant::now());
+    let (stop, rounds, began) = (AtomicBool::new(false), AtomicU64::new(0), Instant::now());
     let ports = [0, 1].map(|at| cluster.nodes[leaderboard.master(&cluster, at)].port);
     let write = |writer: usize| {
         let (port, name) = (ports[writer % 2], &leaderboard.names[writer % 2]);
@@ -257,6 +257,7 @@ fn a_master_that_is_killed_takes_no_acknowledged_member_with_it() {
                 other => panic!("{other}"),
             }
             longest = longest.max(sent.elapsed());
+            rounds.fetch_add(1, Ordering::Relaxed);
             let counter = number as usize % 50;
             match client.call(&["ZINCRBY", name, "1", &format!("counter {writer} {counter}")]) {
                 Reply::Bulk(_) => counted[counter] += 1,
@@ -269,10 +270,10 @@ fn a_master_that_is_killed_takes_no_acknowledged_member_with_it() {
     let written: Vec<_> = std::thread::scope(|scope| {
         let write = &write;
         let writers: Vec<_> = (0..WRITERS).map(|writer| scope.spawn(move || write(writer))).collect();
-        std::thread::sleep(Duration::from_millis(700));
+        wait_for_more(&rounds, 500);
         cluster.kill9(victim);
         cluster.wait_until_promoted(heir);
-        std::thread::sleep(Duration::from_millis(700));
+        wait_for_more(&rounds, 500);
         stop.store(true, Ordering::Relaxed);
         writers.into_iter().map(|writer| writer.join().expect("a writer does not panic")).collect()
     });

@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use holdfast_harness::client::Reply;
 use holdfast_harness::cluster::{ClusterUnderTest, Suite};
@@ -86,11 +86,9 @@ fn a_node_with_a_full_disk_refuses_writes_serves_reads_and_recovers() {
     }
 
     std::fs::remove_file(&ballast).expect("the ballast can go");
-    let deadline = Instant::now() + LONG;
-    while !second.call(&["SET", "healed", "yes"]).is_ok() {
-        assert!(Instant::now() < deadline, "the node does not heal:\n{}", node.log());
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    wait_for("the node to accept writes", LONG, || {
+        (!second.call(&["SET", "healed", "yes"]).is_ok()).then(|| node.log())
+    });
     node.kill();
     node.start();
     let mut client = node.client();

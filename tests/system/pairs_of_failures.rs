@@ -138,14 +138,14 @@ fn write(nodes: &[SocketAddr], key: &str, deadline: Instant) -> Option<Instant> 
 }
 
 /// Ends the failures, and gives each shard its first master back.
-fn mend(cluster: &mut ClusterUnderTest, network: &Network, pair: [Failure; 2], shards: &[[usize; 2]]) {
+fn repair(cluster: &mut ClusterUnderTest, network: &Network, pair: [Failure; 2], shards: &[[usize; 2]]) {
     for node in (0..NODES).filter(|node| pair.iter().any(|failure| failure.takes(*node))) {
         match pair.contains(&Silent(node)) {
             true => cluster.resume(node),
             false => drop(cluster.nodes[node].wait()),
         }
     }
-    network.end_all_faults().expect("the network can be mended");
+    network.end_all_faults().expect("the network can be repaired");
     cluster.restart_all();
     cluster.wait_until_whole();
     cluster.wait_replicas_caught_up();
@@ -227,7 +227,7 @@ fn whichever_two_things_fail_at_once_shards_go_on_as_the_table_says_and_no_write
             times.entry(row).or_default().extend(away.filter(|_| is_promised));
         }
         println!();
-        mend(&mut cluster, &network, pair, &shards);
+        repair(&mut cluster, &network, pair, &shards);
         for (master, key) in &acknowledged {
             assert_eq!(cluster.ask(*master, &["EXISTS", key]).integer(), 1, "{key} is lost after {pair:?}");
         }

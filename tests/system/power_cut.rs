@@ -10,12 +10,13 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use holdfast_harness::loop_device::MountedImage;
 use holdfast_harness::recoverable_data::{Ack, Acked, RecoverableData};
 use holdfast_harness::zeroed_log::change_boot_id_of_logs;
 use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::wait::wait_until;
 use parking_lot::Mutex;
 
 const WRITER: &str = env!("CARGO_BIN_EXE_power-cut-writer");
@@ -58,14 +59,10 @@ impl Writer {
 
     /// Waits until the writer has made `more` acknowledgements in addition to `before`.
     fn wait_for(&mut self, before: u64, more: u64) {
-        let deadline = Instant::now() + Duration::from_secs(120);
-        while self.acked.lock().count < before + more {
-            if let Some(status) = self.process.try_wait().expect("look at the writer") {
-                panic!("the writer ended by itself: {status}");
-            }
-            assert!(Instant::now() < deadline, "the writer makes no progress");
-            std::thread::sleep(Duration::from_millis(2));
-        }
+        wait_until("the writer to make progress", || {
+            assert_eq!(self.process.try_wait().expect("look at the writer"), None, "the writer has ended");
+            self.acked.lock().count >= before + more
+        });
     }
 }
 
@@ -103,7 +100,7 @@ fn cut_power(cuts: usize, mode: &str, skip_sync: Option<&str>) -> Option<Vec<Str
         // SIGSTOP instead of an orderly end: the writer gets no chance to sync, and the copy is of one
         // moment.
         writer.signal(rustix::process::Signal::STOP);
-        mounted.copy_to(&disk(cut)).expect("copy the disk");
+        mounted.disk.copy_to(&disk(cut)).expect("copy the disk");
         drop(writer);
         drop(mounted);
         std::fs::remove_file(disk(cut - 1)).expect("remove the old disk");

@@ -1,11 +1,14 @@
 //! A client that speaks raw RESP to a node's data port, so that tests see the exact replies, errors included.
 
 use std::fmt;
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// One reply.
+use holdfast_test_support::frame::Frame;
+pub use holdfast_test_support::frame::encode;
+
+/// One reply, with the same variant for RESP types that mean the same to a client.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Reply {
     /// `+…`
@@ -77,9 +80,7 @@ impl Reply {
             other => panic!("an array was expected, not {other}"),
         }
     }
-}
 
-impl Reply {
     /// All texts and numbers of the reply, nested ones included, separated by spaces.
     pub fn flat(&self) -> String {
         let all = |replies: &[Self]| replies.iter().map(Self::flat).collect::<Vec<_>>().join(" ");
@@ -94,6 +95,26 @@ impl Reply {
                 .collect::<Vec<_>>()
                 .join(" "),
             other => format!("{other:?}"),
+        }
+    }
+}
+
+impl From<Frame> for Reply {
+    fn from(frame: Frame) -> Self {
+        match frame {
+            Frame::Line(b'+', text) => Self::Simple(text),
+            Frame::Line(b'-', text) => Self::Error(text),
+            Frame::Line(b':', text) => Self::Integer(text.parse().expect("the parser has checked it")),
+            Frame::Line(b',', text) => Self::Double(text.parse().expect("the parser has checked it")),
+            Frame::Line(b'#', text) => Self::Boolean(text == "t"),
+            Frame::Line(..) => Self::Null,
+            Frame::Blob(b'=', bytes) => Self::Bulk(bytes["txt:".len()..].to_vec()),
+            Frame::Blob(_, bytes) => Self::Bulk(bytes),
+            Frame::Aggregate(b'%', elements) => {
+                let mut elements = elements.into_iter().map(Self::from);
+                Self::Map(std::iter::from_fn(|| elements.next().zip(elements.next())).collect())
+            }
+            Frame::Aggregate(_, elements) => Self::Array(elements.into_iter().map(Self::from).collect()),
         }
     }
 }
@@ -213,70 +234,11 @@ impl Client {
     /// # Errors
     /// When the connection fails or the bytes are not RESP.
     pub fn read(&mut self) -> io::Result<Reply> {
-        read_reply(&mut self.stream)
+        self.read_frame().map(Reply::from)
     }
-}
 
-/// Reads one reply of RESP2 or RESP3.
-///
-/// # Errors
-/// `UnexpectedEof` when the input ends before the reply does. `InvalidData` when the bytes are not RESP. Any
-/// error of the input.
-pub fn read_reply(input: &mut impl BufRead) -> io::Result<Reply> {
-    let line = read_line(input)?;
-    let bad = || io::Error::new(io::ErrorKind::InvalidData, format!("not RESP: {line:?}"));
-    let (kind, rest) = line.split_at_checked(1).ok_or_else(bad)?;
-    let number = || rest.parse::<i64>().map_err(|_| bad());
-    Ok(match kind {
-        "+" => Reply::Simple(rest.to_owned()),
-        "-" => Reply::Error(rest.to_owned()),
-        ":" => Reply::Integer(number()?),
-        "_" => Reply::Null,
-        "#" => Reply::Boolean(rest == "t"),
-        "," => Reply::Double(rest.parse().map_err(|_| bad())?),
-        "$" | "=" => match number()? {
-            -1 => Reply::Null,
-            length => {
-                let mut bytes = vec![0; length as usize + 2];
-                input.read_exact(&mut bytes)?;
-                bytes.truncate(length as usize);
-                if kind == "=" {
-                    bytes.drain(..4);
-                }
-                Reply::Bulk(bytes)
-            }
-        },
-        "*" | "~" | ">" => match number()? {
-            -1 => Reply::Null,
-            count => Reply::Array((0..count).map(|_| read_reply(input)).collect::<io::Result<_>>()?),
-        },
-        "%" => {
-            let pairs = (0..number()?).map(|_| Ok((read_reply(input)?, read_reply(input)?)));
-            Reply::Map(pairs.collect::<io::Result<_>>()?)
-        }
-        _ => return Err(bad()),
-    })
-}
-
-/// Reads a line, without its end.
-fn read_line(input: &mut impl BufRead) -> io::Result<String> {
-    let mut line = Vec::new();
-    input.read_until(b'\n', &mut line)?;
-    if line.last() != Some(&b'\n') {
-        return Err(io::ErrorKind::UnexpectedEof.into());
+    /// As [`Self::read`], but keeps the exact RESP types.
+    pub fn read_frame(&mut self) -> io::Result<Frame> {
+        Frame::read(&mut self.stream)
     }
-    let end = line.len() - line.iter().rev().take_while(|&&byte| byte == b'\n' || byte == b'\r').count();
-    Ok(String::from_utf8_lossy(&line[..end]).into_owned())
-}
-
-/// A command as a RESP array of bulk strings.
-pub fn encode<W: AsRef<[u8]>>(args: &[W]) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
-    for word in args {
-        let word = word.as_ref();
-        bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        bytes.extend_from_slice(word);
-        bytes.extend_from_slice(b"\r\n");
-    }
-    bytes
 }

@@ -4,6 +4,8 @@
 
 /// Free ports that two tests never share.
 pub mod ports;
+/// Runs other programs.
+mod program;
 /// A client that speaks raw RESP to a node's data port.
 pub mod client;
 /// The licence texts and the SBOM that packages carry.

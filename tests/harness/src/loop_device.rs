@@ -3,24 +3,80 @@
 //! has what was synced, but not what was only in the page cache. Needs root and loop devices.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 
-/// Runs a program to its end and returns what it printed.
-fn run(program: &str, arguments: &[&str]) -> anyhow::Result<String> {
-    let output =
-        Command::new(program).args(arguments).output().with_context(|| format!("start {program}"))?;
-    if !output.status.success() {
-        bail!("{program} {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim());
+use crate::program::run;
+
+/// A file system in a file, attached to a loop device.
+pub struct Disk {
+    image: PathBuf,
+    device: String,
+}
+
+impl Disk {
+    /// Makes an empty file system of `size` bytes in the file `image`.
+    ///
+    /// # Errors
+    /// When it cannot be made.
+    pub fn format(image: &Path, size: u64) -> anyhow::Result<()> {
+        std::fs::File::create(image)?.set_len(size)?;
+        run("mkfs.ext4", &["-q", "-F", &image.to_string_lossy()]).map(|_| ())
     }
-    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+
+    /// Attaches the disk in the file `image` to a loop device.
+    ///
+    /// # Errors
+    /// When there is no loop device.
+    pub fn plug_in(image: &Path) -> anyhow::Result<Self> {
+        let path = image.to_string_lossy().into_owned();
+        // Direct I/O avoids a second page cache. Some file systems do not support it.
+        let device = run("losetup", &["-f", "--show", "--direct-io=on", &path])
+            .or_else(|_| run("losetup", &["-f", "--show", &path]))?;
+        Ok(Self { image: image.to_owned(), device })
+    }
+
+    /// Shell commands that mount the disk on `directory`. With `commit=60` the journal does not commit by
+    /// itself for a minute, so only what was synced is durable.
+    pub fn mount_command(&self, directory: &Path) -> String {
+        format!("mount -o commit=60 {} '{}'", self.device, directory.display())
+    }
+
+    /// Copies the disk as it is now to the file `copy`.
+    ///
+    /// # Errors
+    /// When it cannot be copied.
+    pub fn copy_to(&self, copy: &Path) -> anyhow::Result<()> {
+        run("cp", &["--sparse=always", &self.image.to_string_lossy(), &copy.to_string_lossy()]).map(|_| ())
+    }
+
+    /// Detaches the disk from its loop device. Its file system must not be mounted any more, in any
+    /// namespace.
+    ///
+    /// # Errors
+    /// When it is still mounted after 20 s.
+    pub fn unplug(&self) -> anyhow::Result<()> {
+        run("losetup", &["-d", &self.device])?;
+        let name = self.device.rsplit('/').next().context("a device has a name")?.to_owned();
+        let backing = PathBuf::from(format!("/sys/block/{name}/loop/backing_file"));
+        let deadline = Instant::now() + Duration::from_secs(20);
+        let image = self.image.to_string_lossy().into_owned();
+        // Another file may be attached to the device by now, so compare the file.
+        while std::fs::read_to_string(&backing).is_ok_and(|file| file.trim_end() == image) {
+            if Instant::now() > deadline {
+                bail!("{} is still in use: its file system is mounted somewhere", self.device);
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        Ok(())
+    }
 }
 
 /// A file system in a file, mounted until this is dropped.
 pub struct MountedImage {
-    image: PathBuf,
-    device: String,
+    /// The disk that is mounted.
+    pub disk: Disk,
     mount_point: PathBuf,
 }
 
@@ -30,8 +86,7 @@ impl MountedImage {
     /// # Errors
     /// When this machine or user cannot do that. Then a test is skipped.
     pub fn create(image: &Path, size: u64) -> anyhow::Result<Self> {
-        std::fs::File::create(image)?.set_len(size)?;
-        run("mkfs.ext4", &["-q", "-F", &image.to_string_lossy()])?;
+        Disk::format(image, size)?;
         Self::mount(image)
     }
 
@@ -41,30 +96,16 @@ impl MountedImage {
     /// # Errors
     /// When it cannot be mounted.
     pub fn mount(image: &Path) -> anyhow::Result<Self> {
-        let path = image.to_string_lossy().into_owned();
-        // Direct I/O avoids a second page cache. Some file systems under /tmp do not support it.
-        let device = run("losetup", &["-f", "--show", "--direct-io=on", &path])
-            .or_else(|_| run("losetup", &["-f", "--show", &path]))?;
         let mount_point = image.with_extension("mounted");
         std::fs::create_dir_all(&mount_point)?;
-        let mounted = Self { image: image.to_owned(), device, mount_point };
-        // With `commit=60` the journal does not commit by itself for a minute, so only what was synced is
-        // durable.
-        run("mount", &["-o", "commit=60", &mounted.device, &mounted.mount_point.to_string_lossy()])?;
+        let mounted = Self { disk: Disk::plug_in(image)?, mount_point };
+        run("sh", &["-c", &mounted.disk.mount_command(&mounted.mount_point)])?;
         Ok(mounted)
     }
 
     /// Where it is mounted.
     pub fn path(&self) -> &Path {
         &self.mount_point
-    }
-
-    /// Copies the disk as it is now to the file `copy`.
-    ///
-    /// # Errors
-    /// When it cannot be copied.
-    pub fn copy_to(&self, copy: &Path) -> anyhow::Result<()> {
-        run("cp", &["--sparse=always", &self.image.to_string_lossy(), &copy.to_string_lossy()]).map(|_| ())
     }
 }
 
@@ -79,6 +120,6 @@ impl Drop for MountedImage {
                 let _ = run("umount", &["-l", &mount_point]).map_err(|error| eprintln!("{error:#}"));
             }
         }
-        let _ = run("losetup", &["-d", &self.device]).map_err(|error| eprintln!("{error:#}"));
+        let _ = run("losetup", &["-d", &self.disk.device]).map_err(|error| eprintln!("{error:#}"));
     }
 }

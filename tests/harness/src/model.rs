@@ -27,10 +27,10 @@ pub struct Model {
 }
 
 /// A command of the model: its arguments.
-pub type Words = Vec<String>;
+pub type Args = Vec<String>;
 
 /// A random command on one of the keys that begin with `prefix`; each key name is bound to one type.
-pub fn random_command(rng: &mut fastrand::Rng, prefix: &str) -> Words {
+pub fn random_command(rng: &mut fastrand::Rng, prefix: &str) -> Args {
     let number = rng.u32(..12);
     let (member, value) = (format!("m{}", rng.u32(..40)), format!("v{}", rng.u64(..)));
     let command: &[&str] = match rng.u32(..16) {
@@ -49,7 +49,7 @@ pub fn random_command(rng: &mut fastrand::Rng, prefix: &str) -> Words {
         14 => &["ZINCRBY", "z", "3", &member],
         _ => &["DEL", ["s", "n", "h", "l", "S", "z"][rng.usize(..6)]],
     };
-    let mut args: Words = command.iter().map(|&word| word.to_owned()).collect();
+    let mut args: Args = command.iter().map(|&word| word.to_owned()).collect();
     args[1] = format!("{prefix}{}{number}", args[1]);
     args
 }

@@ -6,24 +6,18 @@
 //! error, while clients on this machine still reach both sides.
 
 use std::net::Ipv4Addr;
-use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 
 /// Number of machines.
 pub const MACHINES: usize = 3;
 /// A hardware address that no interface has.
 const UNUSED_MAC: &str = "02:00:00:00:00:01";
 
-/// Runs a program to its end and returns what it printed.
+/// Runs a program whose arguments are separated by spaces.
 fn run(program: &str, arguments: &str) -> anyhow::Result<String> {
-    let output = Command::new(program).args(arguments.split(' ')).output();
-    let output = output.with_context(|| format!("start {program}"))?;
-    if !output.status.success() {
-        bail!("{program} {arguments}: {}", String::from_utf8_lossy(&output.stderr).trim());
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    crate::program::run(program, &arguments.split(' ').collect::<Vec<_>>())
 }
 
 /// The machines and the bridge. They are removed when this is dropped.

@@ -1,7 +1,7 @@
 //! Scenarios with several clients, played on a node and on redis-server. Both have to give the same answers,
 //! word for word.
 
-use std::time::{Duration, Instant};
+use holdfast_test_support::wait::wait_until;
 
 use crate::client::Client;
 use crate::process::{Binary, Node};
@@ -54,11 +54,7 @@ impl RecordedServer<'_> {
 
     /// Waits until this many clients are blocked.
     pub fn wait_until_blocked(&self, count: usize) {
-        let deadline = Instant::now() + Duration::from_secs(60);
-        while self.blocked_count() != count {
-            assert!(Instant::now() < deadline, "{} clients are blocked, not {count}", self.blocked_count());
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        wait_until(&format!("{count} blocked clients"), || self.blocked_count() == count);
     }
 }
 

@@ -16,7 +16,7 @@ fn set(node: &Node, key: &str, value: &str) {
 }
 
 #[test]
-fn a_copy_of_a_directory_forks_the_archive_and_a_repair_chooses_and_mends() {
+fn a_copy_of_a_directory_forks_the_archive_and_a_repair_chooses_one_log() {
     let storage = Storage::folder();
     let (url, path) = (storage.url(), |name| storage.root.path().join(name));
     let options = ["--archive", &url, "--archive-delay", "1"];

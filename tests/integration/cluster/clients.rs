@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use holdfast_harness::cluster::{Suite, redis_cli, slot_of, text_of};
@@ -11,6 +11,7 @@ use holdfast_harness::cluster_pool::ClusterPool;
 use holdfast_harness::foreign_clients::{ioredis, python};
 use holdfast_harness::mixed_keys::{assert_all_there, connect, write};
 use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::wait::wait_for_more;
 use redis::Commands;
 
 use crate::BINARY;
@@ -169,27 +170,24 @@ fn a_nodejs_program_notices_no_handover() {
 #[test]
 fn a_rust_program_notices_no_handover() {
     let cluster = CLUSTERS.lend();
-    let stop = AtomicBool::new(false);
-    let count = std::thread::scope(|scope| {
+    let (stop, count) = (AtomicBool::new(false), AtomicU64::new(0));
+    std::thread::scope(|scope| {
         let program = scope.spawn(|| {
             let mut connection = connect(&cluster.addresses());
-            let mut number = 0;
             while !stop.load(Ordering::Relaxed) {
+                let number = count.fetch_add(1, Ordering::Relaxed);
                 let key = format!("rust:handover:{}", number % 500);
                 let () = connection.set(&key, number).expect("a write");
                 let found: u64 = connection.get(&key).expect("a read");
                 assert_eq!(found, number);
-                number += 1;
             }
-            number
         });
         for (_, replica) in cluster.shards(0) {
             assert!(cluster.ask(replica, &["CLUSTER", "FAILOVER"]).is_ok());
             cluster.wait_until_promoted(replica);
-            std::thread::sleep(Duration::from_millis(300));
+            wait_for_more(&count, 500);
         }
         stop.store(true, Ordering::Relaxed);
         program.join().expect("the program")
     });
-    println!("rust: {count} writes and reads");
 }

@@ -34,18 +34,14 @@ fn wait_until_role(cluster: &ClusterUnderTest, index: usize, master: bool) {
 /// redirection or CLUSTERDOWN.
 fn wait_until_serves(cluster: &ClusterUnderTest, replica: usize, key: &str, since: Instant) -> Duration {
     let mut client = cluster.client(replica);
-    loop {
+    cluster.wait_until("the failover", TIMEOUT, || {
         let reply = client.call(&["SET", key, "after"]);
-        if reply.is_ok() {
-            return since.elapsed();
-        }
-        let expected = matches!(&reply, Reply::Error(text) if redirection(text).is_some())
-            || reply.is_error_code("CLUSTERDOWN");
-        assert!(expected, "{reply}");
-        let waited = since.elapsed();
-        assert!(waited < NODE_TIMEOUT + SLACK, "no failover within {waited:?}\n{}", cluster.logs());
-        std::thread::sleep(Duration::from_millis(5));
-    }
+        let is_redirected = matches!(&reply, Reply::Error(text) if redirection(text).is_some());
+        assert!(reply.is_ok() || is_redirected || reply.is_error_code("CLUSTERDOWN"), "{reply}");
+        assert!(since.elapsed() < NODE_TIMEOUT + SLACK, "the failover is late\n{}", cluster.logs());
+        (!reply.is_ok()).then(|| reply.to_string())
+    });
+    since.elapsed()
 }
 
 #[test]

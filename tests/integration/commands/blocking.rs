@@ -2,14 +2,14 @@
 //! both have to give the same answers, word for word.
 
 use std::collections::HashSet;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use holdfast_harness::client::{Client, Reply};
 use holdfast_harness::cluster::{ClusterUnderTest, Suite};
 use holdfast_harness::process::Node;
 use holdfast_harness::same_as_redis::{RecordedServer, assert_same_as_redis};
-use holdfast_test_support::wait::{TIMEOUT, wait_for};
+use holdfast_test_support::wait::{TIMEOUT, wait_for, wait_for_more};
 
 const SUITE: Suite = crate::suite("blocking");
 
@@ -328,7 +328,7 @@ fn jobs_are_done_once_through_a_handover_and_a_killed_master() {
     let (mut pushed, mut done) = (Vec::new(), Vec::new());
     let mut lost_at_most = 0;
     for kill in [false, true] {
-        let is_over = AtomicBool::new(false);
+        let (is_over, count) = (AtomicBool::new(false), AtomicU64::new(0));
         let (before, after) = if kill { (replica, master) } else { (master, replica) };
         let serves = |node: usize| cluster.nodes[node].client();
         let connect = || {
@@ -371,22 +371,19 @@ fn jobs_are_done_once_through_a_handover_and_a_killed_master() {
                             Ok(Reply::Integer(_)) => pushed.push(job),
                             _ => break,
                         }
+                        count.fetch_add(1, Ordering::Relaxed);
                     }
                 }
                 pushed
             });
-            std::thread::sleep(Duration::from_millis(500));
+            wait_for_more(&count, 1000);
             if kill {
                 cluster.nodes[before].signal(libc::SIGKILL);
             } else {
                 assert!(serves(after).call(&["CLUSTER", "FAILOVER"]).is_ok());
             }
-            let deadline = Instant::now() + TIMEOUT;
-            while !cluster.is_master(after) {
-                assert!(Instant::now() < deadline, "node {after} does not take over\n{}", cluster.logs());
-                std::thread::sleep(Duration::from_millis(20));
-            }
-            std::thread::sleep(Duration::from_millis(1000));
+            wait_for("the new master", TIMEOUT, || (!cluster.is_master(after)).then(|| cluster.logs()));
+            wait_for_more(&count, 1000);
             is_over.store(true, Ordering::SeqCst);
             pushed.extend(producer.join().expect("the producer ends"));
             workers.into_iter().for_each(|worker| done.extend(worker.join().expect("a worker ends")));

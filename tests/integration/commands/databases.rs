@@ -5,6 +5,7 @@ use holdfast_harness::cluster::Suite;
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_harness::same_as_redis::assert_same_as_redis;
+use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 use crate::BINARY;
 
@@ -148,11 +149,9 @@ fn a_replica_gets_all_databases_from_the_full_copy_and_from_the_log() {
     set.wait_caught_up(0, 1);
     let wait_until_equal = || {
         let digest = |node: &Node| Client::connect(node.port).ok()?.try_call(&["DEBUG", "DIGEST"]).ok();
-        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(120);
-        while digest(master).is_none() || digest(replica) != digest(master) {
-            assert!(std::time::Instant::now() < deadline, "the replica does not follow\n{}", replica.log());
-            std::thread::sleep(std::time::Duration::from_millis(20));
-        }
+        wait_for("the replica to follow", TIMEOUT, || {
+            (digest(master).is_none() || digest(replica) != digest(master)).then(|| replica.log())
+        });
     };
     wait_until_equal();
     check(replica.client());

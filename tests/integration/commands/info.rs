@@ -1,11 +1,10 @@
 //! The stats in INFO that exporters and dashboards use.
 
-use std::time::{Duration, Instant};
-
 use holdfast_harness::client::Client;
 use holdfast_harness::cluster::Suite;
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
+use holdfast_test_support::wait::wait_until;
 use tempfile::TempDir;
 
 use crate::BINARY;
@@ -26,7 +25,7 @@ fn run(client: &mut Client, commands: &str) {
 }
 
 /// The numbers of these fields, all from one INFO. Parts of a line, such as `avg_ttl`, count as fields.
-fn figures<const N: usize>(client: &mut Client, names: [&str; N]) -> [f64; N] {
+fn stats<const N: usize>(client: &mut Client, names: [&str; N]) -> [f64; N] {
     let text = client.call(&["INFO"]).text();
     names.map(|name| {
         let value =
@@ -39,15 +38,10 @@ fn figures<const N: usize>(client: &mut Client, names: [&str; N]) -> [f64; N] {
 
 /// Waits until the field is above 0. `work` is done before each look.
 fn wait_for(client: &mut Client, name: &str, mut work: impl FnMut()) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
+    wait_until(&format!("{name} to be above 0"), || {
         work();
-        if figures(client, [name])[0] > 0.0 {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{name} stays 0");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+        stats(client, [name])[0] > 0.0
+    });
 }
 
 #[test]
@@ -56,12 +50,12 @@ fn changes_are_counted_from_the_last_checkpoint_on_also_after_a_restart() {
     let (mut node, _directory) = start(&[]);
     let mut client = node.client();
     run(&mut client, "SET a 1; MSET b 1 c 1; GET a; DEL missing");
-    assert_eq!(figures(&mut client, FIELDS), [3.0, 0.0, 0.0]);
+    assert_eq!(stats(&mut client, FIELDS), [3.0, 0.0, 0.0]);
     run(&mut client, "SAVE; INCR a; SET d 1");
-    assert_eq!(figures(&mut client, FIELDS), [2.0, 1.0, 0.0]);
+    assert_eq!(stats(&mut client, FIELDS), [2.0, 1.0, 0.0]);
     node.kill();
     node.start();
-    assert_eq!(figures(&mut node.client(), FIELDS), [2.0, 0.0, 4.0]);
+    assert_eq!(stats(&mut node.client(), FIELDS), [2.0, 0.0, 4.0]);
 }
 
 #[test]
@@ -69,13 +63,13 @@ fn expiry_shows_in_the_average_time_to_live_and_in_the_count_of_expired_fields()
     let (node, _directory) = start(&[]);
     let mut client = node.client();
     run(&mut client, "SET a 1 EX 100000; SET b 1 EX 300000; HSET h f 1 g 1 i 1; HPEXPIRE h 1 FIELDS 2 f g");
-    let [ttl_ms] = figures(&mut client, ["avg_ttl"]);
+    let [ttl_ms] = stats(&mut client, ["avg_ttl"]);
     assert!((199e6..=200e6).contains(&ttl_ms), "{ttl_ms}");
     wait_for(&mut client, "expired_subkeys", || {});
-    assert_eq!(figures(&mut client, ["expired_fields"]), [2.0]);
+    assert_eq!(stats(&mut client, ["expired_fields"]), [2.0]);
     wait_for(&mut client, "expire_cycle_cpu_milliseconds", || {});
     run(&mut client, "CONFIG RESETSTAT");
-    assert_eq!(figures(&mut client, ["expired_fields"]), [0.0]);
+    assert_eq!(stats(&mut client, ["expired_fields"]), [0.0]);
 }
 
 #[test]
@@ -84,9 +78,9 @@ fn memory_adds_up_and_time_above_maxmemory_is_counted() {
     let mut client = node.client();
     run(&mut client, "SETRANGE long 9999999 x; EVAL return(1) 0");
     let names = ["used_memory", "used_memory_overhead", "used_memory_dataset", "used_memory_rss"];
-    let [used, overhead, dataset, resident] = figures(&mut client, names);
+    let [used, overhead, dataset, resident] = stats(&mut client, names);
     let names = ["total_system_memory", "allocator_active", "used_memory_lua"];
-    let [machine, active, lua] = figures(&mut client, names);
+    let [machine, active, lua] = stats(&mut client, names);
     assert_eq!(used, overhead + dataset);
     assert!(
         dataset >= 1e7 && active > dataset && machine > resident && lua > 1e4,
@@ -116,11 +110,11 @@ fn clients_that_watch_wait_or_listen_are_counted_with_their_keys() {
     reads.send(&["XREADGROUP", "GROUP", "g", "c", "BLOCK", "0", "STREAMS", "s", ">"]).expect("sent");
     wait_for(&mut client, "clients_in_timeout_table", || {});
     wait_for(&mut client, "total_blocking_keys_on_nokey", || {});
-    assert_eq!(figures(&mut client, FIELDS), [1.0, 4.0, 1.0, 3.0, 1.0, 1.0]);
+    assert_eq!(stats(&mut client, FIELDS), [1.0, 4.0, 1.0, 3.0, 1.0, 1.0]);
     run(&mut client, "UNWATCH; RPUSH l x");
     pops.read().expect("the element");
     run(&mut pops, "PING");
-    assert_eq!(figures(&mut client, FIELDS), [0.0, 0.0, 0.0, 1.0, 1.0, 1.0]);
+    assert_eq!(stats(&mut client, FIELDS), [0.0, 0.0, 0.0, 1.0, 1.0, 1.0]);
 }
 
 #[test]
@@ -141,8 +135,8 @@ fn traffic_of_clients_and_of_replicas_is_counted() {
         wait_for(&mut client, name, &mut write);
     }
     wait_for(&mut replica.client(), "instantaneous_input_repl_kbps", &mut write);
-    let [received] = figures(&mut replica.client(), ["total_net_repl_input_bytes"]);
-    assert!(figures(&mut client, ["total_net_repl_output_bytes"])[0] >= received);
+    let [received] = stats(&mut replica.client(), ["total_net_repl_input_bytes"]);
+    assert!(stats(&mut client, ["total_net_repl_output_bytes"])[0] >= received);
     wait_for(&mut replica.client(), "rdb_changes_since_last_save", &mut write);
 }
 
@@ -167,5 +161,5 @@ fn clients_and_scripts_that_a_limit_removes_are_counted() {
     wait_for(&mut client, "client_output_buffer_limit_disconnections", || {});
     (0..502).for_each(|number| run(&mut client, &format!("EVAL return({number}) 0")));
     run(&mut client, "AUTH nobody secret");
-    assert_eq!(figures(&mut client, ["evicted_scripts", "acl_access_denied_auth"]), [2.0, 1.0]);
+    assert_eq!(stats(&mut client, ["evicted_scripts", "acl_access_denied_auth"]), [2.0, 1.0]);
 }

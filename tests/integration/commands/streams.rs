@@ -2,15 +2,15 @@
 //! cluster that loses its master.
 
 use std::collections::HashSet;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use holdfast_harness::client::{Client, Reply};
 use holdfast_harness::cluster::{ClusterUnderTest, Suite};
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_harness::same_as_redis::assert_same_as_redis;
-use holdfast_test_support::wait::{TIMEOUT, wait_for};
+use holdfast_test_support::wait::{TIMEOUT, wait_for, wait_for_more, wait_until};
 
 const SUITE: Suite = crate::suite("streams");
 
@@ -78,12 +78,7 @@ fn a_blocked_xreadgroup_gets_an_error_when_its_stream_or_group_is_removed() {
         assert!(other.call(&["XGROUP", "CREATE", "s", "g", "$", "MKSTREAM"]).is_ok());
         let mut reader = node.client();
         reader.send(&["XREADGROUP", "GROUP", "g", "c", "BLOCK", "0", "STREAMS", "s", ">"]).expect("sent");
-        let blocked = || blocked_clients(&node) == 1;
-        let deadline = Instant::now() + TIMEOUT;
-        while !blocked() {
-            assert!(Instant::now() < deadline, "no client is blocked");
-            std::thread::sleep(Duration::from_millis(2));
-        }
+        wait_until_blocked(&node);
         other.call(gone);
         let answer = reader.read().expect("an answer");
         assert!(answer.is_error_code(code), "after {gone:?}: {answer}");
@@ -126,6 +121,10 @@ fn a_stream_keeps_the_configured_retention_and_frees_expired_messages_by_itself(
         (figures != [1, 7, 0, 0]).then(|| format!("{shown:?}"))
     });
     assert!(client.call(&["MEMORY", "USAGE", "s"]).integer() < 10_000);
+}
+
+fn wait_until_blocked(node: &Node) {
+    wait_until("a blocked client", || blocked_clients(node) > 0);
 }
 
 fn blocked_clients(node: &Node) -> usize {
@@ -210,24 +209,18 @@ fn xread_blocked_on_a_replica_gets_new_entries() {
     let (master, replica) = (&set.nodes[0], &set.nodes[1]);
     set.join(1);
     master.client().call(&["XADD", "s", "1", "f", "v"]);
-    let deadline = Instant::now() + TIMEOUT;
     let length = || Client::connect(replica.port).ok()?.try_call(&["XLEN", "s"]).ok();
-    while length() != Some(Reply::Integer(1)) {
-        assert!(Instant::now() < deadline, "the replica does not follow\n{}", replica.log());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait_for("the replica to follow", TIMEOUT, || {
+        (length() != Some(Reply::Integer(1))).then(|| replica.log())
+    });
     let mut reader = replica.client();
     reader.send(&["XREAD", "BLOCK", "0", "STREAMS", "s", "$"]).expect("sent");
-    while blocked_clients(replica) == 0 {
-        std::thread::sleep(Duration::from_millis(2));
-    }
+    wait_until_blocked(replica);
     for number in ["2", "3"] {
         master.client().call(&["XADD", "s", number, "f", "v"]);
         assert_eq!(ids_of(&reader.read().expect("an answer")), [format!("{number}-0")]);
         reader.send(&["XREAD", "BLOCK", "0", "STREAMS", "s", "$"]).expect("sent");
-        while blocked_clients(replica) == 0 {
-            std::thread::sleep(Duration::from_millis(2));
-        }
+        wait_until_blocked(replica);
     }
 }
 
@@ -244,7 +237,7 @@ fn no_event_is_lost_or_handled_twice_when_the_master_is_killed() {
     let key = cluster.key_served_by(master, "events");
     assert!(cluster.ask(master, &["XGROUP", "CREATE", &key, "g", "$", "MKSTREAM"]).is_ok());
     cluster.wait_caught_up(master, replica);
-    let is_over = AtomicBool::new(false);
+    let (is_over, count) = (AtomicBool::new(false), AtomicU64::new(0));
     let (mut added, mut done) = (Vec::new(), Vec::new());
     {
         let connect = || {
@@ -310,18 +303,15 @@ fn no_event_is_lost_or_handled_twice_when_the_master_is_killed() {
                             Ok(Reply::Bulk(id)) => added.push(String::from_utf8_lossy(&id).into_owned()),
                             _ => break,
                         }
+                        count.fetch_add(1, Ordering::Relaxed);
                     }
                 }
                 added
             });
-            std::thread::sleep(Duration::from_millis(700));
+            wait_for_more(&count, 1000);
             cluster.nodes[master].signal(libc::SIGKILL);
-            let deadline = Instant::now() + TIMEOUT;
-            while !cluster.is_master(replica) {
-                assert!(Instant::now() < deadline, "node {replica} does not take over\n{}", cluster.logs());
-                std::thread::sleep(Duration::from_millis(20));
-            }
-            std::thread::sleep(Duration::from_millis(1000));
+            wait_for("the failover", TIMEOUT, || (!cluster.is_master(replica)).then(|| cluster.logs()));
+            wait_for_more(&count, 1000);
             is_over.store(true, Ordering::SeqCst);
             added.extend(producer.join().expect("the producer ends"));
             consumers.into_iter().for_each(|consumer| done.extend(consumer.join().expect("a consumer ends")));

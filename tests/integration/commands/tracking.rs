@@ -1,14 +1,13 @@
 //! Client-side caches: a client that keeps a key is notified when the key changes, as redis-server does it.
 //! Also on a replica.
 
-use std::time::{Duration, Instant};
-
 use holdfast_harness::client::{Client, Reply};
 use holdfast_harness::cluster::Suite;
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_harness::same_as_redis::{RecordedServer, assert_same_as_redis};
 use holdfast_test_support::normalize::without_advice;
+use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 use crate::BINARY;
 
@@ -205,12 +204,10 @@ fn a_replica_invalidates_keys_that_its_master_changes() {
     let (master, replica) = (&set.nodes[0], &set.nodes[1]);
     set.join(1);
     assert!(master.client().call(&["SET", "k", "1"]).is_ok());
-    let deadline = Instant::now() + Duration::from_secs(120);
     let value = || Client::connect(replica.port).ok()?.try_call(&["GET", "k"]).ok();
-    while value() != Some(Reply::Bulk(b"1".to_vec())) {
-        assert!(Instant::now() < deadline, "the replica does not follow\n{}", replica.log());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait_for("the replica to follow", TIMEOUT, || {
+        (value() != Some(Reply::Bulk(b"1".to_vec()))).then(|| replica.log())
+    });
     let mut tracker = replica.client();
     tracker.call(&["HELLO", "3"]);
     assert!(tracker.call(&["CLIENT", "TRACKING", "ON"]).is_ok());

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holdfast_harness::client::{Client, Reply};
-use holdfast_harness::model::{Model, Words, random_command};
+use holdfast_harness::model::{Args, Model, random_command};
 use holdfast_harness::process::Node;
 
 use crate::BINARY;
@@ -17,7 +17,7 @@ const WRITERS: usize = 3;
 #[derive(Default)]
 struct Writer {
     model: Model,
-    open: Option<Words>,
+    open: Option<Args>,
 }
 
 impl Writer {

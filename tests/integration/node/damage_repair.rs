@@ -105,12 +105,12 @@ impl Shard {
         flip(&path, 4096 + 5000);
         assert!(self.cluster.ask(index, &["CONFIG", "SET", "scrub-rate", "100mb"]).is_ok());
         self.cluster.wait_until("the scrub to repair it", LONG, || {
-            let repaired = info_number(self.cluster.nodes[index].address(), "scrub_damage_mended");
+            let repaired = info_number(self.cluster.nodes[index].address(), "scrub_damage_repaired");
             (!repaired.as_ref().is_ok_and(|repaired| *repaired == 1)).then(|| format!("{repaired:?}"))
         });
         assert!(self.cluster.ask(index, &["CONFIG", "SET", "scrub-rate", "0"]).is_ok());
         assert_eq!(self.number(index, "scrub_damage_found"), 1);
-        assert_eq!(self.number(index, "scrub_damage_unmended"), 0);
+        assert_eq!(self.number(index, "scrub_damage_unrepaired"), 0);
         let report = info(self.cluster.nodes[index].address(), "scrub_last_damage").unwrap().unwrap();
         assert_names(&report, &path);
         assert!(fs::read(&path).unwrap() == whole, "the repaired file differs from the old one");
@@ -180,8 +180,8 @@ fn a_flipped_bit_in_the_log_of_a_stopped_node_is_repaired_before_it_serves() {
             log.lines().find(|line| line.contains("repaired with another member's bytes")).unwrap_or(&log);
         assert_names(report, &path);
         assert!(fs::read(&path).unwrap() == whole, "the repaired file differs from the old one");
-        assert_eq!(shard.number(index, "scrub_damage_mended"), 1);
-        assert_eq!(shard.number(index, "scrub_damage_unmended"), 0);
+        assert_eq!(shard.number(index, "scrub_damage_repaired"), 1);
+        assert_eq!(shard.number(index, "scrub_damage_unrepaired"), 0);
         shard.assert_same_log();
         shard.assert_nothing_is_lost();
     }
@@ -227,8 +227,8 @@ fn a_node_with_damaged_slot_images_serves_only_after_a_full_copy() {
         shard.assert_nothing_is_lost();
         assert!(shard.number(leads, "sync_full") > 0, "{}", shard.cluster.logs());
         assert_eq!(shard.number(index, "scrub_damage_found"), 1);
-        assert_eq!(shard.number(index, "scrub_damage_mended"), 1);
-        assert_eq!(shard.number(index, "scrub_damage_unmended"), 0);
+        assert_eq!(shard.number(index, "scrub_damage_repaired"), 1);
+        assert_eq!(shard.number(index, "scrub_damage_unrepaired"), 0);
         // The copied data are complete: the node starts again without help.
         shard.cluster.kill9(index);
         shard.cluster.restart(index);
@@ -260,7 +260,7 @@ fn a_replica_that_needs_a_damaged_part_of_its_masters_log_gets_a_full_copy() {
     assert!(log.contains("the log cannot be read for a replica"), "{log}");
     assert_eq!(shard.number(master, "sync_full"), 1, "{}", shard.cluster.logs());
     assert_eq!(shard.number(master, "scrub_damage_found"), 1);
-    assert_eq!(shard.number(master, "scrub_damage_mended"), 0);
+    assert_eq!(shard.number(master, "scrub_damage_repaired"), 0);
 }
 
 fn salvage(directory: &Path, options: &[&str]) -> Command {
@@ -387,7 +387,7 @@ fn damage_that_a_checkpoint_covers_does_not_keep_a_lone_node_from_starting() {
     assert!(is_done && output.contains("Nothing is lost") && output.contains("Start the node"), "{output}");
     node.start();
     assert!(node.log().contains("in a part that slot images hold: nothing is lost"), "{}", node.log());
-    assert_eq!(info_number(node.address(), "scrub_damage_mended").unwrap(), 1);
+    assert_eq!(info_number(node.address(), "scrub_damage_repaired").unwrap(), 1);
     let mut client = node.client();
     for key in &keys {
         assert_eq!(client.call(&["GET", key]).text(), value(key), "{key}");

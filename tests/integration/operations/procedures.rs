@@ -452,7 +452,7 @@ fn the_documented_commands_solve_a_series_of_incidents() {
     assert!(cluster.ask(master, &["CONFIG", "SET", "scrub-rate", "100mb"]).is_ok());
     let scrub =
         || run("redis-cli info persistence", &[("redis-cli", &format!("redis-cli -p {}", ports[master]))]).1;
-    wait_for_text("scrub_damage_mended:1", &scrub);
+    wait_for_text("scrub_damage_repaired:1", &scrub);
 
     // The disk of one member is lost, and the other copy has a flipped bit.
     cluster.kill9(master);

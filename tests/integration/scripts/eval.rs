@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use holdfast_harness::client::{Client, Reply};
 use holdfast_harness::cluster::{ClusterUnderTest, Suite};
 use holdfast_harness::process::Node;
+use holdfast_test_support::wait::wait_until;
 
 const SUITE: Suite = crate::suite("scripting");
 
@@ -20,7 +21,7 @@ fn a_script_releases_a_lock_only_for_its_holder_and_serves_blocked_clients() {
     assert_eq!(client.call(&["EVAL", release, "1", "lock", "other"]).integer(), 0);
     assert_eq!(client.call(&["EVAL", release, "1", "lock", "mine"]).integer(), 1);
     blocked.send(&["BLPOP", "queue", "0"]).expect("sent");
-    std::thread::sleep(Duration::from_millis(100));
+    wait_until("a blocked client", || client.call(&["INFO", "clients"]).text().contains("blocked_clients:1"));
     assert_eq!(
         client
             .call(&["EVAL", "redis.call('rpush','queue','a','b') return redis.call('llen','queue')", "0"])

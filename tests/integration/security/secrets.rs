@@ -5,11 +5,12 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use holdfast_harness::client::Client;
+use holdfast_harness::client::{Client, Reply};
 use holdfast_harness::cluster::text_of;
 use holdfast_harness::ports::free_port;
 use holdfast_harness::process::Node;
 use holdfast_harness::web;
+use holdfast_test_support::frame::Frame;
 use holdfast_test_support::skip::skip_test;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
@@ -114,7 +115,7 @@ fn a_tool_uses_its_passwords_and_does_not_show_them_in_the_process_list() {
         let mut tool = Command::new(BINARY).args(args).spawn().expect("it starts");
         let (connection, _) = listener.accept().expect("the tool connects");
         let shown = std::fs::read_to_string(format!("/proc/{}/cmdline", tool.id()));
-        let request = holdfast_harness::client::read_reply(&mut std::io::BufReader::new(&connection));
+        let request = Frame::read(&mut std::io::BufReader::new(&connection)).map(Reply::from);
         tool.kill().and_then(|()| tool.wait()).expect("it ends");
         let shown = shown.expect("the tool runs");
         assert!(shown.contains(args[0]) && !shown.contains("hunter2"), "{shown}");

@@ -9,7 +9,9 @@ pub mod long_run;
 pub mod wait;
 /// Bytes that earlier versions wrote, for the tests of the formats.
 pub mod samples;
-/// Decodes RESP replies.
+/// Reads and writes RESP.
+pub mod frame;
+/// Replies with their exact RESP types.
 pub mod reply;
 /// Makes the replies of different servers comparable.
 pub mod normalize;

@@ -6,7 +6,8 @@ use std::os::unix::net::UnixStream;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use super::reply::Reply;
+use crate::frame::encode;
+use crate::reply::Reply;
 use crate::skip::skip_test;
 
 /// A running redis-server that stores no data on disk. It is stopped when this is dropped.
@@ -101,13 +102,7 @@ impl RedisClient {
 
     /// As [`Self::call`], but returns the reply as it was received.
     pub fn encoded(&mut self, args: &[Vec<u8>]) -> Vec<u8> {
-        let mut request = format!("*{}\r\n", args.len()).into_bytes();
-        for word in args {
-            request.extend(format!("${}\r\n", word.len()).into_bytes());
-            request.extend(word);
-            request.extend(b"\r\n");
-        }
-        self.stream.write_all(&request).unwrap();
+        self.stream.write_all(&encode(args)).unwrap();
         let mut chunk = vec![0; 1 << 16];
         loop {
             if let Some((_, length)) = Reply::decode(&self.unread) {

@@ -1,4 +1,8 @@
-//! Decodes the replies of holdfast and of Redis.
+//! Replies with their exact RESP types, to compare those of holdfast and of Redis.
+
+use std::io::ErrorKind;
+
+use crate::frame::{Frame, to_text};
 
 /// A reply. Replies can be sorted, so that elements without an order can be compared.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -67,65 +71,32 @@ impl Reply {
     /// # Panics
     /// When the bytes are not a reply.
     pub fn decode(bytes: &[u8]) -> Option<(Reply, usize)> {
-        let mut decoder = Decoder { bytes, at: 0 };
-        let reply = decoder.reply()?;
-        Some((reply, decoder.at))
+        let mut rest = bytes;
+        match Frame::read(&mut rest) {
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => None,
+            frame => Some((frame.expect("a reply").into(), bytes.len() - rest.len())),
+        }
     }
 }
 
-struct Decoder<'a> {
-    bytes: &'a [u8],
-    at: usize,
-}
-
-impl Decoder<'_> {
-    fn line(&mut self) -> Option<String> {
-        let rest = &self.bytes[self.at..];
-        let end = rest.windows(2).position(|pair| pair == b"\r\n")?;
-        self.at += end + 2;
-        Some(shown(&rest[..end]))
-    }
-
-    fn blob(&mut self, length: usize) -> Option<String> {
-        let blob = self.bytes.get(self.at..self.at + length)?;
-        let end = self.bytes.get(self.at + length..self.at + length + 2)?;
-        assert_eq!(end, b"\r\n", "a string of {length} bytes ends where it says");
-        self.at += length + 2;
-        Some(shown(blob))
-    }
-
-    fn many(&mut self, count: usize) -> Option<Vec<Reply>> {
-        (0..count).map(|_| self.reply()).collect()
-    }
-
-    fn reply(&mut self) -> Option<Reply> {
-        let line = self.line()?;
-        let (kind, text) = line.split_at(1);
-        let number = || text.parse::<i64>().unwrap_or_else(|_| panic!("a number in {line:?}"));
-        let length = || usize::try_from(number()).unwrap_or_else(|_| panic!("a length in {line:?}"));
-        Some(match kind {
-            "+" => Reply::Simple(text.to_owned()),
-            "-" => Reply::Error(text.to_owned()),
-            ":" => Reply::Integer(number()),
-            "," => Reply::Double(text.to_owned()),
-            "#" => Reply::Boolean(text == "t"),
-            "_" => Reply::Null,
-            "$" if text == "-1" => Reply::NullBulk,
-            "$" => Reply::Bulk(self.blob(length())?),
-            "=" => Reply::Verbatim(self.blob(length())?),
-            "*" if text == "-1" => Reply::NullArray,
-            "*" => Reply::Array(self.many(length())?),
-            "~" => Reply::Set(self.many(length())?),
-            ">" => Reply::Push(self.many(length())?),
-            "%" => Reply::Map(self.many(length() * 2)?),
-            _ => panic!("no reply begins with {line:?}"),
-        })
-    }
-}
-
-fn shown(bytes: &[u8]) -> String {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => text.to_owned(),
-        Err(_) => bytes.escape_ascii().to_string(),
+impl From<Frame> for Reply {
+    fn from(frame: Frame) -> Self {
+        let all = |elements: Vec<Frame>| elements.into_iter().map(Self::from).collect();
+        match frame {
+            Frame::Line(b'+', text) => Self::Simple(text),
+            Frame::Line(b'-', text) => Self::Error(text),
+            Frame::Line(b':', text) => Self::Integer(text.parse().expect("the parser has checked it")),
+            Frame::Line(b',', text) => Self::Double(text),
+            Frame::Line(b'#', text) => Self::Boolean(text == "t"),
+            Frame::Line(b'$', _) => Self::NullBulk,
+            Frame::Line(b'*', _) => Self::NullArray,
+            Frame::Line(..) => Self::Null,
+            Frame::Blob(b'=', bytes) => Self::Verbatim(to_text(bytes)),
+            Frame::Blob(_, bytes) => Self::Bulk(to_text(bytes)),
+            Frame::Aggregate(b'~', elements) => Self::Set(all(elements)),
+            Frame::Aggregate(b'>', elements) => Self::Push(all(elements)),
+            Frame::Aggregate(b'%', elements) => Self::Map(all(elements)),
+            Frame::Aggregate(_, elements) => Self::Array(all(elements)),
+        }
     }
 }

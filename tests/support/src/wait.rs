@@ -1,5 +1,6 @@
 //! Tests wait for a condition, never for a time, so a busy machine only makes them slower.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// How long a test waits for something that must happen. Only a failing test waits this long.
@@ -26,4 +27,14 @@ pub fn wait_for(what: &str, timeout: Duration, mut complaint: impl FnMut() -> Op
 #[track_caller]
 pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     wait_for(what, TIMEOUT, || (!holds()).then(|| "it did not happen".to_owned()));
+}
+
+/// Waits until other threads have raised `counter` by `more`.
+///
+/// # Panics
+/// When they have not after [`TIMEOUT`].
+#[track_caller]
+pub fn wait_for_more(counter: &AtomicU64, more: u64) {
+    let wanted = counter.load(Ordering::Relaxed) + more;
+    wait_until(&format!("{more} more operations"), || counter.load(Ordering::Relaxed) >= wanted);
 }

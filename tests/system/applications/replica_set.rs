@@ -212,9 +212,9 @@ impl Trial {
         for (queue, count) in self.queues.iter_mut().zip(counts) {
             let (new, all) = loop {
                 let (new, all) = queue.outcome(count);
-                let may_mend =
+                let may_catch_up =
                     is_allowed(queue.library, Outcome { lost: 0, ..new }) && began.elapsed() < TIMEOUT;
-                if is_allowed(queue.library, new) || !may_mend {
+                if is_allowed(queue.library, new) || !may_catch_up {
                     break (new, all);
                 }
                 std::thread::sleep(Duration::from_millis(100));

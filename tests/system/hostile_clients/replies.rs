@@ -1,13 +1,18 @@
 //! Clients that ask for more than they read, or want no replies.
 
 use std::io::{Read, Write};
-use std::time::{Duration, Instant};
 
-use holdfast_harness::client::{Client, encode};
+use holdfast_harness::client::encode;
 use holdfast_harness::process::Node;
+use holdfast_test_support::wait::wait_until;
 
-use super::servers::{TIMEOUT, pipeline, read_to_end, servers};
+use super::servers::{pipeline, read_to_end, servers};
 use crate::BINARY;
+
+/// Waits until the server has begun to reply or has closed the connection. Reads nothing.
+fn wait_until_served(client: &std::net::TcpStream) {
+    client.peek(&mut [0]).ok();
+}
 
 #[test]
 fn a_pipeline_of_large_replies_is_answered_completely_while_others_are_served() {
@@ -77,9 +82,7 @@ fn replies_beyond_client_output_buffer_limit_end_the_connection() {
         assert!(honest.call(&[b"SET", &b"large"[..], &vec![b'v'; 40 << 20]]).is_ok());
         let mut slow = server.connect();
         slow.write_all(&encode(&["GET", "large"])).expect("the node reads");
-        while server.info(&mut honest, "connected_clients") == 1 {
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        wait_until_served(&slow);
         server.wait_until_others_are_gone(&mut honest, "more than a second above the soft limit");
         if server.is_redis() {
             continue;
@@ -90,9 +93,7 @@ fn replies_beyond_client_output_buffer_limit_end_the_connection() {
         assert!(honest.call(&limits).is_ok());
         let mut slow = server.connect();
         slow.write_all(&encode(&["GET", "large"])).expect("the node reads");
-        while server.info(&mut honest, "connected_clients") == 1 {
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        wait_until_served(&slow);
         server.wait_until_others_are_gone(&mut honest, "a reply above maxmemory-clients");
         let log = server.node.log();
         for limit in
@@ -134,16 +135,9 @@ fn writes_under_client_reply_off_are_logged() {
     silenced.send_raw(&requests.concat()).expect("sent");
     // No other client writes, or reads the key, because that would also write the log.
     let mut watcher = node.client();
-    let deadline = Instant::now() + TIMEOUT;
-    let written = |watcher: &mut Client| {
-        let text = watcher.call(&["INFO", "log"]).text();
-        let line = text.lines().find_map(|line| line.strip_prefix("log_written_lsn:")).map(str::to_owned);
-        line.expect("INFO has the log's position")
-    };
-    while written(&mut watcher) == "0" {
-        assert!(Instant::now() < deadline, "what was executed is never logged");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait_until("the write to be logged", || {
+        !watcher.call(&["INFO", "log"]).text().contains("log_written_lsn:0\r")
+    });
     node.kill();
     node.start();
     assert_eq!(node.client().call(&["GET", "k"]).text(), "v");

@@ -2,7 +2,7 @@
 
 use std::io::Read;
 use std::net::{SocketAddr, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use holdfast_harness::client::{Client, encode};
 use holdfast_harness::ports::free_port;
@@ -12,7 +12,6 @@ use holdfast_test_support::wait::wait_for;
 
 use crate::BINARY;
 
-/// The program under test.
 /// How long something may take that is done at once on an idle machine.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -155,21 +154,9 @@ impl Server {
 
     /// Waits until only the honest client is connected, also to the member that forwards.
     pub fn wait_until_others_are_gone(&self, honest: &mut Client, after: &str) {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            let count = self.info(honest, "connected_clients");
-            if count == 1 {
-                break;
-            }
-            assert!(
-                Instant::now() < deadline,
-                "{}: {} clients are still connected after {after}:\n{}",
-                self.name(),
-                count - 1,
-                honest.call(&["CLIENT", "LIST"]).text()
-            );
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        wait_for(&format!("the other clients of {} to be gone after {after}", self.name()), TIMEOUT, || {
+            (self.info(honest, "connected_clients") != 1).then(|| honest.call(&["CLIENT", "LIST"]).text())
+        });
         if self.kind == Kind::Forwarded {
             wait_for(&format!("the replica to close its sockets after {after}"), TIMEOUT, || {
                 Some(self.open_sockets()).filter(|count| *count != 1).map(|count| format!("it has {count}"))

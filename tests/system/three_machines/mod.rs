@@ -17,6 +17,7 @@ use holdfast_harness::machines::testbed::{
 use holdfast_harness::prometheus::Prometheus;
 use holdfast_harness::web;
 use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::wait::wait_for;
 
 use crate::BINARY;
 
@@ -242,10 +243,8 @@ impl Scenario {
             println!("systemctl stop of a master took {:?}", stopping.elapsed());
             let journal = testbed.journal(master.machine).expect("there is a journal");
             assert!(journal.contains("handed over before the stop"), "{journal}");
-            let writing = Instant::now();
-            while writing.elapsed() < Duration::from_secs(3) {
-                std::thread::sleep(Duration::from_millis(100));
-            }
+            // How long the node stays away.
+            std::thread::sleep(Duration::from_secs(3));
             testbed.on(master, "systemctl start %").expect("started");
         });
     }
@@ -428,9 +427,5 @@ fn serves_without(machine: usize) -> bool {
 }
 
 fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + LONG;
-    while !is_so() {
-        assert!(Instant::now() < deadline, "waited in vain until {what}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    wait_for(what, LONG, || (!is_so()).then(|| "it did not happen".to_owned()));
 }

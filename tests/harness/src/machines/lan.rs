@@ -7,7 +7,7 @@ use std::os::fd::AsRawFd;
 
 use anyhow::Context;
 
-use super::run;
+use crate::program::run;
 
 /// The bridge and its cables.
 pub struct Lan {

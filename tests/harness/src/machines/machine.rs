@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 
 use super::cgroup::Cgroup;
-use super::disk::Disk;
-use super::run;
+use crate::loop_device::Disk;
+use crate::program::run;
 
 /// Size of the disk for /var/lib/holdfast. Its file is sparse.
 const DISK_BYTES: u64 = 3 << 30;
@@ -111,6 +111,8 @@ impl Machine {
             &format!("--directory={root} --machine={} --hostname={}", self.unique_name, self.name),
             &format!("--network-namespace-path={} {data}", self.network),
         ];
+        // Only the machine's own mount namespace gets the disk. A copy of the mount in another machine's
+        // would keep the file system in use, and a file that is mounted twice gets corrupted.
         let (enter, mount) = (self.cgroup.entry(), disk.mount_command(&mounted));
         let script = format!("set -e; {enter}{mount}; exec {}", nspawn.join(" "));
         // When the thread that started this process ends, even by a panic, the process and its machine are
@@ -246,7 +248,7 @@ impl Machine {
         if let Some(mut running) = self.running.take() {
             running.nspawn.wait()?;
         }
-        self.disk.take().map_or(Ok(()), Disk::unplug)
+        self.disk.take().map_or(Ok(()), |disk| disk.unplug())
     }
 }
 

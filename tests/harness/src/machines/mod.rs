@@ -7,14 +7,8 @@
 //! would do, too, but nspawn also gives each boot a boot id of its own, by which a node notices that its
 //! machine was restarted.
 
-use std::process::Command;
-
-use anyhow::{Context, bail};
-
 /// The cgroup that a machine runs in.
 mod cgroup;
-/// A machine's data disk.
-mod disk;
 /// The Debian file system that all machines are copies of.
 pub mod debian;
 /// Reads the shell blocks of a documentation page, so that tests can run them.
@@ -25,19 +19,3 @@ pub mod lan;
 pub mod machine;
 /// Three machines with holdfast installed.
 pub mod testbed;
-
-/// Runs a program to its end and returns what it printed.
-///
-/// # Errors
-/// When it cannot be started or fails.
-pub fn run<A: AsRef<str>>(program: &str, arguments: &[A]) -> anyhow::Result<String> {
-    let arguments: Vec<&str> = arguments.iter().map(AsRef::as_ref).collect();
-    let output =
-        Command::new(program).args(&arguments).output().with_context(|| format!("start {program}"))?;
-    if !output.status.success() {
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-        let (out, error) = (text(&output.stdout), text(&output.stderr));
-        bail!("{program} {}: {} {out} {error}", arguments.join(" "), output.status);
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
-}

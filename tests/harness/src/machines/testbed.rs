@@ -11,10 +11,11 @@ use anyhow::{Context, bail};
 use super::lan::Lan;
 use super::machine::{Machine, Parts};
 use super::procedure::shell_blocks;
-use super::{cgroup, debian, run};
+use super::{cgroup, debian};
 use crate::background_writers::BackgroundWriters;
 use crate::client::Client;
 use crate::cluster_view::field;
+use crate::program::run;
 use crate::router::Router;
 use crate::{peers, web};
 

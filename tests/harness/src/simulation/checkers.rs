@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use holdfast_ids::{SLOT_COUNT, SlotId};
-use holdfast_storage::slots::MoveState;
+use holdfast_storage::slots::MigrationPhase;
 
 use super::applications::LOCK_MS;
 use super::findings::Finding;
@@ -164,9 +164,9 @@ impl Simulation {
             let mut is_moving = false;
             for store in self.nodes.iter().filter_map(|node| node.store()) {
                 for id in SlotId::all() {
-                    store
-                        .slots()
-                        .with_if_unlocked(id, |slot| is_moving |= slot.move_state() != MoveState::None);
+                    store.slots().with_if_unlocked(id, |slot| {
+                        is_moving |= slot.migration_phase() != MigrationPhase::None
+                    });
                 }
             }
             if !is_moving {

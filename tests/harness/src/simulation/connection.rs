@@ -4,10 +4,11 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use holdfast_test_support::frame::Frame;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use turmoil::net::TcpStream;
 
-use crate::client::{Reply, read_reply};
+use crate::client::Reply;
 
 /// A command as a client sends it.
 pub fn encode(args: &[&str]) -> Vec<u8> {
@@ -70,7 +71,7 @@ impl Connection {
     async fn read(&mut self) -> io::Result<Reply> {
         loop {
             let mut rest = &self.received[..];
-            match read_reply(&mut rest) {
+            match Frame::read(&mut rest).map(Reply::from) {
                 // The reply is not complete yet.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
                 reply => {

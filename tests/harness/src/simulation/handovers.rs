@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use holdfast_ids::SlotId;
-use holdfast_storage::slots::MoveState;
+use holdfast_storage::slots::MigrationPhase;
 
 use super::findings::Finding;
 use super::load::Load;
@@ -89,7 +89,7 @@ impl Simulation {
     /// Whether a node has closed a slot, to hand it over.
     fn has_closed(&self, node: usize, slot: u16) -> bool {
         let Some((slot, store)) = SlotId::new(slot).zip(self.nodes[node].store()) else { return false };
-        store.slots().with(slot, |slot| slot.move_state() == MoveState::Leaving)
+        store.slots().with(slot, |slot| slot.migration_phase() == MigrationPhase::Leaving)
     }
 
     /// Checks that no client has waited for an answer for longer than `limit` ms since this moment.

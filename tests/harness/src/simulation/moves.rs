@@ -2,7 +2,7 @@
 //! first and the last slot.
 
 use holdfast_ids::SlotId;
-use holdfast_storage::slots::MoveState;
+use holdfast_storage::slots::MigrationPhase;
 
 use super::run::Simulation;
 
@@ -34,8 +34,8 @@ impl Simulation {
     }
 
     /// Whether and how a slot moves, as the node itself knows it; `None` while the node does not run.
-    pub fn move_state(&self, node: usize, slot: u16) -> Option<MoveState> {
+    pub fn migration_phase(&self, node: usize, slot: u16) -> Option<MigrationPhase> {
         let (store, slot) = (self.nodes[node].store()?, SlotId::new(slot)?);
-        Some(store.slots().with(slot, |slot| slot.move_state()))
+        Some(store.slots().with(slot, |slot| slot.migration_phase()))
     }
 }

@@ -27,7 +27,7 @@ const MOMENTS: usize = 30;
 /// A key that is written at the beginning and never again, so that later indexes use its first image.
 pub const WRITTEN_ONCE: &str = "once";
 /// After the last fault the masters have looked at their archive within this time, and repaired it.
-const MENDING: Duration = Duration::from_secs(8);
+const REUPLOAD_TIME: Duration = Duration::from_secs(8);
 
 fn restored(catalog: &Catalog, moment: &Moment, slots: &[SlotId]) -> Result<Restored, PlanError> {
     Ok(restore(&catalog.objects, &plan(catalog, moment)?, slots, &mut |_| ())?)
@@ -41,7 +41,7 @@ impl Simulation {
     pub fn check_archive(&mut self, load: &Load) -> Result<(), String> {
         let Some(archive) = self.archive.take() else { return Ok(()) };
         archive.storage.is_valid.store(true, Relaxed);
-        self.run_for(if archive.intrusion.is_some() { MENDING } else { Duration::from_secs(3) });
+        self.run_for(if archive.intrusion.is_some() { REUPLOAD_TIME } else { Duration::from_secs(3) });
         self.coverage.add("archive-intrusions", archive.intrusion.is_some().into());
         let checked = self.wait_for_ok(&archive).and_then(|()| self.check_moments(&archive, load));
         checked.map_err(|what| format!("{}: {what}", Finding::Archive))
@@ -51,7 +51,7 @@ impl Simulation {
     /// one: so a master that says `ok` wrongly is left as it is, and the restore shows it.
     fn wait_for_ok(&mut self, archive: &Archive) -> Result<(), String> {
         let mut troubles = Vec::new();
-        for _ in 0..MENDING.as_secs() {
+        for _ in 0..REUPLOAD_TIME.as_secs() {
             troubles.clear();
             for (master, _) in self.shards() {
                 let id = self.nodes[master].store().ok_or("a master does not run")?.node_id();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use holdfast_ids::SlotId;
 use holdfast_storage::platform::simulation::disk::Faults;
-use holdfast_storage::slots::MoveState;
+use holdfast_storage::slots::MigrationPhase;
 
 use super::super::applications::Application;
 use super::super::layout::NODES;
@@ -34,7 +34,9 @@ impl Simulation {
             let to = to.ok_or("the other shard has no master")?;
             self.begin_move(from, to, &[(slot, slot)]);
             if number == MOVES / 2 {
-                self.run_until(STEP, |this| this.move_state(to, slot) == Some(MoveState::ArrivedUndecided));
+                self.run_until(STEP, |this| {
+                    this.migration_phase(to, slot) == Some(MigrationPhase::ArrivedUndecided)
+                });
                 let millis = self.rng.u64(..30);
                 self.run_for(Duration::from_millis(millis));
                 self.kill(from);
@@ -52,17 +54,18 @@ impl Simulation {
 
     /// Begins to move all slots that clients use from one master to another, and waits until they are in this
     /// state there.
-    fn move_until(&mut self, from: usize, to: usize, state: MoveState) {
+    fn move_until(&mut self, from: usize, to: usize, state: MigrationPhase) {
         let slots = self.used_slots(from);
         self.begin_move(from, to, &slots);
-        let is_there = |this: &Self| slots.iter().any(|(slot, _)| this.move_state(to, *slot) == Some(state));
+        let is_there =
+            |this: &Self| slots.iter().any(|(slot, _)| this.migration_phase(to, *slot) == Some(state));
         self.run_until(STEP, is_there);
     }
 
     /// The master `from` cannot reach the metadata leader when it wants to ask it to give slots to `to`.
     /// Before it can, its replica takes over.
     pub(super) fn delay_change_of_owner(&mut self, (from, replica): (usize, usize), to: usize) {
-        self.move_until(from, to, MoveState::ArrivedUndecided);
+        self.move_until(from, to, MigrationPhase::ArrivedUndecided);
         self.set_held_between(from, LEADER, true);
         // It gets the target's answer. Then the other voters must not pass its request on, either.
         self.run_for(Duration::from_millis(20));
@@ -95,7 +98,7 @@ impl Simulation {
             self.run_until_traced(", no longer by ", STEP);
         }
         self.run_for(Duration::from_millis(500));
-        self.move_until(from, to, MoveState::ArrivedUndecided);
+        self.move_until(from, to, MigrationPhase::ArrivedUndecided);
         // Without the other voters the leader cannot decide. Meanwhile the request reaches it.
         let others: Vec<usize> = voters.into_iter().filter(|voter| *voter != LEADER).collect();
         others.iter().for_each(|voter| self.set_held_between(LEADER, *voter, true));
@@ -137,7 +140,7 @@ impl Simulation {
     /// Takes a checkpoint at `to` while slots of `from` come in there. They cannot come in completely before
     /// the checkpoint is done.
     pub(super) fn take_checkpoint_during_move(&mut self, from: usize, to: usize) -> Result<(), String> {
-        self.move_until(from, to, MoveState::Arriving);
+        self.move_until(from, to, MigrationPhase::Arriving);
         self.set_held_between(from, to, true);
         self.set_job_pause(to, Some(Duration::from_millis(30)));
         self.ask(to, "BGSAVE")?;
