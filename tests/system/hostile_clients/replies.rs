@@ -136,7 +136,8 @@ fn writes_under_client_reply_off_are_logged() {
     // No other client writes, or reads the key, because that would also write the log.
     let mut watcher = node.client();
     wait_until("the write to be logged", || {
-        !watcher.call(&["INFO", "log"]).text().contains("log_written_lsn:0\r")
+        let info = watcher.call(&["INFO", "log"]).text();
+        info.contains("log_written_lsn:") && !info.contains("log_written_lsn:0")
     });
     node.kill();
     node.start();
