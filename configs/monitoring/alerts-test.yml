@@ -1,5 +1,5 @@
 # promtool test rules configs/monitoring/alerts-test.yml
-# Each case names all alerts that fire 45 s after its fault began. The suite `watching` checks that no rule is left out.
+# Each case names all alerts that fire 45 s after its fault began. The suite `metrics` checks that no rule is left out.
 rule_files: [alerts.yml]
 evaluation_interval: 5s
 tests:

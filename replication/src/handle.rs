@@ -31,7 +31,7 @@ use crate::pubsub::PubSub;
 use crate::repair::source::LogByteSource;
 use crate::requests::{Announced, Request, Requests};
 use crate::status::Status;
-use crate::status::moves::{Migration, MigrationName, MigrationRequest};
+use crate::status::migrations::{Migration, MigrationName, MigrationRequest};
 use crate::status::replication::{CatchUps, MasterLink, ReplicaInfo, SyncState};
 use crate::stream::replicas::Replicas;
 
@@ -197,8 +197,8 @@ impl Handle {
     }
 
     /// The slot migrations in which this node takes part or took part, oldest first.
-    pub fn moves(&self) -> Vec<Migration> {
-        self.status.moves.list()
+    pub fn migrations(&self) -> Vec<Migration> {
+        self.status.migrations.list()
     }
 
     /// Calls `look` with this master's migration queue.
@@ -323,22 +323,22 @@ impl Handle {
     /// Gives up all slot migrations from and to this node, except one whose change of owner is being decided.
     /// Returns these migrations when they have ended, each with its last stage.
     pub async fn cancel_migrations(&self) -> Result<Vec<Migration>, String> {
-        let names = || self.moves().into_iter().filter(|one| !one.stage.is_over()).map(|one| one.name);
+        let names = || self.migrations().into_iter().filter(|one| !one.stage.is_over()).map(|one| one.name);
         let mut under_way: BTreeSet<MigrationName> = names().collect();
         // The queue is emptied first. Otherwise it would begin the next migration.
         self.withdraw_queued(|_| true).await?;
         under_way.extend(names());
-        self.send_request(Request::CancelMoves).await?;
+        self.send_request(Request::CancelMigrations).await?;
         let asked_ms = platform::now_ms();
         loop {
-            let mut moves = self.moves();
-            moves.retain(|one| under_way.contains(&one.name));
-            if moves.iter().all(|one| one.stage.is_over()) {
-                return Ok(moves);
+            let mut migrations = self.migrations();
+            migrations.retain(|one| under_way.contains(&one.name));
+            if migrations.iter().all(|one| one.stage.is_over()) {
+                return Ok(migrations);
             }
             if platform::now_ms().saturating_sub(asked_ms) >= CANCELLING_TIMEOUT_MS {
                 return Err(
-                    "ERR a move of slots has not ended yet: CLUSTER GETSLOTMIGRATIONS shows how it ends"
+                    "ERR a slot migration has not ended yet: CLUSTER GETSLOTMIGRATIONS shows how it ends"
                         .into(),
                 );
             }

@@ -28,5 +28,5 @@ pub use handle::Handle;
 pub use holdfast_net::wire::published::Published;
 pub use requests::Announced;
 pub use standalone::Standalone;
-pub use status::moves::{Migration, MigrationName, MigrationStage, new_migration_name};
+pub use status::migrations::{Migration, MigrationName, MigrationStage, new_migration_name};
 pub use status::replication::{LinkState, MasterLink, OwnPart, ReplicaInfo, ReplicaSync, SyncState};

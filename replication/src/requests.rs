@@ -9,7 +9,7 @@ use holdfast_cluster::slots::migration_queue::SlotRequest;
 use holdfast_ids::SlotId;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::status::moves::MigrationRequest;
+use crate::status::migrations::MigrationRequest;
 
 /// What a node announces about itself, and where it looks for other nodes. CONFIG SET can change all of it.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -44,7 +44,7 @@ pub enum Request {
     /// Delete this master's queued migrations of these slots.
     WithdrawQueued(Vec<SlotId>),
     /// Give up all slot migrations, except one whose change of owner is being decided.
-    CancelMoves,
+    CancelMigrations,
     /// CONFIG SET of a directive that the cluster core uses.
     Settings(Settings),
     /// CONFIG SET of what this node tells others about itself.

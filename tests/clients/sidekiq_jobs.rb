@@ -35,8 +35,8 @@ end
 if $PROGRAM_NAME == __FILE__
   count = 400
   answered = -> { File.foreach(LEDGER.path).count { |line| line.start_with?("answered") } }
-  wait_until = ->(patience_s, &is_done) do
-    deadline = Time.now + patience_s
+  wait_until = ->(timeout_s, &is_done) do
+    deadline = Time.now + timeout_s
     sleep 0.02 until is_done.call || Time.now > deadline
   end
   send_jobs(0...count / 2 - 10) { |number| Numbered.perform_async(number) }

@@ -96,7 +96,7 @@ fn move_slots(cluster: &ClusterUnderTest, from: usize, to: usize, (first, last):
 }
 
 #[test]
-fn replies_are_those_of_an_ordinary_sorted_set_through_moves_and_restarts() {
+fn replies_are_those_of_an_ordinary_sorted_set_through_migrations_and_restarts() {
     let mut cluster = CLUSTERS.lend();
     let leaderboard = Leaderboard::create(&cluster, "board");
     let plain = "plain";

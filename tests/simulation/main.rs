@@ -229,11 +229,11 @@ fn every_sabotage_is_detected() {
         });
         Tried { broken: *broken, noticed, others }
     });
-    println!("{:<24} {:<23} {:>10} {:>6}  noticed as", "broken rule", "scene", "noticed at", "within");
+    println!("{:<24} {:<25} {:>10} {:>6}  noticed as", "broken rule", "scenario", "noticed at", "within");
     for Tried { broken: Sabotage { switch, scripted, seeds, finding, .. }, noticed, others } in tried {
         let (name, scripted) = (format!("{switch:?}"), format!("{scripted:?}"));
         let at = noticed.map_or("never".to_owned(), |at| at.to_string());
-        println!("{name:<24} {scripted:<23} {at:>10} {seeds:>6}  {finding}");
+        println!("{name:<24} {scripted:<25} {at:>10} {seeds:>6}  {finding}");
         if noticed.is_none() {
             wrong.push(format!(
                 "{name} in {scripted} is not noticed within {seeds} seeds by \"{finding}\", but by {others:?}"

@@ -6,7 +6,7 @@ use holdfast_harness::cluster::{ClusterUnderTest, NODE_TIMEOUT, Suite};
 use holdfast_harness::network::Network;
 use holdfast_test_support::skip::skip_test;
 
-const SUITE: Suite = crate::suite("half_dead_machines");
+const SUITE: Suite = crate::suite("gray_failures");
 /// Extra time for a machine under load.
 const SLACK: Duration = Duration::from_secs(20);
 

@@ -164,7 +164,7 @@ fn print_all(
     for &shard in shards.keys() {
         heads.insert(shard, shard_readers.entry(shard).or_default().head(catalog, shard, since_ms, out)?);
     }
-    while let Some(((at_ms, is_move), shard)) =
+    while let Some(((at_ms, is_migration), shard)) =
         heads.iter().filter_map(|(shard, head)| Some(((*head)?, *shard))).min()
     {
         let is_behind = |(other, head): &(&ShardId, &Option<_>)| {
@@ -176,7 +176,7 @@ fn print_all(
                 && shard_readers[*other].complete_ms < at_ms
                 && shards[*other].is_none_or(has_just_gone)
         };
-        if let Some((behind, _)) = heads.iter().find(|head| is_move && is_behind(head)) {
+        if let Some((behind, _)) = heads.iter().find(|head| is_migration && is_behind(head)) {
             return Ok(Some(*behind));
         }
         let shard_reader = shard_readers.entry(shard).or_default();
@@ -216,7 +216,7 @@ impl ShardReader {
                 Ok(Some(Some(record))) => {
                     return Ok(Some((
                         record.header.wall_clock_ms,
-                        WriterNumber::of(&record.header).is_move(),
+                        WriterNumber::of(&record.header).is_migration(),
                     )));
                 }
                 Ok(_) => None,
@@ -335,7 +335,7 @@ impl ShardReader {
             let (header, changes) = (record.header, self.changes.read(&record)?);
             let is_wanted = record.lsn.0 >= position.1
                 && header.wall_clock_ms >= since_ms
-                && !WriterNumber::of(&header).is_move();
+                && !WriterNumber::of(&header).is_migration();
             for (database, mutation) in changes
                 .mutations
                 .iter()

@@ -13,7 +13,7 @@ use super::config::AcceptServer;
 use crate::migration::{self, MigrationContext, MigrationRunner, OwnerLine, QueueKeeper};
 use crate::pubsub::PubSub;
 use crate::requests::{Answer, RequestFailure};
-use crate::status::moves::MigrationRequest;
+use crate::status::migrations::MigrationRequest;
 
 /// The bus services of one node.
 pub struct Services {
@@ -26,7 +26,7 @@ pub struct Services {
     pub accept_server: AcceptServer,
     /// What slot migrations need, in both directions.
     migration_context: Arc<MigrationContext>,
-    moves: MigrationRunner,
+    migrations: MigrationRunner,
     queue: Arc<QueueKeeper>,
     owner_line: Arc<OwnerLine>,
 }
@@ -39,13 +39,21 @@ impl Services {
         accept_server: AcceptServer,
         migration_context: Arc<MigrationContext>,
     ) -> Self {
-        let moves = thread.enter(|| MigrationRunner::start(migration_context.clone()));
-        let queue = Arc::new(QueueKeeper::new(migration_context.clone(), moves.clone()));
+        let migrations = thread.enter(|| MigrationRunner::start(migration_context.clone()));
+        let queue = Arc::new(QueueKeeper::new(migration_context.clone(), migrations.clone()));
         thread.enter(|| {
             platform::spawn(queue.clone().run());
             platform::spawn(migration_context.clone().end_interrupted_migrations());
         });
-        Self { thread, pubsub, accept_server, migration_context, moves, queue, owner_line: Arc::default() }
+        Self {
+            thread,
+            pubsub,
+            accept_server,
+            migration_context,
+            migrations,
+            queue,
+            owner_line: Arc::default(),
+        }
     }
 
     /// Receives the messages that are published on another node.
@@ -63,7 +71,7 @@ impl Services {
     /// asked. `answer` gets the result when they have moved.
     pub fn move_slots(&self, request: MigrationRequest, answer: Option<Answer>) {
         if request.slots.first().is_some_and(|range| self.is_master_of(range.first)) {
-            self.answer_with(answer, self.moves.add(request));
+            self.answer_with(answer, self.migrations.add(request));
         } else {
             self.answer_with(answer, migration::ask_owner(self.migration_context.clone(), request));
         }
@@ -109,7 +117,7 @@ impl Services {
     /// Gives up all slot migrations, except one whose change of owner is being decided.
     pub fn cancel_migrations(&self) {
         // In this order, a migration that begins meanwhile is either refused or sees the new count.
-        self.migration_context.status.moves.cancel_waiting_arrivals();
+        self.migration_context.status.migrations.cancel_waiting_arrivals();
         self.migration_context.cancellations.send_modify(|count| *count += 1);
     }
 }

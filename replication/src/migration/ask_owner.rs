@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use super::context::MigrationContext;
 use crate::requests::RequestFailure;
-use crate::status::moves::{Migration, MigrationName, MigrationRequest, MigrationStage};
+use crate::status::migrations::{Migration, MigrationName, MigrationRequest, MigrationStage};
 
 /// How long this node waits for its own registry to show a migration that the owner reported as done.
 const DECISION_DELAY_MS_MAX: u64 = 2000;
@@ -36,17 +36,17 @@ pub fn ask_owner(
     if to == context.me.identity().node
         && let Some(master) = master.filter(|master| *master != to)
     {
-        context.status.moves.add(Migration::new(name, false, slots.clone(), master, to));
+        context.status.migrations.add(Migration::new(name, false, slots.clone(), master, to));
     }
     async move {
         let done = move_slots(&context, name, slots, to).await;
         match &done {
-            Ok(()) => context.status.moves.set_stage(name, MigrationStage::Success, ""),
+            Ok(()) => context.status.migrations.set_stage(name, MigrationStage::Success, ""),
             Err(RequestFailure::Cancelled) => {
-                context.status.moves.set_stage(name, MigrationStage::Cancelled, "")
+                context.status.migrations.set_stage(name, MigrationStage::Cancelled, "")
             }
             Err(failure) => {
-                context.status.moves.set_stage(name, MigrationStage::Failed, &failure.to_string())
+                context.status.migrations.set_stage(name, MigrationStage::Failed, &failure.to_string())
             }
         }
         done
@@ -131,7 +131,7 @@ fn master_to_ask(
 
 enum Answer {
     Moved,
-    Ordered,
+    Queued,
     Cancelled,
 }
 
@@ -144,7 +144,7 @@ async fn conclude(
 ) -> Result<Outcome, RequestFailure> {
     match answer {
         Ok(Answer::Moved) => {}
-        Ok(Answer::Ordered) => return Ok(Outcome::Unchanged),
+        Ok(Answer::Queued) => return Ok(Outcome::Unchanged),
         Ok(Answer::Cancelled) => return Err(RequestFailure::Cancelled),
         Err(PeerError::Refused(reason)) => {
             return Err(refused(reason.strip_prefix("ERR ").unwrap_or(&reason)));
@@ -177,7 +177,7 @@ async fn ask(
         match Message::decode(&next_body(&mut connection.reader, context.node_timeout_ms).await?)? {
             Message::Waiting => {}
             Message::Moved => return Ok(Answer::Moved),
-            Message::Ordered => return Ok(Answer::Ordered),
+            Message::Ordered => return Ok(Answer::Queued),
             Message::Cancelled => return Ok(Answer::Cancelled),
             Message::Refused { reason } => return Err(PeerError::Refused(reason)),
             _ => return Err(PeerError::UnexpectedMessage("it is not the answer to the question")),

@@ -20,14 +20,14 @@ use tokio::sync::{Mutex, MutexGuard, watch};
 use super::context::MigrationContext;
 use super::source::{MigrationRunner, SourceError};
 use crate::requests::RequestFailure;
-use crate::status::moves::{MigrationName, MigrationRequest, new_migration_name};
+use crate::status::migrations::{MigrationName, MigrationRequest, new_migration_name};
 use crate::stream::sender::Mastership;
 
 /// A migration begins after this long without a new request.
 const QUIET_MS: u64 = 50;
 /// A migration also begins when requests have kept arriving for this long.
 const GATHERING_MS_MAX: u64 = 500;
-/// The pause after a failed move. It doubles with each further failure.
+/// The pause after a failed migration. It doubles with each further failure.
 const RETRY_MS_MIN: u64 = 250;
 const RETRY_MS_MAX: u64 = 4000;
 
@@ -160,7 +160,7 @@ impl QueueKeeper {
                 }
                 Err(failure) => {
                     let why = failure.to_string().trim_start_matches("ERR ").to_owned();
-                    self.queue().send_modify(|queue| queue.note_move(Some(why)));
+                    self.queue().send_modify(|queue| queue.note_migration(Some(why)));
                     let are_withdrawn = queue.wait_for(|queue| !queue.is_failing());
                     platform::within_ms(retry_ms, async { are_withdrawn.await.is_ok() }).await;
                     retry_ms = (2 * retry_ms).min(RETRY_MS_MAX);
@@ -187,7 +187,7 @@ impl QueueKeeper {
         });
         drop(locked);
         match moved.await {
-            Ok(()) => self.queue().send_modify(|queue| queue.note_move(None)),
+            Ok(()) => self.queue().send_modify(|queue| queue.note_migration(None)),
             // A client may have cancelled it at the target.
             Err(RequestFailure::Cancelled) => {
                 let all = self.queue().borrow().all().keys().copied().collect();

@@ -5,7 +5,7 @@
 /// The connections between a master and its replicas.
 pub mod replication;
 /// The slot migrations in which this node takes part, or took part.
-pub mod moves;
+pub mod migrations;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use holdfast_net::platform;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use moves::MigrationList;
+use migrations::MigrationList;
 use replication::{CatchUps, MasterLink, ReplicaInfo};
 
 /// At most this many events are kept.
@@ -30,7 +30,7 @@ const EVENTS_MAX: usize = 100;
 /// Status of this node and its cluster.
 pub struct Status {
     /// The slot migrations.
-    pub moves: MigrationList,
+    pub migrations: MigrationList,
     /// This master's queued migrations.
     pub queue: watch::Sender<MigrationQueue>,
     view: ArcSwap<View>,
@@ -66,7 +66,7 @@ impl Status {
     pub fn new(view: Arc<View>) -> Arc<Self> {
         let is_replica = view.myself().is_some_and(|me| me.replica_of.is_some());
         Arc::new(Self {
-            moves: MigrationList::default(),
+            migrations: MigrationList::default(),
             queue: watch::Sender::default(),
             routes: Arc::new(ArcSwap::new(view.routes.clone())),
             view: ArcSwap::new(view),

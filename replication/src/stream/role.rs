@@ -138,7 +138,7 @@ impl RoleKeeper {
         mastership: watch::Sender<Option<Mastership>>,
         hold_writes: HoldWrites,
     ) -> (mpsc::UnboundedSender<RoleAction>, mpsc::UnboundedReceiver<RoleDone>) {
-        let (actions, ordered) = mpsc::unbounded_channel();
+        let (actions, requested) = mpsc::unbounded_channel();
         let (done, dones) = mpsc::unbounded_channel();
         context.member.store.slots().close_to_commands();
         let keeper = Self {
@@ -152,7 +152,7 @@ impl RoleKeeper {
             is_resetting: false,
             done,
         };
-        platform::spawn(keeper.run(ordered));
+        platform::spawn(keeper.run(requested));
         (actions, dones)
     }
 

@@ -136,7 +136,7 @@ mod tests {
     use crate::node::testing::TestNode;
 
     #[test]
-    fn backups_and_tokens_need_the_right_to_all_keys_and_tokens_are_writes() {
+    fn backups_and_tokens_need_permission_for_all_keys_and_tokens_are_writes() {
         let test = TestNode::standalone();
         let (mut admin, mut app) = (test.client(), test.client());
         assert_eq!(admin.call("ACL SETUSER app on nopass ~app:* +hf.archive"), "OK");

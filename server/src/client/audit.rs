@@ -21,8 +21,8 @@ const DEBUG_VIEWS: [&str; 5] = ["DIGEST", "DIGEST-VALUE", "SLOT-DIGEST", "OBJECT
 const RULES_BYTES_MAX: usize = 160 << 10;
 /// The limits for CONFIG SET: more arguments than all directives with their values, and the bytes logged of
 /// each.
-const CONFIG_WORDS_MAX: usize = 1024;
-const CONFIG_WORD_BYTES_MAX: usize = 1024;
+const CONFIG_ARGS_MAX: usize = 1024;
+const CONFIG_ARG_BYTES_MAX: usize = 1024;
 /// Most characters logged of a failed command, and of its error.
 const FAILED_CHARS_MAX: usize = 1024;
 /// Unauthenticated clients must not flood the log, so only a few refusals of each kind are logged per period.
@@ -55,7 +55,7 @@ impl AuditedCommand {
         let shown = |word: &Vec<u8>| {
             if is_plain(word) { String::from_utf8_lossy(word).into_owned() } else { quoting::quoted(word) }
         };
-        let args = logged_words(spec, arguments);
+        let args = logged_args(spec, arguments);
         let this = Box::new(Self {
             client: client.address,
             user: client.user.lock().escape_debug().to_string(),
@@ -112,13 +112,13 @@ fn is_logged(spec: &CommandSpec, arguments: Arguments<'_>) -> bool {
         }
 }
 
-fn logged_words(spec: &CommandSpec, arguments: Arguments<'_>) -> Vec<Vec<u8>> {
+fn logged_args(spec: &CommandSpec, arguments: Arguments<'_>) -> Vec<Vec<u8>> {
     if spec.name == "debug" {
         // The rest may be keys.
         return command_log::shorten(&arguments[..arguments.len().min(2)]);
     }
-    let (words_max, word_bytes_max) = match spec.name {
-        "config|set" => (CONFIG_WORDS_MAX, CONFIG_WORD_BYTES_MAX),
+    let (args_max, arg_bytes_max) = match spec.name {
+        "config|set" => (CONFIG_ARGS_MAX, CONFIG_ARG_BYTES_MAX),
         "acl|setuser" => {
             let mut bytes = 0;
             let fits = |word: &&&[u8]| {
@@ -129,7 +129,7 @@ fn logged_words(spec: &CommandSpec, arguments: Arguments<'_>) -> Vec<Vec<u8>> {
         }
         _ => return command_log::shorten(arguments),
     };
-    let kept = &arguments[..arguments.len().min(words_max)];
+    let kept = &arguments[..arguments.len().min(args_max)];
     let hidden = secrets::password_positions(kept);
     let shown = |(index, word): (usize, &&[u8])| {
         let is_hidden = match (spec.name, index) {
@@ -137,7 +137,7 @@ fn logged_words(spec: &CommandSpec, arguments: Arguments<'_>) -> Vec<Vec<u8>> {
             ("acl|setuser", 3..) => !User::is_rule_without_password(word),
             _ => hidden.binary_search(&index).is_ok(),
         };
-        if is_hidden { secrets::REDACTED.to_vec() } else { word[..word.len().min(word_bytes_max)].to_vec() }
+        if is_hidden { secrets::REDACTED.to_vec() } else { word[..word.len().min(arg_bytes_max)].to_vec() }
     };
     let rest = (kept.len() < arguments.len())
         .then(|| format!("... ({} more arguments)", arguments.len() - kept.len()));

@@ -187,7 +187,7 @@ const ONE_ADDRESS: &str =
     "clients and nodes are told the same address: cluster-announce-ip, -port and -hostname";
 const ACCEPTS: &str = "connections are accepted as they come";
 const ARRAYS: &str = "there are no arrays";
-const MOVES: &str = "slots move in holdfast's own way, which needs no tuning";
+const OWN_MIGRATION: &str = "slots move in holdfast's own way, which needs no tuning";
 const PREFETCH: &str = "the keys of up to 16 requests are prefetched";
 const SLOWLOG_ENTRY: &str = "an entry has at most 32 arguments of 128 bytes";
 
@@ -458,10 +458,10 @@ pub static DIRECTIVES: &[Directive] = &[
         .not_needed("the metadata group forgets a node for all members at once"),
     count("cluster-manual-failover-timeout", "5000").not_needed("CLUSTER FAILOVER gives up after 5 s"),
     integer("cluster-compatibility-sample-ratio", 0, 100, "0").not_needed("commands are not sampled"),
-    memory("cluster-slot-migration-handoff-max-lag-bytes", "1048576").not_needed(MOVES),
-    integer("cluster-slot-migration-write-pause-timeout", 0, i64::MAX, "10000").not_needed(MOVES),
-    count("cluster-slot-migration-log-max-len", "1000").not_needed(MOVES),
-    text("slot-migration-max-failover-repl-bytes", "0").not_needed(MOVES),
+    memory("cluster-slot-migration-handoff-max-lag-bytes", "1048576").not_needed(OWN_MIGRATION),
+    integer("cluster-slot-migration-write-pause-timeout", 0, i64::MAX, "10000").not_needed(OWN_MIGRATION),
+    count("cluster-slot-migration-log-max-len", "1000").not_needed(OWN_MIGRATION),
+    text("slot-migration-max-failover-repl-bytes", "0").not_needed(OWN_MIGRATION),
     memory("cluster-link-sendbuf-limit", "0").not_needed("the bus bounds its buffers itself"),
     flag("cluster-allow-pubsubshard-when-down", "yes")
         .not_needed("requests for shard channels are refused with CLUSTERDOWN while the cluster is down"),

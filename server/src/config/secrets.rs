@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::io;
 use std::os::unix::ffi::OsStringExt;
 
-use holdfast_protocol::command_table::keys::migrate_password_words;
+use holdfast_protocol::command_table::keys::migrate_password_args;
 use holdfast_protocol::resp::{Arguments, quoting};
 
 use crate::config::directives::find;
@@ -49,7 +49,7 @@ pub fn password_positions(arguments: Arguments<'_>) -> Vec<usize> {
     } else if is(0, "migrate") {
         let (mut index, mut found) = (6, Vec::new());
         while index < arguments.len() && !is(index, "keys") {
-            let words = migrate_password_words(arguments[index]);
+            let words = migrate_password_args(arguments[index]);
             found.extend((index + 1..=index + words).filter(|&index| index < arguments.len()));
             index += words + 1;
         }

@@ -212,9 +212,9 @@ fn check_role(node: &Node, session: &Session, data: &LockedSlots<'_>, needs: Nee
         Reads::Keys => node.is_replica() && (session.readonly || node.replicas_answer(session)),
     };
     // If the node is open to commands, only a moving slot can be the reason to wait.
-    let ignores_moves =
+    let ignores_migrations =
         sabotage::is_on(Switch::ReadsDuringHandOver) && node.store.slots().are_open_to_commands();
-    let waits = needs.writes || node.cluster.is_some() && !is_served && !ignores_moves;
+    let waits = needs.writes || node.cluster.is_some() && !is_served && !ignores_migrations;
     if waits { Err(Stop::TryAgain) } else { Ok(()) }
 }
 

@@ -228,10 +228,10 @@ unsafe fn run_command(state: *mut lua_State) -> bool {
         (false, b"ERR redis.call can only be used while a script runs")
     } else {
         // SAFETY: `with_calls` borrows the calls exclusively while the pointer is set, and no other reference
-        // to them is alive: commands do not call scripts. All that `call_words` made is dropped when it
+        // to them is alive: commands do not call scripts. All that `call_with_args` made is dropped when it
         // returns.
         let calls = unsafe { &mut *calls };
-        (call_words(state, calls), calls.output())
+        (call_with_args(state, calls), calls.output())
     };
     // SAFETY: from here on only slices are alive, and none of them is in Lua's memory.
     unsafe {
@@ -247,7 +247,7 @@ unsafe fn run_command(state: *mut lua_State) -> bool {
 }
 
 /// Runs the command whose arguments are on the stack; see [`RedisCalls::call`].
-fn call_words(state: *mut lua_State, calls: &mut RedisCalls<'_, '_, '_>) -> bool {
+fn call_with_args(state: *mut lua_State, calls: &mut RedisCalls<'_, '_, '_>) -> bool {
     enum Word<'s> {
         Text(&'s [u8]),
         /// Where the text of a number is in `numbers`.

@@ -78,7 +78,7 @@ impl Traced {
             self.left = has_keys.then(|| (Box::new(self.data.take_keys()), at_ms));
             (self.owned_ms, self.is_proven) = (None, false);
         } else if writer == WriterNumber::MOVED_HERE
-            || !writer.is_move() && (self.is_proven || changes_keys(record))
+            || !writer.is_migration() && (self.is_proven || changes_keys(record))
         {
             (self.owned_ms, self.is_proven, self.left) = (Some(at_ms), true, None);
         }
@@ -219,7 +219,7 @@ fn find_arrivals(
         let header = record.header;
         if record.lsn < cut.lsn
             || header.kind != RecordKind::Mutations
-            || !WriterNumber::of(&header).is_move()
+            || !WriterNumber::of(&header).is_migration()
         {
             continue;
         }

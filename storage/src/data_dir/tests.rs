@@ -198,7 +198,7 @@ fn data_without_a_header_are_not_taken_for_a_new_node() {
 }
 
 #[test]
-fn setting_aside_keeps_what_was_quarantined_before() {
+fn quarantining_keeps_what_was_quarantined_before() {
     let dir = tempfile::tempdir().unwrap();
     let data = DataDir::open_or_create(dir.path(), None).unwrap();
     for number in 1..3 {

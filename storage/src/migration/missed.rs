@@ -10,7 +10,7 @@ use super::{MigrationError, change_as, delete_note, write_log};
 use crate::platform::files;
 use crate::rdb::Dialect;
 use crate::rdb::file::{Checksum, HEAD_BYTES, PartWriter};
-use crate::slots::notes::{MigrationNote, ORDERED};
+use crate::slots::notes::{MigrationNote, QUEUED};
 use crate::slots::writers::WriterNumber;
 use crate::slots::{MigrationPhase, Scratch};
 use crate::store::Store;
@@ -45,7 +45,7 @@ pub fn finish_missed_migrations(
         change_as(store, id, &mut scratch, |set| {
             if !set.has_moving() && has_moved_out(id) {
                 set.flush_moving_data(id);
-                delete_note(set, id, ORDERED)?;
+                delete_note(set, id, QUEUED)?;
             }
             Ok(WriterNumber::MOVED_AWAY)
         })?;

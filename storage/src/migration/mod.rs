@@ -21,7 +21,7 @@ use crate::log::AppendError;
 use crate::mutation::{DecodeError, DeleteReason, Expiry, Mutation, decode_body};
 use crate::platform::clock;
 use crate::platform::sabotage::{self, Switch};
-use crate::slots::notes::{MOVING, MigrationNote, ORDERED, ordered_to};
+use crate::slots::notes::{MOVING, MigrationNote, QUEUED, queued_to};
 use crate::slots::writers::WriterNumber;
 use crate::slots::{LockedSlots, MigrationPhase, Scratch, Slot};
 use crate::store::Store;
@@ -187,8 +187,8 @@ impl IncomingSlots {
             let begun = change(store, slot, &mut arrival.scratch, |set| {
                 set.flush_moving_data(slot);
                 // A migration queued during the slot's last time here must not send it away again.
-                delete_note(set, slot, ORDERED)?;
-                note_move(set, slot, MigrationNote::In(from))
+                delete_note(set, slot, QUEUED)?;
+                note_migration(set, slot, MigrationNote::In(from))
             });
             if let Err(error) = begun {
                 arrival.leave(store);
@@ -292,7 +292,7 @@ impl IncomingSlots {
         let slots: Vec<SlotId> = self.slots().filter(|_| !self.is_kept).collect();
         for slot in slots {
             let whole = MigrationNote::Whole(self.from);
-            change(store, slot, &mut self.scratch, |set| note_move(set, slot, whole))?;
+            change(store, slot, &mut self.scratch, |set| note_migration(set, slot, whole))?;
         }
         self.is_kept = true;
         Ok(())
@@ -373,7 +373,7 @@ impl OutgoingSlots {
             }
             change(store, slot, &mut scratch, |set| match store.slots().is_import_target() {
                 true => Err(MigrationError::ImportRunning),
-                false => note_move(set, slot, MigrationNote::Out(to)),
+                false => note_migration(set, slot, MigrationNote::Out(to)),
             })?;
         }
         Ok((Self { slots, closed: AtomicUsize::new(0) }, write_log(store)?))
@@ -495,7 +495,7 @@ pub fn finish_old_migrations(
 /// When this node cannot write.
 pub fn note_queued(store: &Store, slot: SlotId, to: ShardId) -> Result<Lsn, MigrationError> {
     let value = to.to_string().into_bytes().into();
-    let note = Mutation::SetString { key: ORDERED.into(), value, expiry: Expiry::Clear };
+    let note = Mutation::SetString { key: QUEUED.into(), value, expiry: Expiry::Clear };
     change(store, slot, &mut Scratch::default(), |set| write_note(set, slot, &note))?;
     write_log(store)
 }
@@ -507,7 +507,7 @@ pub fn note_queued(store: &Store, slot: SlotId, to: ShardId) -> Result<Lsn, Migr
 pub fn delete_queued(store: &Store, slots: &[SlotId]) -> Result<Lsn, MigrationError> {
     let mut scratch = Scratch::default();
     for &slot in slots {
-        change(store, slot, &mut scratch, |set| delete_note(set, slot, ORDERED))?;
+        change(store, slot, &mut scratch, |set| delete_note(set, slot, QUEUED))?;
     }
     write_log(store)
 }
@@ -515,7 +515,7 @@ pub fn delete_queued(store: &Store, slots: &[SlotId]) -> Result<Lsn, MigrationEr
 /// The slots with a note of [`note_queued`], each with the shard that is to get it.
 pub fn noted_queue(store: &Store) -> Vec<(SlotId, ShardId)> {
     let queued =
-        |id| store.slots().with(id, |slot| Some((id, ordered_to(slot.keyspace(DatabaseId::SYSTEM))?)));
+        |id| store.slots().with(id, |slot| Some((id, queued_to(slot.keyspace(DatabaseId::SYSTEM))?)));
     SlotId::all().filter_map(queued).collect()
 }
 
@@ -566,7 +566,11 @@ fn write_note(
 }
 
 /// Writes the note with the slot's migration state.
-fn note_move(set: &mut LockedSlots<'_>, slot: SlotId, moving: MigrationNote) -> Result<(), MigrationError> {
+fn note_migration(
+    set: &mut LockedSlots<'_>,
+    slot: SlotId,
+    moving: MigrationNote,
+) -> Result<(), MigrationError> {
     let value = moving.text().into_bytes().into();
     write_note(set, slot, &Mutation::SetString { key: MOVING.into(), value, expiry: Expiry::Clear })
 }

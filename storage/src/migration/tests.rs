@@ -72,7 +72,7 @@ fn begin_arrival(to: &Store) -> Result<IncomingSlots, MigrationError> {
 }
 
 #[test]
-fn an_order_lasts_until_it_is_deleted_or_its_slot_comes_back() {
+fn a_queued_migration_lasts_until_it_is_deleted_or_its_slot_comes_back() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     note_queued(&store, slot(), TO).unwrap();
@@ -157,7 +157,7 @@ fn a_moved_slot_has_the_writes_made_meanwhile_and_its_old_shard_deletes_it() {
     };
     assert_eq!(keys(&to), keys(&from));
     assert_eq!((keys(&to).0, to.slots().key_count()), (2, 2));
-    assert!(token(&to) > given, "a token from before the move is not smaller");
+    assert!(token(&to) > given, "a token from before the migration is not smaller");
     departure.end(&from, &|_| true).unwrap();
     assert_eq!(
         (from.slots().key_count(), finish_old_migrations(&from, &owner(SlotOwner::Another(TO))).unwrap()),
@@ -170,7 +170,7 @@ fn a_moved_slot_has_the_writes_made_meanwhile_and_its_old_shard_deletes_it() {
     assert_eq!(
         finish_old_migrations(&to, &owner(SlotOwner::Another(FROM))).unwrap(),
         0,
-        "the move's note is still there"
+        "the migration's note is still there"
     );
 }
 
@@ -190,7 +190,10 @@ fn a_late_offer_deletes_nothing_of_a_slot_that_has_arrived_meanwhile() {
     let late = IncomingSlots::begin(&to, FROM, &[other, slot()], &|offered| {
         if offered == slot() {
             let at_the_same_time = IncomingSlots::begin(&to, FROM, &[other], &|_| true);
-            assert!(matches!(at_the_same_time, Err(MigrationError::Busy(_))), "two moves would write to it");
+            assert!(
+                matches!(at_the_same_time, Err(MigrationError::Busy(_))),
+                "two migrations would write to it"
+            );
         }
         offered == other
     });
@@ -230,7 +233,7 @@ fn a_replica_shows_the_keys_of_a_slot_only_when_the_slot_belongs_to_its_master()
 }
 
 #[test]
-fn keys_that_came_in_stay_hidden_on_a_master_that_is_replaced_during_the_move() {
+fn keys_that_came_in_stay_hidden_on_a_master_that_is_replaced_during_the_migration() {
     let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let [from, to] = directories.each_ref().map(|directory| open(directory.path()));
     push(&from, KEY, b"value");
@@ -258,7 +261,7 @@ impl ChangeObserver for Reported {
 /// Clients read a replica as soon as the registry gives the slot to its shard. The replica may lack the end
 /// of the migration then, so they may have cached what comes before it.
 #[test]
-fn a_replica_reports_changes_also_before_the_end_of_a_move_has_reached_it() {
+fn a_replica_reports_changes_also_before_the_end_of_a_migration_has_reached_it() {
     let directories = [(); 3].map(|()| tempfile::tempdir().unwrap());
     let [from, to, replica] = directories.each_ref().map(|directory| open(directory.path()));
     replica.restart_as_empty_member(replica.node_id(), to.shard_id(), Lsn::ZERO, Vec::new()).unwrap();
@@ -408,7 +411,7 @@ fn closing_is_given_up_when_commands_hold_one_slot_after_the_other() {
 }
 
 #[test]
-fn a_slot_does_not_come_in_over_keys_that_no_move_has_left() {
+fn a_slot_does_not_come_in_over_keys_that_no_migration_has_left() {
     let directory = tempfile::tempdir().unwrap();
     let to = open(directory.path());
     push(&to, KEY, b"the only copy");

@@ -23,7 +23,7 @@ use crate::types::ValueRef;
 /// Key of the note that the slot is migrating between two shards.
 pub const MOVING: &[u8] = b":moving";
 /// Key of the note for a queued migration of the slot.
-pub(crate) const ORDERED: &[u8] = b":ordered";
+pub(crate) const QUEUED: &[u8] = b":ordered";
 /// Key of the number that is added to the slot's fencing tokens.
 pub(crate) const TOKENS: &[u8] = b":tokens";
 
@@ -70,9 +70,9 @@ impl MigrationNote {
     }
 }
 
-/// Reads the note [`ORDERED`]: the shard to which the slot is to migrate.
-pub(crate) fn ordered_to(notes: &Keyspace) -> Option<ShardId> {
-    let Some(ValueRef::String(text)) = notes.peek(ORDERED, 0) else { return None };
+/// Reads the note [`QUEUED`]: the shard to which the slot is to migrate.
+pub(crate) fn queued_to(notes: &Keyspace) -> Option<ShardId> {
+    let Some(ValueRef::String(text)) = notes.peek(QUEUED, 0) else { return None };
     std::str::from_utf8(text.bytes(&mut itoa::Buffer::new())).ok()?.parse().ok()
 }
 
@@ -129,7 +129,7 @@ mod tests {
         let mut written = samples::of_each(&notes, |note| note.text().into_bytes());
         written.push(("key of the note".to_owned(), MOVING.to_vec()));
         written.push(("key of the tokens".to_owned(), TOKENS.to_vec()));
-        written.push(("key of the order".to_owned(), ORDERED.to_vec()));
+        written.push(("key of the order".to_owned(), QUEUED.to_vec()));
         samples::check("slot-notes", &written);
         for note in notes {
             let mut keys = Keyspace::default();

@@ -17,7 +17,7 @@ use crate::types::key_hash::hash_of;
 /// The arguments of a request that may name a member of the key's value: a hash's field and a set's member
 /// follow the key, a sorted set's member is the last argument.
 #[derive(Clone, Copy, Debug)]
-pub struct MemberWords<'r> {
+pub struct MemberArgs<'r> {
     /// The argument after the key.
     pub next: &'r [u8],
     /// The last argument of the request.
@@ -25,16 +25,16 @@ pub struct MemberWords<'r> {
 }
 
 /// The member arguments of consecutive requests on one key.
-pub type Members<'r> = SmallVec<[MemberWords<'r>; BATCH_MAX]>;
+pub type Members<'r> = SmallVec<[MemberArgs<'r>; BATCH_MAX]>;
 
 /// Prefetches the members that these requests on `key` need, when the key holds a large collection. Does
 /// nothing while the slot is locked.
 pub fn prefetch_members(slots: &Slots, key: &[u8], members: &Members<'_>) {
     slots.with_if_unlocked(SlotId::from_key(key), |slot| {
         match slot.keyspace(DatabaseId::ZERO).peek(key, 0) {
-            Some(ValueRef::Hash(hash)) => hash.prefetch(members.iter().map(|words| words.next)),
-            Some(ValueRef::Set(set)) => set.prefetch(members.iter().map(|words| words.next)),
-            Some(ValueRef::SortedSet(set)) => set.prefetch(members.iter().map(|words| words.last)),
+            Some(ValueRef::Hash(hash)) => hash.prefetch(members.iter().map(|args| args.next)),
+            Some(ValueRef::Set(set)) => set.prefetch(members.iter().map(|args| args.next)),
+            Some(ValueRef::SortedSet(set)) => set.prefetch(members.iter().map(|args| args.last)),
             Some(ValueRef::String(_) | ValueRef::List(_) | ValueRef::Stream(_)) | None => {}
         }
     });
@@ -165,7 +165,7 @@ mod tests {
             let there: &[u8] = b"member:0";
             let members: Members<'_> = [(there, there), (b"not there", b"2")]
                 .iter()
-                .map(|&(next, last)| MemberWords { next, last })
+                .map(|&(next, last)| MemberArgs { next, last })
                 .collect();
             for key in ["{a}hash", "{a}set", "{a}sorted", "{a}list", "{a}string", "{a}none"] {
                 prefetch_members(&slots, key.as_bytes(), &members);

@@ -72,7 +72,7 @@ pub struct Slot {
     pub(super) heeds_note: bool,
     /// Something in [`DatabaseId::SYSTEM`] has changed since the last [`Self::take_system_change`].
     has_system_change: bool,
-    /// The totals know that this slot has the note [`slot_moves::IMPORT_NOTE`].
+    /// The totals know that this slot has the note [`notes::IMPORT_NOTE`].
     pub(super) has_import_note: bool,
     /// See [`Self::reserve_for_keys`].
     expected_keys: usize,

@@ -53,7 +53,7 @@ impl WriterNumber {
     }
 
     /// Whether the record was made by a slot migration.
-    pub fn is_move(self) -> bool {
+    pub fn is_migration(self) -> bool {
         (Self::MOVING.0..=Self::MOVED_AWAY.0).contains(&self.0)
     }
 

@@ -41,7 +41,7 @@ pub const TARGETS: [(&str, Target); 23] = [
     ("bus-gossip", bus::gossip),
     ("bus-metadata", bus::metadata),
     ("bus-log-stream", bus::log_stream),
-    ("bus-slot-transfer", bus::slot_migration),
+    ("bus-slot-migration", bus::slot_migration),
     ("bus-clients", bus::clients),
     ("resp-requests", clients::requests),
     ("resp-replies", clients::replies),

@@ -172,7 +172,7 @@ pub fn inputs(target: &str) -> Vec<Vec<u8>> {
             Message { kind: Kind::Return, channel: 1, body: &carried }.write(&mut frame);
             vec![frame]
         }
-        "bus-slot-transfer" => {
+        "bus-slot-migration" => {
             use holdfast_net::wire::slot_migration::{Message, Record};
             let record = Record { slot: 7, sequence: 1, body: bodies().remove(0).into() };
             let messages = [

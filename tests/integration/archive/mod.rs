@@ -212,7 +212,7 @@ fn cluster_of_masters(name: &str, count: usize) -> ClusterUnderTest {
 }
 
 #[test]
-fn a_flushall_is_undone_after_a_failover_an_outage_and_moves() {
+fn a_flushall_is_undone_after_a_failover_an_outage_and_migrations() {
     let mut storage = Storage::s3();
     let url = storage.url();
     let mut cluster =
@@ -259,7 +259,7 @@ fn a_flushall_is_undone_after_a_failover_an_outage_and_moves() {
             .ask(from, &["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", "0", "2000", "NODE", &cluster.id(to)])
             .is_ok()
     );
-    let in_move = moment();
+    let in_migration = moment();
     cluster.wait_until("the slots to move", TIMEOUT, || {
         let stay = |node: &usize| [0, 2000].iter().any(|slot| cluster.master_of_slot(*node, *slot) != to);
         cluster.running().into_iter().find(stay).map(|node| format!("node {node} does not see it"))
@@ -318,7 +318,7 @@ fn a_flushall_is_undone_after_a_failover_an_outage_and_moves() {
     cluster.kill9_all();
     let new = cluster_of_masters("five", 5);
     let mut sizes = Vec::new();
-    for until in [&in_outage, &in_move, &before] {
+    for until in [&in_outage, &in_migration, &before] {
         (0..5).for_each(|master| assert!(new.ask(master, &["FLUSHALL"]).is_ok()));
         succeeded(&storage.holdfast(&[
             "restore",

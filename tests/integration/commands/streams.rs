@@ -117,8 +117,8 @@ fn a_stream_keeps_the_configured_retention_and_frees_expired_messages_by_itself(
     assert!(client.call(&["CONFIG", "SET", "stream-idmp-duration", "9000"]).is_ok());
     wait_for("the expiry", TIMEOUT, || {
         let shown = client.call(&["XINFO", "STREAM", "s"]).array()[14..22].to_vec();
-        let figures: Vec<_> = shown.iter().skip(1).step_by(2).map(Reply::integer).collect();
-        (figures != [1, 7, 0, 0]).then(|| format!("{shown:?}"))
+        let stats: Vec<_> = shown.iter().skip(1).step_by(2).map(Reply::integer).collect();
+        (stats != [1, 7, 0, 0]).then(|| format!("{shown:?}"))
     });
     assert!(client.call(&["MEMORY", "USAGE", "s"]).integer() < 10_000);
 }

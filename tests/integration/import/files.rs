@@ -70,7 +70,7 @@ fn a_file_that_is_damaged_or_has_keys_of_modules_leaves_the_target_empty_and_ope
 }
 
 #[test]
-fn key_by_key_functions_come_along_and_so_does_the_expiry_of_fields_in_a_hash_that_goes_in_pieces() {
+fn key_by_key_functions_come_along_and_so_does_the_expiry_of_fields_in_a_hash_that_goes_in_chunks() {
     for peer in all_peers() {
         let (source, target) = (server(&peer, "by-key", &["--rdbcompression", "no"]), lone_node("by-key"));
         let fill = "for i = 1, 3000 do redis.call('HSET', 'h', i, string.rep('x', 400)) end \

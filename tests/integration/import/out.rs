@@ -17,9 +17,9 @@ use super::support::{
     target_cluster, wait_for_answer,
 };
 
-fn follow(follower: &Node, node: &Node) {
-    call(follower, &format!("REPLICAOF 127.0.0.1 {}", node.port));
-    wait_for_answer(follower, "INFO replication", "master_link_status:up");
+fn follow(psync_replica: &Node, node: &Node) {
+    call(psync_replica, &format!("REPLICAOF 127.0.0.1 {}", node.port));
+    wait_for_answer(psync_replica, "INFO replication", "master_link_status:up");
 }
 
 fn files_sent(node: &Node) -> usize {
@@ -29,58 +29,58 @@ fn files_sent(node: &Node) -> usize {
 #[test]
 fn each_server_follows_random_commands_with_one_file() {
     for peer in all_peers() {
-        let (node, follower) = (lone_node("followed"), server(&peer, "followed", &[]));
+        let (node, psync_replica) = (lone_node("followed"), server(&peer, "followed", &[]));
         let details = Details { counters: true, ..details(&peer) };
         (100..108).for_each(|seed| play(&node, &peer, seed, &["flush"]));
-        follow(&follower, &node);
+        follow(&psync_replica, &node);
         for seed in 0..if is_long_run() { 80 } else { 20 } {
             play(&node, &peer, seed, &["flush", "swapdb"]);
-            assert_same(&format!("{peer}, seed {seed}"), &[&node], &[&follower], details);
+            assert_same(&format!("{peer}, seed {seed}"), &[&node], &[&psync_replica], details);
             if seed % 8 == 7 {
-                call(&follower, "CLIENT KILL TYPE master");
+                call(&psync_replica, "CLIENT KILL TYPE master");
             }
         }
-        assert!(!follower.log().contains("CRITICAL"), "{}", follower.log());
+        assert!(!psync_replica.log().contains("CRITICAL"), "{}", psync_replica.log());
         assert_eq!(files_sent(&node), 1, "{}", node.log());
         wait_for_answer(
             &node,
             "INFO replication",
-            &format!("psync_replica0:ip=127.0.0.1,port={},state=online", follower.port),
+            &format!("psync_replica0:ip=127.0.0.1,port={},state=online", psync_replica.port),
         );
         assert_eq!(call(&node, "WAIT 1 1"), "0");
         // A field that expires must not cost a server that does not know of that the rest of the transaction.
         let script = "redis.call('FLUSHALL') redis.call('HSET', 'h', 'f', 1)";
         node.client().call(&["EVAL", script, "0"]);
-        assert_same("a flush", &[&node], &[&follower], details);
+        assert_same("a flush", &[&node], &[&psync_replica], details);
         node.client().call(&[
             "EVAL",
             "redis.call('HEXPIRE', 'h', 900, 'FIELDS', 1, 'f') redis.call('SET', 'k', 1)",
             "0",
         ]);
-        assert_same("a field that expires", &[&node], &[&follower], details);
+        assert_same("a field that expires", &[&node], &[&psync_replica], details);
     }
 }
 
 #[test]
-fn followers_of_a_shard_go_on_after_failovers_without_a_new_file() {
+fn psync_replicas_of_a_shard_go_on_after_failovers_without_a_new_file() {
     let (mut cluster, peers) = (target_cluster("failovers"), all_peers());
     let writer = Writer::start(&cluster.ports(), true);
     let shards = cluster.shards(0);
-    let followers: Vec<Node> = (0..3)
+    let psync_replicas: Vec<Node> = (0..3)
         .filter_map(|shard| Some(server(peers.iter().cycle().nth(shard)?, &format!("shard{shard}"), &[])))
         .collect();
-    followers
+    psync_replicas
         .iter()
         .zip(&shards)
-        .for_each(|(follower, (master, _))| follow(follower, &cluster.nodes[*master]));
-    for (index, (follower, &(master, replica))) in followers.iter().zip(&shards).enumerate() {
+        .for_each(|(psync_replica, (master, _))| follow(psync_replica, &cluster.nodes[*master]));
+    for (index, (psync_replica, &(master, replica))) in psync_replicas.iter().zip(&shards).enumerate() {
         writer.wait_for_more();
         cluster.wait_caught_up(master, replica);
         cluster.kill9(master);
         cluster.wait_until_promoted(replica);
         // The first keeps its address, at which a replica is now. The others are sent to the new master.
         if index > 0 {
-            follow(follower, &cluster.nodes[replica]);
+            follow(psync_replica, &cluster.nodes[replica]);
         }
         cluster.restart(master);
         cluster.wait_until_whole();
@@ -88,16 +88,18 @@ fn followers_of_a_shard_go_on_after_failovers_without_a_new_file() {
     writer.wait_for_more();
     writer.stop();
     let Some(peer) = peers.first() else { return };
-    let followers: Vec<&Node> = followers.iter().collect();
-    assert_eq!(assert_same("all shards", &masters(&cluster), &followers, details(peer)), 27);
+    let psync_replicas: Vec<&Node> = psync_replicas.iter().collect();
+    assert_eq!(assert_same("all shards", &masters(&cluster), &psync_replicas, details(peer)), 27);
     assert_eq!(cluster.nodes.iter().map(files_sent).sum::<usize>(), 3, "{}", cluster.logs());
 
     // A key that has moved is at the other shard's psync replica, and only there.
-    let holders = || followers.iter().map(|follower| call(follower, "EXISTS list{0}")).collect::<Vec<_>>();
+    let holders = || {
+        psync_replicas.iter().map(|psync_replica| call(psync_replica, "EXISTS list{0}")).collect::<Vec<_>>()
+    };
     let from = holders().iter().position(|count| count == "1").unwrap();
     let (to, slot) = ((from + 1) % 3, slot_of("{0}").to_string());
-    let order = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &slot, &slot, "NODE", &cluster.id(shards[to].1)];
-    assert!(cluster.ask(shards[from].1, &order).is_ok());
+    let migrate = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &slot, &slot, "NODE", &cluster.id(shards[to].1)];
+    assert!(cluster.ask(shards[from].1, &migrate).is_ok());
     wait_for("one holder", TIMEOUT, || {
         Some(holders())
             .filter(|counts| counts[from] != "0" || counts[to] != "1")
@@ -106,13 +108,13 @@ fn followers_of_a_shard_go_on_after_failovers_without_a_new_file() {
 }
 
 #[test]
-fn a_follower_that_has_more_than_the_new_master_gets_a_new_file() {
+fn a_psync_replica_that_has_more_than_the_new_master_gets_a_new_file() {
     let Some(peer) = all_peers().pop() else { return };
-    let (mut set, follower) =
+    let (mut set, psync_replica) =
         (ReplicaSet::master_and_spare(SUITE, "behind", &[]), server(&peer, "ahead", &[]));
     call(&set.nodes[0], "SET k 0");
     set.join(1);
-    follow(&follower, &set.nodes[0]);
+    follow(&psync_replica, &set.nodes[0]);
     call(&set.nodes[0], "SET k 1");
     set.wait_caught_up(0, 1);
     // The replica goes its own way.
@@ -123,9 +125,9 @@ fn a_follower_that_has_more_than_the_new_master_gets_a_new_file() {
     assert_eq!(call(new, "REPLICAOF NO ONE"), "OK");
     // The same number of bytes in both streams.
     assert_eq!([call(old, "SET a 1"), call(new, "SET b 1"), call(new, "SET c 1")], ["OK"; 3]);
-    wait_for_answer(&follower, "GET a", "1");
-    follow(&follower, new);
-    assert_eq!(assert_same("the new master's keys", &[new], &[&follower], details(&peer)), 3);
+    wait_for_answer(&psync_replica, "GET a", "1");
+    follow(&psync_replica, new);
+    assert_eq!(assert_same("the new master's keys", &[new], &[&psync_replica], details(&peer)), 3);
 }
 
 #[test]
@@ -173,14 +175,14 @@ fn a_file_is_of_one_moment_and_is_read_by_the_servers_and_by_holdfast() {
 }
 
 #[test]
-fn a_follower_gets_a_new_file_from_a_node_that_was_restored_and_nothing_without_the_right() {
+fn a_psync_replica_gets_a_new_file_from_a_node_that_was_restored_and_nothing_without_permission() {
     let Some(peer) = all_peers().pop() else { return };
-    let (mut node, follower) =
+    let (mut node, psync_replica) =
         (lone_node("restored"), server(&peer, "restored", &["--masteruser", "u", "--masterauth", "p"]));
     call(&node, "ACL SETUSER u on >p +psync +replconf +ping");
-    follow(&follower, &node);
+    follow(&psync_replica, &node);
     call(&node, "SET k 0");
-    wait_for_answer(&follower, "GET k", "0");
+    wait_for_answer(&psync_replica, "GET k", "0");
     node.terminate();
     let shell = |node: &Node, script: &str| {
         let status = std::process::Command::new("sh").args(["-ec", script]).arg(node.directory()).status();
@@ -189,32 +191,32 @@ fn a_follower_gets_a_new_file_from_a_node_that_was_restored_and_nothing_without_
     shell(&node, "rm -rf $0.backup; cp -a $0 $0.backup");
     node.start();
     call(&node, "SET a 1");
-    wait_for_answer(&follower, "GET a", "1");
+    wait_for_answer(&psync_replica, "GET a", "1");
     node.terminate();
-    follower.signal(libc::SIGSTOP);
+    psync_replica.signal(libc::SIGSTOP);
     shell(&node, "rm -r $0; mv $0.backup $0");
     node.start();
     // Its stream has a PING for each note, which the node has not written this time.
     for command in ["ACL SETUSER other", "SET b 1", "SET c 1"] {
         call(&node, command);
     }
-    follower.signal(libc::SIGCONT);
-    assert_eq!(assert_same("the backup's keys", &[&node], &[&follower], details(&peer)), 3);
+    psync_replica.signal(libc::SIGCONT);
+    assert_eq!(assert_same("the backup's keys", &[&node], &[&psync_replica], details(&peer)), 3);
     call(&node, "ACL SETUSER u -psync");
-    wait_for_answer(&follower, "INFO replication", "master_link_status:down");
+    wait_for_answer(&psync_replica, "INFO replication", "master_link_status:down");
 }
 
 #[test]
-fn a_field_that_is_saved_from_expiry_stays_at_a_follower_that_is_late() {
+fn a_field_that_is_saved_from_expiry_stays_at_a_psync_replica_that_is_late() {
     for peer in all_peers() {
-        let (node, follower) = (lone_node("saved"), server(&peer, "saved", &[]));
-        follow(&follower, &node);
-        follower.signal(libc::SIGSTOP);
+        let (node, psync_replica) = (lone_node("saved"), server(&peer, "saved", &[]));
+        follow(&psync_replica, &node);
+        psync_replica.signal(libc::SIGSTOP);
         let script = "redis.call('HSET', 'h', 'a', 1, 'b', 1) redis.call('HPEXPIRE', 'h', 50, 'FIELDS', 2, 'a', 'b') \
             redis.call('HPERSIST', 'h', 'FIELDS', 1, 'a')";
         node.client().call(&["EVAL", script, "0"]);
         wait_for_answer(&node, "HLEN h", "1");
-        follower.signal(libc::SIGCONT);
-        assert_eq!(assert_same(&peer.to_string(), &[&node], &[&follower], details(&peer)), 1);
+        psync_replica.signal(libc::SIGCONT);
+        assert_eq!(assert_same(&peer.to_string(), &[&node], &[&psync_replica], details(&peer)), 1);
     }
 }

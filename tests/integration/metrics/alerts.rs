@@ -68,9 +68,9 @@ fn assert_all_queries_find_something(prometheus: &Prometheus) {
         queries.retain(|query| query != name);
         wait_for(name, TIMEOUT, || Some(web::get(port, "/metrics").1).filter(|text| !text.contains(name)));
     }
-    let leaderboard: Value = serde_json::from_str(&read("grafana.json")).expect("the board is JSON");
+    let dashboard: Value = serde_json::from_str(&read("grafana.json")).expect("the dashboard is JSON");
     let targets =
-        leaderboard["panels"].as_array().into_iter().flatten().flat_map(|panel| panel["targets"].as_array());
+        dashboard["panels"].as_array().into_iter().flatten().flat_map(|panel| panel["targets"].as_array());
     queries.extend(targets.flatten().map(|target| {
         let query = target["expr"].as_str().expect("a panel has a query");
         query.replace("job=\"$job\"", "job=~\"holdfast.*\"").replace("$__rate_interval", "5m")

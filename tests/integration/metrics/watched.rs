@@ -7,7 +7,7 @@ use holdfast_harness::cluster::{ClusterUnderTest, Suite, text_of};
 use holdfast_harness::ports::free_port;
 use holdfast_harness::process::Node;
 
-pub const SUITE: Suite = crate::suite("watching");
+pub const SUITE: Suite = crate::suite("metrics");
 
 /// An empty folder.
 pub fn folder(name: &str) -> PathBuf {

@@ -159,7 +159,7 @@ fn a_master_that_was_started_on_an_older_directory_leads_again_with_the_newer_on
     };
     let start_on = |cluster: &mut ClusterUnderTest, other: &Path| {
         cluster.kill9(0);
-        let quarantined = other.with_extension("aside");
+        let quarantined = other.with_extension("quarantined");
         for (from, to) in [(&*directory, &*quarantined), (other, &*directory), (&*quarantined, other)] {
             std::fs::rename(from, to).unwrap();
         }

@@ -160,7 +160,7 @@ fn import_copies_a_partitioned_sorted_set_and_the_keys_beside_it() {
 
 /// The target takes no argument longer than a megabyte, so that longer values come in chunks.
 #[test]
-fn import_copies_long_keys_in_pieces_and_changes_nothing_when_some_are_missing() {
+fn import_copies_long_keys_in_chunks_and_changes_nothing_when_some_are_missing() {
     const ELEMENTS: u32 = 1_000_000;
     let directory = tempfile::tempdir().expect("a temporary directory");
     let port = free_ports(2);
@@ -193,7 +193,7 @@ fn import_copies_long_keys_in_pieces_and_changes_nothing_when_some_are_missing()
         let import =
             import.args(args).args(["--pattern", "long"]).stdout(Stdio::piped()).stderr(Stdio::piped());
         let import = import.spawn().expect("the tool can be started");
-        wait_for("the first pieces", TIMEOUT, || {
+        wait_for("the first chunks", TIMEOUT, || {
             to.call(&["KEYS", "long:*"]).flat().is_empty().then(|| "there are none".to_owned())
         });
         import

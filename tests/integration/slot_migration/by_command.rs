@@ -6,7 +6,7 @@ use holdfast_harness::mixed_keys::{assert_all_there, connect, write};
 use holdfast_test_support::wait::TIMEOUT;
 
 use super::CLUSTERS;
-use super::moves::{begin_move, find_thousand_slots, move_slots, two_masters, wait_for_end};
+use super::migrations::{begin_migration, find_thousand_slots, move_slots, two_masters, wait_for_end};
 
 #[test]
 fn slots_move_under_load_without_errors_or_lost_writes() {
@@ -73,7 +73,7 @@ fn a_master_refuses_slots_whose_keys_exceed_its_maxmemory() {
     let (first, last, from) = find_thousand_slots(&cluster);
     let to = two_masters(&cluster, first).1;
     assert!(cluster.ask(to, &["CONFIG", "SET", "maxmemory", "1"]).is_ok());
-    begin_move(&cluster, from, to, first, last);
+    begin_migration(&cluster, from, to, first, last);
     let (state, why) = wait_for_end(&cluster, from);
     assert!(cluster.ask(to, &["CONFIG", "SET", "maxmemory", "0"]).is_ok());
     assert!(state == "failed" && why.contains("maxmemory"), "{state}: {why}");

@@ -7,9 +7,9 @@ use holdfast_harness::cluster_view::info_number;
 use holdfast_test_support::wait::TIMEOUT;
 
 use super::CLUSTERS;
-use super::moves::{
-    MOVES_MAX, STEPS, begin_move, find_thousand_slots, move_slots, newest_move, only_server, two_masters,
-    wait_for_end, wait_for_step, wait_until_known_as_over,
+use super::migrations::{
+    MIGRATIONS_MAX, STEPS, begin_migration, find_thousand_slots, move_slots, newest_migration, only_server,
+    two_masters, wait_for_end, wait_for_step, wait_until_known_as_over,
 };
 
 /// The keys that move. With so many bytes, copying takes long enough to be cancelled, and the target's memory
@@ -44,7 +44,7 @@ impl CancelledAt {
     ) -> Option<Outcome> {
         let (mut source, mut target) = (cluster.client(from), cluster.client(to));
         if self == Self::Source {
-            begin_move(cluster, from, to, first, last);
+            begin_migration(cluster, from, to, first, last);
             wait_for_step(&mut source, step).then_some(())?;
             return Some(match source.call(&["CLUSTER", "CANCELSLOTMIGRATIONS"]) {
                 Reply::Error(text) => {
@@ -90,12 +90,12 @@ fn assert_undone(cluster: &ClusterUnderTest, (from, to): (usize, usize), tag: &s
     let limit = memory_before + (KEYS * VALUE_BYTES / 4) as u64;
     cluster.wait_until("the target to free the memory", TIMEOUT, || {
         let now = memory(cluster, to);
-        (now > limit).then(|| format!("{memory_before} bytes before the move, {now} after it"))
+        (now > limit).then(|| format!("{memory_before} bytes before the migration, {now} after it"))
     });
 }
 
 #[test]
-fn a_move_cancelled_at_any_step_leaves_everything_at_the_source_and_can_begin_again_at_once() {
+fn a_migration_cancelled_at_any_step_leaves_everything_at_the_source_and_can_begin_again_at_once() {
     let cluster = CLUSTERS.lend();
     let (first, last, home) = find_thousand_slots(&cluster);
     let mut tags = (0..).map(|number| format!("{{cancelled:{number}}}"));
@@ -111,13 +111,13 @@ fn a_move_cancelled_at_any_step_leaves_everything_at_the_source_and_can_begin_ag
     for at in [CancelledAt::Source, CancelledAt::Target] {
         for &step in at.steps() {
             let mut is_cancelled = false;
-            for _ in 0..MOVES_MAX {
+            for _ in 0..MIGRATIONS_MAX {
                 let (from, to) = two_masters(&cluster, first);
                 let memory_before = memory(&cluster, to);
                 match at.cancel(&cluster, (from, to), (first, last), step) {
                     Some(Outcome::Cancelled) => {
                         let node = if at == CancelledAt::Source { from } else { to };
-                        assert_eq!(newest_move(&mut cluster.client(node)).0, "cancelled");
+                        assert_eq!(newest_migration(&mut cluster.client(node)).0, "cancelled");
                         assert_undone(&cluster, (from, to), &tag, memory_before);
                         is_cancelled = true;
                         break;
@@ -128,7 +128,7 @@ fn a_move_cancelled_at_any_step_leaves_everything_at_the_source_and_can_begin_ag
                 wait_for_end(&cluster, from);
             }
             // When the slots are being handed over, it may be too late each time. Then the reply has said so.
-            assert!(is_cancelled || step == "failover", "{at:?}: no move was cancelled at {step}");
+            assert!(is_cancelled || step == "failover", "{at:?}: no migration was cancelled at {step}");
             println!("{at:?} at {step}: cancelled: {is_cancelled}");
             let (from, to) = two_masters(&cluster, first);
             move_slots(&cluster, from, to, first, last);

@@ -13,9 +13,9 @@ use holdfast_harness::recorded_clients::RecordedClients;
 use holdfast_test_support::long_run::is_long_run;
 use holdfast_test_support::wait::TIMEOUT;
 
-use super::moves::{
-    MOVES_MAX, STEPS, begin_move, holdfast_cluster, move_slots, only_server, slot_count, two_masters,
-    wait_for_end, wait_for_step,
+use super::migrations::{
+    MIGRATIONS_MAX, STEPS, begin_migration, holdfast_cluster, move_slots, only_server, slot_count,
+    two_masters, wait_for_end, wait_for_step,
 };
 use super::{OPTIONS, SUITE};
 
@@ -92,15 +92,15 @@ fn wait_for_masters(cluster: &ClusterUnderTest, count: usize) {
 
 /// Kills a node when a migration of the slots has reached a step. Returns when the node is back, the cluster
 /// is whole and the migration is over.
-fn kill_during_move(cluster: &mut ClusterUnderTest, step: &str, victim: Victim) {
+fn kill_during_migration(cluster: &mut ClusterUnderTest, step: &str, victim: Victim) {
     let shards = cluster.shards(0).len();
     // Otherwise a killed master whose replica has just come back is not replaced.
     cluster.wait_replicas_caught_up();
-    for _ in 0..MOVES_MAX {
+    for _ in 0..MIGRATIONS_MAX {
         let (from, to) = two_masters(cluster, MOVING.0);
         let killed = victim.find(cluster, (from, to));
         let mut source = cluster.client(from);
-        begin_move(cluster, from, to, MOVING.0, MOVING.1);
+        begin_migration(cluster, from, to, MOVING.0, MOVING.1);
         if !wait_for_step(&mut source, step) {
             continue;
         }
@@ -171,7 +171,7 @@ fn remove_shard(cluster: &mut ClusterUnderTest, clients: &RecordedClients, nodes
 }
 
 #[test]
-fn a_shard_joins_nodes_are_killed_at_any_step_of_a_move_and_the_shard_leaves() {
+fn a_shard_joins_nodes_are_killed_at_any_step_of_a_migration_and_the_shard_leaves() {
     let mut cluster = ClusterUnderTest::formed(SUITE, "growing", OPTIONS);
     write(&mut connect(&cluster.addresses()), "growing", 0..3000);
     let addresses: Vec<SocketAddr> = cluster.nodes.iter().map(|node| node.address()).collect();
@@ -184,7 +184,7 @@ fn a_shard_joins_nodes_are_killed_at_any_step_of_a_move_and_the_shard_leaves() {
     let moving = format!("{{{}}}", tags[0]);
     assert_eq!(only_server(&cluster, &moving), new[0]);
     for (step, victim) in rounds() {
-        kill_during_move(&mut cluster, step, victim);
+        kill_during_migration(&mut cluster, step, victim);
         let (from, to) = two_masters(&cluster, MOVING.0);
         assert_eq!(only_server(&cluster, &moving), from, "node 0 has other routes");
         move_slots(&cluster, from, to, MOVING.0, MOVING.1);

@@ -6,7 +6,7 @@
 //! `HOLDFAST_TEST_SEED` determines the order.
 
 /// Requests migrations, and waits until they have reached a step.
-mod moves;
+mod migrations;
 use holdfast_harness::sample_data;
 /// Migrations that a client requests by the commands of Valkey 9 and Redis 8.4.
 mod by_command;
@@ -17,13 +17,13 @@ mod growth;
 /// `redis-cli --cluster reshard`, `rebalance`, `fix` and `import`.
 mod redis_cli;
 /// Requests for one slot after the other, which are answered before the slots have moved.
-mod orders;
+mod queue;
 /// `holdfast cluster rebalance`, and slots that move by themselves.
 mod rebalance;
 
 use holdfast_harness::cluster::Suite;
 use holdfast_harness::cluster_pool::ClusterPool;
 
-const SUITE: Suite = crate::suite("slot_moves");
+const SUITE: Suite = crate::suite("slot_migration");
 const OPTIONS: &[&str] = &["--wal-segment-size", "8mb"];
 static CLUSTERS: ClusterPool = ClusterPool::new(SUITE, OPTIONS);

@@ -7,7 +7,7 @@ use holdfast_harness::background_writers::BackgroundWriters;
 use holdfast_harness::cluster::{ClusterUnderTest, text_of};
 use holdfast_test_support::wait::TIMEOUT;
 
-use super::moves::{find_thousand_slots, holdfast_cluster, move_slots, slot_count, two_masters};
+use super::migrations::{find_thousand_slots, holdfast_cluster, move_slots, slot_count, two_masters};
 use super::{CLUSTERS, SUITE};
 
 /// The number of slots of each master, the lowest first.

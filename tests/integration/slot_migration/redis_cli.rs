@@ -10,7 +10,7 @@ use holdfast_harness::router::Router;
 use holdfast_test_support::skip::skip_test;
 use holdfast_test_support::wait::TIMEOUT;
 
-use super::moves::two_masters;
+use super::migrations::two_masters;
 use super::{CLUSTERS, OPTIONS, SUITE, sample_data};
 
 #[test]

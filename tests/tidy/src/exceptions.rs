@@ -28,7 +28,7 @@ pub const PLATFORM: &Exceptions = &[
     ("replication/raft/src/elections.rs", "fastrand", "a pause or an order may differ; the simulation seeds fastrand"),
     ("replication/raft/src/proposals.rs", "fastrand", "a pause or an order may differ; the simulation seeds fastrand"),
     ("replication/raft/src/runtime.rs", "rand", "gives openraft the random numbers of the simulation"),
-    ("replication/src/status/moves.rs", "fastrand", "a move's name; the simulation seeds fastrand"),
+    ("replication/src/status/migrations.rs", "fastrand", "a migration's name; the simulation seeds fastrand"),
     ("replication/src/stream/receiver/mod.rs", "fastrand", "a pause or an order may differ; the simulation seeds fastrand"),
     ("server/src/admin/info.rs", "std::process", "INFO shows the process's number"),
     ("server/src/logging/mod.rs", "std::fs", "the node's own log is no data"),

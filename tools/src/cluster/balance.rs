@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
-use holdfast_cluster::slots::slot_plan::{self, Move};
+use holdfast_cluster::slots::slot_plan::{self, PlannedMigration};
 use holdfast_ids::Cause;
 use holdfast_server::health::placement::master_for;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -262,10 +262,10 @@ fn balance(
         );
     }
     let masters = masters(&mut known, weights)?;
-    let moves = plan(&masters);
-    let after = after(&masters, &moves);
+    let migrations = plan(&masters);
+    let after = after(&masters, &migrations);
     print_distribution(&masters, &after, out)?;
-    let count: usize = moves.iter().map(|one| one.slots.len()).sum();
+    let count: usize = migrations.iter().map(|one| one.slots.len()).sum();
     if count == 0 {
         writeln!(out, "no slots have to move")?;
         return Ok(());
@@ -277,7 +277,7 @@ fn balance(
     let style = ProgressStyle::with_template("{bar:40} {pos} of {len} slots, {eta} to go {msg}");
     let bar = ProgressBar::with_draw_target(Some(count as u64), ProgressDrawTarget::stderr())
         .with_style(style.expect("the template is valid"));
-    for one in &moves {
+    for one in &migrations {
         let (from, to) = (&masters[one.from], &masters[one.to]);
         let mut source = NodeClient::connect(&from.node.host, from.node.port, &cluster.login)?;
         for slots in one.slots.chunks(SLOTS_AT_ONCE) {
@@ -301,15 +301,16 @@ fn move_slots(source: &mut NodeClient, to: &str, slots: &[u16]) -> Result<()> {
     source.call::<()>(&args.iter().map(String::as_str).collect::<Vec<_>>())?;
     let shown = ranges.iter().map(|(first, last)| format!("{first}-{last}")).collect::<Vec<_>>().join(" ");
     loop {
-        let moves: Vec<BTreeMap<String, String>> = source.call(&["CLUSTER", "GETSLOTMIGRATIONS"])?;
+        let migrations: Vec<BTreeMap<String, String>> = source.call(&["CLUSTER", "GETSLOTMIGRATIONS"])?;
         // The newest migration comes first.
         let is_this =
             |one: &&BTreeMap<String, String>| one["slot_ranges"] == shown && one["target_node"] == to;
-        let this = moves.iter().find(is_this).context("the node does not know of the move any more")?;
+        let this =
+            migrations.iter().find(is_this).context("the node does not know of the migration any more")?;
         match this["state"].as_str() {
             "success" => return Ok(()),
             "failed" => bail!("{}", this["message"]),
-            "cancelled" => bail!("the move was cancelled"),
+            "cancelled" => bail!("the migration was cancelled"),
             _ => sleep(POLL_INTERVAL),
         }
     }
@@ -340,20 +341,20 @@ fn masters(known: &mut NodeClient, weights: &[(String, f64)]) -> Result<Vec<Mast
 }
 
 /// The fewest migrations after which each master has its share.
-fn plan(masters: &[Master]) -> Vec<Move> {
+fn plan(masters: &[Master]) -> Vec<PlannedMigration> {
     let owners: Vec<(&[u16], f64)> =
         masters.iter().map(|master| (master.slots.as_slice(), master.weight)).collect();
     slot_plan::plan(&owners)
 }
 
 /// The owner of each slot before and after the migrations, as an index in the list of masters.
-fn after(masters: &[Master], moves: &[Move]) -> [Vec<Option<usize>>; 2] {
+fn after(masters: &[Master], migrations: &[PlannedMigration]) -> [Vec<Option<usize>>; 2] {
     let mut owners = vec![None; SLOTS];
     for (index, master) in masters.iter().enumerate() {
         master.slots.iter().for_each(|slot| owners[usize::from(*slot)] = Some(index));
     }
     let before = owners.clone();
-    for Move { to, slots, .. } in moves {
+    for PlannedMigration { to, slots, .. } in migrations {
         slots.iter().for_each(|slot| owners[usize::from(*slot)] = Some(*to));
     }
     [before, owners]
@@ -416,8 +417,8 @@ mod tests {
         Master { node: crate::nodes::parse_nodes(&line).remove(0), slots: slots.collect(), weight }
     }
 
-    fn shares(masters: &[Master], moves: &[Move]) -> Vec<usize> {
-        let [_, after] = after(masters, moves);
+    fn shares(masters: &[Master], migrations: &[PlannedMigration]) -> Vec<usize> {
+        let [_, after] = after(masters, migrations);
         (0..masters.len()).map(|index| after.iter().filter(|owner| **owner == Some(index)).count()).collect()
     }
 
@@ -426,10 +427,10 @@ mod tests {
         let three = [master(1, 0..5461, 1.0), master(2, 5461..10_923, 1.0), master(3, 10_923..16_384, 1.0)];
         assert_eq!(plan(&three), [], "it is even already");
         let four = three.into_iter().chain([master(4, 0..0, 1.0)]).collect::<Vec<_>>();
-        let moves = plan(&four);
-        assert_eq!(shares(&four, &moves), [4096; 4]);
-        assert!(moves.iter().all(|one| one.to == 3), "{moves:?}");
-        assert_eq!(moves.iter().map(|one| one.slots.len()).sum::<usize>(), 4096);
+        let migrations = plan(&four);
+        assert_eq!(shares(&four, &migrations), [4096; 4]);
+        assert!(migrations.iter().all(|one| one.to == 3), "{migrations:?}");
+        assert_eq!(migrations.iter().map(|one| one.slots.len()).sum::<usize>(), 4096);
     }
 
     #[test]

@@ -60,18 +60,18 @@ pub(super) fn copy(
     replace: bool,
     longest: usize,
 ) -> Result<bool> {
-    let mut pieces =
+    let mut chunks =
         ChunkedCopy { target, name: name_beside(name), longest, waiting: Vec::new(), has_begun: false };
-    let copied = collect(source, &mut pieces, name, kind).and_then(|()| {
+    let copied = collect(source, &mut chunks, name, kind).and_then(|()| {
         match time_to_live(source, name)? {
-            Some(ttl_ms) => pieces.take_name(name, ttl_ms, replace),
+            Some(ttl_ms) => chunks.take_name(name, ttl_ms, replace),
             // The key expired or was deleted during the read, so the copy may be incomplete.
             None => Ok(false),
         }
     });
-    if !matches!(copied, Ok(true)) && pieces.has_begun {
+    if !matches!(copied, Ok(true)) && chunks.has_begun {
         // If this fails too, the temporary key expires.
-        pieces.target.run(&[command("DEL", &pieces.name)]).ok();
+        chunks.target.run(&[command("DEL", &chunks.name)]).ok();
     }
     copied
 }
@@ -85,13 +85,13 @@ fn time_to_live(source: &mut Source, name: &[u8]) -> Result<Option<u64>> {
 }
 
 /// Reads the key from the source, and sends its chunks.
-fn collect(source: &mut Source, pieces: &mut ChunkedCopy<'_>, name: &[u8], kind: &str) -> Result<()> {
+fn collect(source: &mut Source, chunks: &mut ChunkedCopy<'_>, name: &[u8], kind: &str) -> Result<()> {
     let (mut at, mut cursor) = (0, 0u64);
     loop {
         let (add, part, is_last) = match kind {
             "string" => {
                 let (value,): (Option<Vec<u8>>,) = source.ask(&[command("GET", name)])?;
-                return value.map_or(Ok(()), |value| pieces.add_string(&value));
+                return value.map_or(Ok(()), |value| chunks.add_string(&value));
             }
             "list" => {
                 let (part,): (Vec<Vec<u8>>,) =
@@ -117,9 +117,9 @@ fn collect(source: &mut Source, pieces: &mut ChunkedCopy<'_>, name: &[u8], kind:
             }
         };
         if !part.is_empty() {
-            pieces.add(add, &part)?;
+            chunks.add(add, &part)?;
             if kind == "hash" {
-                copy_expiry_of_fields(source, pieces, name, &part)?;
+                copy_expiry_of_fields(source, chunks, name, &part)?;
             }
         }
         if is_last {
@@ -131,7 +131,7 @@ fn collect(source: &mut Source, pieces: &mut ChunkedCopy<'_>, name: &[u8], kind:
 /// Copies the expiry times of hash fields. `pairs` are the fields and values that were just added.
 fn copy_expiry_of_fields(
     source: &mut Source,
-    pieces: &mut ChunkedCopy<'_>,
+    chunks: &mut ChunkedCopy<'_>,
     name: &[u8],
     pairs: &[Vec<u8>],
 ) -> Result<()> {
@@ -146,8 +146,8 @@ fn copy_expiry_of_fields(
         Err(error) => return Err(error),
     };
     for (field, at_ms) in fields.into_iter().zip(times).filter(|(_, at_ms)| *at_ms > 0) {
-        pieces.add_command(
-            command("HPEXPIREAT", &pieces.name).arg(at_ms).arg("FIELDS").arg(1).arg(field).clone(),
+        chunks.add_command(
+            command("HPEXPIREAT", &chunks.name).arg(at_ms).arg("FIELDS").arg(1).arg(field).clone(),
         )?;
     }
     Ok(())
@@ -203,11 +203,11 @@ impl ChunkedCopy<'_> {
 
     /// Sends the newest chunk, if there is one.
     fn send_waiting(&mut self) -> Result<()> {
-        let (is_further, piece) = (self.has_begun, std::mem::take(&mut self.waiting));
-        if piece.is_empty() {
+        let (is_further, chunk) = (self.has_begun, std::mem::take(&mut self.waiting));
+        if chunk.is_empty() {
             return Ok(());
         }
-        let answers = self.send(&piece)?;
+        let answers = self.send(&chunk)?;
         if is_further && !matches!(answers.get(1), Some(Value::Int(1..))) {
             return Err(Unfit("the target has removed the first part before the rest came".to_owned()).into());
         }
@@ -266,12 +266,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_pieces_of_a_key_are_in_its_slot_whatever_braces_its_name_has() {
+    fn the_chunks_of_a_key_are_in_its_slot_whatever_braces_its_name_has() {
         for name in ["plain", "user:{17}:all", "{}empty", "a}b", "a{b", "}{", "{{x}}", ""] {
             let beside = name_beside(name.as_bytes());
             assert_eq!(SlotId::from_key(&beside), SlotId::from_key(name.as_bytes()), "{name:?}");
             assert!(beside.len() > name.len() && beside.starts_with(name.as_bytes()), "{name:?}");
-            assert_ne!(beside, name_beside(name.as_bytes()), "two imports would mix their pieces");
+            assert_ne!(beside, name_beside(name.as_bytes()), "two imports would mix their chunks");
         }
     }
 }

@@ -390,7 +390,7 @@ fn counts(masters: &mut [NodeClient]) -> Result<BTreeMap<u64, (u64, u64)>> {
     for master in masters {
         for (database, stats) in keyspace(master)? {
             let (keys, expiring) =
-                stats.get("keys").zip(stats.get("expires")).context("INFO keyspace lacks its figures")?;
+                stats.get("keys").zip(stats.get("expires")).context("INFO keyspace lacks its stats")?;
             let sums = counts.entry(database).or_default();
             *sums = (sums.0 + keys, sums.1 + expiring);
         }

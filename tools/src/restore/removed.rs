@@ -221,7 +221,7 @@ impl<'c> Accident<'c> {
         mutation: &Mutation<'_>,
     ) -> bool {
         Kind::of(database, mutation) == Some(self.kind)
-            && !WriterNumber::of(&record.header).is_move()
+            && !WriterNumber::of(&record.header).is_migration()
             && self.writer.as_ref().is_none_or(|word| *word == writer_word(changes.writer.as_deref()))
     }
 
@@ -254,7 +254,7 @@ impl<'c> Accident<'c> {
             let Some(first) = timeline.chunks.iter().find(|chunk| !is_earlier(chunk)) else { continue };
             let chunks = timeline.between(first.first, timeline.end())?;
             visit_all(self.catalog, timeline.id, &chunks, &mut |record, changes| {
-                if !WriterNumber::of(&record.header).is_move() {
+                if !WriterNumber::of(&record.header).is_migration() {
                     visit(Point::of(timeline.id, record), record, changes);
                 }
                 Ok(())

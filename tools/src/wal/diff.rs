@@ -76,7 +76,7 @@ pub(super) fn diff(arguments: &DiffArguments, out: &mut dyn Write) -> Result<()>
     let logs = span.open()?;
     let lacking = logs.read(Lsn::ZERO, span.since, span.until, true, &mut |timeline, record, reader| {
         let changes = reader.read(record)?;
-        if span.has(record) && !WriterNumber::of(&record.header).is_move() {
+        if span.has(record) && !WriterNumber::of(&record.header).is_migration() {
             diff.add(timeline, record, &changes, arguments.pattern.as_deref());
         }
         Ok(())

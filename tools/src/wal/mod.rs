@@ -49,7 +49,7 @@ enum WalVerb {
     /// List the segments: LSN ranges, records, sealed or not, the durable watermark. Of an archive: its
     /// moments
     Ls {
-        /// A node's directory, its wal/, a set-aside log, or the URL of an archive
+        /// A node's directory, its wal/, a quarantined log, or the URL of an archive
         dir: PathBuf,
         /// Go on after damage
         #[arg(long)]
@@ -57,7 +57,7 @@ enum WalVerb {
     },
     /// Print the records
     Dump {
-        /// A node's directory, its wal/, a set-aside log, or the URL of an archive
+        /// A node's directory, its wal/, a quarantined log, or the URL of an archive
         dir: PathBuf,
         /// What to print
         #[command(flatten)]
@@ -68,12 +68,12 @@ enum WalVerb {
     },
     /// Check every CRC, LSN and slot sequence; exits with 1 at the first damage and names its place
     Verify {
-        /// A node's directory, its wal/, a set-aside log, or the URL of an archive
+        /// A node's directory, its wal/, a quarantined log, or the URL of an archive
         dir: PathBuf,
     },
     /// Count records and bytes by kind of change, slot and time
     Stat {
-        /// A node's directory, its wal/, a set-aside log, or the URL of an archive
+        /// A node's directory, its wal/, a quarantined log, or the URL of an archive
         dir: PathBuf,
         /// Go on after damage
         #[arg(long)]

@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_count_slots_by_their_masters_health() {
+    fn stats_count_slots_by_their_masters_health() {
         let registry = Arc::new(cluster(3, 1));
         let health = |id| match id {
             id if id == node_id(1) => Health::Failed,

@@ -121,7 +121,7 @@ pub enum Work {
     /// Make a new connection to this node: [`Done::Probed`].
     Probe(NodeId),
     /// Close the slots to commands until [`Action::OpenSlots`] or [`Action::StartAgain`], whatever role is
-    /// ordered meanwhile: [`Done::SlotsClosed`], or [`Done::Failed`].
+    /// requested meanwhile: [`Done::SlotsClosed`], or [`Done::Failed`].
     CloseSlots,
     /// Ask other members whether the cluster has forgotten this node: [`Done::Forgotten`].
     AskWhetherForgotten,

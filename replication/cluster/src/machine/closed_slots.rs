@@ -8,7 +8,7 @@ use crate::interface::actions::{Action, Done, Job, Work};
 
 impl Cluster {
     pub(super) fn close_slots(&mut self, out: &mut Outputs) -> Job {
-        self.closed_slots.is_ordered = true;
+        self.closed_slots.is_requested = true;
         self.start_work(Work::CloseSlots, out)
     }
 
@@ -29,7 +29,7 @@ impl Cluster {
 
     /// Lets clients write again when nothing needs the slots closed any more.
     pub(super) fn reopen_slots(&mut self, out: &mut Outputs) {
-        if !self.closed_slots.is_ordered {
+        if !self.closed_slots.is_requested {
             return;
         }
         let asks_to_join = self.joining.is_joining() || self.may_join() && self.joining.has_meetings();

@@ -68,7 +68,7 @@ pub struct Departure {
 #[derive(Clone, Copy, Default, Debug)]
 pub struct ClosedSlots {
     /// `Work::CloseSlots` was requested, and `Action::OpenSlots` has not been since.
-    pub is_ordered: bool,
+    pub is_requested: bool,
     pub to_join: ToJoin,
 }
 

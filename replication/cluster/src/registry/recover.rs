@@ -154,7 +154,7 @@ fn shard_config_after(
         unclean_failover: shard_config.unclean_failover,
         unclean_epoch: shard_config.unclean_epoch,
         generation: shard_config.generation,
-        // The lost voters may have decided later moves.
+        // The lost voters may have decided later migrations.
         moved: Vec::new(),
     }
 }

@@ -69,7 +69,7 @@ pub struct ShardConfig {
     /// is therefore void even when everything else has returned to the same values.
     pub generation: u64,
     /// The slots that have moved to this shard or away from it, unless an operator has assigned or removed
-    /// them since. A member that leads without the newest writes may not know of these moves.
+    /// them since. A member that leads without the newest writes may not know of these migrations.
     pub moved: Vec<SlotRange>,
 }
 

@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn every_change_of_a_shard_config_voids_the_move() {
+    fn every_change_of_a_shard_config_voids_the_migration() {
         let before = cluster(3, 1);
         let change = proposal(&before);
         for shard in [1, 2] {

@@ -6,7 +6,7 @@ use core::cmp::Reverse;
 
 /// Slots that go from one master to another. `from` and `to` are indexes in the list of masters.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Move {
+pub struct PlannedMigration {
     /// The master that has the slots.
     pub from: usize,
     /// The master that gets them.
@@ -15,20 +15,20 @@ pub struct Move {
     pub slots: Vec<u16>,
 }
 
-/// The fewest moves after which each master has its share. `masters` has the slots of each, ascending, and
-/// its weight. A source gives its last slots. At least one weight has to be above 0.
-pub fn plan(masters: &[(&[u16], f64)]) -> Vec<Move> {
+/// The fewest migrations after which each master has its share. `masters` has the slots of each, ascending,
+/// and its weight. A source gives its last slots. At least one weight has to be above 0.
+pub fn plan(masters: &[(&[u16], f64)]) -> Vec<PlannedMigration> {
     let total: usize = masters.iter().map(|(slots, _)| slots.len()).sum();
     let weights: f64 = masters.iter().map(|(_, weight)| weight).sum();
     let mut shares: Vec<usize> =
         masters.iter().map(|(_, weight)| (total as f64 * weight / weights) as usize).collect();
     // Slots that are left over by rounding go to masters with more than their share, so that these slots need
     // not move.
-    let mut action: Vec<usize> = (0..masters.len()).filter(|&index| masters[index].1 > 0.0).collect();
-    action.sort_by_key(|&index| Reverse(masters[index].0.len().saturating_sub(shares[index])));
+    let mut order: Vec<usize> = (0..masters.len()).filter(|&index| masters[index].1 > 0.0).collect();
+    order.sort_by_key(|&index| Reverse(masters[index].0.len().saturating_sub(shares[index])));
     let left = total - shares.iter().sum::<usize>();
-    action.iter().cycle().take(left).for_each(|&index| shares[index] += 1);
-    let mut moves: Vec<Move> = Vec::new();
+    order.iter().cycle().take(left).for_each(|&index| shares[index] += 1);
+    let mut migrations: Vec<PlannedMigration> = Vec::new();
     let mut missing_slots: Vec<(usize, usize)> = (0..masters.len())
         .map(|index| (index, shares[index].saturating_sub(masters[index].0.len())))
         .filter(|(_, missing)| *missing > 0)
@@ -37,7 +37,7 @@ pub fn plan(masters: &[(&[u16], f64)]) -> Vec<Move> {
         let mut rest = &slots[shares[from].min(slots.len())..];
         while let (Some((to, missing)), false) = (missing_slots.last_mut(), rest.is_empty()) {
             let (slots, after) = rest.split_at(rest.len().min(*missing));
-            moves.push(Move { from, to: *to, slots: slots.to_vec() });
+            migrations.push(PlannedMigration { from, to: *to, slots: slots.to_vec() });
             *missing -= slots.len();
             rest = after;
             if *missing == 0 {
@@ -45,5 +45,5 @@ pub fn plan(masters: &[(&[u16], f64)]) -> Vec<Move> {
             }
         }
     }
-    moves
+    migrations
 }

@@ -4,9 +4,9 @@
 //! ```text
 //! source → target     Offer, Image…, Records… with a Mark now and then; Near, then Last when the slots are closed
 //!                     Records again if the slots were reopened
-//! target → source     Accepted, Taken for each mark, Ready for each Last; or Refused, which ends the move
+//! target → source     Accepted, Taken for each Mark, Ready for each Last; or Refused, which ends the migration
 //!                     Waiting now and then while it takes images and records
-//! either one          Cancelled, which ends the move, too
+//! either one          Cancelled, which ends the migration, too
 //!
 //! any node → source   Ask: move these slots to that node
 //! source → any node   Moved, Refused or Cancelled; Waiting now and then until then
@@ -192,7 +192,7 @@ mod tests {
     #[test]
     fn messages_have_the_bytes_of_the_samples() {
         let written = samples::of_each(&one_of_each(), |message| message.encode().unwrap());
-        samples::check("slot-transfer", &written);
+        samples::check("slot-migration", &written);
     }
 
     #[test]

@@ -36,7 +36,7 @@ pub struct Idle {
 
 /// The results for one size of cluster.
 #[derive(Clone, Copy, Debug)]
-pub struct Figures {
+pub struct Stats {
     /// Number of nodes.
     pub nodes: usize,
     /// Members of the metadata group.
@@ -59,7 +59,7 @@ pub struct Figures {
 ///
 /// # Panics
 /// When some node does not get a result.
-pub fn measure_changes(count: usize, timeout_ms: u64, seed: u64) -> Figures {
+pub fn measure_changes(count: usize, timeout_ms: u64, seed: u64) -> Stats {
     let records = cluster::records(count, &mut Random::new(seed));
     let registry = cluster::serving_registry(&records, timeout_ms);
     let in_group = registry.nodes.keys().filter(|node| registry.is_in_group(**node)).count();
@@ -71,7 +71,7 @@ pub fn measure_changes(count: usize, timeout_ms: u64, seed: u64) -> Figures {
     world.run(timeout_ms / 2);
     let idle = idle(&mut world, timeout_ms / 2);
     let failover = failover(&mut world, &records);
-    Figures { nodes: count, in_group, idle, change, failover, join, change_without_sync, join_without_sync }
+    Stats { nodes: count, in_group, idle, change, failover, join, change_without_sync, join_without_sync }
 }
 
 /// A change and a joining node, without gossip: it would not matter, because no message is lost.

@@ -99,13 +99,13 @@ fn measured_gossip(options: &Options) -> String {
         let plan = Plan { timeout_ms, seed: options.seed, kills: options.kills };
         let one = |&count: &usize| {
             let began = Instant::now();
-            let figures = measure(count, plan);
+            let stats = measure(count, plan);
             eprintln!(
                 "{count} nodes, node timeout {timeout_ms} ms: {:.1?}, {:?}",
                 began.elapsed(),
-                figures.brief()
+                stats.brief()
             );
-            figures
+            stats
         };
         tables.push((timeout_ms, options.nodes.iter().map(one).collect::<Vec<_>>()));
     }
@@ -116,10 +116,10 @@ fn measured_changes(options: &Options) -> String {
     let timeout_ms = options.timeout.first().copied().unwrap_or(5000);
     let one = |&count: &usize| {
         let began = Instant::now();
-        let figures = measure_changes(count, timeout_ms, options.seed);
-        eprintln!("{count} nodes, changes: {:.1?}, {figures:?}", began.elapsed());
-        figures
+        let stats = measure_changes(count, timeout_ms, options.seed);
+        eprintln!("{count} nodes, changes: {:.1?}, {stats:?}", began.elapsed());
+        stats
     };
-    let figures: Vec<_> = options.nodes.iter().map(one).collect();
-    report::changes(&options.nodes, timeout_ms, options.seed, &figures)
+    let stats: Vec<_> = options.nodes.iter().map(one).collect();
+    report::changes(&options.nodes, timeout_ms, options.seed, &stats)
 }

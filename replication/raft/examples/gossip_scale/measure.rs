@@ -5,7 +5,7 @@ use crate::world::{Traffic, World};
 
 /// The results for one size of cluster.
 #[derive(Clone, Debug)]
-pub struct Figures {
+pub struct Stats {
     /// Number of nodes.
     pub nodes: usize,
     /// Number of voters among them.
@@ -30,7 +30,7 @@ pub struct Figures {
     pub healed_ms: u64,
 }
 
-impl Figures {
+impl Stats {
     /// The times to detect and to recover, to be printed while the next size is measured.
     pub fn brief(&self) -> (&[u64], u64, u64) {
         (&self.all_ms, self.cut_known_ms, self.healed_ms)
@@ -52,7 +52,7 @@ pub struct Plan {
 ///
 /// # Panics
 /// When a failure is not detected, or a repaired cluster does not recover, within ten node timeouts.
-pub fn measure(count: usize, plan: Plan) -> Figures {
+pub fn measure(count: usize, plan: Plan) -> Stats {
     let mut world = World::new(count, plan.timeout_ms, plan.seed);
     let timeout_ms = 10 * plan.timeout_ms;
     world.run(plan.timeout_ms);
@@ -99,7 +99,7 @@ pub fn measure(count: usize, plan: Plan) -> Figures {
         .run_until(timeout_ms, |w| w.nodes_with_wrong_suspicions() == 0)
         .expect("the cluster is whole after the repair of the cut");
     let times = |of: fn(&Victim) -> Option<u64>| dead.iter().filter_map(of).collect();
-    Figures {
+    Stats {
         nodes: count,
         voters: world.voters(),
         calm,

@@ -6,7 +6,7 @@ use holdfast_cluster::registry::voters::GROUP_MEMBERS_MAX;
 
 use crate::changes::{self, Cost};
 use crate::group::Sent;
-use crate::measure::Figures;
+use crate::measure::Stats;
 use crate::world::Traffic;
 
 /// The two parts of a page that was written before: gossip, and changes of the registry.
@@ -15,7 +15,7 @@ pub fn parts(page: &str) -> (&str, &str) {
 }
 
 /// The part about gossip: one table per node timeout.
-pub fn gossip(nodes: &[usize], seed: u64, tables: &[(u64, Vec<Figures>)]) -> String {
+pub fn gossip(nodes: &[usize], seed: u64, tables: &[(u64, Vec<Stats>)]) -> String {
     let list = |numbers: Vec<String>| numbers.join(",");
     let sizes = list(nodes.iter().map(ToString::to_string).collect());
     let timeouts = list(tables.iter().map(|(timeout_ms, _)| timeout_ms.to_string()).collect());
@@ -24,17 +24,17 @@ pub fn gossip(nodes: &[usize], seed: u64, tables: &[(u64, Vec<Figures>)]) -> Str
         text,
         "```\n{COMMAND} -- --nodes {sizes} --timeout {timeouts} --seed {seed} --out docs/gossip-scale.md\n```"
     );
-    for (timeout_ms, figures) in tables {
+    for (timeout_ms, stats) in tables {
         let _ = writeln!(text, "\n## `cluster-node-timeout {timeout_ms}`\n");
-        table(&mut text, figures);
+        table(&mut text, stats);
     }
     text.push_str(FOOT);
     text
 }
 
-fn table(text: &mut String, figures: &[Figures]) {
-    let mut row = |name: &str, cell: &dyn Fn(&Figures) -> String| {
-        let cells: Vec<String> = figures.iter().map(cell).collect();
+fn table(text: &mut String, stats: &[Stats]) {
+    let mut row = |name: &str, cell: &dyn Fn(&Stats) -> String| {
+        let cells: Vec<String> = stats.iter().map(cell).collect();
         let _ = writeln!(text, "| {name} | {} |", cells.join(" | "));
     };
     row("nodes", &|f| f.nodes.to_string());
@@ -67,7 +67,7 @@ fn table(text: &mut String, figures: &[Figures]) {
 }
 
 /// The part about changes of the registry.
-pub fn changes(nodes: &[usize], timeout_ms: u64, seed: u64, figures: &[changes::Figures]) -> String {
+pub fn changes(nodes: &[usize], timeout_ms: u64, seed: u64, stats: &[changes::Stats]) -> String {
     let sizes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     let members = GROUP_MEMBERS_MAX.to_string();
     let mut text = CHANGES_TITLE.to_owned() + &CHANGES_HEAD.replace("MEMBERS", &members);
@@ -76,11 +76,11 @@ pub fn changes(nodes: &[usize], timeout_ms: u64, seed: u64, figures: &[changes::
         "```\n{COMMAND} -- --only changes --nodes {} --timeout {timeout_ms} --seed {seed} --out docs/gossip-scale.md\n```\n",
         sizes.join(",")
     );
-    if figures.is_empty() {
+    if stats.is_empty() {
         return text + NOT_MEASURED + CHANGES_FOOT;
     }
-    let mut row = |name: &str, cell: &dyn Fn(&changes::Figures) -> String| {
-        let cells: Vec<String> = figures.iter().map(cell).collect();
+    let mut row = |name: &str, cell: &dyn Fn(&changes::Stats) -> String| {
+        let cells: Vec<String> = stats.iter().map(cell).collect();
         let _ = writeln!(text, "| {name} | {} |", cells.join(" | "));
     };
     let kb = |bytes: u64| format!("{:.1}", bytes as f64 / 1000.0);
@@ -88,7 +88,7 @@ pub fn changes(nodes: &[usize], timeout_ms: u64, seed: u64, figures: &[changes::
         let Cost { sent: Sent { messages, bytes, bytes_of_leader }, ms } = cost;
         format!("{ms} ms, {messages}, {} kB, {} kB", kb(bytes), kb(bytes_of_leader))
     };
-    let idle = |f: &changes::Figures, messages: u64, bytes: u64| {
+    let idle = |f: &changes::Stats, messages: u64, bytes: u64| {
         let seconds_of_nodes = f.idle.ms as f64 / 1000.0 * f.nodes as f64;
         let [messages, bytes] = [messages, bytes].map(|count| count as f64 / seconds_of_nodes);
         format!("{messages:.1}, {:.2} kB", bytes / 1000.0)

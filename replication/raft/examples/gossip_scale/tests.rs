@@ -14,26 +14,25 @@ fn plan(seed: u64) -> Plan {
 fn all_nodes_know_a_failure_soon_after_the_node_timeout() {
     for seed in 1..=2 {
         for (count, after_ms) in [(6, 700), (30, 700), (60, 900)] {
-            let figures = measure(count, plan(seed));
-            for at_ms in figures.all_ms.iter().chain([&figures.cut_known_ms]) {
+            let stats = measure(count, plan(seed));
+            for at_ms in stats.all_ms.iter().chain([&stats.cut_known_ms]) {
                 assert!(
                     (TIMEOUT_MS - 300..TIMEOUT_MS + after_ms).contains(at_ms),
-                    "{count} nodes: {figures:?}"
+                    "{count} nodes: {stats:?}"
                 );
             }
-            assert!(figures.healed_ms <= 1500, "{count} nodes: {figures:?}");
+            assert!(stats.healed_ms <= 1500, "{count} nodes: {stats:?}");
         }
     }
 }
 
 #[test]
 fn gossip_of_eighty_nodes_stays_within_its_limits_in_every_phase() {
-    let figures = measure(80, plan(1));
-    let rates =
-        [&figures.calm, &figures.dying, &figures.cut_detection, &figures.lasting_cut].map(|counted| {
-            let per_node = |count: u64| count as f64 / counted.window_ms as f64 / 80.0;
-            (per_node(counted.total()) * 1000.0, per_node(counted.bytes))
-        });
+    let stats = measure(80, plan(1));
+    let rates = [&stats.calm, &stats.dying, &stats.cut_detection, &stats.lasting_cut].map(|counted| {
+        let per_node = |count: u64| count as f64 / counted.window_ms as f64 / 80.0;
+        (per_node(counted.total()) * 1000.0, per_node(counted.bytes))
+    });
     for (messages, kilobytes) in rates {
         assert!(messages < 90.0 && kilobytes < 40.0, "per second: {rates:?}");
     }
@@ -51,14 +50,14 @@ fn the_same_seed_gives_the_same_page_except_cpu_times() {
 #[test]
 fn every_node_has_a_change_at_once_and_the_leader_sends_it_to_few() {
     for count in [6, 30, 60] {
-        let figures = measure_changes(count, TIMEOUT_MS, 1);
-        assert_eq!(figures.in_group, count.min(12));
-        assert!(figures.change.ms <= 100 && figures.join.ms <= 700, "{count} nodes: {figures:?}");
-        assert!(figures.failover.ms < 2500, "{count} nodes: {figures:?}");
-        assert!(figures.change.sent.bytes_of_leader < 20_000, "{count} nodes: {figures:?}");
+        let stats = measure_changes(count, TIMEOUT_MS, 1);
+        assert_eq!(stats.in_group, count.min(12));
+        assert!(stats.change.ms <= 100 && stats.join.ms <= 700, "{count} nodes: {stats:?}");
+        assert!(stats.failover.ms < 2500, "{count} nodes: {stats:?}");
+        assert!(stats.change.sent.bytes_of_leader < 20_000, "{count} nodes: {stats:?}");
         // Heartbeats, and one question a second of each node outside the group.
-        let per_second = figures.idle.group.messages as f64 * 1000.0 / figures.idle.ms as f64 / count as f64;
-        assert!((0.5..10.0).contains(&per_second), "{count} nodes: {per_second} messages each, {figures:?}");
+        let per_second = stats.idle.group.messages as f64 * 1000.0 / stats.idle.ms as f64 / count as f64;
+        assert!((0.5..10.0).contains(&per_second), "{count} nodes: {per_second} messages each, {stats:?}");
     }
 }
 

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::membership::ended;
 use super::{Driver, TaskResult};
-use crate::status::moves::{MigrationRequest, new_migration_name};
+use crate::status::migrations::{MigrationRequest, new_migration_name};
 use crate::stream::role::RoleAction;
 
 /// Lower bound of a liveness probe's timeout, which is otherwise the node timeout.

@@ -22,7 +22,7 @@ impl Driver {
             Request::MoveSlots { request, is_waited_for: false } => self.services.move_slots(request, None),
             Request::QueueSlot(request) => return self.services.queue_slot(request, answer),
             Request::WithdrawQueued(slots) => return self.services.withdraw_queued(slots, answer),
-            Request::CancelMoves => self.services.cancel_migrations(),
+            Request::CancelMigrations => self.services.cancel_migrations(),
             Request::Settings(settings) => {
                 self.config.settings = settings;
                 self.feed(Input::Settings(settings)).await;

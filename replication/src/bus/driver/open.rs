@@ -113,7 +113,7 @@ impl Driver {
             requests: request_sender.downgrade(),
             node_timeout_ms,
             leaving_slots: parking_lot::Mutex::default(),
-            move_ended: Notify::new(),
+            migration_ended: Notify::new(),
             cancellations: watch::Sender::new(0),
             last_decision: parking_lot::Mutex::default(),
         });

@@ -164,7 +164,7 @@ async fn a_node_goes_on_alone_when_the_only_voter_has_left_their_cluster() {
 /// A slot's incoming migration state is cleared a moment after it arrives, and never while the slots are
 /// closed. Until then the total key count lacks its keys.
 #[test]
-fn closed_slots_show_a_move_and_the_keys_of_a_slot_that_has_just_arrived() {
+fn closed_slots_show_a_migration_and_the_keys_of_a_slot_that_has_just_arrived() {
     const KEY: &[u8] = b"key";
     let directory = tempfile::tempdir().unwrap();
     let (store, slot) =

@@ -70,7 +70,7 @@ pub struct MigrationContext {
     /// Slots that this node is moving away now. Their migration state is not left over from an interruption.
     pub leaving_slots: Mutex<BTreeSet<SlotId>>,
     /// Notified when a migration has ended, with or without success.
-    pub move_ended: Notify,
+    pub migration_ended: Notify,
     /// How often clients have cancelled all migrations.
     pub cancellations: watch::Sender<u64>,
     /// The last proposal for a migration; `None` until it is decided.
@@ -213,7 +213,7 @@ impl MigrationContext {
         match platform::spawn_blocking(move || log.sync()).await {
             Ok(synced) => synced.map(drop),
             Err(error) => {
-                tracing::error!(%error, "syncing the log for a move of slots failed");
+                tracing::error!(%error, "syncing the log for a slot migration failed");
                 Err(AppendError::Ended)
             }
         }
@@ -279,7 +279,7 @@ impl MigrationContext {
                     Ok(Err(error)) => {
                         tracing::debug!(%error, "keys of slots that have moved are dropped later")
                     }
-                    Err(error) => tracing::error!(%error, "ending moves of slots failed"),
+                    Err(error) => tracing::error!(%error, "ending slot migrations failed"),
                 }
             }
             seen = now;
@@ -287,7 +287,7 @@ impl MigrationContext {
             tokio::select! {
                 changed = mastership.changed() => if changed.is_err() { return },
                 changed = group_state.changed() => if changed.is_err() { return },
-                () = self.move_ended.notified() => is_due = true,
+                () = self.migration_ended.notified() => is_due = true,
                 () = platform::sleep_ms(again_ms) => {}
             }
         }

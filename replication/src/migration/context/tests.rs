@@ -86,7 +86,7 @@ impl Fixture {
             requests: requests.downgrade(),
             node_timeout_ms: 1000,
             leaving_slots: Mutex::default(),
-            move_ended: Notify::new(),
+            migration_ended: Notify::new(),
             cancellations: watch::Sender::new(0),
             last_decision: Mutex::default(),
         };

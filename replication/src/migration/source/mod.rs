@@ -22,7 +22,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::context::{MigrationContext, PAUSE_MS, TIMEOUT_MS};
 use crate::requests::RequestFailure;
-use crate::status::moves::{Migration, MigrationName, MigrationRequest, MigrationStage};
+use crate::status::migrations::{Migration, MigrationName, MigrationRequest, MigrationStage};
 use crate::stream::sender::Mastership;
 
 /// Slots with about this many bytes of memory are moved together. The log since the beginning of their copy
@@ -78,7 +78,7 @@ impl MigrationRunner {
     pub fn start(context: Arc<MigrationContext>) -> Self {
         let (sender, queued) = mpsc::unbounded_channel();
         let source =
-            MoveSource { context: context.clone(), cancellations: context.cancellations.subscribe() };
+            MigrationSource { context: context.clone(), cancellations: context.cancellations.subscribe() };
         platform::spawn(source.run(queued));
         Self { context, sender }
     }
@@ -87,7 +87,7 @@ impl MigrationRunner {
     /// result: the slots have moved, or why they have not.
     pub fn add(&self, request: MigrationRequest) -> impl Future<Output = Result<(), RequestFailure>> + use<> {
         let from = self.context.me.identity().node;
-        self.context.status.moves.add(Migration::new(
+        self.context.status.migrations.add(Migration::new(
             request.name,
             true,
             request.slots.clone(),
@@ -146,8 +146,8 @@ pub enum SourceError {
 
 holdfast_net::from_peer_errors!(SourceError);
 
-/// Carries out the queued moves.
-struct MoveSource {
+/// Carries out the queued migrations.
+struct MigrationSource {
     context: Arc<MigrationContext>,
     cancellations: watch::Receiver<u64>,
 }
@@ -166,7 +166,7 @@ struct OutgoingMigration<'a> {
     fastest_ms: Option<u64>,
 }
 
-impl MoveSource {
+impl MigrationSource {
     /// Carries out migrations until the driver has stopped. A change of `cancellations` ends the migrations
     /// that were queued before it.
     async fn run(mut self, mut queued: mpsc::UnboundedReceiver<PendingMigration>) {
@@ -190,7 +190,7 @@ impl MoveSource {
                     tracing::warn!(slots = slots_text(&slots), to = self.context.name_of(to), %error, "slots stay where they are");
                 }
             }
-            self.context.status.moves.set_stage(name, stage, &text);
+            self.context.status.migrations.set_stage(name, stage, &text);
             // The client that asked may have hung up.
             let failure = |error| match error {
                 SourceError::Cancelled => RequestFailure::Cancelled,
@@ -261,7 +261,7 @@ impl MoveSource {
             return Err(SourceError::NotMine(other));
         }
         let address = context.book.bus_of(to).ok_or(SourceError::NoMaster(to))?;
-        context.status.moves.set_stage(name, MigrationStage::Connecting, "");
+        context.status.migrations.set_stage(name, MigrationStage::Connecting, "");
         let identity = context.me.identity();
         let connected = connect(&identity, address, FrameKind::SlotMigration, Some(to)).await?;
         let BusConnection { reader, writer, .. } = connected.0;
@@ -294,7 +294,7 @@ impl MoveSource {
             outgoing.send(&Message::Cancelled).await.ok();
         }
         context.leaving_slots.lock().retain(|slot| !slots.contains(slot));
-        context.move_ended.notify_one();
+        context.migration_ended.notify_one();
         result
     }
 }
@@ -345,9 +345,9 @@ impl OutgoingMigration<'_> {
         self.context.sync_log().await.map_err(MigrationError::from)?;
         let start_lsn = self.context.member.store.log().end().lsn;
         let _kept = self.context.replicas.keep_log_from(start_lsn);
-        self.context.status.moves.set_stage(name, MigrationStage::Copying, "");
+        self.context.status.migrations.set_stage(name, MigrationStage::Copying, "");
         self.send_images(&cancellations).await?;
-        self.context.status.moves.set_stage(name, MigrationStage::CatchingUp, "");
+        self.context.status.migrations.set_stage(name, MigrationStage::CatchingUp, "");
         let mut at = self.catch_up(start_lsn, &cancellations).await?;
         let mut fastest_sync_ms = u64::MAX;
         for closing in 1.. {
@@ -366,7 +366,7 @@ impl OutgoingMigration<'_> {
                 || self.context.group_decides(DECISION_MS * closing + slow_ms).await;
             at = self.catch_up(at, &cancellations).await?;
             let handed_over = if group_decides {
-                self.context.status.moves.set_stage(name, MigrationStage::HandingOver, "");
+                self.context.status.migrations.set_stage(name, MigrationStage::HandingOver, "");
                 let (closing_departure, store) = (departure.clone(), self.context.member.store.clone());
                 match platform::spawn_blocking(move || closing_departure.close(&store)).await? {
                     Ok((end, tokens)) => self.hand_over(&mut at, end, tokens, closing, &cancellations).await,
@@ -613,7 +613,7 @@ async fn end(
     };
     let ended = platform::spawn_blocking(move || departure.end(&store, &has_gone)).await?;
     if let Err(error) = ended {
-        tracing::warn!(%error, "cleaning up after a move of slots failed; it is done later");
+        tracing::warn!(%error, "cleaning up after a slot migration failed; it is done later");
     }
     Ok(())
 }

@@ -45,7 +45,7 @@ async fn take_all(listener: TcpListener, round_trip_ms: u64) {
 }
 
 /// A migration of `slots()` from node 1 to a target that answers after this time.
-async fn move_of<'a>(
+async fn migration_of<'a>(
     fixture: &'a Fixture,
     ranges: &'a [SlotRange],
     slots: &'a [SlotId],
@@ -78,7 +78,7 @@ async fn move_of<'a>(
 #[tokio::test(flavor = "current_thread")]
 async fn a_distant_target_has_caught_up_after_a_few_round_trips() {
     let fixture = Fixture::of(1, &Arc::new(two_masters()));
-    let mut outgoing = move_of(&fixture, &[], &[], 3 * NEAR_MS).await;
+    let mut outgoing = migration_of(&fixture, &[], &[], 3 * NEAR_MS).await;
     let (_cancel, cancellations) = watch::channel(0);
     outgoing.catch_up(fixture.context.member.store.log().end().lsn, &cancellations).await.unwrap();
     assert!(outgoing.barriers < 30, "{} round trips", outgoing.barriers);
@@ -90,7 +90,7 @@ async fn slots_are_not_closed_while_the_metadata_group_does_not_answer() {
     let (fixture, ranges) = (Fixture::of(1, &Arc::new(two_masters())), slots());
     let context = &fixture.context;
     let ids: Vec<SlotId> = ranges.iter().flat_map(|range| range.slots()).collect();
-    let mut outgoing = move_of(&fixture, &ranges, &ids, 0).await;
+    let mut outgoing = migration_of(&fixture, &ranges, &ids, 0).await;
     let (_cancel, cancellations) = watch::channel(0);
     let watching = async {
         let state = || context.member.store.slots().with(ids[0], |slot| slot.migration_phase());

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 
 use super::context::{MigrationContext, TIMEOUT_MS};
 use crate::requests::{Request, RequestFailure};
-use crate::status::moves::{Migration, MigrationName, MigrationRequest, MigrationStage};
+use crate::status::migrations::{Migration, MigrationName, MigrationRequest, MigrationStage};
 use crate::stream::sender::Mastership;
 
 /// At most this many bytes of this shard's log may be uncommitted while slots arrive, so that clients' writes
@@ -98,7 +98,7 @@ pub async fn serve(context: Arc<MigrationContext>, connection: BusConnection) {
         let body = next_body(&mut reader, context.node_timeout_ms * TIMEOUTS_OF_SILENCE).await?;
         match Message::decode(&body)? {
             Message::Offer { name, to, slots, bytes } => {
-                let name = name.try_into().map_err(|_| invalid("its name is not that of a move"))?;
+                let name = name.try_into().map_err(|_| invalid("its name is not that of a migration"))?;
                 let left = context.status.memory_left();
                 if bytes > left {
                     return Err(TargetError::NoMemory { bytes, left });
@@ -106,12 +106,14 @@ pub async fn serve(context: Arc<MigrationContext>, connection: BusConnection) {
                 receive_slots(&context, peer, name, to, slots, &mut reader, &mut writer).await
             }
             Message::Ask { name, slots, to } => {
-                let name = name.try_into().map_err(|_| invalid("its name is not that of a move"))?;
+                let name = name.try_into().map_err(|_| invalid("its name is not that of a migration"))?;
                 let request = MigrationRequest { name, slots, to };
                 move_for_node(&context, Request::MoveSlots { request, is_waited_for: true }, &mut writer)
                     .await
             }
-            Message::Order { .. } => serve_orders(&context, body.clone(), &mut reader, &mut writer).await,
+            Message::Order { .. } => {
+                serve_slot_requests(&context, body.clone(), &mut reader, &mut writer).await
+            }
             _ => Err(invalid("its first message neither offers nor asks for slots").into()),
         }
     };
@@ -129,7 +131,7 @@ pub async fn serve(context: Arc<MigrationContext>, connection: BusConnection) {
 }
 
 /// Serves the single-slot requests that another node forwards, beginning with the one in `body`.
-async fn serve_orders(
+async fn serve_slot_requests(
     context: &MigrationContext,
     mut body: Bytes,
     reader: &mut BusReader,
@@ -137,7 +139,7 @@ async fn serve_orders(
 ) -> Result<(), TargetError> {
     loop {
         let Message::Order { slot, to, position } = Message::decode(&body)? else {
-            return Err(invalid("it is not an order").into());
+            return Err(invalid("it is not a request to queue a slot").into());
         };
         let slot = SlotId::new(slot).ok_or(invalid(NO_SLOT))?;
         move_for_node(context, Request::QueueSlot(SlotRequest { slot, to, position }), writer).await?;
@@ -190,7 +192,7 @@ async fn receive_slots(
     let cancellations = context.cancellations.subscribe();
     let mut begun = Migration::new(name, false, slots.clone(), source, context.me.identity().node);
     begun.stage = MigrationStage::Copying;
-    if !context.status.moves.add_arrival(begun) {
+    if !context.status.migrations.add_arrival(begun) {
         return Err(TargetError::Cancelled);
     }
     let result = match begin(context, theirs, &ids).await? {
@@ -216,9 +218,9 @@ async fn receive_slots(
         Err(TargetError::Cancelled) => (MigrationStage::Cancelled, String::new()),
         Err(error) => (MigrationStage::Failed, error.to_string()),
     };
-    context.status.moves.set_stage(name, stage, &text);
+    context.status.migrations.set_stage(name, stage, &text);
     // Wakes the cleanup task, which drops the received data if the slots did not move.
-    context.move_ended.notify_one();
+    context.migration_ended.notify_one();
     result
 }
 
@@ -451,7 +453,7 @@ fn write_message(
         Message::Last { number, tokens } => {
             return Ok(AfterWrite::Complete(number, arrival.complete(store, &by_slot(tokens)?)?));
         }
-        _ => return Err(invalid("it belongs to no move of slots to this node").into()),
+        _ => return Err(invalid("it belongs to no slot migration to this node").into()),
     };
     let end = store.log().end().lsn;
     store.log().write_up_to(end).map_err(MigrationError::from)?;

@@ -122,7 +122,7 @@ struct State {
     drops: Drops,
     next_connection: u64,
     /// The LSN from which each slot migration needs the log, by the migration's number.
-    moves_need: BTreeMap<u64, Lsn>,
+    migrations_need: BTreeMap<u64, Lsn>,
 }
 
 /// While this exists, the log is kept for a slot migration.
@@ -131,7 +131,7 @@ pub struct KeptLog(Arc<Replicas>, u64);
 impl Drop for KeptLog {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
-        state.moves_need.remove(&self.1);
+        state.migrations_need.remove(&self.1);
         self.0.update(&mut state);
     }
 }
@@ -158,7 +158,7 @@ impl Replicas {
             absent: BTreeMap::new(),
             drops: Drops::default(),
             next_connection: 0,
-            moves_need: BTreeMap::new(),
+            migrations_need: BTreeMap::new(),
         };
         let this = Self { store, status, book, state: Mutex::new(state) };
         this.update(&mut this.state.lock());
@@ -426,7 +426,7 @@ impl Replicas {
         let mut state = self.state.lock();
         state.next_connection += 1;
         let number = state.next_connection;
-        state.moves_need.insert(number, lsn);
+        state.migrations_need.insert(number, lsn);
         self.update(&mut state);
         KeptLog(self.clone(), number)
     }
@@ -448,7 +448,7 @@ impl Replicas {
             Stage::Streaming => replica.completes_copy_at.map(|_| replica.progress.written),
             Stage::Away => None,
         });
-        let for_full_copy = copying.chain(state.moves_need.values().copied()).min();
+        let for_full_copy = copying.chain(state.migrations_need.values().copied()).min();
         // For a replica that has reported no position, keep as much log as the limit allows.
         let position =
             |node: &NodeId| state.replicas.get(node).map_or(Lsn::ZERO, |replica| replica.progress.written);

@@ -126,7 +126,7 @@ async fn node(number: u8, retain_bytes: u64) -> Node {
 impl Node {
     async fn run_action(&mut self, action: RoleAction) {
         self.actions.send(action).unwrap();
-        platform::within_ms(5000, self.done.recv()).await.expect("the order is carried out").unwrap();
+        platform::within_ms(5000, self.done.recv()).await.expect("the action is carried out").unwrap();
     }
 
     async fn leads(&mut self, epoch: u64) {

@@ -63,12 +63,12 @@ pub fn bitfield_ro(context: &mut DataContext<'_, '_>) -> CommandResult {
     run(context, &steps)
 }
 
-fn parse(mut words: &[&[u8]]) -> CommandResult<Vec<Step>> {
+fn parse(mut args: &[&[u8]]) -> CommandResult<Vec<Step>> {
     let mut steps = Vec::new();
     let mut overflow = Overflow::Wrap;
-    while !words.is_empty() {
+    while !args.is_empty() {
         let (field, action);
-        (field, action, words) = match *words {
+        (field, action, args) = match *args {
             [name, kind, offset, ref rest @ ..] if is(name, "GET") => {
                 (parse_field(kind, offset)?, Action::Get, rest)
             }
@@ -79,7 +79,7 @@ fn parse(mut words: &[&[u8]]) -> CommandResult<Vec<Step>> {
                 (parse_field(kind, offset)?, Action::Add(integer(number)?), rest)
             }
             [name, kind, ref rest @ ..] if is(name, "OVERFLOW") => {
-                (overflow, words) = (Overflow::parse(kind)?, rest);
+                (overflow, args) = (Overflow::parse(kind)?, rest);
                 continue;
             }
             _ => return Err(CommandError::Syntax),

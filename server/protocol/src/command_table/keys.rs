@@ -44,13 +44,13 @@ fn migrated(arguments: Arguments<'_>) -> Option<IndexRange> {
         if is(index, "KEYS") {
             return Some(IndexRange { next: index + 1, end, step: 1 });
         }
-        index += migrate_password_words(arguments[index]) + 1;
+        index += migrate_password_args(arguments[index]) + 1;
     }
     Some(IndexRange { next: 3, end: 4, step: 1 })
 }
 
 /// Number of arguments after this option of MIGRATE that are a user name or a password.
-pub fn migrate_password_words(option: &[u8]) -> usize {
+pub fn migrate_password_args(option: &[u8]) -> usize {
     match () {
         () if option.eq_ignore_ascii_case(b"AUTH") => 1,
         () if option.eq_ignore_ascii_case(b"AUTH2") => 2,

@@ -8,25 +8,25 @@ use smallvec::SmallVec;
 
 use super::limits::{Arguments, Limits, UNAUTHENTICATED_ARGUMENTS_MAX};
 
-/// Words that a batch holds without allocating memory. A batch with this many words or more takes no further
+/// Arguments that a batch holds without allocating memory. A batch with this many or more takes no further
 /// request.
-const WORDS: usize = 64;
+const INLINE_ARGS: usize = 64;
 
-/// Complete requests, one after the other. Their words are slices of the read buffer.
+/// Complete requests, one after the other. Their arguments are slices of the read buffer.
 #[derive(Debug, Default)]
 pub struct Batch<'b> {
-    args: SmallVec<[&'b [u8]; WORDS]>,
+    args: SmallVec<[&'b [u8]; INLINE_ARGS]>,
     requests: [RequestEnd; BATCH_MAX],
     /// Number of entries of `requests` in use.
     count: usize,
     /// Index of the next request to take.
     next: usize,
-    next_word: usize,
+    next_arg: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct RequestEnd {
-    words_end: usize,
+    args_end: usize,
     length: usize,
 }
 
@@ -35,21 +35,21 @@ impl<'b> Batch<'b> {
     /// request is incomplete or has an unusual form.
     pub(super) fn fill(&mut self, bytes: &'b [u8], limits: &Limits) {
         self.args.clear();
-        (self.count, self.next, self.next_word) = (0, 0, 0);
+        (self.count, self.next, self.next_arg) = (0, 0, 0);
         let mut rest = bytes;
-        while self.count < BATCH_MAX && self.args.len() < WORDS {
+        while self.count < BATCH_MAX && self.args.len() < INLINE_ARGS {
             let args = self.args.len();
             let Some(length) = self.take(rest, limits) else {
                 self.args.truncate(args);
                 return;
             };
-            self.requests[self.count] = RequestEnd { words_end: self.args.len(), length };
+            self.requests[self.count] = RequestEnd { args_end: self.args.len(), length };
             self.count += 1;
             rest = &rest[length..];
         }
     }
 
-    /// Adds the words of the request at the front of `bytes` and returns the request's length. `None` when it
+    /// Adds the arguments of the request at the front of `bytes` and returns its length. `None` when it
     /// is incomplete or has an unusual form.
     fn take(&mut self, bytes: &'b [u8], limits: &Limits) -> Option<usize> {
         let (count, mut at) = short_number(bytes, b'*')?;
@@ -75,9 +75,9 @@ impl<'b> Batch<'b> {
 
     /// Takes the next request: its arguments, and its length in bytes.
     pub fn next_request(&mut self) -> Option<(Arguments<'_>, usize)> {
-        let &RequestEnd { words_end, length } = self.requests[..self.count].get(self.next)?;
-        let args = &self.args[self.next_word..words_end];
-        (self.next, self.next_word) = (self.next + 1, words_end);
+        let &RequestEnd { args_end, length } = self.requests[..self.count].get(self.next)?;
+        let args = &self.args[self.next_arg..args_end];
+        (self.next, self.next_arg) = (self.next + 1, args_end);
         Some((args, length))
     }
 
@@ -85,8 +85,8 @@ impl<'b> Batch<'b> {
     pub fn all(&self) -> impl ExactSizeIterator<Item = &[&'b [u8]]> {
         let mut first = 0;
         self.requests[..self.count].iter().map(move |request| {
-            let args = &self.args[first..request.words_end];
-            first = request.words_end;
+            let args = &self.args[first..request.args_end];
+            first = request.args_end;
             args
         })
     }

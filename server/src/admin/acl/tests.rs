@@ -113,7 +113,7 @@ fn a_transaction_of_cluster_commands_is_checked_again_too() {
 }
 
 #[test]
-fn a_blocked_client_gets_no_element_after_it_has_lost_the_right() {
+fn a_blocked_client_gets_no_element_after_it_has_lost_permission() {
     let test = TestNode::standalone();
     let (mut admin, mut app) = admin_and_app(&test, "~* +@all");
     let Outcome::Blocked(mut waiting) = app.request("BLPOP jobs 0") else { panic!("not blocked") };
@@ -122,7 +122,7 @@ fn a_blocked_client_gets_no_element_after_it_has_lost_the_right() {
 }
 
 #[test]
-fn a_connection_ends_with_its_user_or_with_its_right_to_listen() {
+fn a_connection_ends_with_its_user_or_with_its_permission_to_listen() {
     let test = TestNode::standalone();
     for (command, change, reply) in [
         ("PING", "ACL SETUSER app off resetpass", "PONG"),

@@ -6,7 +6,7 @@ pub mod change;
 /// Transactions that consist of such subcommands.
 pub mod exec;
 /// Subcommands that migrate slots.
-pub mod moves;
+pub mod migrations;
 /// CLUSTERSCAN.
 pub mod scan;
 /// Subcommands that only read.
@@ -34,7 +34,7 @@ pub fn cluster(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let reply = &mut context.call.reply;
     match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
         (b"info", []) => reply.verbatim(b"txt", show::info(&view, &handle).as_bytes()),
-        (b"nodes", []) => return Ok(moves::nodes_after_moves(context, handle)),
+        (b"nodes", []) => return Ok(migrations::nodes_after_migrations(context, handle)),
         (b"slots", []) => {
             show::slots(&view, reply, context.node.config.snapshot().cluster_preferred_endpoint_type);
         }
@@ -62,15 +62,15 @@ pub fn cluster(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         }
         (b"saveconfig", []) => reply.ok(),
         (b"help", []) => help::reply(reply, arguments),
-        (b"getslotmigrations", []) => moves::get_slot_migrations(&handle, reply),
-        (b"cancelslotmigrations", []) => return moves::cancel_slot_migrations(context, handle),
+        (b"getslotmigrations", []) => migrations::get_slot_migrations(&handle, reply),
+        (b"cancelslotmigrations", []) => return migrations::cancel_slot_migrations(context, handle),
         // The registry would refuse the migration only at its end, after the keys have been copied.
         (b"migration" | b"migrateslots" | b"setslot", _) if !context.node.is_sharded() => {
             return Err(CommandError::Text(Refusal::ReplicaSetKeepsSlots.to_string().into()));
         }
-        (b"migration", rest @ [_, ..]) => return moves::migration(context, handle, rest),
-        (b"migrateslots", rest) => return moves::migrate_slots(context, handle, rest),
-        (b"setslot", rest @ [_, _, ..]) => return moves::set_slot(context, handle, rest),
+        (b"migration", rest @ [_, ..]) => return migrations::migration(context, handle, rest),
+        (b"migrateslots", rest) => return migrations::migrate_slots(context, handle, rest),
+        (b"setslot", rest @ [_, _, ..]) => return migrations::set_slot(context, handle, rest),
         (subcommand, rest) => return change::change(context, subcommand, rest),
     }
     Ok(Next::Reply)

@@ -42,7 +42,7 @@ fn flushslot_deletes_the_keys_of_one_slot() {
 }
 
 #[test]
-fn moves_to_cancel_are_named_by_id_or_all_of_them() {
+fn migrations_to_cancel_are_named_by_id_or_all_of_them() {
     let cluster = TestNode::cluster();
     let mut client = cluster.client();
     let id = "0".repeat(40);

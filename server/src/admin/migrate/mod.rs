@@ -27,7 +27,7 @@ use holdfast_storage::mutation::{DeleteReason, Mutation};
 use holdfast_storage::rdb;
 use holdfast_storage::slots::{Scratch, WatchFlag};
 
-use super::cluster::moves;
+use super::cluster::migrations;
 use super::context::{Next, encoded};
 use crate::blocking::{self, Answer};
 use crate::client::key_events::Recorder;
@@ -223,7 +223,7 @@ fn move_migrating_slot(
     if !is_target {
         return Ok(None);
     }
-    let moved = moves::assign_or_move(node, cluster.clone(), SlotRequest { slot, to, position });
+    let moved = migrations::assign_or_move(node, cluster.clone(), SlotRequest { slot, to, position });
     let node = node.clone();
     Ok(Some(Next::ok_later(session.protocol, async move {
         let done = moved.await;

@@ -238,7 +238,7 @@ fn short(id: impl ToString) -> String {
 }
 
 fn place(all: &mut Families, view: &View, write_ack: WriteAck) {
-    let (Some(me), Some((_, register))) = (view.myself(), view.registry.shard_of(view.routes.me)) else {
+    let (Some(me), Some((_, shard_config))) = (view.myself(), view.registry.shard_of(view.routes.me)) else {
         return;
     };
     let (id, address, shard) = (short(me.record.id), me.record.address.shown(), short(me.record.shard));
@@ -257,7 +257,7 @@ fn place(all: &mut Families, view: &View, write_ack: WriteAck) {
         "holdfast_last_unclean_failover_epoch",
         "Grows when a node outside the in-sync set is made master",
     )
-    .set(&[("shard", &shard)], register.unclean_epoch.0);
+    .set(&[("shard", &shard)], shard_config.unclean_epoch.0);
 }
 
 /// What a master knows of its replicas.

@@ -263,7 +263,7 @@ impl PsyncConnection<'_> {
                 .login
                 .user
                 .check(&subject)
-                .map_err(|_| io::Error::other("its user has lost the right"))?;
+                .map_err(|_| io::Error::other("its user has lost permission"))?;
         }
         connection.session.info.note_activity();
         let (mut at, limits) = (0, Limits::default());

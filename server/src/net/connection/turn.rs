@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::{Batch, ReplyWriter};
-use holdfast_storage::slots::prefetch_batch::{MemberWords, Members, prefetch_members};
+use holdfast_storage::slots::prefetch_batch::{MemberArgs, Members, prefetch_members};
 
 use super::{Connection, OUTPUT_PAUSE_BYTES, SHARED_BYTES, StopReason, output_max};
 use crate::client::client_memory;
@@ -128,7 +128,7 @@ fn prefetch_batch(worker: &Worker, batch: &Batch<'_>, scratch: &mut RunScratch) 
         if let [next, ..] = arguments
             && is_one_key
         {
-            members.push(MemberWords { next, last: args[args.len() - 1] });
+            members.push(MemberArgs { next, last: args[args.len() - 1] });
         }
     }
     scratch.prefetch.fetch(slots);

@@ -417,7 +417,7 @@ fn a_master_uploads_at_once_when_its_last_slots_have_gone() {
 
 /// For any pair of cuts, the restored list has the length that clients saw on one of the two shards.
 #[test]
-fn a_cut_at_any_two_records_of_a_move_neither_loses_nor_doubles_the_slot() {
+fn a_cut_at_any_two_records_of_a_migration_neither_loses_nor_doubles_the_slot() {
     let (root, objects, slot) = (tempfile::tempdir().unwrap(), storage(), SlotId::from_key(b"list"));
     let [mut from, mut to] = ["from", "to"].map(|name| Shard::open(&root.path().join(name), &objects));
     // The ends of each log's records, with the length that the list had for clients then.

@@ -3,12 +3,12 @@
 //! ```text
 //!      0  magic "HFWAL\r\n\x1a"  8 | version u32 | mutation format u8 | 0 0 0
 //!     16  shard id 20 | first LSN u64 | crc32 u32 over bytes 0..44
-//!    512  mark sector A        1024  mark sector B
+//!    512  watermark sector A   1024  watermark sector B
 //!         magic "MARK" | counter u64 | durable LSN u64 | boot id 16 | crc32 u32 over the 36 bytes before
 //!   1536  epoch history as of the first LSN: count u16 | (epoch u64, start LSN u64)… | crc32 u32 over all before, from 1536
 //! ```
 //!
-//! The mark sectors hold the durable watermarks. A watermark that is all zeros was never written. Each node
+//! The two sectors hold the durable watermarks. A watermark that is all zeros was never written. Each node
 //! writes its own watermarks.
 
 use holdfast_ids::{BootId, Epoch, Lsn, ShardId};

@@ -73,9 +73,13 @@ fn a_header_is_decoded_as_encoded_and_damage_is_detected() {
     }
     let mut torn = block.clone();
     torn[at + 5] ^= 0x10;
-    assert_eq!(SegmentHeader::decode(&torn).unwrap().1, watermark, "the mark before the torn one is valid");
+    assert_eq!(
+        SegmentHeader::decode(&torn).unwrap().1,
+        watermark,
+        "the watermark before the torn one is valid"
+    );
     torn[watermark.offset() as usize + 5] ^= 0x10;
-    assert!(SegmentHeader::decode(&torn).is_err(), "no write tears both marks");
+    assert!(SegmentHeader::decode(&torn).is_err(), "no write tears both watermarks");
 }
 
 fn whole(records: &RecordOffsets, end_lsn: Lsn, at: u64) -> Vec<u8> {
@@ -144,5 +148,5 @@ fn segments_have_the_bytes_of_the_samples() {
         ("index and footer", seal),
     ];
     samples::check("log-segment", &written.map(|(name, bytes)| (name.to_owned(), bytes)));
-    assert_eq!((watermark.offset(), newer.offset()), (512, 1024), "marks go to the sectors in turn");
+    assert_eq!((watermark.offset(), newer.offset()), (512, 1024), "watermarks go to the sectors in turn");
 }

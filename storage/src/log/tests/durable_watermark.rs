@@ -67,7 +67,7 @@ fn the_watermark_is_written_soon_after_the_last_sync() {
     while watermark_on_disk(&log) < end {
         assert!(
             crate::platform::clock::monotonic_ms() < deadline,
-            "the mark stays at {}",
+            "the watermark stays at {}",
             watermark_on_disk(&log)
         );
         std::thread::sleep(Duration::from_millis(1));

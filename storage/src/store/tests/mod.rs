@@ -491,7 +491,7 @@ fn the_data_of_a_node_that_leaves_its_shard_are_kept_as_a_directory_of_their_own
 }
 
 #[test]
-fn outdated_data_are_kept_until_a_copy_replaces_them_and_after_that_aside() {
+fn outdated_data_are_kept_until_a_copy_replaces_them_and_then_quarantined() {
     let root = tempfile::tempdir().unwrap();
     let store = open(root.path());
     set(&store, "key", "value");

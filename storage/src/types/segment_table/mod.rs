@@ -111,7 +111,7 @@ impl<T> SegmentTable<T> {
     const GROUPS: usize = Self::FRONT / WORD;
     const PASSED_AT: usize = Self::FRONT - 1;
 
-    const SOUND: () = {
+    const VALID: () = {
         assert!(size_of::<T>() == 8 || size_of::<T>() == 4, "other sizes would need other fronts");
         assert!(Self::FRONT + Self::PLACES * size_of::<T>() <= LINE && align_of::<T>() <= WORD);
     };
@@ -156,7 +156,7 @@ impl<T> SegmentTable<T> {
 
     /// An empty table of `words` words.
     fn with_words(words: u32) -> Self {
-        const { Self::SOUND };
+        const { Self::VALID };
         if words == 0 {
             return Self::default();
         }

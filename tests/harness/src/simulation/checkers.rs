@@ -121,7 +121,7 @@ impl Simulation {
         self.check_one_master_at_a_time()?;
         // An unreleased lock would otherwise end between the two comparisons.
         self.run_for(Duration::from_millis(2 * LOCK_MS));
-        self.wait_for_moves()?;
+        self.wait_for_migrations()?;
         self.check_archive(load)?;
         let before = self.check_digests()?;
         self.check_full_replays()?;
@@ -159,7 +159,7 @@ impl Simulation {
     }
 
     /// A migration that slow disks have held up would change the digests while they are compared.
-    fn wait_for_moves(&mut self) -> Result<(), String> {
+    fn wait_for_migrations(&mut self) -> Result<(), String> {
         for _ in 0..120 {
             let mut is_moving = false;
             for store in self.nodes.iter().filter_map(|node| node.store()) {
@@ -174,7 +174,7 @@ impl Simulation {
             }
             self.run_for(Duration::from_secs(2));
         }
-        Err("a move of slots does not end".into())
+        Err("a slot migration does not end".into())
     }
 
     /// Waits until every replica has the same digest as its master. Returns the digests of the shards,

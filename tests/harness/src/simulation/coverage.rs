@@ -55,7 +55,7 @@ const EFFECTS: [(&str, &str); 26] = [
     ("replicas-readmitted", "it is to join the in-sync set"),
     ("partial-catch-ups", "a replica follows: partial catch-up"),
     ("full-copies", "a replica needs a full copy"),
-    ("tails-set-aside", "its tail was quarantined"),
+    ("tails-quarantined", "its tail was quarantined"),
     ("doubtful-logs", "log may have lost its end"),
     ("logs-complete-again", "this node's log is complete again"),
     ("torn-tails", " torn=Some("),
@@ -89,7 +89,7 @@ pub const CHECKS: [&str; 18] = [
     "tokens-given",
     "messages-heard",
     "members-used",
-    "served-half-dead",
+    "served-in-gray-failure",
     "slow-failovers",
 ];
 

@@ -342,7 +342,7 @@ impl Simulation {
             // Its time limits are those of a fast machine.
             if !begins && is_alone && !self.conditions.are_slow() && matches!(fault, Fault::GrayFailing(..)) {
                 self.check_served()?;
-                self.coverage.add("served-half-dead", 1);
+                self.coverage.add("served-in-gray-failure", 1);
             }
             note(format_args!("FAULT {} {fault:?}", if begins { "begins:" } else { "ends:" }));
             self.set_fault(fault, begins);
@@ -575,7 +575,7 @@ impl Simulation {
         let others: Vec<usize> = masters.into_iter().filter(|master| *master != from).collect();
         let to = others[self.rng.usize(..others.len())];
         if let Some(range) = self.half_a_range_of(from) {
-            self.begin_move(from, to, &[range]);
+            self.begin_migration(from, to, &[range]);
         }
     }
 

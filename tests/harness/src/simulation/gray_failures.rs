@@ -114,9 +114,7 @@ impl Simulation {
         let key_in = |part| (0..).map(|number| format!("half{number}")).find(|key| part_of(key) == part);
         match self.write_all((0..PARTS).filter_map(key_in), ANSWERED_WITHIN) {
             true => Ok(()),
-            false => {
-                Err(format!("{}: not all slots are served while a node is half dead", Finding::WritesHang))
-            }
+            false => Err(format!("{}: not all slots are served during a gray failure", Finding::WritesHang)),
         }
     }
 

@@ -24,8 +24,8 @@ const WAIT_FOR_SILENT_MS_MAX: Tick = 100;
 /// For how long the new master is silent.
 const SILENCE: Duration = Duration::from_millis(400);
 /// A migration may take this long.
-const MOVE_TIMEOUT: Duration = Duration::from_secs(20);
-const MOVES: usize = 8;
+const MIGRATION_TIMEOUT: Duration = Duration::from_secs(20);
+const MIGRATIONS: usize = 8;
 /// The masters between which slots move. Node 0 leads the metadata group, which has to hear both.
 const MASTERS: [usize; 2] = [1, 2];
 /// The slots that move. The first of these masters has them at the beginning, and more.
@@ -43,7 +43,7 @@ impl Simulation {
         }
         (0..self.nodes.len()).for_each(|node| self.set_job_pause(node, Some(Duration::ZERO)));
         self.run_for(Duration::from_millis(500));
-        for number in 0..MOVES {
+        for number in 0..MIGRATIONS {
             let (from, to) = (MASTERS[number % 2], MASTERS[(number + 1) % 2]);
             let (is_silent, begun) = (number % 4 >= 2, self.elapsed());
             self.hand_over(from, to, is_silent)?;
@@ -59,7 +59,7 @@ impl Simulation {
     fn hand_over(&mut self, from: usize, to: usize, is_silent: bool) -> Result<(), String> {
         let (id, (first, last)) = (self.ask(to, "CLUSTER MYID")?.text(), SLOTS);
         self.ask(from, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {id}"))?;
-        let end = self.elapsed() + MOVE_TIMEOUT;
+        let end = self.elapsed() + MIGRATION_TIMEOUT;
         if is_silent {
             while !self.has_closed(from, last) {
                 if self.elapsed() > end {
@@ -73,9 +73,9 @@ impl Simulation {
             self.set_held(&from, &to, false);
         }
         loop {
-            // The newest move comes first.
-            let moves = self.ask(from, "CLUSTER GETSLOTMIGRATIONS")?.array();
-            let newest = moves.first().map(Reply::flat).unwrap_or_default();
+            // The newest migration comes first.
+            let migrations = self.ask(from, "CLUSTER GETSLOTMIGRATIONS")?.array();
+            let newest = migrations.first().map(Reply::flat).unwrap_or_default();
             if newest.contains("state success") {
                 return Ok(());
             }

@@ -32,7 +32,7 @@ pub mod stores;
 /// What an operator does: forms the cluster, looks at it, sends commands.
 pub mod operators;
 /// Slot migrations: begins them, and checks their progress.
-pub mod moves;
+pub mod migrations;
 /// Brings back nodes that are in the wrong shard, or outside the cluster.
 pub mod membership;
 /// A client that finds the master of a key.

@@ -22,8 +22,8 @@ use holdfast_ids::{NodeId, ShardId, SlotId, SlotRange};
 use crate::registry::Registry;
 
 /// Answers wait while more slots than this are queued, or while the queued slots take more bytes of memory.
-const ORDERED_SLOTS_MAX: usize = 512;
-const ORDERED_BYTES_MAX: u64 = 32 << 20;
+const QUEUED_SLOTS_MAX: usize = 512;
+const QUEUED_BYTES_MAX: u64 = 32 << 20;
 
 /// A client wants a slot to move.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -73,11 +73,11 @@ impl fmt::Display for QueueError {
         match self {
             Self::Failing(why) => write!(
                 f,
-                "ERR slots that were ordered to move have not moved yet: {why}. Their master tries again, until it gets \
+                "ERR queued slots have not moved yet: {why}. Their master tries again, until it gets \
                  CLUSTER CANCELSLOTMIGRATIONS"
             ),
             Self::Dropped => f.write_str(
-                "ERR slots that were ordered to move have not moved: the move was cancelled, or its target has left the cluster",
+                "ERR queued slots have not moved: the migration was cancelled, or its target has left the cluster",
             ),
             Self::Elsewhere(slot) => write!(f, "ERR slot {slot} is on its way to another master already"),
         }
@@ -129,7 +129,7 @@ impl MigrationQueue {
     /// Whether a migration should wait for more slots. It begins at half of the limits, so that the client
     /// can queue the other half meanwhile.
     pub fn is_gathering(&self) -> bool {
-        (1..ORDERED_SLOTS_MAX / 2).contains(&self.queue.len()) && self.bytes() < ORDERED_BYTES_MAX / 2
+        (1..QUEUED_SLOTS_MAX / 2).contains(&self.queue.len()) && self.bytes() < QUEUED_BYTES_MAX / 2
     }
 
     fn bytes(&self) -> u64 {
@@ -182,7 +182,7 @@ impl MigrationQueue {
         let own = owner.filter(|owner| *owner != to)?;
         let mut own_slots = registry.slots.of_shard(own).flat_map(SlotRange::slots);
         let keeps_a_slot = own_slots.any(|slot| !self.queue.contains_key(&slot));
-        (keeps_a_slot && self.queue.len() <= ORDERED_SLOTS_MAX && self.bytes() <= ORDERED_BYTES_MAX)
+        (keeps_a_slot && self.queue.len() <= QUEUED_SLOTS_MAX && self.bytes() <= QUEUED_BYTES_MAX)
             .then_some(Ok(()))
     }
 
@@ -204,7 +204,7 @@ impl MigrationQueue {
     }
 
     /// Notes how the last migration has ended: with the reason of its failure, or `None`.
-    pub fn note_move(&mut self, failure: Option<String>) {
+    pub fn note_migration(&mut self, failure: Option<String>) {
         self.failure = failure.filter(|_| !self.queue.is_empty());
     }
 

@@ -15,11 +15,11 @@ struct Source {
 
 impl Source {
     /// A source with these slots queued for shard 2.
-    fn with(ordered: impl IntoIterator<Item = u16>) -> Self {
+    fn with(numbers: impl IntoIterator<Item = u16>) -> Self {
         let queued = |number| (slot(number), QueuedMigration { to: shard_id(2), bytes: 1 });
         Self {
             registry: cluster(3, 1),
-            queue: MigrationQueue::new(ordered.into_iter().map(queued).collect()),
+            queue: MigrationQueue::new(numbers.into_iter().map(queued).collect()),
         }
     }
 
@@ -50,12 +50,12 @@ fn only_the_later_slots_of_a_series_are_answered_before_they_move() {
 }
 
 #[test]
-fn all_orders_for_one_shard_are_one_move_and_are_deleted_when_they_are_over() {
+fn all_queued_slots_for_one_shard_are_one_migration_and_leave_the_queue_when_it_is_over() {
     let mut source = Source::with([1, 2, 3, 7]);
     source.queue.add(slot(5), QueuedMigration { to: shard_id(3), bytes: 1 });
-    let ordered = Vec::from([slots(1, 3), slots(7, 7)]);
-    assert_eq!(source.next_step(), NextStep::Move { slots: ordered.clone(), to: node_id(2) });
-    source.registry.slots.set(&ordered, Some(shard_id(2)));
+    let queued_slots = Vec::from([slots(1, 3), slots(7, 7)]);
+    assert_eq!(source.next_step(), NextStep::Move { slots: queued_slots.clone(), to: node_id(2) });
+    source.registry.slots.set(&queued_slots, Some(shard_id(2)));
     let over = Vec::from([1, 2, 3, 7].map(slot));
     assert_eq!(source.next_step(), NextStep::Delete(over.clone()));
     source.queue.remove(&source.registry, &over);
@@ -65,19 +65,19 @@ fn all_orders_for_one_shard_are_one_move_and_are_deleted_when_they_are_over() {
 }
 
 #[test]
-fn the_answer_waits_while_too_much_is_ordered() {
-    let most = ORDERED_SLOTS_MAX as u16;
+fn the_answer_waits_while_too_much_is_queued() {
+    let most = QUEUED_SLOTS_MAX as u16;
     assert_eq!(Source::with(0..most).answer(0), Some(Ok(())));
     assert_eq!(Source::with(0..=most).answer(0), None);
     let mut source = Source::with([0]);
     assert!(source.queue.is_gathering());
-    source.queue.add(slot(1), QueuedMigration { to: shard_id(2), bytes: ORDERED_BYTES_MAX });
+    source.queue.add(slot(1), QueuedMigration { to: shard_id(2), bytes: QUEUED_BYTES_MAX });
     assert!(!source.queue.is_gathering());
     assert_eq!(source.answer(1), None);
 }
 
 #[test]
-fn the_answer_for_a_shards_last_slot_waits_until_its_order_is_deleted() {
+fn the_answer_for_a_shards_last_slot_waits_until_it_has_left_the_queue() {
     let mut source = Source::with([0, 1]);
     source.registry.slots.set(&[slots(2, 16_383)], Some(shard_id(3)));
     assert_eq!(source.answer(1), None);
@@ -88,17 +88,17 @@ fn the_answer_for_a_shards_last_slot_waits_until_its_order_is_deleted() {
 }
 
 #[test]
-fn no_order_is_taken_while_a_move_fails() {
+fn no_slot_is_queued_while_a_migration_fails() {
     let mut source = Source::with([0]);
-    source.queue.note_move(Some("no memory".into()));
+    source.queue.note_migration(Some("no memory".into()));
     let failing = QueueError::Failing("no memory".into());
     assert_eq!((source.admit(1, 2, 3), source.answer(0)), (Err(failing.clone()), Some(Err(failing))));
-    source.queue.note_move(None);
+    source.queue.note_migration(None);
     assert_eq!(source.admit(1, 2, 3), Ok(Admission::Take(shard_id(2))));
 }
 
 #[test]
-fn a_series_learns_that_its_orders_were_dropped_but_a_new_series_does_not() {
+fn a_series_learns_that_its_queued_migrations_were_dropped_but_a_new_series_does_not() {
     let dropped = || {
         let mut source = Source::with([0]);
         source.queue.remove(&source.registry, &[slot(0)]);

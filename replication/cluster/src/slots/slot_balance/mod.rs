@@ -57,7 +57,7 @@ impl SlotBalance {
         }
         // If the migration fails, or none is needed, the next check is after this time.
         self.wait_until_ms = now_ms.saturating_add(calm_ms);
-        let (slots, to) = next_move(registry)?;
+        let (slots, to) = next_migration(registry)?;
         let mut expected = registry.slots.clone();
         expected.set(&slots, Some(to));
         self.expected = Some(expected);
@@ -67,13 +67,13 @@ impl SlotBalance {
 
 /// The next slots on the way to an even spread, and the shard that gets them. `None` while no master has more
 /// than 10 % above the mean.
-pub fn next_move(registry: &Registry) -> Option<(Vec<SlotRange>, ShardId)> {
+pub fn next_migration(registry: &Registry) -> Option<(Vec<SlotRange>, ShardId)> {
     let mut shards: Vec<(ShardId, Vec<u16>)> = Vec::new();
     for &shard in registry.shards.keys().filter(|shard| registry.slots.owns_any(**shard)) {
         let slots = registry.slots.of_shard(shard).flat_map(SlotRange::slots);
         shards.push((shard, slots.map(SlotId::number).collect()));
     }
-    // Sort so that the plan's first move goes from the shard with the most slots to that with the fewest.
+    // Sort so that the first migration goes from the shard with the most slots to that with the fewest.
     shards.sort_by_key(|(_, slots)| Reverse(slots.len()));
     let most = shards.first()?.1.len();
     if most * shards.len() * 10 <= registry.slots.assigned() * 11 {

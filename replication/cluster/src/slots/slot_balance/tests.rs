@@ -28,7 +28,7 @@ fn counts(registry: &Registry) -> [usize; 3] {
 fn the_master_with_the_most_gives_to_the_one_with_the_fewest_and_no_slot_moves_twice() {
     let mut registry = uneven();
     let mut moved = BTreeSet::new();
-    while let Some((next, to)) = next_move(&registry) {
+    while let Some((next, to)) = next_migration(&registry) {
         assert_eq!(to, shard_id(3));
         for slot in next.iter().flat_map(|range| range.slots()) {
             assert_eq!(registry.slots.owner(slot), Some(shard_id(1)));
@@ -42,16 +42,16 @@ fn the_master_with_the_most_gives_to_the_one_with_the_fewest_and_no_slot_moves_t
 #[test]
 fn a_master_without_slots_gets_none() {
     let mut registry = cluster(3, 0);
-    assert_eq!(next_move(&registry), None, "it is even");
+    assert_eq!(next_migration(&registry), None, "it is even");
     let of_master_3: Vec<SlotRange> = registry.slots.of_shard(shard_id(3)).collect();
     registry.slots.set(&of_master_3, Some(shard_id(1)));
-    assert_eq!(next_move(&registry).map(|(_, to)| to), Some(shard_id(2)));
+    assert_eq!(next_migration(&registry).map(|(_, to)| to), Some(shard_id(2)));
     registry.slots.set(&[slots(0, 16_383)], Some(shard_id(1)));
-    assert_eq!(next_move(&registry), None);
+    assert_eq!(next_migration(&registry), None);
 }
 
 #[test]
-fn nothing_begins_soon_after_a_fault_or_after_another_move() {
+fn nothing_begins_soon_after_a_fault_or_after_another_migration() {
     let (mut registry, mut balance) = (uneven(), SlotBalance::default());
     let mut step = |registry: &Registry, is_well: bool, now_ms: u64| {
         balance.step(registry, |node| is_well || node != node_id(2), now_ms, CALM_MS)

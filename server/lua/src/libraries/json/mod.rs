@@ -22,14 +22,14 @@ pub fn library(lua: &Lua, settings: &Rc<Cell<Settings>>) -> mlua::Result<Table> 
     table.raw_set("_NAME", "cjson")?;
     table.raw_set("_VERSION", "2.1.0")?;
     let own = settings.clone();
-    let encode = move |lua: &Lua, words: MultiValue| {
-        let value = only(lua, "encode", words)?;
+    let encode = move |lua: &Lua, args: MultiValue| {
+        let value = only(lua, "encode", args)?;
         encode::text(lua, &value, &own.get()).and_then(|text| lua.create_string(text))
     };
     table.raw_set("encode", lua.create_function(encode)?)?;
     let own = settings.clone();
-    let decode = move |lua: &Lua, words: MultiValue| {
-        let text = match only(lua, "decode", words)? {
+    let decode = move |lua: &Lua, args: MultiValue| {
+        let text = match only(lua, "decode", args)? {
             Value::String(text) => text,
             other => {
                 let number = lua.coerce_string(other.clone())?;
@@ -39,14 +39,14 @@ pub fn library(lua: &Lua, settings: &Rc<Cell<Settings>>) -> mlua::Result<Table> 
         decode::value(lua, &text.as_bytes(), &own.get())
     };
     table.raw_set("decode", lua.create_function(decode)?)?;
-    for (name, words_max, choose) in SETTING_FUNCTIONS {
+    for (name, args_max, choose) in SETTING_FUNCTIONS {
         let own = settings.clone();
-        let run = move |lua: &Lua, words: MultiValue| {
-            if words.len() > words_max {
-                return Err(bad_argument(lua, name, words_max + 1, "found too many arguments"));
+        let run = move |lua: &Lua, args: MultiValue| {
+            if args.len() > args_max {
+                return Err(bad_argument(lua, name, args_max + 1, "found too many arguments"));
             }
             let mut chosen = own.get();
-            let shown = choose(&mut chosen, &SettingArguments { lua, name, words: words.into_vec() })?;
+            let shown = choose(&mut chosen, &SettingArguments { lua, name, args: args.into_vec() })?;
             own.set(chosen);
             Ok(shown)
         };
@@ -102,12 +102,12 @@ const INTEGER_MAX: i64 = i32::MAX as i64;
 struct SettingArguments<'l> {
     lua: &'l Lua,
     name: &'static str,
-    words: Vec<Value>,
+    args: Vec<Value>,
 }
 
 impl SettingArguments<'_> {
     fn word(&self, index: usize) -> &Value {
-        self.words.get(index).unwrap_or(&Value::Nil)
+        self.args.get(index).unwrap_or(&Value::Nil)
     }
 
     /// Changes the setting if the argument is given. Returns the setting's value.
@@ -143,9 +143,9 @@ impl SettingArguments<'_> {
     }
 }
 
-fn only(lua: &Lua, name: &str, words: MultiValue) -> mlua::Result<Value> {
-    let mut words = words.into_vec();
-    match (words.pop(), words.is_empty()) {
+fn only(lua: &Lua, name: &str, args: MultiValue) -> mlua::Result<Value> {
+    let mut args = args.into_vec();
+    match (args.pop(), args.is_empty()) {
         (Some(word), true) => Ok(word),
         _ => Err(bad_argument(lua, name, 1, "expected 1 argument")),
     }

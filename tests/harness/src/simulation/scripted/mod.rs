@@ -81,15 +81,15 @@ pub enum ScriptedScenario {
     SlotThereAndBack,
     /// The request to change the owner of moving slots reaches the metadata leader late. Meanwhile their old
     /// shard has got another master.
-    DelayedMove,
+    DelayedMigration,
     /// Slots have moved, and their old master does not hear of it for four seconds.
-    UnheardMove,
+    UnheardMigration,
     /// All machines lose their power as soon as slots have moved. Only what a node has waited for is on the
     /// disks.
-    PowerCutAfterMove,
+    PowerCutAfterMigration,
     /// A master takes a checkpoint while clients write, and while slots come in from another shard. Then it
     /// dies.
-    CheckpointDuringMove,
+    CheckpointDuringMigration,
     /// A master is without its replica for so long that another one would take its place, if there were one
     /// to spare. Then another master dies.
     NoReplicaToSpare,
@@ -110,7 +110,7 @@ pub enum ScriptedScenario {
     /// clients.
     PasswordChanged,
     /// As [`Self::MovingSlots`], with an archive.
-    ArchivedMoves,
+    ArchivedMigrations,
     /// As [`Self::IsolatedMaster`], with an archive.
     ArchivedFailover,
     /// The same with `write-ack local`, so that writes are lost that the archive has.
@@ -151,10 +151,10 @@ pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 40] = [
     ScriptedScenario::InterruptedParts,
     ScriptedScenario::DeletedSets,
     ScriptedScenario::SlotThereAndBack,
-    ScriptedScenario::DelayedMove,
-    ScriptedScenario::UnheardMove,
-    ScriptedScenario::PowerCutAfterMove,
-    ScriptedScenario::CheckpointDuringMove,
+    ScriptedScenario::DelayedMigration,
+    ScriptedScenario::UnheardMigration,
+    ScriptedScenario::PowerCutAfterMigration,
+    ScriptedScenario::CheckpointDuringMigration,
     ScriptedScenario::NoReplicaToSpare,
     ScriptedScenario::CopyBesideMaster,
     ScriptedScenario::OlderDirectory,
@@ -163,7 +163,7 @@ pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 40] = [
     ScriptedScenario::SlotsGivenUp,
     ScriptedScenario::HungMaster,
     ScriptedScenario::PasswordChanged,
-    ScriptedScenario::ArchivedMoves,
+    ScriptedScenario::ArchivedMigrations,
     ScriptedScenario::ArchivedFailover,
     ScriptedScenario::ArchivedLoss,
     ScriptedScenario::SetHandovers,
@@ -202,7 +202,7 @@ impl Simulation {
         }
         let may_lose = scripted == ScriptedScenario::ArchivedLoss;
         if may_lose
-            || matches!(scripted, ScriptedScenario::ArchivedMoves | ScriptedScenario::ArchivedFailover)
+            || matches!(scripted, ScriptedScenario::ArchivedMigrations | ScriptedScenario::ArchivedFailover)
         {
             self.archive = Some(Archive::begin(may_lose));
         }
@@ -240,7 +240,7 @@ impl Simulation {
                 Shape { clients: 1, applications: &[Application::Queue], ..usual }
             }
             // Clients that get no answer soon ask another node.
-            ScriptedScenario::UnheardMove => {
+            ScriptedScenario::UnheardMigration => {
                 let timeout = Duration::from_millis(300);
                 Shape { clients: 8, readers: 3, registers: 30, timeout, ..usual }
             }
@@ -262,7 +262,7 @@ impl Simulation {
             scripted,
             ScriptedScenario::TakeOver
                 | ScriptedScenario::ReplicaDiesWhileJoining
-                | ScriptedScenario::DelayedMove
+                | ScriptedScenario::DelayedMigration
                 | ScriptedScenario::SlotsGivenUp
         );
         shards.retain(|(master, _)| !needs_the_leader || *master != 0);
@@ -382,7 +382,7 @@ impl Simulation {
                 }
                 (0..NODES).for_each(|node| self.set_fault(&Fault::SlowSync(node, Duration::ZERO), false));
             }
-            ScriptedScenario::MovingSlots | ScriptedScenario::ArchivedMoves => {
+            ScriptedScenario::MovingSlots | ScriptedScenario::ArchivedMigrations => {
                 for _ in 0..12 {
                     self.set_fault(&Fault::MoveSlots, true);
                     let millis = self.rng.u64(100..500);
@@ -423,10 +423,14 @@ impl Simulation {
                 self.run_for(Duration::from_millis(4000));
             }
             ScriptedScenario::SlotThereAndBack => self.move_slot_there_and_back(Application::Queue)?,
-            ScriptedScenario::DelayedMove => self.delay_change_of_owner((master, replica), other),
-            ScriptedScenario::UnheardMove => self.hide_change_of_owner()?,
-            ScriptedScenario::PowerCutAfterMove => self.cut_power_after_move(&load, master, other)?,
-            ScriptedScenario::CheckpointDuringMove => self.take_checkpoint_during_move(other, master)?,
+            ScriptedScenario::DelayedMigration => self.delay_change_of_owner((master, replica), other),
+            ScriptedScenario::UnheardMigration => self.hide_change_of_owner()?,
+            ScriptedScenario::PowerCutAfterMigration => {
+                self.cut_power_after_migration(&load, master, other)?
+            }
+            ScriptedScenario::CheckpointDuringMigration => {
+                self.take_checkpoint_during_migration(other, master)?
+            }
             ScriptedScenario::NoReplicaToSpare => self.be_without_replica(master, replica)?,
             ScriptedScenario::CopyBesideMaster => self.start_copy_beside(master)?,
             ScriptedScenario::OlderDirectory => self.restore_older_directory(master, replica),

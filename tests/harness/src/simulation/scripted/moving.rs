@@ -15,7 +15,7 @@ use super::super::trace::note;
 /// How long a step of a migration may take.
 const STEP: Duration = Duration::from_secs(3);
 /// How often a slot moves there or back.
-const MOVES: usize = 20;
+const MIGRATIONS: usize = 20;
 /// The node that leads the metadata group as long as it runs.
 const LEADER: usize = 0;
 
@@ -24,7 +24,7 @@ impl Simulation {
     pub(super) fn move_slot_there_and_back(&mut self, application: Application) -> Result<(), String> {
         let slot = SlotId::from_key(application.tag().as_bytes()).number();
         let mut homes = None;
-        for number in 0..MOVES {
+        for number in 0..MIGRATIONS {
             let from = self.master_of(slot).ok_or("no master has the application's slot")?;
             let home = self.layout.home(from);
             let (first, second) = *homes.get_or_insert((home, (home + 1) % self.layout.shards()));
@@ -32,8 +32,8 @@ impl Simulation {
             let mut masters = self.shards().into_iter().map(|(master, _)| master);
             let to = masters.find(|master| self.layout.home(*master) == next);
             let to = to.ok_or("the other shard has no master")?;
-            self.begin_move(from, to, &[(slot, slot)]);
-            if number == MOVES / 2 {
+            self.begin_migration(from, to, &[(slot, slot)]);
+            if number == MIGRATIONS / 2 {
                 self.run_until(STEP, |this| {
                     this.migration_phase(to, slot) == Some(MigrationPhase::ArrivedUndecided)
                 });
@@ -56,7 +56,7 @@ impl Simulation {
     /// state there.
     fn move_until(&mut self, from: usize, to: usize, state: MigrationPhase) {
         let slots = self.used_slots(from);
-        self.begin_move(from, to, &slots);
+        self.begin_migration(from, to, &slots);
         let is_there =
             |this: &Self| slots.iter().any(|(slot, _)| this.migration_phase(to, *slot) == Some(state));
         self.run_until(STEP, is_there);
@@ -112,7 +112,12 @@ impl Simulation {
 
     /// Moves slots after the clients have ended, and cuts the power of all machines at once when that is
     /// done.
-    pub(super) fn cut_power_after_move(&mut self, load: &Load, from: usize, to: usize) -> Result<(), String> {
+    pub(super) fn cut_power_after_migration(
+        &mut self,
+        load: &Load,
+        from: usize,
+        to: usize,
+    ) -> Result<(), String> {
         load.progress.stop.set(true);
         for node in 0..NODES {
             self.ask(node, "CONFIG SET appendfsync everysec")?;
@@ -125,7 +130,7 @@ impl Simulation {
             self.set_disk_faults(node, Some(faults));
         }
         let slots = self.used_slots(from);
-        self.begin_move(from, to, &slots);
+        self.begin_migration(from, to, &slots);
         self.run_until_traced("INFO slots have moved", STEP);
         let machines = self.layout.machines();
         machines.iter().for_each(|machine| self.cut_power(*machine));
@@ -139,7 +144,7 @@ impl Simulation {
 
     /// Takes a checkpoint at `to` while slots of `from` come in there. They cannot come in completely before
     /// the checkpoint is done.
-    pub(super) fn take_checkpoint_during_move(&mut self, from: usize, to: usize) -> Result<(), String> {
+    pub(super) fn take_checkpoint_during_migration(&mut self, from: usize, to: usize) -> Result<(), String> {
         self.move_until(from, to, MigrationPhase::Arriving);
         self.set_held_between(from, to, true);
         self.set_job_pause(to, Some(Duration::from_millis(30)));

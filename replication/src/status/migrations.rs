@@ -50,7 +50,7 @@ impl MigrationStage {
 /// The name of a slot migration, the same on both nodes.
 pub type MigrationName = [u8; 20];
 
-/// A random name for a new move.
+/// A random name for a new migration.
 pub fn new_migration_name() -> MigrationName {
     std::array::from_fn(|_| fastrand::u8(..))
 }
@@ -94,15 +94,15 @@ impl Migration {
     }
 }
 
-/// When more moves than this are remembered, the oldest finished ones are dropped.
-const MOVES_SHOWN: usize = 1000;
+/// When more migrations than this are remembered, the oldest finished ones are dropped.
+const MIGRATIONS_SHOWN: usize = 1000;
 
 /// The slot migrations, oldest first.
 #[derive(Default)]
 pub struct MigrationList(Mutex<Vec<Migration>>);
 
 impl MigrationList {
-    /// All moves.
+    /// All migrations.
     pub fn list(&self) -> Vec<Migration> {
         self.0.lock().clone()
     }
@@ -115,39 +115,41 @@ impl MigrationList {
     /// As [`Self::add`], for a migration whose source has connected to this node. Returns `false`, and adds
     /// nothing, if a client has cancelled the migration while it waited for its source.
     pub fn add_arrival(&self, begun: Migration) -> bool {
-        let mut moves = self.0.lock();
+        let mut migrations = self.0.lock();
         let is_cancelled = |old: &Migration| old.name == begun.name && old.stage == MigrationStage::Cancelled;
-        let may_begin = !moves.iter().any(is_cancelled);
+        let may_begin = !migrations.iter().any(is_cancelled);
         if may_begin {
-            Self::add_to(&mut moves, begun);
+            Self::add_to(&mut migrations, begun);
         }
         may_begin
     }
 
     /// Cancels the migrations to this node whose source has not connected yet.
     pub fn cancel_waiting_arrivals(&self) {
-        let mut moves = self.0.lock();
-        for waiting in moves.iter_mut().filter(|one| !one.is_source && one.stage == MigrationStage::Waiting) {
+        let mut migrations = self.0.lock();
+        for waiting in
+            migrations.iter_mut().filter(|one| !one.is_source && one.stage == MigrationStage::Waiting)
+        {
             (waiting.stage, waiting.updated_at_ms) = (MigrationStage::Cancelled, platform::wall_clock_ms());
         }
     }
 
-    fn add_to(moves: &mut Vec<Migration>, begun: Migration) {
-        moves.retain(|old| old.name != begun.name);
-        let mut too_many = (moves.len() + 1).saturating_sub(MOVES_SHOWN);
-        moves.retain(|old| {
+    fn add_to(migrations: &mut Vec<Migration>, begun: Migration) {
+        migrations.retain(|old| old.name != begun.name);
+        let mut too_many = (migrations.len() + 1).saturating_sub(MIGRATIONS_SHOWN);
+        migrations.retain(|old| {
             let goes = too_many > 0 && old.stage.is_over();
             too_many -= usize::from(goes);
             !goes
         });
-        moves.push(begun);
+        migrations.push(begun);
     }
 
     /// Notes that a migration has reached a stage. A migration that is over stays as it ended: the task that
     /// notices the end first knows the reason, and others only see that the migration does not go on.
     pub fn set_stage(&self, name: MigrationName, stage: MigrationStage, last_error: &str) {
-        let mut moves = self.0.lock();
-        if let Some(known) = moves.iter_mut().rev().find(|known| known.name == name)
+        let mut migrations = self.0.lock();
+        if let Some(known) = migrations.iter_mut().rev().find(|known| known.name == name)
             && !known.stage.is_over()
         {
             (known.stage, known.updated_at_ms) = (stage, platform::wall_clock_ms());
@@ -161,35 +163,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_move_that_is_over_stays_as_it_ended_until_it_begins_again() {
-        let (moves, name) = (MigrationList::default(), [7; 20]);
+    fn a_migration_that_is_over_stays_as_it_ended_until_it_begins_again() {
+        let (migrations, name) = (MigrationList::default(), [7; 20]);
         let begun = || Migration::new(name, false, Vec::new(), NodeId([1; 20]), NodeId([2; 20]));
-        moves.add(begun());
-        moves.set_stage(name, MigrationStage::Copying, "");
-        moves.set_stage(name, MigrationStage::Cancelled, "");
-        moves.set_stage(name, MigrationStage::Failed, "the source says that it was refused");
-        let shown = |moves: &MigrationList| moves.list().pop().map(|shown| (shown.stage, shown.last_error));
-        assert_eq!(shown(&moves), Some((MigrationStage::Cancelled, String::new())));
-        moves.add(begun());
-        moves.set_stage(name, MigrationStage::Success, "");
-        assert_eq!(shown(&moves), Some((MigrationStage::Success, String::new())));
+        migrations.add(begun());
+        migrations.set_stage(name, MigrationStage::Copying, "");
+        migrations.set_stage(name, MigrationStage::Cancelled, "");
+        migrations.set_stage(name, MigrationStage::Failed, "the source says that it was refused");
+        let shown =
+            |migrations: &MigrationList| migrations.list().pop().map(|shown| (shown.stage, shown.last_error));
+        assert_eq!(shown(&migrations), Some((MigrationStage::Cancelled, String::new())));
+        migrations.add(begun());
+        migrations.set_stage(name, MigrationStage::Success, "");
+        assert_eq!(shown(&migrations), Some((MigrationStage::Success, String::new())));
     }
 
     #[test]
-    fn a_move_that_was_cancelled_before_its_source_connected_does_not_begin() {
-        let moves = MigrationList::default();
+    fn a_migration_that_was_cancelled_before_its_source_connected_does_not_begin() {
+        let migrations = MigrationList::default();
         let one = |name: u8, is_source| {
             Migration::new([name; 20], is_source, Vec::new(), NodeId([1; 20]), NodeId([2; 20]))
         };
-        moves.add(one(1, false));
-        moves.add(one(2, true));
-        assert!(moves.add_arrival(one(3, false)));
-        moves.set_stage([3; 20], MigrationStage::Copying, "");
-        moves.cancel_waiting_arrivals();
-        let stages: Vec<MigrationStage> = moves.list().iter().map(|one| one.stage).collect();
+        migrations.add(one(1, false));
+        migrations.add(one(2, true));
+        assert!(migrations.add_arrival(one(3, false)));
+        migrations.set_stage([3; 20], MigrationStage::Copying, "");
+        migrations.cancel_waiting_arrivals();
+        let stages: Vec<MigrationStage> = migrations.list().iter().map(|one| one.stage).collect();
         assert_eq!(stages, [MigrationStage::Cancelled, MigrationStage::Waiting, MigrationStage::Copying]);
-        assert!(!moves.add_arrival(one(1, false)), "its source must be told that it was cancelled");
-        assert!(moves.add_arrival(one(3, false)), "the next part of a move comes on another connection");
+        assert!(!migrations.add_arrival(one(1, false)), "its source must be told that it was cancelled");
+        assert!(
+            migrations.add_arrival(one(3, false)),
+            "the next part of a migration comes on another connection"
+        );
     }
 }
 

@@ -12,7 +12,7 @@ fn are_in(ranges: &[(u16, u16)], slot: u16) -> bool {
 
 impl Simulation {
     /// Has a master begin to move slots to another one.
-    pub fn begin_move(&mut self, from: usize, to: usize, ranges: &[(u16, u16)]) {
+    pub fn begin_migration(&mut self, from: usize, to: usize, ranges: &[(u16, u16)]) {
         let ranges: Vec<String> = ranges.iter().map(|(first, last)| format!("{first} {last}")).collect();
         if let Some(id) = self.send_command(to, "CLUSTER MYID") {
             let ranges = ranges.join(" ");

@@ -10,7 +10,7 @@ use holdfast_harness::cluster::{ClusterUnderTest, redis_cli, slot_of, text_of};
 use holdfast_harness::mixed_keys::{assert_all_there, connect, write};
 use holdfast_test_support::wait::TIMEOUT;
 
-use super::moves::{moves_seen_by, only_server, slot_count, two_masters, wait_for_end};
+use super::migrations::{migrations_seen_by, only_server, slot_count, two_masters, wait_for_end};
 use super::{CLUSTERS, OPTIONS, SUITE};
 
 /// A client that moves slots from one master to another.
@@ -51,12 +51,12 @@ impl<'c> Series<'c> {
     }
 
     /// Queues a slot, and waits until its migration has failed. Returns the slot's key.
-    fn order_in_vain(&mut self, prefix: &str) -> String {
+    fn queue_in_vain(&mut self, prefix: &str) -> String {
         let key = self.write(prefix);
         let reply = self.migrate(&key);
         assert!(reply.is_ok(), "{reply}");
         // Until then the slot is shown as empty.
-        self.cluster.wait_until("the move to fail", TIMEOUT, || {
+        self.cluster.wait_until("the migration to fail", TIMEOUT, || {
             let keys = self.source.call(&["CLUSTER", "GETKEYSINSLOT", &slot(&key), "10"]).array();
             keys.is_empty().then(|| "no keys are shown".to_owned())
         });
@@ -88,7 +88,7 @@ fn wait_until_served_by(cluster: &ClusterUnderTest, key: &str, nodes: &[usize]) 
 }
 
 /// The arguments of a reshard between two masters.
-fn reshard_words(cluster: &ClusterUnderTest, from: usize, to: usize, count: usize) -> Vec<String> {
+fn reshard_args(cluster: &ClusterUnderTest, from: usize, to: usize, count: usize) -> Vec<String> {
     let (address, from, to) = (cluster.nodes[from].address(), cluster.id(from), cluster.id(to));
     let line = format!(
         "--cluster reshard {address} --cluster-from {from} --cluster-to {to} --cluster-slots {count} --cluster-yes"
@@ -103,11 +103,11 @@ fn run_tool(cluster: &ClusterUnderTest, program: &str, args: &[String]) {
 }
 
 #[test]
-fn a_reshard_takes_few_moves_loses_no_write_and_leaves_a_master_that_can_be_removed_at_once() {
+fn a_reshard_takes_few_migrations_loses_no_write_and_leaves_a_master_that_can_be_removed_at_once() {
     const SLOTS: usize = 300;
-    let mut cluster = ClusterUnderTest::formed(SUITE, "ordered", OPTIONS);
+    let mut cluster = ClusterUnderTest::formed(SUITE, "queued", OPTIONS);
     let addresses = cluster.addresses();
-    write(&mut connect(&addresses), "ordered", 0..3000);
+    write(&mut connect(&addresses), "queued", 0..3000);
     let (from, other) = two_masters(&cluster, 0);
     cluster.add_node(SUITE, OPTIONS);
     let new = cluster.nodes.len() - 1;
@@ -118,40 +118,40 @@ fn a_reshard_takes_few_moves_loses_no_write_and_leaves_a_master_that_can_be_remo
         let knows = |&node: &usize| cluster.ask(node, &["CLUSTER", "NODES"]).text().lines().count() > new;
         cluster.running().into_iter().find(|node| !knows(node)).map(|node| format!("node {node}"))
     });
-    let mut tags = (0..).map(|number| format!("{{ordered:{number}}}"));
+    let mut tags = (0..).map(|number| format!("{{queued:{number}}}"));
     let tag = tags.find(|tag| (100..200).contains(&slot_of(tag))).expect("some tag is in these slots");
     let writers = BackgroundWriters::start(&cluster.ports(), 2, &tag);
 
-    run_tool(&cluster, "redis-cli", &reshard_words(&cluster, from, new, SLOTS));
+    run_tool(&cluster, "redis-cli", &reshard_args(&cluster, from, new, SLOTS));
     // Each master's CLUSTER NODES waits for the last slots, also at a master that only was told of them.
     assert_eq!(cluster.master_of_slot(other, SLOTS as u16 - 1), new);
     assert_eq!(slot_count(&cluster, new), SLOTS);
-    let moves = moves_seen_by(&mut cluster.client(from)).len();
-    println!("{SLOTS} slots in {moves} moves");
-    assert!(moves < SLOTS / 2, "{moves} moves");
+    let migrations = migrations_seen_by(&mut cluster.client(from)).len();
+    println!("{SLOTS} slots in {migrations} migrations");
+    assert!(migrations < SLOTS / 2, "{migrations} migrations");
     cluster.wait_until("the replicas to agree", TIMEOUT, || {
         let output = redis_cli(&["--cluster", "check", &address]);
         (!output.status.success()).then(|| text_of(&output))
     });
 
     let id = cluster.id(new);
-    run_tool(&cluster, "redis-cli", &reshard_words(&cluster, new, from, SLOTS));
+    run_tool(&cluster, "redis-cli", &reshard_args(&cluster, new, from, SLOTS));
     assert_eq!(cluster.ask(new, &["DBSIZE"]).integer(), 0, "the last answer waits for all slots");
     let written = writers.stop();
     run_tool(&cluster, "redis-cli", &["--cluster", "del-node", &addresses[from], &id].map(str::to_owned));
     assert_eq!(written.lost(&cluster.ports()[..new]), Vec::<String>::new(), "{}", cluster.logs());
-    assert_all_there(&mut connect(&addresses), "ordered", 0..3000);
+    assert_all_there(&mut connect(&addresses), "queued", 0..3000);
     cluster.assert_no_errors_logged();
 }
 
 #[test]
-fn an_order_survives_kill_9_of_the_source_and_of_the_target() {
-    let mut cluster = ClusterUnderTest::formed(SUITE, "ordered-killed", OPTIONS);
+fn a_queued_migration_survives_kill_9_of_the_source_and_of_the_target() {
+    let mut cluster = ClusterUnderTest::formed(SUITE, "queued-killed", OPTIONS);
     for kills_source in [true, false] {
         cluster.wait_replicas_caught_up();
         let prefix = format!("killed:{kills_source}");
         let mut series = Series::to_a_full_target(&cluster, &prefix);
-        let key = series.order_in_vain(&prefix);
+        let key = series.queue_in_vain(&prefix);
         let (from, to) = (series.from, series.to);
         assert!(series.source.call(&["APPEND", &key, " and later"]).integer() > 0, "the source serves it");
         let shard = [to, cluster.replica_of(to, to)];
@@ -170,10 +170,10 @@ fn an_order_survives_kill_9_of_the_source_and_of_the_target() {
 }
 
 #[test]
-fn a_later_failure_is_the_answer_to_the_next_slot_and_the_move_is_tried_again() {
+fn a_later_failure_is_the_answer_to_the_next_slot_and_the_migration_is_tried_again() {
     let cluster = CLUSTERS.lend();
     let mut series = Series::to_a_full_target(&cluster, "failing");
-    let ordered = series.order_in_vain("failing");
+    let queued = series.queue_in_vain("failing");
     let next = series.write("failing:next");
     let id = cluster.id(series.to);
     let at_source = series.migrate(&next);
@@ -181,27 +181,27 @@ fn a_later_failure_is_the_answer_to_the_next_slot_and_the_move_is_tried_again() 
         assert!(reply.to_string().contains("maxmemory"), "{reply}");
     }
     let nodes = series.source.call(&["CLUSTER", "NODES"]).text();
-    assert!(nodes.contains(&format!("[{}->-{id}]", slot(&ordered))), "{nodes}");
+    assert!(nodes.contains(&format!("[{}->-{id}]", slot(&queued))), "{nodes}");
     series.end(&[&next]);
-    wait_until_served_by(&cluster, &ordered, &[series.to]);
+    wait_until_served_by(&cluster, &queued, &[series.to]);
     assert_eq!(only_server(&cluster, &next), series.from);
 }
 
 #[test]
-fn a_client_can_withdraw_an_order_and_the_series_learns_of_it() {
+fn a_client_can_withdraw_a_queued_migration_and_the_series_learns_of_it() {
     let cluster = CLUSTERS.lend();
     for command in ["CANCELSLOTMIGRATIONS", "SETSLOT"] {
         let mut series = Series::to_a_full_target(&cluster, command);
-        let ordered = series.order_in_vain(command);
-        let args = ["CLUSTER", command, &slot(&ordered), "STABLE"];
+        let queued = series.queue_in_vain(command);
+        let args = ["CLUSTER", command, &slot(&queued), "STABLE"];
         assert!(cluster.ask(series.from, &args[..if command == "SETSLOT" { 4 } else { 2 }]).is_ok());
         let nodes = series.source.call(&["CLUSTER", "NODES"]).text();
         assert!(!nodes.contains("->-"), "{nodes}");
         let next = series.write(&format!("{command}:next"));
         let reply = series.migrate(&next);
         assert!(reply.to_string().contains("cancelled"), "{reply}");
-        series.end(&[&ordered, &next]);
-        assert_eq!(only_server(&cluster, &ordered), series.from);
+        series.end(&[&queued, &next]);
+        assert_eq!(only_server(&cluster, &queued), series.from);
     }
 }
 
@@ -212,7 +212,7 @@ fn a_target_that_becomes_a_replica_shows_no_open_slot() {
     let (from, to) = two_masters(&cluster, 0);
     assert!(cluster.ask(to, &["CLUSTER", "SETSLOT", "0", "IMPORTING", &cluster.id(from)]).is_ok());
     assert!(cluster.ask(cluster.replica_of(to, to), &["CLUSTER", "FAILOVER"]).is_ok());
-    cluster.wait_until("the mark to go", TIMEOUT, || {
+    cluster.wait_until("the migration state to go", TIMEOUT, || {
         let nodes = cluster.ask(to, &["CLUSTER", "NODES"]).text();
         nodes.contains("-<-").then_some(nodes)
     });
@@ -227,7 +227,7 @@ fn valkey_cli_moves_slots_atomically() {
         cluster.ask(from, &["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE\0", "7000", "7000", "NODE", &id]).is_ok()
     );
     assert_eq!(wait_for_end(&cluster, from).0, "success");
-    assert_eq!(moves_seen_by(&mut cluster.client(from))[0]["slot_ranges"], "7000-7000");
+    assert_eq!(migrations_seen_by(&mut cluster.client(from))[0]["slot_ranges"], "7000-7000");
     // The arguments above are those of this tool. Debian has no version with the option.
     let program = "/opt/valkey/bin/valkey-cli";
     if !Path::new(program).exists() {
@@ -239,7 +239,7 @@ fn valkey_cli_moves_slots_atomically() {
             (!output.status.success()).then(|| text_of(&output))
         });
         let before = slot_count(&cluster, from);
-        let mut args = reshard_words(&cluster, from, to, count);
+        let mut args = reshard_args(&cluster, from, to, count);
         args.push("--cluster-use-atomic-slot-migration".to_owned());
         run_tool(&cluster, program, &args);
         // The tool rounds the number up, at times by one too many.

@@ -14,10 +14,10 @@ use super::SUITE;
 /// The steps of a migration, as its source shows them.
 pub static STEPS: [&str; 5] = ["connecting", "snapshotting", "streaming-buffer", "failover", "success"];
 /// A step may be over before it was seen. Then the slots are moved again, at most this often.
-pub const MOVES_MAX: u32 = 20;
+pub const MIGRATIONS_MAX: u32 = 20;
 
 /// The migrations that a node knows, newest first, each with its fields.
-pub fn moves_seen_by(client: &mut Client) -> Vec<BTreeMap<String, String>> {
+pub fn migrations_seen_by(client: &mut Client) -> Vec<BTreeMap<String, String>> {
     let fields = |one: Reply| {
         let args: Vec<String> = one.array().iter().map(Reply::flat).collect();
         args.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect()
@@ -25,17 +25,17 @@ pub fn moves_seen_by(client: &mut Client) -> Vec<BTreeMap<String, String>> {
     client.call(&["CLUSTER", "GETSLOTMIGRATIONS"]).array().into_iter().map(fields).collect()
 }
 
-/// The state of a node's newest slot move, and the reason for that state.
-pub fn newest_move(client: &mut Client) -> (String, String) {
-    let newest = moves_seen_by(client).swap_remove(0);
+/// The state of a node's newest slot migration, and the reason for that state.
+pub fn newest_migration(client: &mut Client) -> (String, String) {
+    let newest = migrations_seen_by(client).swap_remove(0);
     (newest["state"].clone(), newest["message"].clone())
 }
 
 /// Waits until a node knows that the migration with this name has ended.
 pub fn wait_until_known_as_over(cluster: &ClusterUnderTest, index: usize, name: &str) {
-    cluster.wait_until(&format!("node {index} to end the move {name}"), TIMEOUT, || {
-        let moves = moves_seen_by(&mut cluster.client(index));
-        let state = moves.iter().find(|one| one["name"] == name).map(|one| one["state"].clone());
+    cluster.wait_until(&format!("node {index} to end the migration {name}"), TIMEOUT, || {
+        let migrations = migrations_seen_by(&mut cluster.client(index));
+        let state = migrations.iter().find(|one| one["name"] == name).map(|one| one["state"].clone());
         (!state.as_deref().is_some_and(is_over)).then(|| format!("{state:?}"))
     });
 }
@@ -45,18 +45,18 @@ fn is_over(state: &str) -> bool {
 }
 
 /// Requests a migration of the slots from `first` to `last`, and does not wait for its end.
-pub fn begin_move(cluster: &ClusterUnderTest, from: usize, to: usize, first: u16, last: u16) {
+pub fn begin_migration(cluster: &ClusterUnderTest, from: usize, to: usize, first: u16, last: u16) {
     let (first, last, to) = (first.to_string(), last.to_string(), cluster.id(to));
     let args = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &first, &last, "NODE", &to];
     let reply = cluster.ask(from, &args);
     assert!(reply.is_ok(), "{reply}");
 }
 
-/// Waits until a node's newest move has ended. Returns its last state, and the reason for it.
+/// Waits until a node's newest migration has ended. Returns its last state, and the reason for it.
 pub fn wait_for_end(cluster: &ClusterUnderTest, index: usize) -> (String, String) {
     let mut ended = Default::default();
-    cluster.wait_until("the move to end", TIMEOUT, || {
-        ended = newest_move(&mut cluster.client(index));
+    cluster.wait_until("the migration to end", TIMEOUT, || {
+        ended = newest_migration(&mut cluster.client(index));
         (!is_over(&ended.0)).then(|| ended.0.clone())
     });
     ended
@@ -65,7 +65,7 @@ pub fn wait_for_end(cluster: &ClusterUnderTest, index: usize) -> (String, String
 /// Moves slots and waits until they are there.
 pub fn move_slots(cluster: &ClusterUnderTest, from: usize, to: usize, first: u16, last: u16) -> Duration {
     let began = Instant::now();
-    begin_move(cluster, from, to, first, last);
+    begin_migration(cluster, from, to, first, last);
     let (state, why) = wait_for_end(cluster, from);
     assert_eq!(state, "success", "{why}\n{}", cluster.logs());
     began.elapsed()
@@ -76,7 +76,7 @@ pub fn move_slots(cluster: &ClusterUnderTest, from: usize, to: usize, first: u16
 pub fn wait_for_step(client: &mut Client, step: &str) -> bool {
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        let (state, why) = newest_move(client);
+        let (state, why) = newest_migration(client);
         if state == step {
             return true;
         }
@@ -84,7 +84,7 @@ pub fn wait_for_step(client: &mut Client, step: &str) -> bool {
             println!("  {step} was not seen: {state} {why}");
             return false;
         }
-        assert!(Instant::now() < deadline, "the move does not get from {state} to {step}");
+        assert!(Instant::now() < deadline, "the migration does not get from {state} to {step}");
     }
 }
 

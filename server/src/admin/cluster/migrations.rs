@@ -41,7 +41,7 @@ pub fn migrate_slots(
     rest: &[&[u8]],
 ) -> CommandResult<Next> {
     let view = handle.view();
-    let mut moves: Vec<(Vec<SlotRange>, NodeId)> = Vec::new();
+    let mut migrations: Vec<(Vec<SlotRange>, NodeId)> = Vec::new();
     let mut args = rest;
     while let Some((first, after)) = args.split_first() {
         let end = after.iter().position(|word| word.eq_ignore_ascii_case(b"node"));
@@ -62,7 +62,7 @@ pub fn migrate_slots(
             if !matches!(view.owner(slot), Owner::Me(_)) {
                 return Err(refused(format!("ERR Slots are not served by this node: slot {slot}")));
             }
-            if moves
+            if migrations
                 .iter()
                 .flat_map(|(slots, _)| slots)
                 .any(|range| range.first <= slot && slot <= range.last)
@@ -70,11 +70,11 @@ pub fn migrate_slots(
                 return Err(refused(format!("ERR Slot {slot} specified multiple times")));
             }
         }
-        moves.push((slots, to));
+        migrations.push((slots, to));
         args = &named[2..];
     }
     let answer: Answer = Box::pin(async move {
-        for (slots, to) in moves {
+        for (slots, to) in migrations {
             handle.move_slots(new_migration_name(), slots, to).await?;
         }
         Ok(())
@@ -122,20 +122,21 @@ pub fn migration(
             })))
         }
         (b"status", args) => {
-            let moves = handle.moves();
-            let wanted = if args.is_empty() { moves.iter().collect() } else { named(args, moves.iter())? };
+            let migrations = handle.migrations();
+            let wanted =
+                if args.is_empty() { migrations.iter().collect() } else { named(args, migrations.iter())? };
             let reply = &mut context.call.reply;
             reply.array(wanted.len());
             wanted.into_iter().rev().for_each(|one| show_task(one, reply));
             Ok(Next::Reply)
         }
         (b"cancel", args) => {
-            let moves = handle.moves();
-            let under_way: Vec<&Migration> = moves.iter().filter(|one| !is_over(one)).collect();
+            let migrations = handle.migrations();
+            let under_way: Vec<&Migration> = migrations.iter().filter(|one| !is_over(one)).collect();
             let meant = named(args, under_way.iter().copied())?.len();
             if meant > 0 && meant < under_way.len() {
                 return Err(refused(
-                    "ERR other moves are under way, and they can only be cancelled together: CANCEL ALL",
+                    "ERR other migrations are under way, and they can only be cancelled together: CANCEL ALL",
                 ));
             }
             let protocol = context.session.protocol;
@@ -155,11 +156,13 @@ pub fn migration(
 /// The migrations that `ALL` or `ID id` names.
 fn named<'m>(
     args: &[&[u8]],
-    moves: impl Iterator<Item = &'m Migration>,
+    migrations: impl Iterator<Item = &'m Migration>,
 ) -> CommandResult<Vec<&'m Migration>> {
     match args {
-        [all] if is(all, "ALL") => Ok(moves.collect()),
-        [word, id] if is(word, "ID") => Ok(moves.filter(|one| shown(one.name).as_bytes() == *id).collect()),
+        [all] if is(all, "ALL") => Ok(migrations.collect()),
+        [word, id] if is(word, "ID") => {
+            Ok(migrations.filter(|one| shown(one.name).as_bytes() == *id).collect())
+        }
         _ => Err(CommandError::Syntax),
     }
 }
@@ -193,9 +196,9 @@ fn show_task(one: &Migration, reply: &mut ReplyWriter<'_>) {
 
 /// CLUSTER GETSLOTMIGRATIONS
 pub fn get_slot_migrations(handle: &Handle, reply: &mut ReplyWriter<'_>) {
-    let moves = handle.moves();
-    reply.array(moves.len());
-    moves.iter().rev().for_each(|one| show(one, reply));
+    let migrations = handle.migrations();
+    reply.array(migrations.len());
+    migrations.iter().rev().for_each(|one| show(one, reply));
 }
 
 fn show(one: &Migration, reply: &mut ReplyWriter<'_>) {
@@ -234,7 +237,7 @@ fn show(one: &Migration, reply: &mut ReplyWriter<'_>) {
 /// CLUSTER CANCELSLOTMIGRATIONS: cancels all migrations from and to this node, and replies when they have
 /// ended. Once the slots belong to the other master, it is too late to cancel.
 pub fn cancel_slot_migrations(context: &mut NodeContext<'_, '_, '_>, handle: Handle) -> CommandResult<Next> {
-    if handle.moves().iter().all(|one| one.stage.is_over())
+    if handle.migrations().iter().all(|one| one.stage.is_over())
         && handle.with_queue(|queue| queue.all().is_empty())
     {
         return Err(refused("ERR No migrations ongoing"));
@@ -277,7 +280,7 @@ pub fn set_slot(
         (b"stable", []) => {
             migration_states.take(slot);
             if handle.with_queue(|queue| queue.all().contains_key(&slot)) {
-                let withdrawn = async move { handle.withdraw_queued(|ordered| *ordered == slot).await };
+                let withdrawn = async move { handle.withdraw_queued(|queued| *queued == slot).await };
                 return Ok(answered(context, Box::pin(withdrawn)));
             }
             context.call.reply.ok();
@@ -340,7 +343,7 @@ pub fn assign_or_move(node: &Arc<Node>, handle: Handle, request: SlotRequest) ->
 
 /// CLUSTER NODES. Waits briefly for the migrations that this node has answered with OK, so that a tool
 /// started right after a reshard finds all masters in agreement.
-pub fn nodes_after_moves(context: &mut NodeContext<'_, '_, '_>, handle: Handle) -> Next {
+pub fn nodes_after_migrations(context: &mut NodeContext<'_, '_, '_>, handle: Handle) -> Next {
     const LOOK_AGAIN_MS: u64 = 2;
     let mut expected =
         context.node.migration_states.expected_migrations(&handle.view(), platform::monotonic_ms());

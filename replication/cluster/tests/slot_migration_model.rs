@@ -7,8 +7,8 @@
 //! shard's next master has what was committed, and nothing else. It leads only when the lease of the old one
 //! has run out.
 //!
-//! `cargo test -p holdfast-cluster --test slot_move_model -- --nocapture` prints the number of states. To
-//! search within other limits: `HOLDFAST_MODEL='writes=2 moves=2 crashes=2 …' cargo test --release …
+//! `cargo test -p holdfast-cluster --test slot_migration_model -- --nocapture` prints the number of states.
+//! To search within other limits: `HOLDFAST_MODEL='writes=2 migrations=2 crashes=2 …' cargo test --release …
 //! search_within_given_limits`; see [`search_within_given_limits`].
 
 use std::collections::HashSet;
@@ -51,7 +51,7 @@ impl Protection {
 #[derive(Clone, Copy, Debug)]
 struct Budget {
     writes: u8,
-    moves: u8,
+    migrations: u8,
     crashes: u8,
 }
 
@@ -115,7 +115,7 @@ enum Event {
     /// A client writes to the slot and is answered.
     Write,
     /// The shard's master begins to move the slot to the other shard.
-    BeginMove,
+    BeginMigration,
     /// The target gets all that the source has now.
     Copy,
     /// What the target has received is committed there.
@@ -148,7 +148,7 @@ enum Event {
 
 const EVENTS: [Event; 18] = [
     Event::Write,
-    Event::BeginMove,
+    Event::BeginMigration,
     Event::Copy,
     Event::Commit,
     Event::Close,
@@ -261,7 +261,7 @@ impl State {
             let pending = seen.pending.map_or(0, |epoch| epoch.0);
             [seen.epoch.0, u64::from(seen.master.0[0]), pending, seen.generation]
         };
-        let left = [self.left.writes, self.left.moves, self.left.crashes];
+        let left = [self.left.writes, self.left.migrations, self.left.crashes];
         let mut key = vec![u64::from(self.is_owner(0)), self.registry.current_epoch.0];
         key.extend(left.map(u64::from));
         key.push(u64::from(self.acknowledged));
@@ -328,7 +328,7 @@ impl Model {
             Event::Restart | Event::BeginElection | Event::Promote => {
                 Self::change_master(&mut next, event, n)?
             }
-            Event::VoidProposals | Event::LearnOutcome => self.end_move(&mut next, event, n)?,
+            Event::VoidProposals | Event::LearnOutcome => self.end_migration(&mut next, event, n)?,
             _ => self.act(&mut next, event, n)?,
         }
         Some(next)
@@ -386,7 +386,7 @@ impl Model {
     }
 
     /// A master that waits for the outcome of a migration does something about it.
-    fn end_move(&self, s: &mut State, event: Event, n: usize) -> Option<()> {
+    fn end_migration(&self, s: &mut State, event: Event, n: usize) -> Option<()> {
         let (is_source, seen) = match s.masters[n]?.part {
             Part::Proposed(seen) => (true, seen),
             Part::Agreed(seen) => (false, seen),
@@ -427,7 +427,7 @@ impl Model {
                 s.committed[n] = s.logs[n];
                 s.acknowledged |= write;
             }
-            Event::BeginMove => {
+            Event::BeginMigration => {
                 need(owns && part == Part::Nothing)?;
                 need(target.is_some_and(|target| !target.owns && target.part == Part::Nothing))?;
                 s.drop_keys(other);
@@ -460,10 +460,12 @@ impl Model {
                 let Part::Closed(source) = part else { return None };
                 let target = target.filter(|target| target.part == Part::Receiving)?;
                 need(
-                    s.left.moves > 0 && s.shard_config(other).pending.is_none() && s.logs[other] == s.logs[n],
+                    s.left.migrations > 0
+                        && s.shard_config(other).pending.is_none()
+                        && s.logs[other] == s.logs[n],
                 )?;
                 need(s.committed[other] == s.logs[other] || self.is_off(Protection::CommittedFirst))?;
-                s.left.moves -= 1;
+                s.left.migrations -= 1;
                 let agreed = s.shard_config(other).expected();
                 s.proposals.push(Proposal { from: n, source, target: agreed });
                 s.take_part(n, owns, Part::Proposed(source));
@@ -543,8 +545,8 @@ fn search_and_print(model: &Model) -> Found {
     found
 }
 
-fn limits(writes: u8, moves: u8, crashes: u8) -> Model {
-    Model { budget: Budget { writes, moves, crashes }, without: None }
+fn limits(writes: u8, migrations: u8, crashes: u8) -> Model {
+    Model { budget: Budget { writes, migrations, crashes }, without: None }
 }
 
 #[test]
@@ -564,7 +566,7 @@ fn without_any_of_its_protections_a_moving_slot_has_two_masters_or_lacks_a_write
     }
 }
 
-/// Searches within the limits that `HOLDFAST_MODEL` gives as `name=number`: `writes moves crashes`.
+/// Searches within the limits that `HOLDFAST_MODEL` gives as `name=number`: `writes migrations crashes`.
 /// `without=` takes the name of a protection to switch off.
 #[test]
 fn search_within_given_limits() {
@@ -576,6 +578,6 @@ fn search_within_given_limits() {
         let is_named = |protection: &Protection| format!("{protection:?}") == name;
         Protection::ALL.into_iter().find(is_named).expect("a protection's name")
     });
-    let model = Model { without, ..limits(number("writes"), number("moves"), number("crashes")) };
+    let model = Model { without, ..limits(number("writes"), number("migrations"), number("crashes")) };
     assert_eq!(search_and_print(&model).fault, None);
 }
