@@ -94,6 +94,7 @@ enum Verb {
     WriteManuals { folder: PathBuf },
     /// Run one node: server [CONFIG] [--OPTION VALUE …]
     #[command(disable_help_flag = true, long_about = holdfast_server::lifecycle::start::HELP)]
+    #[allow(rustdoc::broken_intra_doc_links, reason = "the comment is clap's help text")]
     Server {
         /// A configuration file, and directives as options.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]

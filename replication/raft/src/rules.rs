@@ -1,6 +1,8 @@
 //! Begins newer rules of the metadata ([`Registry::rules`]) as soon as every member has said that it knows
 //! them. In a rolling upgrade that is when the last member runs the new version. Until then all members use
 //! the old rules.
+//!
+//! [`Registry::rules`]: holdfast_cluster::Registry::rules
 
 use std::time::Duration;
 

@@ -151,7 +151,7 @@ impl Status {
     }
 
     /// Until when this node may serve as master, in the time of
-    /// [`platform::now_ms`](holdfast_net::platform::now_ms).
+    /// [`platform::now_ms`].
     pub fn lease_until_ms(&self) -> u64 {
         self.lease_until_ms.load(Ordering::Acquire)
     }

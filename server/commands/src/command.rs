@@ -6,7 +6,7 @@ use holdfast_protocol::help;
 
 use crate::context::{CommandResult, DataContext};
 
-/// COMMAND [subcommand …]
+/// `COMMAND [subcommand …]`
 pub fn command(context: &mut DataContext<'_, '_>) -> CommandResult {
     if matches!(context.arguments, [_, word] if is(word, "HELP")) {
         help::reply(&mut context.reply, context.arguments);

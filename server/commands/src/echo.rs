@@ -4,7 +4,7 @@ use holdfast_protocol::command_table::errors::CommandError;
 
 use super::context::{CommandResult, DataContext};
 
-/// PING [message]
+/// `PING [message]`
 pub fn ping(context: &mut DataContext<'_, '_>) -> CommandResult {
     match context.arguments {
         [_] => context.reply.simple("PONG"),

@@ -23,7 +23,7 @@ pub fn save(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     }))
 }
 
-/// BGSAVE [SCHEDULE]: writes a checkpoint in the background.
+/// `BGSAVE [SCHEDULE]`: writes a checkpoint in the background.
 pub fn bgsave(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let options = &context.call.arguments[1..];
     if options.len() > 1 || !options.iter().all(|option| is(option, "SCHEDULE")) {
@@ -44,8 +44,8 @@ pub fn bgrewriteaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next
     Ok(Next::Reply)
 }
 
-/// SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]: the log is always made durable. NOSAVE skips the checkpoint.
-/// NOW and FORCE skip the handover to a replica.
+/// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`: the log is always made durable. NOSAVE skips the
+/// checkpoint. NOW and FORCE skip the handover to a replica.
 pub fn shutdown(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     const OPTIONS: [&str; 5] = ["NOSAVE", "SAVE", "NOW", "FORCE", "ABORT"];
     let args = &context.call.arguments[1..];

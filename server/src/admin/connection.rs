@@ -29,7 +29,7 @@ pub fn quit(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     Ok(Next::Close)
 }
 
-/// AUTH [username] password
+/// `AUTH [username] password`
 pub fn auth(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let (user, password) = match context.call.arguments {
         [_, password] => (None, *password),
@@ -94,7 +94,7 @@ impl<'a> Hello<'a> {
     }
 }
 
-/// HELLO [protover [AUTH username password] [SETNAME clientname]]
+/// `HELLO [protover [AUTH username password] [SETNAME clientname]]`
 pub fn hello(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let Hello { protocol, login, name } = Hello::parse(context.call.arguments, context.session.protocol)?;
     if let Some((user, password)) = login {

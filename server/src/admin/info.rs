@@ -51,7 +51,7 @@ const SECTIONS: &[(&str, bool, Section)] = &[
     ("Keyspace", true, Section::Surveyed(keyspace)),
 ];
 
-/// INFO [section …]
+/// `INFO [section …]`
 pub fn info(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let wanted: Vec<String> = context.call.arguments[1..]
         .iter()

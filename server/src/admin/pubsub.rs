@@ -12,32 +12,32 @@ use super::context::{Next, NodeContext};
 use crate::client::key_event_queue::Publication;
 use crate::client::pubsub::SubscriptionKind;
 
-/// SUBSCRIBE channel [channel …]
+/// `SUBSCRIBE channel [channel …]`
 pub fn subscribe(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     subscribe_to(context, SubscriptionKind::Channel, b"subscribe")
 }
 
-/// PSUBSCRIBE pattern [pattern …]
+/// `PSUBSCRIBE pattern [pattern …]`
 pub fn psubscribe(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     subscribe_to(context, SubscriptionKind::Pattern, b"psubscribe")
 }
 
-/// UNSUBSCRIBE [channel …]
+/// `UNSUBSCRIBE [channel …]`
 pub fn unsubscribe(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     unsubscribe_from(context, SubscriptionKind::Channel, b"unsubscribe")
 }
 
-/// PUNSUBSCRIBE [pattern …]
+/// `PUNSUBSCRIBE [pattern …]`
 pub fn punsubscribe(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     unsubscribe_from(context, SubscriptionKind::Pattern, b"punsubscribe")
 }
 
-/// SSUBSCRIBE channel [channel …]: subscribes to channels of the shard that serves the channel's slot
+/// `SSUBSCRIBE channel [channel …]`: subscribes to channels of the shard that serves the channel's slot
 pub fn ssubscribe(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     subscribe_to(context, SubscriptionKind::ShardChannel, b"ssubscribe")
 }
 
-/// SUNSUBSCRIBE [channel …]
+/// `SUNSUBSCRIBE [channel …]`
 pub fn sunsubscribe(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     unsubscribe_from(context, SubscriptionKind::ShardChannel, b"sunsubscribe")
 }

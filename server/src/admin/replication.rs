@@ -84,7 +84,7 @@ pub fn replicaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     })))
 }
 
-/// REPLCONF option value [option value …]
+/// `REPLCONF option value [option value …]`
 pub fn replconf(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let (pairs, []) = context.call.arguments[1..].as_chunks() else { return Err(CommandError::Syntax) };
     let wishes = &mut context.session.psync_replica;

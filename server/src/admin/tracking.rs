@@ -11,7 +11,7 @@ fn text(text: &'static str) -> CommandError {
     CommandError::Text(text.into())
 }
 
-/// CLIENT TRACKING ON|OFF [REDIRECT id] [PREFIX prefix …] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]
+/// `CLIENT TRACKING ON|OFF [REDIRECT id] [PREFIX prefix …] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]`
 pub fn tracking(context: &mut NodeContext<'_, '_, '_>) -> CommandResult {
     let NodeContext { call, node, session, .. } = context;
     let arguments = call.arguments;

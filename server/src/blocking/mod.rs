@@ -10,6 +10,11 @@
 //!    other.
 //!
 //! The modules are in layer order, lowest first.
+//!
+//! [`BlockingCommand::take`]: holdfast_commands::blocking::BlockingCommand::take
+//! [`BlockedRequest::begin`]: crate::blocking::BlockedRequest::begin
+//! [`serve`]: crate::blocking::serve
+//! [`Served::finish`]: crate::blocking::serving::Served::finish
 
 /// How a wait ends: with an element, the timeout, CLIENT UNBLOCK or a disconnect, whichever comes first.
 mod wait;

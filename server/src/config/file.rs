@@ -1,5 +1,7 @@
 //! Reads the lines of files, of the command line and of standard input, each with its place:
 //! `holdfast server [file|-] [--option value …]`. What the lines mean is in [`super::directives`].
+//!
+//! [`super::directives`]: crate::config::directives
 
 use std::ffi::OsString;
 use std::fmt;

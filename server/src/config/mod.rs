@@ -1,6 +1,8 @@
 //! FORMAT: redis.conf and the command line. A directive's text is checked against the table once. The server
 //! reads the typed [`Config`]; CONFIG GET and REWRITE read the texts. The modules are in layer order, lowest
 //! first.
+//!
+//! [`Config`]: crate::config::Config
 
 /// `notify-keyspace-events`.
 pub(crate) mod key_events;

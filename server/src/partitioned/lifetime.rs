@@ -51,8 +51,8 @@ pub(super) fn check_support(node: &Node) -> CommandResult {
     }
 }
 
-/// HF.ZPARTITION key [ALIAS name]: makes the key a partitioned sorted set, or an alias of the set at `name`.
-/// The answer comes when the set can be used.
+/// `HF.ZPARTITION key [ALIAS name]`: makes the key a partitioned sorted set, or an alias of the set at
+/// `name`. The answer comes when the set can be used.
 ///
 /// # Errors
 /// When the key exists, when a name is too long, or without a cluster.

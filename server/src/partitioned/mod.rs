@@ -9,6 +9,8 @@
 //!
 //! The rest of the server knows only [`PartitionedSets`], and builds without this folder. Modules in layer
 //! order, lowest first.
+//!
+//! [`PartitionedSets`]: crate::request::PartitionedSets
 
 /// FORMAT: places between members, as one node sends them to another.
 pub mod place;

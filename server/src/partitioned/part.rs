@@ -147,7 +147,7 @@ fn range(
     }
 }
 
-/// RANKS key place [place …]: the number of members, then for each place how many are before it.
+/// `RANKS key place [place …]`: the number of members, then for each place how many are before it.
 fn ranks(set: Option<&SortedSet>, reply: &mut ReplyWriter<'_>, places: &[&[u8]]) -> CommandResult {
     let places = places.iter().map(|word| place(word)).collect::<CommandResult<Vec<_>>>()?;
     reply.array(places.len() + 1);
@@ -156,7 +156,7 @@ fn ranks(set: Option<&SortedSet>, reply: &mut ReplyWriter<'_>, places: &[&[u8]])
     Ok(())
 }
 
-/// NTH key rank [rank …]: the members with these ranks and their scores. Ranks that do not exist are left
+/// `NTH key rank [rank …]`: the members with these ranks and their scores. Ranks that do not exist are left
 /// out.
 fn nth(set: Option<&SortedSet>, reply: &mut ReplyWriter<'_>, ranks: &[&[u8]]) -> CommandResult {
     let ranks = ranks.iter().map(|rank| count(rank)).collect::<CommandResult<Vec<_>>>()?;
@@ -169,7 +169,7 @@ fn nth(set: Option<&SortedSet>, reply: &mut ReplyWriter<'_>, ranks: &[&[u8]]) ->
     Ok(())
 }
 
-/// TAKE key member score [member score …]: removes the members that still have these scores. Replies with 1
+/// `TAKE key member score [member score …]`: removes the members that still have these scores. Replies with 1
 /// or 0 for each.
 fn take(
     data: &mut LockedSlots<'_>,
@@ -259,9 +259,9 @@ fn find(
     Ok(())
 }
 
-/// ENDED key [key …]: takes `set:` keys of this slot. Replies for each with 1 if no client key names that set
-/// any more, else with 0; in an array if there are several. The reply is sent only when no failover can undo
-/// it. After a 1, no key can name the set again until its `set:` key is deleted, which is done last (see
+/// `ENDED key [key …]`: takes `set:` keys of this slot. Replies for each with 1 if no client key names that
+/// set any more, else with 0; in an array if there are several. The reply is sent only when no failover can
+/// undo it. After a 1, no key can name the set again until its `set:` key is deleted, which is done last (see
 /// `create`).
 fn ended(
     data: &mut LockedSlots<'_>,
@@ -277,8 +277,8 @@ fn ended(
     Ok(())
 }
 
-/// FORGET key [key …]: deletes each of these `set:` keys whose set has ended. It checks that again, so a late
-/// request does not harm a set that was restored meanwhile.
+/// `FORGET key [key …]`: deletes each of these `set:` keys whose set has ended. It checks that again, so a
+/// late request does not harm a set that was restored meanwhile.
 fn forget(
     data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,

@@ -304,8 +304,8 @@ fn run(call: &Call<'_>, handler: DataHandler, mut context: DataContext<'_, '_>) 
     done
 }
 
-/// HF.IMPORT APPLY run stream from to [count argument …]…: if the stream is at `from`, runs the commands and
-/// advances the stream to `to`. Answers with the replies of the commands that only read.
+/// `HF.IMPORT APPLY run stream from to [count argument …]…`: if the stream is at `from`, runs the commands
+/// and advances the stream to `to`. Answers with the replies of the commands that only read.
 fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>) -> CommandResult {
     let arguments = context.arguments;
     let [_, _, run_name, stream, from, to, commands @ ..] = arguments else {

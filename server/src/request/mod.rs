@@ -12,6 +12,9 @@
 //!
 //! This code runs for every request. So each rare case is behind one cheap check, in a function of its own
 //! that is marked `cold` or `inline(never)`.
+//!
+//! [`run_request`]: crate::request::run_request
+//! [`Call::run`]: crate::call::Call::run
 
 /// What the connection's task does after a request, and why one stops early.
 mod outcome;

@@ -112,7 +112,7 @@ fn ok(session: &Session, output: &mut Output) {
     output.gate_in_order();
 }
 
-/// WATCH key [key …]
+/// `WATCH key [key …]`
 fn watch(
     node: &Arc<Node>,
     session: &mut Session,

@@ -51,7 +51,7 @@ pub fn manage(node: &Node, context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// EVAL script numkeys [key …] [argument …], EVALSHA, EVAL_RO, EVALSHA_RO.
+/// `EVAL script numkeys [key …] [argument …]`, EVALSHA, EVAL_RO, EVALSHA_RO.
 ///
 /// # Errors
 /// The script's error, with the line that raised it. As in Redis, the changes before its own error

@@ -94,7 +94,7 @@ fn show(node: &Node, data: &LockedSlots<'_>, loaded: &LibrarySet) {
     data.note_shown_lsn(loaded.lsn.min(node.store.log().end().lsn));
 }
 
-/// FCALL function numkeys [key …] [argument …], FCALL_RO
+/// `FCALL function numkeys [key …] [argument …]`, FCALL_RO
 pub fn call(
     node: &Arc<Node>,
     session: &mut Session,

@@ -1,6 +1,6 @@
 //! Rebuilds the slots as of a moment: loads each shard's images and replays its log up to the cut, with the
 //! code that a restart uses. A slot that migrated near the cut may then be in two shards, or in none.
-//! [`Claim`] decides.
+//! `Claim` decides.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,7 @@
 //! FORMAT: the users and the configuration, which are not in a cluster's log. Each master writes them when
 //! they change, and twice a day (`upload/setup.rs`). A [`Setup`] has the same framing as a restore point.
+//!
+//! [`Setup`]: crate::setup::Setup
 
 use serde::{Deserialize, Serialize};
 

@@ -7,6 +7,8 @@
 //!
 //! So the records that were made durable last may lie above the watermark for that long. If they are damaged
 //! and the machine loses its power at the same moment, the damage is taken for a torn tail.
+//!
+//! [`WATERMARK_PERIOD`]: crate::log::durable_watermark::WATERMARK_PERIOD
 
 use std::io;
 use std::sync::atomic::Ordering;

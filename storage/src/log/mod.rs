@@ -12,6 +12,12 @@
 //!    ([`Log::release_below`]).
 //!
 //! The modules are listed in layer order, lowest first.
+//!
+//! [`Log::append`]: crate::log::Log::append
+//! [`Log::submit`]: crate::log::Log::submit
+//! [`Log::read_chunk`]: crate::log::Log::read_chunk
+//! [`Log::append_from_master`]: crate::log::Log::append_from_master
+//! [`Log::release_below`]: crate::log::Log::release_below
 
 /// FORMAT: the segment files, with header, records and seal.
 pub mod format;

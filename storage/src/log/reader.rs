@@ -1,6 +1,8 @@
 //! Reads a log offline, without changing anything. The node may be stopped or running. `holdfast wal` uses
 //! this. The records are read by [`super::recovery`]; this module deals with what a running node changes
 //! meanwhile.
+//!
+//! [`super::recovery`]: crate::log::recovery
 
 use std::collections::BTreeMap;
 use std::io;

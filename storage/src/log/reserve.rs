@@ -88,7 +88,8 @@ impl Reserve {
     }
 }
 
-/// While this exists, the log's reserve of disk space is free for a checkpoint; see [`Log::lend_reserve`].
+/// While this exists, the log's reserve of disk space is free for a checkpoint; see
+/// [`Log::lend_reserve`](super::Log::lend_reserve).
 pub struct LentReserve<'a>(&'a Reserve);
 
 impl Drop for LentReserve<'_> {

@@ -13,6 +13,8 @@
 //!
 //! At most one rotation is unfinished. If no segment has been prepared, the writer does all of these steps
 //! itself, and waits for the disk.
+//!
+//! [`super::recovery`]: crate::log::recovery
 
 use std::io;
 use std::sync::Arc;

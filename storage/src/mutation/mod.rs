@@ -16,6 +16,8 @@
 //! format's version, [`MUTATION_FORMAT_VERSION`], stands in the segment header.
 //!
 //! The modules are listed in layer order, lowest first.
+//!
+//! [`MUTATION_FORMAT_VERSION`]: crate::mutation::MUTATION_FORMAT_VERSION
 
 /// Writes MessagePack.
 mod msgpack;

@@ -6,6 +6,8 @@
 //! the one place that enforces the rule; add a test that sets the switch and expects a check to fail within a
 //! stated number of seeds. A switch is set per thread, for all nodes simulated on that thread. All switches
 //! are off again when the simulated world ends.
+//!
+//! [`is_on`]: crate::platform::sabotage::is_on
 
 /// A rule that can be broken; each variant describes the faulty behaviour.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

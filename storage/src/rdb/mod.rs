@@ -95,7 +95,7 @@ pub fn write(value: ValueRef<'_>, now_ms: u64) -> Option<Vec<u8>> {
     write_as(value, now_ms, Dialect::Redis)
 }
 
-/// As [`write`], in this dialect.
+/// As [`write()`], in this dialect.
 pub fn write_as(value: ValueRef<'_>, now_ms: u64, form: Dialect) -> Option<Vec<u8>> {
     write::value(value, now_ms, form).map(seal)
 }

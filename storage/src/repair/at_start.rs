@@ -34,7 +34,7 @@ pub enum Extent {
     BehindImages,
 }
 
-/// What [`abandon_tail`] has given up.
+/// What [`abandon_tail()`] has given up.
 #[derive(Debug)]
 pub enum Abandoned {
     /// The end of the log. Holds the path of a copy of the damaged file.

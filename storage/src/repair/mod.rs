@@ -17,6 +17,12 @@
 //! `holdfast-replication` (`replication/src/repair/`).
 //!
 //! The modules are listed in layer order, lowest first.
+//!
+//! [`scrub`]: crate::repair::scrub
+//! [`open_log`]: crate::repair::open_log
+//! [`at_start`]: crate::repair::at_start
+//! [`abandon_tail`]: crate::repair::abandon_tail
+//! [`salvage`]: crate::repair::salvage
 
 /// Damaged places in the log.
 pub mod damage;

@@ -81,7 +81,7 @@ impl std::ops::Deref for SlotLock {
 }
 
 impl Slots {
-    /// Locks one slot to read it or to load data into it. Commands use [`LockedSlots`] instead.
+    /// Locks one slot to read it or to load data into it. Commands use [`super::LockedSlots`] instead.
     pub fn with<R>(&self, id: SlotId, work: impl FnOnce(&mut Slot) -> R) -> R {
         self.with_locked(self.slots[id.index()].lock(), work)
     }
@@ -322,13 +322,13 @@ impl Slots {
         self.undecided.load(Ordering::Relaxed) > 0
     }
 
-    /// Ends [`LockedSlots::watch`] of the database's `key` for this flag.
+    /// Ends [`super::LockedSlots::watch`] of the database's `key` for this flag.
     pub fn unwatch(&self, database: DatabaseId, key: &[u8], flag: &WatchFlag) {
         self.with(SlotId::from_key(key), |slot| slot.unwatch(database, key, flag));
     }
 
     /// Removes the client with this number from the queue of clients blocked on the database's `key`
-    /// ([`LockedSlots::enqueue_client`]).
+    /// ([`super::LockedSlots::enqueue_client`]).
     pub fn dequeue_client(&self, database: DatabaseId, key: &[u8], number: u64) {
         let dequeue_client =
             |slot: &mut Slot| slot.change_watchers(database, |watchers| watchers.dequeue_client(key, number));

@@ -2,6 +2,8 @@
 //! holds the locks of the slots that the command needs, applies the command's mutations, and appends the
 //! records to the log before it releases the locks. So the order of a slot's records in the log is the order
 //! of execution, and every change has its record. The modules are listed in layer order, lowest first.
+//!
+//! [`LockedSlots`]: crate::slots::LockedSlots
 
 /// Subscribers to changes.
 mod observer;

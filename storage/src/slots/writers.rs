@@ -10,6 +10,8 @@
 //!
 //! A note says which client its record's writer number stands for, in this record and the following ones. No
 //! such key ever exists, so the note leaves no data. A connection repeats its note after [`NOTE_LASTS_MS`].
+//!
+//! [`NOTE_LASTS_MS`]: crate::slots::writers::NOTE_LASTS_MS
 
 use std::fmt;
 use std::sync::Arc;

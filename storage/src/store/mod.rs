@@ -1,5 +1,7 @@
 //! [`Store`]: a node's data directory with its slots, log and checkpoints. Upper crates open and use them
 //! through it. The modules are listed in layer order, lowest first.
+//!
+//! [`Store`]: crate::store::Store
 
 /// Whether the node has its shard's data.
 mod data_state;

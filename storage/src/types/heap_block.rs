@@ -10,7 +10,7 @@
 //! which kind it is.
 //!
 //! What the unsafe code relies on:
-//! * A block is allocated with the layout that [`layout`] gives for its length. The length changes only
+//! * A block is allocated with the layout that `layout` gives for its length. The length changes only
 //!   together with the allocation ([`HeapBlock::resize`]), so a block is freed with the layout with which it
 //!   was allocated.
 //! * [`HeapBlock::new`] initialises `header`, `word` and `length`. Bytes are initialised before anything can
@@ -22,6 +22,10 @@
 //! * A `HeapBlock` always holds its block's address plus `TAG`, so the lowest bit tells which kind a
 //!   `SmallOrLarge` holds. Both types consist of nothing but that address, so a reference to a `SmallOrLarge`
 //!   can be used as one to the `HeapBlock`.
+//!
+//! [`SmallOrLarge`]: crate::types::heap_block::SmallOrLarge
+//! [`HeapBlock::resize`]: crate::types::heap_block::HeapBlock::resize
+//! [`HeapBlock::new`]: crate::types::heap_block::HeapBlock::new
 #![expect(
     unsafe_code,
     reason = "measured by examples/memory, resident bytes per key before and after: 252 and 151 (16 bytes with a value of 100), \

@@ -1,6 +1,8 @@
 //! One node as a real process. It is started with options, can be killed, and can be started again on the
 //! same directory. It ends with the test process, however that ends, because its standard input is a pipe
 //! from there ([`die_with_test`]).
+//!
+//! [`die_with_test`]: crate::process::die_with_test
 
 use std::fs::File;
 use std::io::Read;

@@ -1,5 +1,7 @@
 //! Templates for random commands (see [`super::command_generator`]), by data type. Tests use them to compare
 //! single handlers and whole nodes (`tests/harness/src/differential`) with redis-server.
+//!
+//! [`super::command_generator`]: crate::command_generator
 
 /// Strings.
 pub const STRINGS: &[&str] = &[

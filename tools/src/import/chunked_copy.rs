@@ -21,8 +21,8 @@ const AT_ONCE: usize = 500;
 /// The temporary key expires this long after the newest chunk was sent.
 const COLLECTED_MS: u64 = 3_600_000;
 
-/// Renames the temporary key (KEYS[1]) to its final name (KEYS[2]) with RENAME or RENAMENX (ARGV[1]), and
-/// sets its time to live (ARGV[2]; 0: no expiry).
+/// Renames the temporary key (`KEYS[1]`) to its final name (`KEYS[2]`) with RENAME or RENAMENX (`ARGV[1]`),
+/// and sets its time to live (`ARGV[2]`; 0: no expiry).
 const TAKE_NAME: &str = "
 if ARGV[2] == '0' then redis.call('PERSIST', KEYS[1]) else redis.call('PEXPIRE', KEYS[1], ARGV[2]) end
 local renamed = redis.call(ARGV[1], KEYS[1], KEYS[2])

@@ -77,6 +77,7 @@ pub struct ImportArguments {
     /// The source: redis://[USER@]HOST:PORT (any node of a cluster will do), rediss://…,
     /// sentinel://[USER@]HOST:PORT,…/NAME, HOST:PORT; or dump.rdb or appendonlydir, once for each shard
     #[arg(long, value_name = "SOURCE", num_args = 1.., required_unless_present_any = ["switch", "cancel"])]
+    #[allow(rustdoc::broken_intra_doc_links, reason = "the comment is clap's help text")]
     from: Vec<String>,
     /// The target: any member of a replica set or of a cluster, or a lone node
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]

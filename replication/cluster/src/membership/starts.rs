@@ -2,6 +2,9 @@
 //! follows. So a copy of a node's directory that is started beside the node, and a directory that was
 //! restored from an older copy, are told apart from the node itself. All members judge each connection by
 //! [`KnownStart::judge`]; a refused start takes no part in the cluster.
+//!
+//! [`Incarnation`]: holdfast_ids::Incarnation
+//! [`KnownStart::judge`]: crate::membership::starts::KnownStart::judge
 
 use alloc::string::String;
 

@@ -1,6 +1,8 @@
 //! FORMAT: the registry, its changes and its deltas, as the metadata group's log, snapshots and connections
 //! hold them. MessagePack; variants are written by name and fields by position: new ones go to the end. What
 //! older members cannot read is written only once the cluster uses rules that have it ([`Registry::rules`]).
+//!
+//! [`Registry::rules`]: holdfast_cluster::Registry::rules
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! What this node knows of the starts of the other members. All connections share one book: each side of a
 //! hello looks up whether the other one is the node that it claims to be, and not a copy of it
-//! ([`holdfast_cluster::membership::starts`]).
+//! ([`holdfast_cluster::KnownStart`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

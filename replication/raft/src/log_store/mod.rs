@@ -1,5 +1,5 @@
 //! FORMAT: the metadata group's log: votes, entries and snapshots as records (kind Metadata, body MessagePack
-//! of [`Record`]) in a log of their own in `<dir>/metadata`. Votes, entries and snapshots are durable before
+//! of `Record`) in a log of their own in `<dir>/metadata`. Votes, entries and snapshots are durable before
 //! anything depends on them. Nothing is ever overwritten: later records make earlier ones void, and recovery
 //! replays them all.
 //!

@@ -47,14 +47,14 @@ impl Step {
     }
 }
 
-/// BITFIELD key [GET type offset] [OVERFLOW WRAP|SAT|FAIL] [SET type offset value] [INCRBY type offset
-/// increment] …
+/// `BITFIELD key [GET type offset] [OVERFLOW WRAP|SAT|FAIL] [SET type offset value] [INCRBY type offset
+/// increment] …`
 pub fn bitfield(context: &mut DataContext<'_, '_>) -> CommandResult {
     let steps = parse(&context.arguments[2..])?;
     run(context, &steps)
 }
 
-/// BITFIELD_RO key [GET type offset …]
+/// `BITFIELD_RO key [GET type offset …]`
 pub fn bitfield_ro(context: &mut DataContext<'_, '_>) -> CommandResult {
     let steps = parse(&context.arguments[2..])?;
     if steps.iter().any(Step::writes) {

@@ -83,7 +83,7 @@ fn merge(block: &mut [u8], other: &[u8], rule: impl Fn(u8, u8) -> u8) {
     block.iter_mut().zip(other).for_each(|(byte, other)| *byte = rule(*byte, *other));
 }
 
-/// BITOP AND|OR|XOR|NOT|DIFF|DIFF1|ANDOR|ONE destination key [key …]
+/// `BITOP AND|OR|XOR|NOT|DIFF|DIFF1|ANDOR|ONE destination key [key …]`
 pub fn bitop(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let (operation, destination) = (Operation::parse(arguments[1])?, arguments[2]);

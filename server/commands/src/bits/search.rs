@@ -41,7 +41,7 @@ impl Unit {
     }
 }
 
-/// BITCOUNT key [start [end [BYTE|BIT]]]
+/// `BITCOUNT key [start [end [BYTE|BIT]]]`
 pub fn bitcount(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let (start, end, unit) = match arguments[2..] {
@@ -58,7 +58,7 @@ pub fn bitcount(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// BITPOS key bit [start [end [BYTE|BIT]]]
+/// `BITPOS key bit [start [end [BYTE|BIT]]]`
 pub fn bitpos(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let wanted = match integer(arguments[2])? {

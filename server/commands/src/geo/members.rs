@@ -11,7 +11,7 @@ use super::shape::distance_m;
 use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::sorted_sets::{AddOptions, add_members};
 
-/// GEOADD key [NX|XX] [CH] longitude latitude member [longitude latitude member …]
+/// `GEOADD key [NX|XX] [CH] longitude latitude member [longitude latitude member …]`
 pub fn geoadd(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let mut options = AddOptions::default();
@@ -40,7 +40,7 @@ pub fn position_of(set: &SortedSet, member: &[u8]) -> Option<GeoPosition> {
     set.score(member).map(GeoPosition::from_score)
 }
 
-/// GEOPOS key [member …]
+/// `GEOPOS key [member …]`
 pub fn geopos(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let set = data.sorted_set(arguments[1])?;
@@ -54,7 +54,7 @@ pub fn geopos(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// GEOHASH key [member …]
+/// `GEOHASH key [member …]`
 pub fn geohash(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let set = data.sorted_set(arguments[1])?;
@@ -66,7 +66,7 @@ pub fn geohash(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// GEODIST key member member [M|KM|FT|MI]
+/// `GEODIST key member member [M|KM|FT|MI]`
 pub fn geodist(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let unit_m = match &arguments[4..] {

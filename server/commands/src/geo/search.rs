@@ -13,20 +13,20 @@ use super::shape::{Form, Shape};
 use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::sorted_sets::replace;
 
-/// GEOSEARCH key FROMMEMBER member|FROMLONLAT longitude latitude BYRADIUS radius unit|BYBOX width height unit
-/// [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]. `BYPOLYGON count longitude latitude …`
-/// takes the place of both FROM… and BY….
+/// `GEOSEARCH key FROMMEMBER member|FROMLONLAT longitude latitude BYRADIUS radius unit|BYBOX width height
+/// unit [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]`. `BYPOLYGON count longitude
+/// latitude …` takes the place of both FROM… and BY….
 pub fn geosearch(context: &mut DataContext<'_, '_>) -> CommandResult {
     search(context, SearchVariant { around: Around::Options, may_store: false })
 }
 
-/// GEOSEARCHSTORE destination source, and the options of GEOSEARCH, without WITH…, and with [STOREDIST]
+/// `GEOSEARCHSTORE destination source …`: takes the options of GEOSEARCH without WITH…, and STOREDIST.
 pub fn geosearchstore(context: &mut DataContext<'_, '_>) -> CommandResult {
     search(context, SearchVariant { around: Around::Options, may_store: true })
 }
 
-/// GEORADIUS key longitude latitude radius unit [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]]
-/// [ASC|DESC] [STORE key] [STOREDIST key]
+/// `GEORADIUS key longitude latitude radius unit [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]]
+/// [ASC|DESC] [STORE key] [STOREDIST key]`
 pub fn georadius(context: &mut DataContext<'_, '_>) -> CommandResult {
     search(context, SearchVariant { around: Around::Position, may_store: true })
 }

@@ -84,22 +84,22 @@ fn only_fields<'r, 'a>(arguments: &'r [&'a [u8]]) -> CommandResult<ArgSlice<'r, 
     Ok(around_fields(arguments, 2, 1)?.1)
 }
 
-/// HEXPIRE key seconds [NX|XX|GT|LT] FIELDS numfields field [field …]
+/// `HEXPIRE key seconds [NX|XX|GT|LT] FIELDS numfields field [field …]`
 pub fn hexpire(context: &mut DataContext<'_, '_>) -> CommandResult {
     expire(context, "hexpire", 1000, false)
 }
 
-/// HPEXPIRE key milliseconds [NX|XX|GT|LT] FIELDS numfields field [field …]
+/// `HPEXPIRE key milliseconds [NX|XX|GT|LT] FIELDS numfields field [field …]`
 pub fn hpexpire(context: &mut DataContext<'_, '_>) -> CommandResult {
     expire(context, "hpexpire", 1, false)
 }
 
-/// HEXPIREAT key time [NX|XX|GT|LT] FIELDS numfields field [field …]
+/// `HEXPIREAT key time [NX|XX|GT|LT] FIELDS numfields field [field …]`
 pub fn hexpireat(context: &mut DataContext<'_, '_>) -> CommandResult {
     expire(context, "hexpireat", 1000, true)
 }
 
-/// HPEXPIREAT key time-ms [NX|XX|GT|LT] FIELDS numfields field [field …]
+/// `HPEXPIREAT key time-ms [NX|XX|GT|LT] FIELDS numfields field [field …]`
 pub fn hpexpireat(context: &mut DataContext<'_, '_>) -> CommandResult {
     expire(context, "hpexpireat", 1, true)
 }
@@ -145,22 +145,22 @@ fn expire(
     Ok(())
 }
 
-/// HTTL key FIELDS numfields field [field …]
+/// `HTTL key FIELDS numfields field [field …]`
 pub fn httl(context: &mut DataContext<'_, '_>) -> CommandResult {
     reply_times(context, |at_ms, now_ms| round_to_seconds(at_ms.saturating_sub(now_ms)))
 }
 
-/// HPTTL key FIELDS numfields field [field …]
+/// `HPTTL key FIELDS numfields field [field …]`
 pub fn hpttl(context: &mut DataContext<'_, '_>) -> CommandResult {
     reply_times(context, u64::saturating_sub)
 }
 
-/// HEXPIRETIME key FIELDS numfields field [field …]
+/// `HEXPIRETIME key FIELDS numfields field [field …]`
 pub fn hexpiretime(context: &mut DataContext<'_, '_>) -> CommandResult {
     reply_times(context, |at_ms, _| round_to_seconds(at_ms))
 }
 
-/// HPEXPIRETIME key FIELDS numfields field [field …]
+/// `HPEXPIRETIME key FIELDS numfields field [field …]`
 pub fn hpexpiretime(context: &mut DataContext<'_, '_>) -> CommandResult {
     reply_times(context, |at_ms, _| at_ms)
 }
@@ -182,8 +182,8 @@ fn reply_times(context: &mut DataContext<'_, '_>, show: impl Fn(u64, u64) -> u64
     Ok(())
 }
 
-/// HPERSIST key FIELDS numfields field [field …]: replies for each field 1, -1 when it had no expiry time, -2
-/// when there is no such field.
+/// `HPERSIST key FIELDS numfields field [field …]`: replies for each field 1, -1 when it had no expiry time,
+/// -2 when there is no such field.
 pub fn hpersist(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];
@@ -204,7 +204,7 @@ pub fn hpersist(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// HGETDEL key FIELDS numfields field [field …]
+/// `HGETDEL key FIELDS numfields field [field …]`
 pub fn hgetdel(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];
@@ -223,7 +223,7 @@ pub fn hgetdel(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// HGETEX key [EX seconds|PX milliseconds|EXAT time|PXAT time-ms|PERSIST] FIELDS numfields field [field …]
+/// `HGETEX key [EX seconds|PX milliseconds|EXAT time|PXAT time-ms|PERSIST] FIELDS numfields field [field …]`
 pub fn hgetex(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];
@@ -257,8 +257,8 @@ pub fn hgetex(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// HSETEX key [NX|XX] [FNX|FXX] [EX seconds|PX milliseconds|EXAT time|PXAT time-ms|KEEPTTL] FIELDS numfields
-/// field value [field value …]: replies 1, or 0 when a condition forbids it
+/// `HSETEX key [NX|XX] [FNX|FXX] [EX seconds|PX milliseconds|EXAT time|PXAT time-ms|KEEPTTL] FIELDS numfields
+/// field value [field value …]`: replies 1, or 0 when a condition forbids it
 pub fn hsetex(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];

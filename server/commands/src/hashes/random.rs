@@ -9,7 +9,7 @@ use holdfast_storage::types::LiveHash;
 use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::sampling::{SampleSize, distinct_indexes, sample_size};
 
-/// HRANDFIELD key [count [WITHVALUES]]
+/// `HRANDFIELD key [count [WITHVALUES]]`
 pub fn hrandfield(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, rng, .. } = context;
     let key = arguments[1];

@@ -11,7 +11,7 @@ pub fn hget(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// HMGET key field [field …]
+/// `HMGET key field [field …]`
 pub fn hmget(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let hash = data.hash(arguments[1])?;

@@ -5,7 +5,7 @@ use holdfast_protocol::command_table::arguments;
 use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::scan::{ScanOptions, Scanned, reply_page};
 
-/// HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]
+/// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
 pub fn hscan(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let cursor = arguments::cursor(arguments[2])?;

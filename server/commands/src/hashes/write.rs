@@ -7,14 +7,14 @@ use holdfast_storage::mutation::{Mutation, SmallList};
 use super::expired_fields::delete_expired_of;
 use crate::context::{CommandResult, DataContext, TypedValues};
 
-/// HSET key field value [field value …]
+/// `HSET key field value [field value …]`
 pub fn hset(context: &mut DataContext<'_, '_>) -> CommandResult {
     let created = set_pairs(context)?;
     context.reply.count(created);
     Ok(())
 }
 
-/// HMSET key field value [field value …]: as HSET, with another reply
+/// `HMSET key field value [field value …]`: as HSET, with another reply
 pub fn hmset(context: &mut DataContext<'_, '_>) -> CommandResult {
     set_pairs(context)?;
     context.reply.ok();
@@ -61,7 +61,7 @@ pub fn hsetnx(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// HDEL key field [field …]
+/// `HDEL key field [field …]`
 pub fn hdel(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];

@@ -21,7 +21,7 @@ use self::sketch::{COUNT, Sketch};
 use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::distinct::distinct;
 
-/// PFADD key [element …]
+/// `PFADD key [element …]`
 pub fn pfadd(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];
@@ -77,7 +77,7 @@ fn write(data: &mut LockedSlots<'_>, key: &[u8], value: &[u8], ranges: Option<&[
     }
 }
 
-/// PFCOUNT key [key …]
+/// `PFCOUNT key [key …]`
 pub fn pfcount(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     if arguments.len() > 2 {
@@ -123,7 +123,7 @@ fn merged(data: &LockedSlots<'_>, keys: &[&[u8]]) -> CommandResult<(Registers, b
     Ok((registers, is_dense))
 }
 
-/// PFMERGE destination [key …]
+/// `PFMERGE destination [key …]`
 pub fn pfmerge(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let destination = arguments[1];

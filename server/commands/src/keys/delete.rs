@@ -5,7 +5,7 @@ use holdfast_storage::types::ValueRef;
 
 use crate::context::{CommandResult, DataContext};
 
-/// DEL key [key …], and UNLINK
+/// `DEL key [key …]`, and UNLINK
 pub fn del(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let mut deleted = 0;
@@ -19,14 +19,14 @@ pub fn del(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// EXISTS key [key …]; a key given twice counts twice
+/// `EXISTS key [key …]`; a key given twice counts twice
 pub fn exists(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     reply.count(arguments[1..].iter().filter(|key| data.peek(key).is_some()).count());
     Ok(())
 }
 
-/// TOUCH key [key …]: counts the existing keys. Looking them up with `get` records the access.
+/// `TOUCH key [key …]`: counts the existing keys. Looking them up with `get` records the access.
 pub fn touch(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     reply.count(arguments[1..].iter().filter(|key| data.get(key).is_some()).count());

@@ -6,22 +6,22 @@ use holdfast_storage::mutation::{DeleteReason, Mutation};
 
 use crate::context::{CommandResult, DataContext};
 
-/// EXPIRE key seconds [NX|XX|GT|LT]
+/// `EXPIRE key seconds [NX|XX|GT|LT]`
 pub fn expire(context: &mut DataContext<'_, '_>) -> CommandResult {
     expire_at(context, "expire", 1000, false)
 }
 
-/// PEXPIRE key milliseconds [NX|XX|GT|LT]
+/// `PEXPIRE key milliseconds [NX|XX|GT|LT]`
 pub fn pexpire(context: &mut DataContext<'_, '_>) -> CommandResult {
     expire_at(context, "pexpire", 1, false)
 }
 
-/// EXPIREAT key time [NX|XX|GT|LT]
+/// `EXPIREAT key time [NX|XX|GT|LT]`
 pub fn expireat(context: &mut DataContext<'_, '_>) -> CommandResult {
     expire_at(context, "expireat", 1000, true)
 }
 
-/// PEXPIREAT key time-ms [NX|XX|GT|LT]
+/// `PEXPIREAT key time-ms [NX|XX|GT|LT]`
 pub fn pexpireat(context: &mut DataContext<'_, '_>) -> CommandResult {
     expire_at(context, "pexpireat", 1, true)
 }

@@ -21,7 +21,7 @@ pub fn dbsize(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// FLUSHALL [ASYNC|SYNC]: all databases
+/// `FLUSHALL [ASYNC|SYNC]`: all databases
 pub fn flushall(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     check_how(arguments)?;
@@ -30,7 +30,7 @@ pub fn flushall(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// FLUSHDB [ASYNC|SYNC]: the client's database
+/// `FLUSHDB [ASYNC|SYNC]`: the client's database
 pub fn flushdb(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     check_how(arguments)?;
@@ -124,7 +124,7 @@ fn random_key(data: &LockedSlots<'_>, rng: &mut fastrand::Rng) -> Option<Box<[u8
         .flatten()
 }
 
-/// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
+/// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
 pub fn scan(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let position = ScanPosition::from_cursor(cursor(arguments[1])?);

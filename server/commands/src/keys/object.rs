@@ -49,7 +49,7 @@ pub fn object(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// MEMORY USAGE key [SAMPLES count]
+/// `MEMORY USAGE key [SAMPLES count]`
 pub fn memory_usage(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[2];

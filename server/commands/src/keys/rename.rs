@@ -36,7 +36,7 @@ pub fn renamenx(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// COPY source destination [DB destination-db] [REPLACE]
+/// `COPY source destination [DB destination-db] [REPLACE]`
 pub fn copy(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, databases, .. } = context;
     let (from, to) = (arguments[1], arguments[2]);

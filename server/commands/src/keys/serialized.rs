@@ -55,7 +55,7 @@ fn up_to(number: i64, most: u64, refusal: &'static str) -> CommandResult<u64> {
     u64::try_from(number).ok().filter(|number| *number <= most).ok_or(CommandError::Text(refusal.into()))
 }
 
-/// RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
+/// `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]`
 pub fn restore(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let (key, options) = (arguments[1], RestoreOptions::parse(arguments)?);

@@ -11,15 +11,15 @@ use crate::blocking::{BlockingCommand, keys_to_check, seconds};
 use crate::context::{CommandResult, TypedValues};
 use crate::pop_arguments::MultiPop;
 
-/// BLPOP key [key …] timeout
+/// `BLPOP key [key …] timeout`
 pub static BLPOP: BlockingCommand =
     BlockingCommand::new(|data, reply, arguments, only| pop(data, reply, arguments, only, ListEnd::Left));
 
-/// BRPOP key [key …] timeout
+/// `BRPOP key [key …] timeout`
 pub static BRPOP: BlockingCommand =
     BlockingCommand::new(|data, reply, arguments, only| pop(data, reply, arguments, only, ListEnd::Right));
 
-/// BLMPOP timeout numkeys key [key …] LEFT|RIGHT [COUNT count]
+/// `BLMPOP timeout numkeys key [key …] LEFT|RIGHT [COUNT count]`
 pub static BLMPOP: BlockingCommand = BlockingCommand {
     timeout_ms: |arguments| seconds(arguments[1]).map(Some),
     ..BlockingCommand::new(pop_many)

@@ -8,22 +8,22 @@ use holdfast_storage::types::List;
 use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::indexes::index_from_head;
 
-/// LPUSH key element [element …]
+/// `LPUSH key element [element …]`
 pub fn lpush(context: &mut DataContext<'_, '_>) -> CommandResult {
     push(context, ListEnd::Left, true)
 }
 
-/// RPUSH key element [element …]
+/// `RPUSH key element [element …]`
 pub fn rpush(context: &mut DataContext<'_, '_>) -> CommandResult {
     push(context, ListEnd::Right, true)
 }
 
-/// LPUSHX key element [element …]
+/// `LPUSHX key element [element …]`
 pub fn lpushx(context: &mut DataContext<'_, '_>) -> CommandResult {
     push(context, ListEnd::Left, false)
 }
 
-/// RPUSHX key element [element …]
+/// `RPUSHX key element [element …]`
 pub fn rpushx(context: &mut DataContext<'_, '_>) -> CommandResult {
     push(context, ListEnd::Right, false)
 }

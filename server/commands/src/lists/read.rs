@@ -85,7 +85,7 @@ impl LposOptions {
 const RANK_ZERO: &str =
     "ERR RANK can't be zero: 1 is the match nearest to the head, and -1 the one nearest to the tail";
 
-/// LPOS key element [RANK rank] [COUNT matches] [MAXLEN length]
+/// `LPOS key element [RANK rank] [COUNT matches] [MAXLEN length]`
 pub fn lpos(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let (key, wanted) = (arguments[1], arguments[2]);

@@ -12,12 +12,12 @@ use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::indexes::range_from_head;
 use crate::pop_arguments::MultiPop;
 
-/// LPOP key [count]
+/// `LPOP key [count]`
 pub fn lpop(context: &mut DataContext<'_, '_>) -> CommandResult {
     pop(context, ListEnd::Left)
 }
 
-/// RPOP key [count]
+/// `RPOP key [count]`
 pub fn rpop(context: &mut DataContext<'_, '_>) -> CommandResult {
     pop(context, ListEnd::Right)
 }
@@ -71,7 +71,7 @@ pub fn pop_into_array(
     }
 }
 
-/// LMPOP numkeys key [key …] LEFT|RIGHT [COUNT count]
+/// `LMPOP numkeys key [key …] LEFT|RIGHT [COUNT count]`
 pub fn lmpop(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let pop = MultiPop::parse(arguments, end_of)?;

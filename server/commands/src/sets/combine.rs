@@ -20,32 +20,32 @@ enum Operation {
     Difference,
 }
 
-/// SINTER key [key …]
+/// `SINTER key [key …]`
 pub fn sinter(context: &mut DataContext<'_, '_>) -> CommandResult {
     show(context, Operation::Intersection)
 }
 
-/// SUNION key [key …]
+/// `SUNION key [key …]`
 pub fn sunion(context: &mut DataContext<'_, '_>) -> CommandResult {
     show(context, Operation::Union)
 }
 
-/// SDIFF key [key …]
+/// `SDIFF key [key …]`
 pub fn sdiff(context: &mut DataContext<'_, '_>) -> CommandResult {
     show(context, Operation::Difference)
 }
 
-/// SINTERSTORE destination key [key …]
+/// `SINTERSTORE destination key [key …]`
 pub fn sinterstore(context: &mut DataContext<'_, '_>) -> CommandResult {
     store(context, Operation::Intersection)
 }
 
-/// SUNIONSTORE destination key [key …]
+/// `SUNIONSTORE destination key [key …]`
 pub fn sunionstore(context: &mut DataContext<'_, '_>) -> CommandResult {
     store(context, Operation::Union)
 }
 
-/// SDIFFSTORE destination key [key …]
+/// `SDIFFSTORE destination key [key …]`
 pub fn sdiffstore(context: &mut DataContext<'_, '_>) -> CommandResult {
     store(context, Operation::Difference)
 }
@@ -71,7 +71,7 @@ fn store(context: &mut DataContext<'_, '_>, operation: Operation) -> CommandResu
     Ok(())
 }
 
-/// SINTERCARD numkeys key [key …] [LIMIT limit]
+/// `SINTERCARD numkeys key [key …] [LIMIT limit]`
 pub fn sintercard(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let number = at_least(arguments[1], 1, "ERR numkeys should be greater than 0")?;

@@ -6,7 +6,7 @@ use holdfast_storage::types::Set;
 
 use crate::context::{CommandResult, DataContext, TypedValues};
 
-/// SADD key member [member …]
+/// `SADD key member [member …]`
 pub fn sadd(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];
@@ -22,7 +22,7 @@ pub fn sadd(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// SREM key member [member …]
+/// `SREM key member [member …]`
 pub fn srem(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];
@@ -81,7 +81,7 @@ pub fn sismember(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// SMISMEMBER key member [member …]
+/// `SMISMEMBER key member [member …]`
 pub fn smismember(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let set = data.set(arguments[1])?;

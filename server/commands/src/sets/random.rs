@@ -9,7 +9,7 @@ use holdfast_storage::types::Set;
 use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::sampling::{distinct_indexes, sample_size};
 
-/// SPOP key [count]
+/// `SPOP key [count]`
 pub fn spop(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, rng, .. } = context;
     let key = arguments[1];
@@ -71,7 +71,7 @@ fn distinct_members<'s>(set: &'s Set, count: usize, rng: &mut fastrand::Rng) -> 
     members
 }
 
-/// SRANDMEMBER key [count]
+/// `SRANDMEMBER key [count]`
 pub fn srandmember(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, rng, .. } = context;
     let key = arguments[1];

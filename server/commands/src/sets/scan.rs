@@ -5,7 +5,7 @@ use holdfast_protocol::command_table::arguments::cursor;
 use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::scan::{ScanOptions, Scanned, reply_page};
 
-/// SSCAN key cursor [MATCH pattern] [COUNT count]
+/// `SSCAN key cursor [MATCH pattern] [COUNT count]`
 pub fn sscan(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let cursor = cursor(arguments[2])?;

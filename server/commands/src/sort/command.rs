@@ -20,7 +20,7 @@ const VALUES_MAX: usize = 1 << 26;
 /// element.
 const STORED_BYTES_MAX: usize = 512 << 20;
 
-/// SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC|DESC] [ALPHA] [STORE destination]
+/// `SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC|DESC] [ALPHA] [STORE destination]`
 pub fn sort(context: &mut DataContext<'_, '_>) -> CommandResult {
     run(context, true)
 }

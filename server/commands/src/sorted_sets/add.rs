@@ -11,7 +11,7 @@ use holdfast_storage::types::SortedSet;
 use super::range::stored;
 use crate::context::{CommandResult, DataContext, TypedValues};
 
-/// ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member [score member …]
+/// `ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member [score member …]`
 pub fn zadd(context: &mut DataContext<'_, '_>) -> CommandResult {
     add(context, false)
 }

@@ -24,32 +24,32 @@ enum Operation {
     Difference,
 }
 
-/// ZUNION numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]
+/// `ZUNION numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]`
 pub fn zunion(context: &mut DataContext<'_, '_>) -> CommandResult {
     show(context, Operation::Union)
 }
 
-/// ZINTER numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]
+/// `ZINTER numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]`
 pub fn zinter(context: &mut DataContext<'_, '_>) -> CommandResult {
     show(context, Operation::Intersection)
 }
 
-/// ZDIFF numkeys key [key …] [WITHSCORES]
+/// `ZDIFF numkeys key [key …] [WITHSCORES]`
 pub fn zdiff(context: &mut DataContext<'_, '_>) -> CommandResult {
     show(context, Operation::Difference)
 }
 
-/// ZUNIONSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX|COUNT]
+/// `ZUNIONSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX|COUNT]`
 pub fn zunionstore(context: &mut DataContext<'_, '_>) -> CommandResult {
     store(context, Operation::Union)
 }
 
-/// ZINTERSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX|COUNT]
+/// `ZINTERSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX|COUNT]`
 pub fn zinterstore(context: &mut DataContext<'_, '_>) -> CommandResult {
     store(context, Operation::Intersection)
 }
 
-/// ZDIFFSTORE destination numkeys key [key …]
+/// `ZDIFFSTORE destination numkeys key [key …]`
 pub fn zdiffstore(context: &mut DataContext<'_, '_>) -> CommandResult {
     store(context, Operation::Difference)
 }
@@ -78,7 +78,7 @@ fn store(context: &mut DataContext<'_, '_>, operation: Operation) -> CommandResu
     Ok(())
 }
 
-/// ZINTERCARD numkeys key [key …] [LIMIT limit]
+/// `ZINTERCARD numkeys key [key …] [LIMIT limit]`
 pub fn zintercard(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let query =

@@ -17,12 +17,12 @@ enum End {
     Highest,
 }
 
-/// ZPOPMIN key [count]
+/// `ZPOPMIN key [count]`
 pub fn zpopmin(context: &mut DataContext<'_, '_>) -> CommandResult {
     pop(context, End::Lowest)
 }
 
-/// ZPOPMAX key [count]
+/// `ZPOPMAX key [count]`
 pub fn zpopmax(context: &mut DataContext<'_, '_>) -> CommandResult {
     pop(context, End::Highest)
 }
@@ -83,7 +83,7 @@ fn end_of(word: &[u8]) -> CommandResult<End> {
     }
 }
 
-/// ZMPOP numkeys key [key …] MIN|MAX [COUNT count]
+/// `ZMPOP numkeys key [key …] MIN|MAX [COUNT count]`
 pub fn zmpop(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     if !pop_many(data, reply, arguments, None)? {
@@ -92,14 +92,14 @@ pub fn zmpop(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// BZMPOP timeout numkeys key [key …] MIN|MAX [COUNT count]
+/// `BZMPOP timeout numkeys key [key …] MIN|MAX [COUNT count]`
 pub static BZMPOP: BlockingCommand = BlockingCommand {
     awaited: AwaitedValue::SortedSet,
     timeout_ms: |arguments| seconds(arguments[1]).map(Some),
     ..BlockingCommand::new(|data, reply, arguments, only| pop_many(data, reply, &arguments[1..], only))
 };
 
-/// BZPOPMIN key [key …] timeout
+/// `BZPOPMIN key [key …] timeout`
 pub static BZPOPMIN: BlockingCommand = BlockingCommand {
     awaited: AwaitedValue::SortedSet,
     ..BlockingCommand::new(|data, reply, arguments, only| {
@@ -107,7 +107,7 @@ pub static BZPOPMIN: BlockingCommand = BlockingCommand {
     })
 };
 
-/// BZPOPMAX key [key …] timeout
+/// `BZPOPMAX key [key …] timeout`
 pub static BZPOPMAX: BlockingCommand = BlockingCommand {
     awaited: AwaitedValue::SortedSet,
     ..BlockingCommand::new(|data, reply, arguments, only| {

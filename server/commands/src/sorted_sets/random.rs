@@ -7,7 +7,7 @@ use super::pairs;
 use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::sampling::{distinct_indexes, sample_size};
 
-/// ZRANDMEMBER key [count [WITHSCORES]]
+/// `ZRANDMEMBER key [count [WITHSCORES]]`
 pub fn zrandmember(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, rng, .. } = context;
     let key = arguments[1];

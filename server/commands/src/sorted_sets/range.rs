@@ -14,37 +14,37 @@ use super::pairs;
 use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::indexes::range_from_head;
 
-/// ZRANGE key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]
+/// `ZRANGE key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`
 pub fn zrange(context: &mut DataContext<'_, '_>) -> CommandResult {
     show(context, CommandId::Zrange)
 }
 
-/// ZREVRANGE key start stop [WITHSCORES]
+/// `ZREVRANGE key start stop [WITHSCORES]`
 pub fn zrevrange(context: &mut DataContext<'_, '_>) -> CommandResult {
     show(context, CommandId::Zrevrange)
 }
 
-/// ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]
+/// `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`
 pub fn zrangebyscore(context: &mut DataContext<'_, '_>) -> CommandResult {
     show(context, CommandId::Zrangebyscore)
 }
 
-/// ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]
+/// `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`
 pub fn zrevrangebyscore(context: &mut DataContext<'_, '_>) -> CommandResult {
     show(context, CommandId::Zrevrangebyscore)
 }
 
-/// ZRANGEBYLEX key min max [LIMIT offset count]
+/// `ZRANGEBYLEX key min max [LIMIT offset count]`
 pub fn zrangebylex(context: &mut DataContext<'_, '_>) -> CommandResult {
     show(context, CommandId::Zrangebylex)
 }
 
-/// ZREVRANGEBYLEX key max min [LIMIT offset count]
+/// `ZREVRANGEBYLEX key max min [LIMIT offset count]`
 pub fn zrevrangebylex(context: &mut DataContext<'_, '_>) -> CommandResult {
     show(context, CommandId::Zrevrangebylex)
 }
 
-/// ZRANGESTORE destination source start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count]
+/// `ZRANGESTORE destination source start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count]`
 pub fn zrangestore(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let query = RangeQuery::parse(&arguments[2..], RangeVariant { store: true, ..RangeVariant::default() })?;

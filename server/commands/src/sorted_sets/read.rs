@@ -17,7 +17,7 @@ pub fn zscore(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// ZMSCORE key member [member …]
+/// `ZMSCORE key member [member …]`
 pub fn zmscore(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let set = data.sorted_set(arguments[1])?;
@@ -55,12 +55,12 @@ pub fn zlexcount(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// ZRANK key member [WITHSCORE]
+/// `ZRANK key member [WITHSCORE]`
 pub fn zrank(context: &mut DataContext<'_, '_>) -> CommandResult {
     rank(context, false)
 }
 
-/// ZREVRANK key member [WITHSCORE]
+/// `ZREVRANK key member [WITHSCORE]`
 pub fn zrevrank(context: &mut DataContext<'_, '_>) -> CommandResult {
     rank(context, true)
 }

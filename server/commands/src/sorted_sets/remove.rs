@@ -12,7 +12,7 @@ use super::bounds::{LexRange, ScoreRange};
 use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::indexes::range_from_head;
 
-/// ZREM key member [member …]
+/// `ZREM key member [member …]`
 pub fn zrem(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];

@@ -6,7 +6,7 @@ use holdfast_storage::number::format_f64;
 use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::scan::{ScanOptions, Scanned, reply_page};
 
-/// ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]
+/// `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]`
 pub fn zscan(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let cursor = cursor(arguments[2])?;

@@ -131,8 +131,8 @@ impl<'a> TrimArguments<'a> {
     }
 }
 
-/// XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO pid|IDMP pid iid] [MAXLEN|MINID [=|~] threshold
-/// [LIMIT count]] *|id field value [field value …]
+/// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO pid|IDMP pid iid] [MAXLEN|MINID [=|~] threshold
+/// [LIMIT count]] *|id field value [field value …]`
 pub fn xadd(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let TrimArguments { trim, sender, must_exist, id_at } =
@@ -190,7 +190,7 @@ pub fn xadd(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]
+/// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]`
 pub fn xtrim(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let trim = TrimArguments::parse(arguments, false, data.is_import_target())?.trim;

@@ -68,8 +68,8 @@ fn show(reply: &mut ReplyWriter<'_>, stream: &Stream, id: StreamId, only_ids: bo
     }
 }
 
-/// XCLAIM key group consumer min-idle-time id [id …] [IDLE ms] [TIME unix-time-ms] [RETRYCOUNT count] [FORCE]
-/// [JUSTID] [LASTID id]
+/// `XCLAIM key group consumer min-idle-time id [id …] [IDLE ms] [TIME unix-time-ms] [RETRYCOUNT count]
+/// [FORCE] [JUSTID] [LASTID id]`
 pub fn xclaim(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let (key, name, consumer, now_ms) = (arguments[1], arguments[2], arguments[3], data.now_ms());
@@ -136,7 +136,7 @@ pub fn xclaim(context: &mut DataContext<'_, '_>) -> CommandResult {
     note_consumer_seen(data, key, (name, consumer), shown > 0)
 }
 
-/// XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]
+/// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`
 pub fn xautoclaim(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let (key, name, consumer, now_ms) = (arguments[1], arguments[2], arguments[3], data.now_ms());

@@ -230,7 +230,7 @@ fn pending_before_first_entry(stream: &Stream) -> PendingIds {
     groups.filter(|(_, ids)| !ids.is_empty()).collect()
 }
 
-/// XDELEX key [KEEPREF|DELREF|ACKED] IDS numids id [id …]: replies for each entry 1 when it is deleted, 2
+/// `XDELEX key [KEEPREF|DELREF|ACKED] IDS numids id [id …]`: replies for each entry 1 when it is deleted, 2
 /// when a group still refers to it, -1 when it does not exist.
 pub fn xdelex(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
@@ -254,7 +254,7 @@ pub fn xdelex(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// XACKDEL key group [KEEPREF|DELREF|ACKED] IDS numids id [id …]: replies for each entry 1 when it is
+/// `XACKDEL key group [KEEPREF|DELREF|ACKED] IDS numids id [id …]`: replies for each entry 1 when it is
 /// acknowledged and deleted, 2 when it is acknowledged but another group still refers to it, -1 when it is
 /// not pending in this group.
 pub fn xackdel(context: &mut DataContext<'_, '_>) -> CommandResult {

@@ -124,7 +124,7 @@ pub fn xgroup(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// XACK key group id [id …]
+/// `XACK key group id [id …]`
 pub fn xack(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let (key, group) = (arguments[1], arguments[2]);

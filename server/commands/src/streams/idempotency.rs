@@ -123,7 +123,7 @@ pub fn xidmprecord(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]: a change makes the stream forget all messages.
+/// `XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]`: a change makes the stream forget all messages.
 pub fn xcfgset(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];

@@ -15,7 +15,7 @@ use crate::context::{CommandResult, DataContext, TypedValues};
 /// Entries that XINFO STREAM FULL shows if the client gives no number.
 const FULL_COUNT: usize = 10;
 
-/// XINFO STREAM key [FULL [COUNT count]], XINFO GROUPS key, XINFO CONSUMERS key group, XINFO HELP
+/// `XINFO STREAM key [FULL [COUNT count]]`, XINFO GROUPS key, XINFO CONSUMERS key group, XINFO HELP
 pub fn xinfo(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let subcommand = arguments[1];

@@ -9,7 +9,7 @@ use super::groups::no_key_or_group;
 use super::ids::{range_end, range_start, reply_id};
 use crate::context::{CommandResult, DataContext, TypedValues};
 
-/// XPENDING key group [[IDLE min-idle-time] start end count [consumer]]
+/// `XPENDING key group [[IDLE min-idle-time] start end count [consumer]]`
 pub fn xpending(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let (key, name) = (arguments[1], arguments[2]);

@@ -16,12 +16,12 @@ pub fn xlen(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// XRANGE key start end [COUNT count]
+/// `XRANGE key start end [COUNT count]`
 pub fn xrange(context: &mut DataContext<'_, '_>) -> CommandResult {
     range(context, false)
 }
 
-/// XREVRANGE key end start [COUNT count]
+/// `XREVRANGE key end start [COUNT count]`
 pub fn xrevrange(context: &mut DataContext<'_, '_>) -> CommandResult {
     range(context, true)
 }
@@ -61,7 +61,7 @@ fn range(context: &mut DataContext<'_, '_>, is_down: bool) -> CommandResult {
     Ok(())
 }
 
-/// XDEL key id [id …]
+/// `XDEL key id [id …]`
 pub fn xdel(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];
@@ -75,7 +75,7 @@ pub fn xdel(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]
+/// `XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]`
 pub fn xsetid(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let text = |text: &'static str| CommandError::Text(text.into());

@@ -13,7 +13,7 @@ use super::ids::{id, reply_entry, reply_id, reply_id_and_fields};
 use crate::blocking::{AwaitedValue, BlockingCommand, keys_to_check};
 use crate::context::{CommandResult, TypedValues};
 
-/// XREAD [COUNT count] [BLOCK ms] STREAMS key [key …] id [id …]
+/// `XREAD [COUNT count] [BLOCK ms] STREAMS key [key …] id [id …]`
 pub static XREAD: BlockingCommand = BlockingCommand {
     awaited: AwaitedValue::Stream,
     timeout_ms: |arguments| Ok(Request::parse(arguments, false)?.block_ms),
@@ -24,8 +24,8 @@ pub static XREAD: BlockingCommand = BlockingCommand {
     })
 };
 
-/// XREADGROUP GROUP group consumer [COUNT count] [BLOCK ms] [CLAIM min-idle-time] [NOACK] STREAMS key [key …]
-/// id [id …]
+/// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK ms] [CLAIM min-idle-time] [NOACK] STREAMS key [key
+/// …] id [id …]`
 pub static XREADGROUP: BlockingCommand = BlockingCommand {
     awaited: AwaitedValue::Group,
     timeout_ms: |arguments| Ok(Request::parse(arguments, true)?.block_ms),

@@ -15,7 +15,7 @@ pub fn get(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// MGET key [key …]
+/// `MGET key [key …]`
 pub fn mget(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let string = |key: &&[u8]| match data.get(key) {
@@ -76,7 +76,7 @@ pub fn getdel(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// GETEX key [EX seconds|PX milliseconds|EXAT time|PXAT time-ms|PERSIST]
+/// `GETEX key [EX seconds|PX milliseconds|EXAT time|PXAT time-ms|PERSIST]`
 pub fn getex(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];

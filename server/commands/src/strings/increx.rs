@@ -205,9 +205,9 @@ impl<'a> IncrexArguments<'a> {
     }
 }
 
-/// INCREX key [BYINT increment|BYFLOAT increment] [LBOUND lowest] [UBOUND highest] [SATURATE] [EX
-/// seconds|PX milliseconds|EXAT time|PXAT time-ms|PERSIST] [ENX]: replies with the new number, and with what
-/// was added to it. If the result would be out of bounds, the number does not change, and 0 was added.
+/// `INCREX key [BYINT increment|BYFLOAT increment] [LBOUND lowest] [UBOUND highest] [SATURATE] [EX seconds|PX
+/// milliseconds|EXAT time|PXAT time-ms|PERSIST] [ENX]`: replies with the new number, and with what was added
+/// to it. If the result would be out of bounds, the number does not change, and 0 was added.
 pub fn increx(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];

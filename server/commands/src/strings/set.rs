@@ -12,8 +12,8 @@ use super::options::{AllowedOptions, SetOptions, TimeOption, ValueCondition, dig
 use super::value::reply_string;
 use crate::context::{CommandResult, DataContext, TypedValues};
 
-/// SET key value [NX|XX|IFEQ value|IFNE value|IFDEQ digest|IFDNE digest] [GET] [EX seconds|PX
-/// milliseconds|EXAT time|PXAT time-ms|KEEPTTL]
+/// `SET key value [NX|XX|IFEQ value|IFNE value|IFDEQ digest|IFDNE digest] [GET] [EX seconds|PX
+/// milliseconds|EXAT time|PXAT time-ms|KEEPTTL]`
 pub fn set(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let (key, value) = (arguments[1], arguments[2]);
@@ -113,7 +113,7 @@ pub fn getset(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// MSET key value [key value …]
+/// `MSET key value [key value …]`
 pub fn mset(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     store_pairs(data, pairs(arguments)?);
@@ -121,7 +121,7 @@ pub fn mset(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// MSETNX key value [key value …]
+/// `MSETNX key value [key value …]`
 pub fn msetnx(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let pairs = pairs(arguments)?;
@@ -146,7 +146,8 @@ fn store_pairs(data: &mut LockedSlots<'_>, pairs: &[&[u8]]) {
     }
 }
 
-/// MSETEX numkeys key value [key value …] [NX|XX] [EX seconds|PX milliseconds|EXAT time|PXAT time-ms|KEEPTTL]
+/// `MSETEX numkeys key value [key value …] [NX|XX] [EX seconds|PX milliseconds|EXAT time|PXAT
+/// time-ms|KEEPTTL]`
 pub fn msetex(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let count = at_least(arguments[1], 1, "ERR invalid numkeys value")?;
@@ -169,7 +170,7 @@ pub fn msetex(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// DELEX key [IFEQ value|IFNE value|IFDEQ digest|IFDNE digest]
+/// `DELEX key [IFEQ value|IFNE value|IFDEQ digest|IFDNE digest]`
 pub fn delex(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, .. } = context;
     let refused = |text: &'static str| CommandError::Text(text.into());

@@ -1,6 +1,6 @@
 //! Parses a batch of requests from the front of the read buffer in one pass, so that their data can be
 //! prefetched together. It takes only complete requests in the usual form, as nearly all are. Any other
-//! request is left to [`RequestParser::next`](super::RequestParser::next), which can resume and reports
+//! request is left to [`RequestParser::next`](crate::resp::RequestParser::next), which can resume and reports
 //! errors.
 
 use holdfast_storage::slots::prefetch_batch::BATCH_MAX;

@@ -39,7 +39,7 @@ fn answer_later(
     }))
 }
 
-/// ACL SETUSER username [rule …]
+/// `ACL SETUSER username [rule …]`
 pub fn set_user(context: &NodeContext<'_, '_, '_>, name: &[u8], rules: Arguments<'_>) -> CommandResult<Next> {
     let name = User::check_name(name).map_err(error)?.to_owned();
     let (config, rules) =
@@ -64,7 +64,7 @@ pub fn set_default_password(context: &NodeContext<'_, '_, '_>, password: &str) -
     set_user(context, DEFAULT.as_bytes(), &[b"resetpass", rule.as_bytes()])
 }
 
-/// ACL DELUSER username [username …]
+/// `ACL DELUSER username [username …]`
 pub fn delete_users(context: &NodeContext<'_, '_, '_>, names: Arguments<'_>) -> CommandResult<Next> {
     if names.contains(&DEFAULT.as_bytes()) {
         return Err(error("The 'default' user cannot be removed"));

@@ -33,7 +33,7 @@ fn known_master(view: &View, word: &[u8]) -> CommandResult<NodeId> {
     }
 }
 
-/// CLUSTER MIGRATESLOTS SLOTSRANGE start end [start end …] NODE node-id [SLOTSRANGE … NODE …]: starts the
+/// `CLUSTER MIGRATESLOTS SLOTSRANGE start end [start end …] NODE node-id [SLOTSRANGE … NODE …]`: starts the
 /// migrations and replies without waiting for them.
 pub fn migrate_slots(
     context: &mut NodeContext<'_, '_, '_>,

@@ -128,7 +128,7 @@ impl<'a> Query<'a> {
     }
 }
 
-/// CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]
+/// `CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]`
 pub fn clusterscan(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let cluster = context.node.cluster_of(context.session).ok_or(CommandError::ClusterDisabled)?;
     let DataContext { arguments, data, reply, .. } = &mut *context.call;

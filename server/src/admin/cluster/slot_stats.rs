@@ -23,7 +23,7 @@ struct Order {
     is_ascending: bool,
 }
 
-/// CLUSTER SLOT-STATS SLOTSRANGE first last | ORDERBY metric [LIMIT count] [ASC|DESC]
+/// `CLUSTER SLOT-STATS SLOTSRANGE first last | ORDERBY metric [LIMIT count] [ASC|DESC]`
 pub fn slot_stats(context: &mut NodeContext<'_, '_, '_>, view: &View) -> CommandResult {
     let (arguments, costs) = (context.call.arguments, &context.node.slot_costs);
     let names = if costs.is_on() { &METRICS[..] } else { &METRICS[..1] };

@@ -1,5 +1,5 @@
-//! MIGRATE host port key|"" database timeout [COPY] [REPLACE] [AUTH password] [AUTH2 user password] [KEYS
-//! key…]: sends keys to another server, a redis-server or a holdfast, as any client would.
+//! `MIGRATE host port key|"" database timeout [COPY] [REPLACE] [AUTH password] [AUTH2 user password] [KEYS
+//! key…]`: sends keys to another server, a redis-server or a holdfast, as any client would.
 //!
 //! 1. Reads the keys under the locks of their slots, and watches them as WATCH does.
 //! 2. Sends a RESTORE for each key to the other server, with no slot held.

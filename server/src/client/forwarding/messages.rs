@@ -8,6 +8,8 @@
 //!
 //! [`Kind`] says what each body is. Structs are MessagePack arrays of their fields. A new field goes to the
 //! end and has a default. A member that cannot read a message closes the link, and its clients connect again.
+//!
+//! [`Kind`]: crate::client::forwarding::messages::Kind
 
 use std::net::SocketAddr;
 

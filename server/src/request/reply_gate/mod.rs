@@ -1,6 +1,8 @@
 //! Sends replies in order, and holds each back until the log has reached the LSN of the data that it shows.
 //! There is one gate per worker. The worker's connections hand over their output; [`ReplyGate::flush`] writes
 //! the log once for all of them and sends the replies that may be sent.
+//!
+//! [`ReplyGate::flush`]: crate::request::reply_gate::ReplyGate::flush
 
 /// One connection's output.
 mod output;

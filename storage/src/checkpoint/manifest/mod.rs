@@ -19,6 +19,9 @@
 //!
 //! A state that fails while the node runs (full disk, failed sync) is also quarantined, at the next change,
 //! and written anew from memory, because sled does not recover from an error by itself.
+//!
+//! [`ImageTally`]: crate::data_dir::ImageTally
+//! [`Manifest::open_unusable`]: crate::checkpoint::manifest::Manifest::open_unusable
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -1,6 +1,8 @@
 //! Builds the index in a segment's seal; its bytes are described in [`super::seal`]. A counting sort groups
 //! the records, which come in the order of the log, by slot. Only one piece of the index is in memory at a
 //! time.
+//!
+//! [`super::seal`]: crate::log::format::seal
 
 use std::ops::Range;
 

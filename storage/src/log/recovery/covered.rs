@@ -6,6 +6,8 @@
 //! began where the damage begins. Otherwise the epoch is noted one byte before the first record that is known
 //! to be of it. No record begins there, so that no other log agrees, and the other member copies everything.
 //! The same is done with an epoch that may or may not have lasted until the images' end.
+//!
+//! [`super::rows`]: crate::log::recovery::rows
 
 use std::path::PathBuf;
 

@@ -74,7 +74,7 @@ pub struct LostImage {
 pub struct Losses {
     /// Places with records that cannot be read.
     pub places: Vec<LostPlace>,
-    /// Slots that are empty afterwards. With [`RecordsAfterGap::Apply`] they have only what was written since
+    /// Slots that are empty afterwards. With `RecordsAfterGap::Apply` they have only what was written since
     /// their last image.
     pub images: BTreeMap<SlotId, LostImage>,
     /// Slots whose damaged images the log replaces, each with what is damaged. They lose nothing, but a start

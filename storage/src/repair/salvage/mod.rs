@@ -19,6 +19,8 @@
 //! fit the old log as long as the new one does not exist. The next start then finds the damage again, or
 //! continues normally if the log was repaired meanwhile. Once the first segment of the new log exists, the
 //! old log is given up, and another salvage only completes the work.
+//!
+//! [`RecordsAfterGap::Apply`]: crate::repair::salvage::RecordsAfterGap::Apply
 
 /// What is lost.
 mod losses;

@@ -13,6 +13,9 @@
 //!
 //! This module locks nothing. The slot owns its copies and calls them under its own lock. The modules are
 //! listed in layer order, lowest first.
+//!
+//! [`SlotCopies::save_before`]: crate::slots::copy::SlotCopies::save_before
+//! [`SlotCopies`]: crate::slots::copy::SlotCopies
 
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 

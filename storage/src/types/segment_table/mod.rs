@@ -1,4 +1,4 @@
-//! The elements of one segment of a [`Table`](super::table::Table): a hash table in lines of 64 bytes. A line
+//! The elements of one segment of a [`Table`]: a hash table in lines of 64 bytes. A line
 //! holds the tags of its elements, then the elements. So a lookup almost always reads one line of the table,
 //! and then only the element that it looks for.
 //!
@@ -19,7 +19,7 @@
 //!
 //! What the unsafe code relies on:
 //! * `first` is the start of an allocation of `words` words of 8 bytes. When `words` is 0 it points to
-//!   [`NOTHING`], which is never written to. The allocation has `lines()` lines. All are whole, but a single
+//!   `NOTHING`, which is never written to. The allocation has `lines()` lines. All are whole, but a single
 //!   one may be only part of a line, which always includes the tags.
 //! * All tags and counts are initialised. Where a tag is not 0, its place is in the allocation and holds an
 //!   initialised element; `len` is the number of such tags. An element goes to a line's lowest free place,
@@ -31,6 +31,8 @@
 //! A line is one cache line when the allocation starts at a multiple of 64. This alignment is not requested,
 //! as it would waste half a line or more for each table. mimalloc gives it anyway for sizes that are
 //! multiples of 64, and only speed depends on it.
+//!
+//! [`Table`]: crate::types::table::Table
 #![expect(
     unsafe_code,
     reason = "measured against hashbrown: a cache line less for a lookup (GET in batches of 16: a tenth less processor time), and \

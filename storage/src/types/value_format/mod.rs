@@ -17,6 +17,10 @@
 //! version 1. A collection is never empty, except a stream, which has its counters. No field or member occurs
 //! twice, and no score is NaN. A large value need not be in memory as bytes: [`encode_chunks`] writes it
 //! piece by piece, and [`Decoder`] reads pieces that are cut anywhere.
+//!
+//! [`VALUE_FORMAT_VERSION`]: crate::types::value_format::VALUE_FORMAT_VERSION
+//! [`encode_chunks`]: crate::types::value_format::encode_chunks
+//! [`Decoder`]: crate::types::value_format::Decoder
 
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 

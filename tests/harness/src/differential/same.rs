@@ -1,5 +1,5 @@
 //! Decides whether replies are equivalent. They may differ where time has passed between them, in the order
-//! of what Redis keeps without order, and in the few ways that [`may_differ`] lists with their reasons.
+//! of what Redis keeps without order, and in the few ways that `may_differ` lists with their reasons.
 
 use holdfast_protocol::command_table::{CommandId, Flag};
 use holdfast_test_support::normalize::{normalized, unit_of_time_ms, without_advice};

@@ -3,7 +3,7 @@
 //! moments gives exactly the recorded answers.
 //!
 //! The search goes through the ends of operations in the order of time. For each end it keeps the
-//! [`Possibility`]s: what the register may hold, and which open operations it has executed, here called
+//! `Possibility`s: what the register may hold, and which open operations it has executed, here called
 //! *taken* (Lowe's just-in-time linearisation, memoised, depth first). An operation is taken only when the
 //! end of an operation makes that necessary. This loses no explanation, because an operation could always
 //! have been taken later. These rules keep the possibilities few:

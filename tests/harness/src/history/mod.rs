@@ -6,6 +6,10 @@
 //! operation with [`Recorder`]. [`check`] then looks, key by key, for an order of the operations that one
 //! register could have gone through. [`Ledger`] judges sets to which each writer adds elements of its own; it
 //! needs no search and counts what is lost. Modules in layer order, lowest first.
+//!
+//! [`Recorder`]: crate::history::Recorder
+//! [`check`]: crate::history::check
+//! [`Ledger`]: crate::history::Ledger
 
 /// One operation: its client, key, command, times and outcome.
 mod operation;
