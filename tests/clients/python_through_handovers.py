@@ -1,6 +1,8 @@
-"""Writes and reads through redis-py's cluster client for some seconds: python_through_handovers.py PORT SECONDS. In the meantime
-masters hand over to their replicas. Exit status 0: no call failed, and every value read was the one written."""
+"""Writes and reads through redis-py's cluster client until its input ends: python_through_handovers.py PORT.
+In the meantime masters hand over to their replicas. Exit status 0: no call failed, and every value read was
+the one written."""
 
+import select
 import sys
 import time
 
@@ -8,12 +10,11 @@ from redis.cluster import ClusterNode, RedisCluster
 
 
 def main():
-    port, seconds = int(sys.argv[1]), float(sys.argv[2])
+    port = int(sys.argv[1])
     client = RedisCluster(startup_nodes=[ClusterNode("127.0.0.1", port)], decode_responses=True)
-    end = time.monotonic() + seconds
     number, longest = 0, 0.0
-    while time.monotonic() < end:
-        key = f"py:handover:{number % 500}"
+    while not select.select([sys.stdin], [], [], 0)[0]:
+        key = f"handover:{number % 500}"
         started = time.monotonic()
         assert client.set(key, number)
         assert client.get(key) == str(number), key

@@ -95,6 +95,7 @@ fn cut_power(cuts: usize, mode: &str, skip_sync: Option<&str>) -> Option<Vec<Str
         let before = acked.count;
         let mut writer = Writer::start(&mounted.path().join("node"), mode, skip_sync, acked);
         writer.wait_for(before, rng.u64(1..800));
+        // The fault comes at a random moment.
         std::thread::sleep(Duration::from_millis(rng.u64(0..150)));
         acked = writer.acked.lock().clone();
         // SIGSTOP instead of an orderly end: the writer gets no chance to sync, and the copy is of one

@@ -203,9 +203,10 @@ mod tests {
             });
             begins.recv().unwrap();
             scope.spawn(|| reported.send(member.positions(2).fence).unwrap());
-            let while_it_works = reports.recv_timeout(Duration::from_secs(10));
+            let while_it_works = reports.recv_timeout(Duration::from_secs(120));
             let shard = member.store.shard_id();
             let fencing = scope.spawn(move || working.raise_fence(shard, Epoch(2)));
+            // Time in which the fence must not rise.
             std::thread::sleep(Duration::from_millis(50));
             let (is_raised, fence) = (fencing.is_finished(), member.fence.try_lock().map(|fence| fence.1));
             // Released before the assertions: if one failed first, the threads would never end.

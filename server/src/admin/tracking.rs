@@ -197,6 +197,8 @@ pub fn tracking_info(context: &mut NodeContext<'_, '_, '_>) {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_storage::platform::clock::thread_cpu_us;
+
     use super::*;
 
     fn prefixes(args: &str) -> Vec<Box<[u8]>> {
@@ -228,9 +230,10 @@ mod tests {
     fn very_many_prefixes_delay_the_other_clients_only_shortly() {
         let many: Vec<Box<[u8]>> =
             (0..300_000).map(|number| format!("{number}.").as_bytes().into()).collect();
-        let began = std::time::Instant::now();
+        let began_us = thread_cpu_us();
         assert!(check_overlaps(&[], &many).is_ok());
         // To compare every pair would take minutes.
-        assert!(began.elapsed().as_secs() < 10, "{:?}", began.elapsed());
+        let took_us = thread_cpu_us() - began_us;
+        assert!(took_us < 10_000_000, "{took_us} µs");
     }
 }

@@ -1,7 +1,7 @@
 //! Requests that run while this node's lease ends, or while its slots go to another node.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use holdfast_cluster::registry::change::Change;
 use holdfast_ids::{SlotId, SlotRange};
@@ -71,6 +71,7 @@ fn the_slow_log_has_a_blocked_command_once_it_is_served_and_not_its_wait() {
     let node = TestNode::open(&["--port", "0", "--slowlog-log-slower-than", "0"]);
     let (mut waits, mut pushes) = (node.client(), node.client());
     waits.call("CLIENT SETNAME waiting");
+    let began = Instant::now();
     let Outcome::Blocked(_blocked) = waits.request("BLPOP list 0") else { panic!("the list is empty") };
     let logged =
         || node.node.command_logs.slow.newest(9).into_iter().find(|command| command.arguments[0] == b"BLPOP");
@@ -82,7 +83,8 @@ fn the_slow_log_has_a_blocked_command_once_it_is_served_and_not_its_wait() {
         (command.arguments.join(&b' '), command.client_name),
         (b"BLPOP list 0".to_vec(), b"waiting".to_vec())
     );
-    assert!(command.amount < WAIT.as_micros() as u64, "{} µs", command.amount);
+    // A busy machine may make the command slow, but then the whole test takes longer, too.
+    assert!(Duration::from_micros(command.amount) + WAIT / 2 < began.elapsed(), "{} µs", command.amount);
 }
 
 #[test]

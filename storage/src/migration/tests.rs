@@ -400,6 +400,7 @@ fn closing_is_given_up_when_commands_hold_one_slot_after_the_other() {
                     }
                     std::thread::yield_now();
                 }
+                // How long each command holds its slot after the closing has reached it.
                 std::thread::sleep(Duration::from_millis(5));
             }
         });

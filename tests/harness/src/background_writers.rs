@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
+use holdfast_test_support::wait::wait_for_more;
+
 use crate::client::Reply;
 use crate::router::Router;
 
@@ -75,12 +77,7 @@ impl BackgroundWriters {
     /// # Panics
     /// When that takes longer than two minutes.
     pub fn wait_for_more(&self, count: u64) {
-        let goal = self.acknowledged.load(Ordering::Relaxed) + count;
-        let deadline = Instant::now() + Duration::from_secs(120);
-        while self.acknowledged.load(Ordering::Relaxed) < goal {
-            assert!(Instant::now() < deadline, "no {count} writes were acknowledged within two minutes");
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        wait_for_more(&self.acknowledged, count);
     }
 
     /// Stops the writers and returns what they have written.
@@ -103,6 +100,7 @@ impl BackgroundWriters {
     }
 }
 
+/// Pauses after an error, to leave the processor to the nodes that recover.
 fn write(mut router: Router, prefix: &str, stop: &AtomicBool, acknowledged: &AtomicU64) -> Written {
     let mut written = Written::default();
     let mut last = Instant::now();

@@ -108,16 +108,16 @@ pub fn carry_out(
     mut log_event: impl FnMut(String),
 ) {
     let began = Instant::now();
-    let wait_until = |at: Duration| std::thread::sleep(at.saturating_sub(began.elapsed()));
+    let sleep_until = |at: Duration| std::thread::sleep(at.saturating_sub(began.elapsed()));
     for step in steps {
-        wait_until(step.at);
+        sleep_until(step.at);
         let what = begin(step.fault, cluster, network);
         log_event(format!("{:?}: {what}", step.fault));
-        wait_until(step.until);
+        sleep_until(step.until);
         end(cluster, network);
         log_event("  over".to_owned());
     }
-    wait_until(length);
+    sleep_until(length);
 }
 
 /// `(master, replica)` of each shard, according to the first running node that answers. The shards are in the

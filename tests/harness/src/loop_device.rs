@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use holdfast_test_support::wait::TIMEOUT;
 
 use crate::program::run;
 
@@ -55,12 +56,12 @@ impl Disk {
     /// namespace.
     ///
     /// # Errors
-    /// When it is still mounted after 20 s.
+    /// When it is still mounted after [`TIMEOUT`].
     pub fn unplug(&self) -> anyhow::Result<()> {
         run("losetup", &["-d", &self.device])?;
         let name = self.device.rsplit('/').next().context("a device has a name")?.to_owned();
         let backing = PathBuf::from(format!("/sys/block/{name}/loop/backing_file"));
-        let deadline = Instant::now() + Duration::from_secs(20);
+        let deadline = Instant::now() + TIMEOUT;
         let image = self.image.to_string_lossy().into_owned();
         // Another file may be attached to the device by now, so compare the file.
         while std::fs::read_to_string(&backing).is_ok_and(|file| file.trim_end() == image) {

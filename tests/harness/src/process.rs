@@ -5,17 +5,14 @@
 //! [`die_with_test`]: crate::process::die_with_test
 
 use std::fs::File;
-use std::io::Read;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+
+use holdfast_test_support::wait::{TIMEOUT, wait_for, wait_until};
 
 use crate::client::Client;
 use crate::ports::free_port;
-
-/// How long a node may take to serve after its start, or to stop.
-const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Path of the binary under test. The test programs pass `env!("CARGO_BIN_EXE_holdfast-under-test")`.
 pub type Binary = &'static str;
@@ -133,21 +130,19 @@ impl Node {
 
     /// Waits until the spawned process answers PING.
     pub fn wait_until_serves(&mut self) {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
+        wait_for("the node to serve", TIMEOUT, || {
             if let Ok(mut client) = Client::connect(self.address())
                 && matches!(client.try_call(&["PING"]), Ok(reply) if reply.is_pong() || reply.is_error_code("NOAUTH"))
             {
-                return;
+                return None;
             }
             if let Some(status) =
                 self.child.as_mut().expect("just spawned").try_wait().expect("the child can be asked")
             {
                 panic!("the node ended with {status} instead of serving:\n{}", self.log());
             }
-            assert!(Instant::now() < deadline, "the node does not serve after {TIMEOUT:?}:\n{}", self.log());
-            std::thread::sleep(Duration::from_millis(20));
-        }
+            Some(self.log())
+        });
     }
 
     /// Starts the process without waiting for it.
@@ -174,19 +169,13 @@ impl Node {
 
     /// Waits until the process ends by itself.
     pub fn wait(&mut self) -> ExitStatus {
-        let deadline = Instant::now() + TIMEOUT;
-        let mut child = self.child.take().expect("the node runs");
-        loop {
-            if let Some(status) = child.try_wait().expect("the child can be asked") {
-                return status;
-            }
-            if Instant::now() > deadline {
-                child.kill().expect("the child can be killed");
-                child.wait().expect("the child can be waited for");
-                panic!("the node does not stop after {TIMEOUT:?}:\n{}", self.log());
-            }
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        let mut status = None;
+        wait_for("the node to stop", TIMEOUT, || {
+            status = self.child.as_mut().expect("the node runs").try_wait().expect("the child can be asked");
+            status.is_none().then(|| self.log())
+        });
+        self.child = None;
+        status.expect("it was waited for")
     }
 
     /// Kills the process with SIGKILL.
@@ -223,11 +212,7 @@ impl Node {
                 stats.filter_map(|stat| stat.rsplit_once(") ")?.1.chars().next()).collect();
             states.iter().any(|state| !matches!(state, 'T' | 't' | 'Z' | 'X'))
         };
-        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
-        while runs() {
-            assert!(std::time::Instant::now() < deadline, "SIGSTOP does not stop the node");
-            std::thread::sleep(std::time::Duration::from_millis(1));
-        }
+        wait_until("SIGSTOP has stopped the node", || !runs());
     }
 
     /// Resident memory of the process, in KiB.
@@ -253,11 +238,8 @@ impl Node {
 
     /// What the process has printed so far.
     pub fn log(&self) -> String {
-        let mut text = String::new();
-        if let Ok(mut file) = File::open(self.directory.join("stdout.log")) {
-            file.read_to_string(&mut text).expect("the log is text");
-        }
-        text
+        String::from_utf8_lossy(&std::fs::read(self.directory.join("stdout.log")).unwrap_or_default())
+            .into_owned()
     }
 }
 

@@ -340,6 +340,7 @@ impl RecoverableData {
         self.log.write_up_to(lsn)?;
         while self.log.positions().durable_lsn() < lsn {
             anyhow::ensure!(!self.log.is_poisoned(), "the log has failed");
+            // This sets the pace of the writer: `wait_until` would pause for too long.
             std::thread::sleep(Duration::from_micros(200));
         }
         Ok(())

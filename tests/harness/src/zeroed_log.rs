@@ -7,6 +7,17 @@ use std::path::Path;
 
 use holdfast_ids::Lsn;
 use holdfast_storage::log::{RecordView, SEGMENT_HEADER_SIZE, VisitError, reader};
+use holdfast_test_support::wait::wait_until;
+
+/// Waits until the log of a node to which nobody writes says that all of it is on the disk. INFO says so a
+/// little earlier.
+pub fn wait_until_log_is_durable(node_directory: &Path) {
+    let skip = &mut |_: &RecordView<'_>| Ok::<(), VisitError>(());
+    wait_until("the durable watermark is at the end of the log", || {
+        let found = reader::read(&node_directory.join("wal"), Lsn::ZERO, skip);
+        found.is_ok_and(|found| found.watermark.durable_lsn >= found.end_lsn)
+    });
+}
 
 /// Overwrites the end of the log with zeros, from a random position that is not below the durable watermark
 /// in the log. Returns how many bytes are lost.

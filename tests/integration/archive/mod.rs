@@ -249,6 +249,7 @@ fn a_flushall_is_undone_after_a_failover_an_outage_and_migrations() {
     writers.wait_for_more(200);
     cluster.restart(master);
     if is_long_run() {
+        // The length of the outage.
         std::thread::sleep(Duration::from_secs(60));
     }
     storage.start();
@@ -311,6 +312,7 @@ fn a_flushall_is_undone_after_a_failover_an_outage_and_migrations() {
     let removed =
         cluster.shards(replica).into_iter().map(|(_, one)| one).find(|one| *one != replica).unwrap();
     assert!(cluster.ask(replica, &["CLUSTER", "FORGET", &cluster.id(removed)]).is_ok());
+    // Time in which the removed node must not upload anything.
     std::thread::sleep(Duration::from_millis(1500));
     succeeded(&storage.holdfast(&["restore", "--verify", "--archive", &url]));
 

@@ -1,17 +1,19 @@
 //! Clients that know nothing of holdfast work unchanged with its cluster.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
+use holdfast_harness::client::Reply;
 use holdfast_harness::cluster::{Suite, redis_cli, slot_of, text_of};
 use holdfast_harness::cluster_pool::ClusterPool;
 use holdfast_harness::foreign_clients::{ioredis, python};
 use holdfast_harness::mixed_keys::{assert_all_there, connect, write};
+use holdfast_harness::router::Router;
 use holdfast_test_support::skip::skip_test;
-use holdfast_test_support::wait::wait_for_more;
+use holdfast_test_support::wait::{wait_for_more, wait_until};
 use redis::Commands;
 
 use crate::BINARY;
@@ -69,7 +71,7 @@ fn cluster_links_has_the_two_links_of_each_node_side_by_side() {
     let cluster = CLUSTERS.lend();
     for node in &cluster.nodes {
         let links = node.client().call(&["CLUSTER", "LINKS"]).array();
-        let place = |link: holdfast_harness::client::Reply| {
+        let place = |link: Reply| {
             let fields = link.array();
             (fields[3].text(), fields[1].text() == "from")
         };
@@ -133,14 +135,27 @@ fn a_command_over_two_slots_is_refused_and_one_over_a_hash_tag_is_not() {
 /// Runs a program that uses the cluster while each shard's master hands over to its replica.
 fn assert_runs_through_handovers(command: &mut Command) {
     let cluster = CLUSTERS.lend();
-    command.args([cluster.nodes[0].port.to_string(), "6".to_owned()]);
-    let program = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it can be started");
-    std::thread::sleep(Duration::from_secs(1));
+    command.arg(cluster.nodes[0].port.to_string()).stdin(Stdio::piped());
+    let mut program =
+        command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it can be started");
+    let mut router = Router::new(&cluster.ports());
+    // It writes its keys in turn, so between two changes of one key it has used all shards.
+    let mut wait_for_a_round = || {
+        let mut values = BTreeSet::new();
+        wait_until("the program has written all its keys", || {
+            if let Ok(Reply::Bulk(value)) = router.call(&["GET", "handover:0"]) {
+                values.insert(value);
+            }
+            values.len() > 2 || program.try_wait().expect("it can be asked").is_some()
+        });
+    };
+    wait_for_a_round();
     for (_, replica) in cluster.shards(0) {
         assert!(cluster.ask(replica, &["CLUSTER", "FAILOVER"]).is_ok());
         cluster.wait_until_promoted(replica);
-        std::thread::sleep(Duration::from_millis(500));
+        wait_for_a_round();
     }
+    // This closes its standard input, which ends it.
     let output = program.wait_with_output().expect("it ends");
     let text = text_of(&output);
     assert!(output.status.success(), "{text}\n{}", cluster.logs());

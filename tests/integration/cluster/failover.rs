@@ -10,7 +10,7 @@ use holdfast_harness::cluster_pool::ClusterPool;
 use holdfast_harness::cluster_view;
 use holdfast_harness::mixed_keys::{assert_all_there, connect, write};
 use holdfast_harness::router::{Router, redirection};
-use holdfast_harness::zeroed_log::zero_log_range;
+use holdfast_harness::zeroed_log::{wait_until_log_is_durable, zero_log_range};
 use holdfast_ids::Lsn;
 use holdfast_test_support::wait::TIMEOUT;
 
@@ -371,8 +371,7 @@ fn writes_that_a_master_lost_in_a_power_cut_are_restored_from_its_replica() {
     let mut client = cluster.client(master);
     assert!(client.call(&["SET", &format!("{tag}before"), "v"]).is_ok());
     assert!(client.call(&["CONFIG", "SET", "appendfsync", "no"]).is_ok());
-    // Wait until everything that was on its way to the disk is there.
-    std::thread::sleep(Duration::from_millis(1500));
+    wait_until_log_is_durable(cluster.nodes[master].directory());
     let from = end();
     for number in 0..5 {
         assert!(client.call(&["SET", &format!("{tag}lost{number}"), "v"]).is_ok());

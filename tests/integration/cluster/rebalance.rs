@@ -30,6 +30,7 @@ fn a_killed_master_that_returns_leads_again_and_no_acknowledged_write_is_lost() 
     cluster.restart(master);
     set_rebalance(&cluster, "no");
     cluster.wait_until_whole();
+    // Time in which it must not take the lead back.
     std::thread::sleep(5 * NODE_TIMEOUT);
     assert!(cluster.is_master(replica) && !cluster.is_master(master), "rebalanced early\n{}", cluster.logs());
     set_rebalance(&cluster, "yes");

@@ -70,6 +70,7 @@ fn both_voting_masters_are_killed_at_once_and_the_third_master_later_and_all_slo
     cluster.kill9(one);
     cluster.kill9(two);
     all_serve(&cluster, [one_next, two_next, three]);
+    // The time between the faults: far less than the node timeout.
     std::thread::sleep(Duration::from_secs(3));
     cluster.kill9(three);
     all_serve(&cluster, [one_next, two_next, three_next]);
@@ -163,6 +164,7 @@ fn one_machine_of_three_can_be_recovered_as_a_new_cluster() {
     // nothing alone.
     cluster.nodes[*returning].spawn();
     cluster.nodes[*returning].wait_until_serves();
+    // Time in which it must not join.
     std::thread::sleep(Duration::from_secs(5));
     for node in [master, replica] {
         assert_eq!(cluster_view::nodes(cluster.nodes[node].port).unwrap().len(), 2, "{}", cluster.logs());

@@ -242,8 +242,11 @@ fn a_master_whose_lease_is_back_only_for_a_moment_keeps_its_replica_in_sync() {
     cluster.wait_replicas_caught_up();
     cluster.pause(replica);
     let mut writer = cluster.client(0);
+    let before = info(&cluster, 0, "master_repl_offset");
     writer.send(&["SET", &key, "waits"]).unwrap();
-    std::thread::sleep(Duration::from_millis(200));
+    cluster.wait_until("the write to be in the log", LONG, || {
+        (info(&cluster, 0, "master_repl_offset") == before).then(String::new)
+    });
     cluster.pause(0);
     // Longer than a lease, and than `replica-lag-max`.
     std::thread::sleep(Duration::from_millis(2500));
@@ -252,6 +255,7 @@ fn a_master_whose_lease_is_back_only_for_a_moment_keeps_its_replica_in_sync() {
         let reply = cluster.ask(0, &["EXISTS", &other_key]);
         reply.is_error_code("CLUSTERDOWN").then(|| reply.to_string())
     });
+    // The moment in which it must not drop its replica.
     std::thread::sleep(Duration::from_millis(300));
     cluster.kill9(0);
     cluster.resume(replica);

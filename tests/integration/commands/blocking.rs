@@ -73,6 +73,7 @@ fn a_moved_element_wakes_the_client_blocked_on_its_new_key() {
             server.ask(&mut other, "DEL old older");
             server.ask(&mut other, args);
             drop(other.call(&["PEXPIRE", key, "1"]));
+            // Time alone expires the key. To ask whether it has would remove it.
             std::thread::sleep(Duration::from_millis(5));
             server.ask(&mut other, "RPUSH source fresh");
             server.record_next(key, &mut moves);

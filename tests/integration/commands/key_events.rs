@@ -1,8 +1,6 @@
 //! Messages about keys, shard channels, and MONITOR. What clients receive is compared with redis-server, word
 //! for word.
 
-use std::time::Duration;
-
 use holdfast_harness::client::{Client, Reply};
 use holdfast_harness::process::Node;
 use holdfast_harness::same_as_redis::{RecordedServer, assert_same_as_redis};
@@ -333,9 +331,9 @@ fn monitor_shows_every_request_without_passwords() {
 fn no_keyspace_events_are_published_by_default() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let node = Node::started(BINARY, directory.path(), &[]);
-    let mut subscriber = node.client();
-    subscriber.set_timeout(Duration::from_millis(300));
+    let (mut subscriber, mut client) = (node.client(), node.client());
     subscriber.call(&["PSUBSCRIBE", "*"]);
-    assert!(node.client().call(&["SET", "k", "v"]).is_ok());
-    assert!(subscriber.read().is_err());
+    assert!(client.call(&["SET", "k", "v"]).is_ok());
+    client.call(&["PUBLISH", "end", "end"]);
+    assert_eq!(subscriber.read().expect("a message").flat(), "pmessage * end end");
 }

@@ -7,7 +7,7 @@ use holdfast_harness::client::{Client, Reply};
 use holdfast_harness::cluster::{ClusterUnderTest, Suite};
 use holdfast_harness::foreign_clients::{ioredis, python};
 use holdfast_harness::process::Node;
-use holdfast_harness::zeroed_log::zero_log_tail;
+use holdfast_harness::zeroed_log::{wait_until_log_is_durable, zero_log_tail};
 use holdfast_test_support::skip::skip_test;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
@@ -71,7 +71,7 @@ fn an_acknowledged_lock_survives_a_power_cut_even_with_appendfsync_no() {
         newest = token;
         // The log notes a little later how much of it is on the disk. Wait for that, so that only the
         // following writes can be lost.
-        std::thread::sleep(std::time::Duration::from_millis(1500));
+        wait_until_log_is_durable(directory.path());
         for number in 0..200 {
             client.call(&["SET", "{l}key", &number.to_string()]);
         }

@@ -187,6 +187,7 @@ fn source_and_target_never_both_take_writes_whenever_the_import_is_stopped() {
             };
             (!(0..2000).any(is_noted)).then(|| running.screen())
         });
+        // The fault comes at a random moment of the switch.
         std::thread::sleep(std::time::Duration::from_micros(
             rng.u64(..if round % 2 == 0 { 20_000 } else { 1 }),
         ));

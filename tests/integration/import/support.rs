@@ -156,6 +156,7 @@ impl Writer {
                         router.call(args).ok();
                     }
                 }
+                // The pace of the load.
                 std::thread::sleep(Duration::from_millis(1));
             }
         });

@@ -198,6 +198,7 @@ fn each_incident_gives_its_alert_and_no_other() {
     .into();
     let mut seen = BTreeSet::new();
     wait_for("the alerts", 2 * TIMEOUT, || {
+        // The pace of the writes and queries: the alerts take minutes.
         std::thread::sleep(Duration::from_secs(1));
         writer.call(&["INCR", "counter"]).expect("the cluster without an incident serves");
         let firing = alerts(&prometheus, "ALERTS{alertstate=\"firing\"}");

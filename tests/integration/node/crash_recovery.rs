@@ -1,12 +1,13 @@
 //! A node is killed at random moments while clients write. Every acknowledged write must be there, and the
 //! data must be those of a model, with at most the one command more that was in flight.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use holdfast_harness::client::{Client, Reply};
 use holdfast_harness::model::{Args, Model, random_command};
 use holdfast_harness::process::Node;
+use holdfast_test_support::wait::wait_for_more;
 
 use crate::BINARY;
 
@@ -21,17 +22,23 @@ struct Writer {
 }
 
 impl Writer {
-    fn write_until(&mut self, port: u16, prefix: &str, seed: u64, stop: &AtomicBool) -> usize {
+    fn write_until(
+        &mut self,
+        port: u16,
+        prefix: &str,
+        seed: u64,
+        stop: &AtomicBool,
+        acknowledged: &AtomicU64,
+    ) {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let Ok(mut client) = Client::connect(port) else { return 0 };
-        let mut acknowledged = 0;
+        let Ok(mut client) = Client::connect(port) else { return };
         while !stop.load(Ordering::Relaxed) {
             let args = random_command(&mut rng, prefix);
             match client.try_call(&args) {
                 Ok(reply) => {
                     assert!(!matches!(reply, Reply::Error(_)), "{args:?}: {reply}");
                     self.model.apply(&args);
-                    acknowledged += 1;
+                    acknowledged.fetch_add(1, Ordering::Relaxed);
                 }
                 Err(_) => {
                     self.open = Some(args);
@@ -39,7 +46,6 @@ impl Writer {
                 }
             }
         }
-        acknowledged
     }
 
     /// Checks that the node holds what the model holds, with or without the open command. Afterwards the
@@ -61,7 +67,7 @@ fn kill_rounds(options: &[&str], rounds: usize) {
     let mut node = Node::new(BINARY, directory.path(), options);
     let mut rng = fastrand::Rng::with_seed(7);
     let mut writers: Vec<Writer> = (0..WRITERS).map(|_| Writer::default()).collect();
-    let mut acknowledged = 0;
+    let acknowledged = &AtomicU64::new(0);
     for round in 0..rounds {
         node.start();
         let mut client = node.client();
@@ -70,20 +76,17 @@ fn kill_rounds(options: &[&str], rounds: usize) {
         }
         let stop = AtomicBool::new(false);
         let (port, seed) = (node.port, rng.u64(..));
-        acknowledged += std::thread::scope(|scope| {
-            let running: Vec<_> = writers
-                .iter_mut()
-                .enumerate()
-                .map(|(index, writer)| {
-                    let stop = &stop;
-                    let seed = seed.wrapping_add(index as u64);
-                    scope.spawn(move || writer.write_until(port, &format!("w{index}:"), seed, stop))
-                })
-                .collect();
+        std::thread::scope(|scope| {
+            for (index, writer) in writers.iter_mut().enumerate() {
+                let (stop, seed) = (&stop, seed.wrapping_add(index as u64));
+                scope
+                    .spawn(move || writer.write_until(port, &format!("w{index}:"), seed, stop, acknowledged));
+            }
+            wait_for_more(acknowledged, 10);
+            // The fault comes at a random moment.
             std::thread::sleep(Duration::from_millis(rng.u64(5..200)));
             node.kill();
             stop.store(true, Ordering::Relaxed);
-            running.into_iter().map(|writer| writer.join().expect("a writer")).sum::<usize>()
         });
     }
     node.start();
@@ -91,8 +94,7 @@ fn kill_rounds(options: &[&str], rounds: usize) {
     for (index, writer) in writers.iter_mut().enumerate() {
         writer.check(&mut client, &format!("w{index}:"), rounds);
     }
-    assert!(acknowledged > rounds * 10, "only {acknowledged} writes were acknowledged in {rounds} rounds");
-    println!("{acknowledged} acknowledged writes survived {rounds} kills");
+    println!("{} acknowledged writes survived {rounds} kills", acknowledged.load(Ordering::Relaxed));
 }
 
 #[test]

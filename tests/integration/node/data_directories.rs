@@ -9,6 +9,7 @@ use holdfast_harness::client::Reply;
 use holdfast_harness::cluster::{ClusterUnderTest, NODE_TIMEOUT, Suite, redis_cli, slot_of, text_of};
 use holdfast_harness::cluster_view::{self, has_slot};
 use holdfast_harness::process::Node;
+use holdfast_harness::zeroed_log::wait_until_log_is_durable;
 use holdfast_test_support::wait::TIMEOUT;
 
 const SUITE: Suite = crate::suite("data_directories");
@@ -81,6 +82,13 @@ fn a_copy_that_is_started_beside_its_node_takes_part_in_nothing_and_older_direct
     assert_eq!(value_in(&original.join("set-aside/node"), &key), "old", "nothing is thrown away");
 }
 
+/// No node shows how far it believes another one's log to be durable. But within a node timeout it has heard
+/// from that node, or takes it for dead.
+fn let_others_hear_of_the_log(directory: &Path) {
+    wait_until_log_is_durable(directory);
+    std::thread::sleep(NODE_TIMEOUT);
+}
+
 /// A snapshot of a running node has the same starts as the node itself. Only the others remember how far its
 /// log went.
 #[test]
@@ -101,13 +109,13 @@ fn a_snapshot_of_a_lone_master_leads_only_when_an_operator_accepts_the_loss() {
     assert!(cluster.is_master(0), "it stood still only for a moment");
     cluster.wait_replicas_caught_up();
     assert!(cluster.ask(0, &["SET", &key, "new"]).is_ok());
-    // Everything is on its disk, and the other nodes have heard so.
-    std::thread::sleep(Duration::from_secs(3));
+    let_others_hear_of_the_log(&directory);
     assert!(cluster.nodes[replica].terminate().success());
     cluster.kill9(0);
     std::fs::remove_dir_all(&directory).unwrap();
     std::fs::rename(&snapshot, &directory).unwrap();
     cluster.restart(0);
+    // Time in which it must not begin to serve.
     std::thread::sleep(NODE_TIMEOUT);
     assert_ne!(get(&cluster, 0), "old", "the replica has a newer value");
     cluster.restart(replica);
@@ -188,8 +196,7 @@ fn a_master_that_was_started_on_an_older_directory_leads_again_with_the_newer_on
             cluster.resume(0);
         }
         wait_for(&cluster, &["SET", &key, value], "OK");
-        // The voters hear how far the log goes.
-        std::thread::sleep(Duration::from_secs(2));
+        let_others_hear_of_the_log(&directory);
         if !newer.exists() {
             copy(&directory, &newer);
         }

@@ -153,10 +153,16 @@ fn a_transaction_runs_whole_or_not_at_all_when_a_watched_key_changes() {
     assert!(one.call(&["DEBUG", "SET-ACTIVE-EXPIRE", "0"]).is_ok());
     one.call(&["HSET", "hash", "stays", "1"]);
     for (expires_before, expected) in [(true, "1"), (false, "null")] {
-        one.call(&["HSETEX", "hash", "PX", "20", "FIELDS", "1", "field", "1"]);
-        let pause = || std::thread::sleep(Duration::from_millis(50));
-        expires_before.then(pause);
-        assert!(one.call(&["WATCH", "hash"]).is_ok());
+        // Longer than the field lives. To ask whether it has expired would remove it.
+        let pause = || std::thread::sleep(Duration::from_millis(130));
+        wait_until("WATCH comes on the intended side of the expiry", || {
+            let began = Instant::now();
+            one.call(&["UNWATCH"]);
+            one.call(&["HSETEX", "hash", "PX", "100", "FIELDS", "1", "field", "1"]);
+            expires_before.then(pause);
+            assert!(one.call(&["WATCH", "hash"]).is_ok());
+            expires_before || began.elapsed() < Duration::from_millis(70)
+        });
         (!expires_before).then(pause);
         one.call(&["MULTI"]);
         one.call(&["HLEN", "hash"]);

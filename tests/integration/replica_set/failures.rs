@@ -19,6 +19,7 @@ fn no_acknowledged_write_is_lost_and_none_runs_twice_when_the_master_dies_or_fal
     let mut set = ReplicaSet::formed(SUITE, "failovers", &[]);
     let addresses = [0, 1, 2].map(|member| set.service_address(member));
     let (is_over, next) = (AtomicBool::new(false), AtomicU64::new(0));
+    // The pauses set the pace of the load.
     let write = |member: usize| {
         let mut acknowledged = Vec::new();
         while !is_over.load(Ordering::Relaxed) {

@@ -135,6 +135,7 @@ fn busy_clients_get_no_error_miss_no_message_and_run_nothing_twice() {
                     [Reply::Integer(count), Reply::Integer(3)]
                 );
             }
+            // The pace of the load.
             std::thread::sleep(Duration::from_millis(1));
         }
         send(&mut client, &format!("PUBLISH c{member} end"));
@@ -198,6 +199,7 @@ fn a_successor_takes_no_client_for_idle_and_expires_no_key_behind_a_subscribers_
     let id = say(&mut busy, "CLIENT ID");
     dialogue(&mut slow, &[("HELLO 3", ""), ("SUBSCRIBE __keyevent@0__:expired", "subscribe")]);
     stall(&set, &mut slow);
+    // The connection grows older than the idle time that is allowed below.
     std::thread::sleep(Duration::from_secs(2));
     let began = Instant::now();
     dialogue(&mut busy, &[("DEBUG SET-ACTIVE-EXPIRE 0", "OK"), ("SET k v PX 1", "OK")]);
@@ -230,14 +232,17 @@ fn a_message_that_waits_for_a_slow_replica_reaches_the_subscribers_of_the_succes
         let (mut subscriber, mut publisher) = (set.service_client(successor), set.service_client(master));
         dialogue(&mut subscriber, &[("SUBSCRIBE news", "subscribe")]);
         dialogue(&mut publisher, &[("PING", "PONG")]);
+        let end = || info_number(set.nodes[master].address(), "master_repl_offset").expect("it answers");
+        let before = end();
         set.pause(slow);
         publisher.send_raw(format!("SET key {round}\r\nPUBLISH news first\r\n").as_bytes()).unwrap();
+        set.wait_until("the write to be in the log", TIMEOUT, || (end() == before).then(String::new));
         std::thread::scope(|scope| {
             scope.spawn(|| {
+                // The length of the fault.
                 std::thread::sleep(Duration::from_millis(300));
                 set.resume(slow);
             });
-            std::thread::sleep(Duration::from_millis(30));
             set.ask(master, &["FAILOVER", "TO", "127.0.0.1", &set.nodes[successor].port.to_string()]);
         });
         let is_acknowledged = publisher.read().and_then(|_| publisher.read()).is_ok();

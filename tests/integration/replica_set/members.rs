@@ -282,6 +282,7 @@ fn tools_say_what_members_lack_and_one_that_stops_waits_for_a_slow_master() {
             .is_some_and(|(_, rest)| rest.lines().skip(1).any(|line| line.contains("checkpoint")));
         (!is_done).then_some(log)
     });
+    // Time in which it must not give up on its master.
     std::thread::sleep(std::time::Duration::from_secs(2));
     set.resume(0);
     assert!(set.nodes[1].wait().success());
@@ -295,6 +296,7 @@ fn create_succeeds_again_only_when_all_members_are_well() {
     limit("3");
     std::thread::scope(|scope| {
         let create = scope.spawn(|| tool(&format!("cluster create {}", set.addresses().join(" "))));
+        // Time in which it must not end.
         std::thread::sleep(std::time::Duration::from_secs(1));
         assert!(!create.is_finished());
         limit("0");

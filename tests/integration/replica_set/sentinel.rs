@@ -117,6 +117,8 @@ fn every_member_answers_as_a_sentinel_through_a_handover_and_an_election() {
     assert!(late.try_call(&ADDRESS).is_err());
 }
 
+/// The member mostly learns of its successor before it reads the questions. The other order is forced by
+/// `a_master_whose_lease_has_ended_unnoticed_does_not_name_itself` in the server's unit tests.
 #[test]
 fn a_master_that_was_replaced_while_it_stood_still_does_not_name_itself() {
     let set = ReplicaSet::formed(SUITE, "paused", &[]);

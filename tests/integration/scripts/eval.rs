@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use holdfast_harness::client::{Client, Reply};
 use holdfast_harness::cluster::{ClusterUnderTest, Suite};
+use holdfast_harness::cluster_view::field;
 use holdfast_harness::process::Node;
 use holdfast_test_support::wait::wait_until;
 
@@ -294,21 +295,22 @@ fn no_script_stops_the_node() {
     assert!(node.client().call(&["CONFIG", "SET", "busy-reply-threshold", "100000"]).is_ok());
     let mut runs = node.client();
     runs.send(&["EVAL", "redis.call('get', 'held') while true do end", "0"]).expect("sent");
-    std::thread::sleep(Duration::from_millis(200));
+    // A client of the script's own worker is not served meanwhile, so each question has a new connection.
+    let ask = |args: &[&str]| {
+        let mut other = node.client();
+        other.set_timeout(Duration::from_millis(300));
+        other.try_call(args).map(|reply| reply.flat()).unwrap_or_default()
+    };
+    wait_until("the script runs", || {
+        field(&ask(&["INFO", "clients"]), "longest_running_script_ms").is_some_and(|ms| ms != "0")
+    });
     // Clients that need a key which the script holds have to wait, but they block no worker.
     let mut waiting: Vec<Client> = (0..8).map(|_| node.client()).collect();
     waiting.iter_mut().for_each(|client| client.send(&["GET", "held"]).expect("sent"));
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
-        // A client of the script's own worker is not served meanwhile, so connect again until another worker
-        // serves.
-        let mut other = node.client();
-        other.set_timeout(Duration::from_millis(300));
-        if other.try_call(&["SCRIPT", "KILL"]).is_ok_and(|reply| reply.is_ok()) {
-            break;
-        }
-        assert!(Instant::now() < deadline, "the script is not killed");
-    }
+    // NOTBUSY: an earlier attempt has worked, and its answer came too late.
+    wait_until("the script is killed", || {
+        matches!(ask(&["SCRIPT", "KILL"]).split(' ').next(), Some("OK" | "NOTBUSY"))
+    });
     let reply = runs.read().expect("an answer").to_string();
     assert!(reply.contains("Script killed by user"), "{reply}");
     waiting.iter_mut().for_each(|client| assert_eq!(client.read().expect("an answer"), Reply::Null));

@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use holdfast_harness::client::Client;
@@ -14,7 +14,7 @@ use holdfast_harness::cluster::{ClusterUnderTest, Suite, text_of};
 use holdfast_harness::cluster_view;
 use holdfast_harness::ports::free_port;
 use holdfast_harness::process::Node;
-use holdfast_test_support::wait::TIMEOUT;
+use holdfast_test_support::wait::{TIMEOUT, wait_for_more};
 
 const SUITE: Suite = crate::suite("bus_garbage");
 const GROWTH_MAX_KIB: u64 = 64 * 1024;
@@ -134,9 +134,9 @@ fn claimed_lengths_cost_no_memory_and_silent_peers_are_disconnected() {
 fn a_flood_of_silent_connections_keeps_no_node_out_of_the_cluster() {
     let mut cluster = pair("silent");
     let port = cluster.nodes[0].port;
-    let stop = Arc::new(AtomicBool::new(false));
+    let (stop, opened) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let flood = std::thread::spawn({
-        let stop = stop.clone();
+        let (stop, opened) = (stop.clone(), opened.clone());
         move || {
             let mut silent = std::collections::VecDeque::new();
             while !stop.load(Ordering::Relaxed) {
@@ -144,12 +144,14 @@ fn a_flood_of_silent_connections_keeps_no_node_out_of_the_cluster() {
                 if silent.len() > 1000 {
                     silent.pop_front();
                 }
+                opened.fetch_add(1, Ordering::Relaxed);
+                // The pace of the flood.
                 std::thread::sleep(Duration::from_millis(1));
             }
         }
     });
     // Node 1 is started again and has to make all its connections while the flood goes on.
-    std::thread::sleep(Duration::from_secs(2));
+    wait_for_more(&opened, 1000);
     cluster.kill9(1);
     cluster.restart(1);
     wait_until_in_touch(&cluster);
@@ -165,11 +167,12 @@ fn a_peer_that_sends_its_hello_byte_by_byte_is_disconnected() {
     let bytes = record(22, &[0x90; 900]);
     let mut stream = bus(&cluster, 0);
     let started = Instant::now();
-    for byte in bytes {
+    for (sent, byte) in bytes.into_iter().enumerate() {
         if stream.write_all(&[byte]).is_err() {
             break;
         }
-        assert!(started.elapsed() < Duration::from_secs(20), "the connection is still open");
+        // At this pace, 400 bytes take twice the time that a hello has.
+        assert!(sent < 400, "the connection is still open");
         std::thread::sleep(Duration::from_millis(50));
     }
     assert_closed(&mut stream, "a hello of drips");

@@ -3,9 +3,10 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use holdfast_harness::process::Node;
+use holdfast_test_support::wait::{TIMEOUT, wait_until};
 
 use crate::BINARY;
 
@@ -13,7 +14,7 @@ use crate::BINARY;
 /// while, and whether it closed the connection.
 fn answer_to(port: u16, bytes: &[u8]) -> (String, bool) {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("the port accepts connections");
-    stream.set_read_timeout(Some(Duration::from_millis(1500))).expect("a timeout can be set");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout can be set");
     // The node may close the connection while the test still sends.
     let sent = stream.write_all(bytes);
     let mut answer = Vec::new();
@@ -71,12 +72,10 @@ fn claimed_lengths_cost_no_memory_before_the_bytes_come() {
             stream
         })
         .collect();
-    // Wait until the node has read from all of them.
     let is_read = |line: &str| line.contains(" qbuf=") && !line.contains(" qbuf=0 ");
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while bystander.call(&["CLIENT", "LIST"]).text().lines().filter(|line| is_read(line)).count() < 50 {
-        assert!(Instant::now() < deadline, "the node does not read");
-    }
+    wait_until("the node has read from all of them", || {
+        bystander.call(&["CLIENT", "LIST"]).text().lines().filter(|line| is_read(line)).count() >= 50
+    });
     let grown = node.virtual_kib().saturating_sub(before);
     assert!(grown < 4 << 20, "50 clients that claim 500 MB each have {grown} KiB reserved");
     drop(claimants);
@@ -87,10 +86,11 @@ fn a_request_sent_byte_by_byte_is_answered() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let node = Node::started(BINARY, directory.path(), &[]);
     let mut stream = TcpStream::connect(("127.0.0.1", node.port)).expect("the port accepts connections");
-    stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout can be set");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout can be set");
     stream.set_nodelay(true).expect("an option can be set");
     for byte in b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$5\r\nhello\r\nGET k\r\n" {
         stream.write_all(&[*byte]).expect("the node reads");
+        // So that the bytes do not arrive together.
         std::thread::sleep(Duration::from_millis(2));
     }
     let mut answer = [0; 16];

@@ -4,11 +4,11 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use crate::frame::encode;
 use crate::reply::Reply;
 use crate::skip::skip_test;
+use crate::wait::wait_until;
 
 /// A running redis-server that stores no data on disk. It is stopped when this is dropped.
 pub struct RedisServer {
@@ -42,11 +42,7 @@ impl RedisServer {
     /// Connects a client that speaks RESP2 or RESP3, and empties the server.
     pub fn connect(&self, is_resp3: bool) -> RedisClient {
         let socket = self.directory.path().join("socket");
-        let stream = (0..500).find_map(|_| {
-            std::thread::sleep(Duration::from_millis(10));
-            UnixStream::connect(&socket).ok()
-        });
-        let mut client = RedisClient::new(stream.expect("redis-server listens within five seconds"));
+        let mut client = RedisClient::when_connected(|| UnixStream::connect(&socket));
         if is_resp3 {
             client.call(&[b"HELLO".to_vec(), b"3".to_vec()]);
         }
@@ -76,17 +72,15 @@ pub struct RedisClient {
 }
 
 impl RedisClient {
-    fn new(stream: impl Stream + 'static) -> Self {
-        Self { stream: Box::new(stream), unread: Vec::new() }
+    fn when_connected<S: Stream + 'static>(connect: impl Fn() -> std::io::Result<S>) -> Self {
+        let mut stream = None;
+        wait_until("the server listens", || connect().map(|it| stream = Some(it)).is_ok());
+        Self { stream: Box::new(stream.expect("it was waited for")), unread: Vec::new() }
     }
 
-    /// Connects to the server on this port of this machine. Waits up to ten seconds for it.
+    /// Connects to the server on this port of this machine. Waits until it listens.
     pub fn at(port: u16) -> Self {
-        let connected = (0..1000).find_map(|_| {
-            std::thread::sleep(Duration::from_millis(10));
-            TcpStream::connect(("127.0.0.1", port)).ok()
-        });
-        Self::new(connected.expect("a server listens within ten seconds"))
+        Self::when_connected(|| TcpStream::connect(("127.0.0.1", port)))
     }
 
     /// Sends a command, given as arguments separated by spaces, and waits for its reply.

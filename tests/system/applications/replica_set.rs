@@ -257,7 +257,7 @@ fn job_queues_go_on_through_handovers_a_rolling_restart_and_a_kill() {
         trial.set.hand_over_to(round % 3);
         trial.set.wait_until_promoted(round % 3);
         // Jobs are sent and fetched between two handovers.
-        std::thread::sleep(Duration::from_millis(300));
+        trial.await_new_jobs();
     }
     trial.judge("20 handovers", |_, outcome| outcome == Outcome::default());
     let master = trial.set.wait_until_settled();

@@ -2,9 +2,10 @@
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use holdfast_harness::client::{Client, encode};
+use holdfast_test_support::wait::wait_for;
 
 use super::servers::{Kind, TIMEOUT, pipeline, read_to_end, servers};
 
@@ -18,10 +19,11 @@ fn a_blocked_client_that_disconnects_is_removed() {
             streams
         };
         let wait_until_blocked = |honest: &mut Client| {
-            let deadline = Instant::now() + TIMEOUT;
-            while server.info(honest, "blocked_clients") < 20 {
-                assert!(Instant::now() < deadline, "{}: WAIT does not wait", server.name());
-            }
+            wait_for(&format!("20 blocked clients of {}", server.name()), TIMEOUT, || {
+                Some(server.info(honest, "blocked_clients"))
+                    .filter(|count| *count < 20)
+                    .map(|count| count.to_string())
+            });
         };
         let waiting = crowd(&encode(&["WAIT", "2", "0"]));
         wait_until_blocked(&mut honest);
@@ -48,7 +50,7 @@ fn a_blocked_client_that_disconnects_is_removed() {
 
         assert!(honest.call(&["CLIENT", "PAUSE", "600000", "WRITE"]).is_ok());
         let paused = crowd(&encode(&["SET", "paused", "1"]));
-        std::thread::sleep(Duration::from_millis(50));
+        wait_until_blocked(&mut honest);
         drop(paused);
         server.wait_until_others_are_gone(&mut honest, "a write during CLIENT PAUSE");
         assert!(honest.call(&["CLIENT", "UNPAUSE"]).is_ok());
@@ -56,7 +58,9 @@ fn a_blocked_client_that_disconnects_is_removed() {
 
         assert!(honest.call(&[b"SET", &b"large"[..], &vec![b'v'; 20 << 20]]).is_ok());
         let unread = crowd(&encode(&["GET", "large"]));
-        std::thread::sleep(Duration::from_millis(50));
+        for stream in &unread {
+            stream.peek(&mut [0]).expect("the reply begins");
+        }
         drop(unread);
         server.wait_until_others_are_gone(&mut honest, "a reply that they did not read");
         let unread = crowd(&encode(&["GET", "large"]));
@@ -77,7 +81,7 @@ fn a_client_that_closed_its_side_before_it_was_blocked_is_removed() {
             let requests = [pipeline(&[b"GET", b"large"], 30), encode(&waits)].concat();
             client.write_all(&requests).expect("the node reads");
             client.shutdown(Shutdown::Write).expect("connected");
-            // The node waits for room in the sockets, and has read the end before there is any.
+            // The client is slow: the node waits for room, and reads the end before there is any.
             std::thread::sleep(Duration::from_millis(50));
             let replies = read_to_end(&mut client, usize::MAX);
             // Redis drops what it has not sent.
@@ -111,6 +115,7 @@ fn a_client_with_a_request_under_way_does_not_time_out() {
         let mut waiting = server.connect();
         waiting.write_all(&encode(&["WAIT", "2", "5000"])).expect("the node reads");
         let mut wrong = server.client();
+        // Each pause is shorter than the timeout, and all together are longer.
         for _ in 0..10 {
             std::thread::sleep(Duration::from_millis(500));
             slow.write_all(b"v").unwrap_or_else(|error| panic!("{}: {error}", server.name()));

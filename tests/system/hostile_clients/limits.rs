@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use holdfast_harness::client::{Client, Reply};
 use holdfast_harness::process::Node;
+use holdfast_test_support::wait::wait_for;
 
 use super::servers::{Kind, servers, servers_of};
 use crate::BINARY;
@@ -15,10 +16,15 @@ fn large_values_and_transactions_stay_within_maxmemory() {
     for server in servers(&["--maxmemory", "20mb", "--maxmemory-policy", "allkeys-random"]) {
         let mut client = server.client();
         let check = |client: &mut Client, after: &str| {
-            // holdfast measures once a second.
-            std::thread::sleep(Duration::from_millis(2100));
-            let bytes = server.info(client, "used_memory");
-            assert!(bytes < LIMIT * 3 / 2, "{}: {bytes} bytes after {after}", server.name());
+            // A longer wait would let the eviction that runs once a second do the work of the writes.
+            wait_for(
+                &format!("{} to evict after {after}", server.name()),
+                Duration::from_millis(2100),
+                || {
+                    let bytes = server.info(client, "used_memory");
+                    (bytes >= LIMIT * 3 / 2).then(|| format!("{bytes} bytes"))
+                },
+            );
         };
         // Each of the large values takes as much memory as thousands of the small ones.
         for first in (0..200_000).step_by(10_000) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use holdfast_harness::client::{Reply, encode};
 use holdfast_harness::process::Node;
+use holdfast_test_support::wait::{TIMEOUT, wait_until};
 
 use super::servers::pipeline;
 use crate::BINARY;
@@ -44,8 +45,11 @@ fn a_transaction_without_keys_waits_for_no_slot() {
     for _ in 0..=LOOKS {
         holds.read().expect("OK and QUEUED");
     }
+    // The slow log shows the commands of a transaction while it still runs.
+    assert!(plain.call(&["CONFIG", "SET", "slowlog-log-slower-than", "0"]).is_ok());
+    assert!(plain.call(&["SLOWLOG", "RESET"]).is_ok());
     holds.send(&["EXEC"]).expect("sent");
-    std::thread::sleep(Duration::from_millis(50));
+    wait_until("the transaction runs", || plain.call(&["SLOWLOG", "GET"]).flat().contains("LPOS"));
     for _ in 0..3 {
         assert!(plain.call(&["MULTI"]).is_ok());
         for args in [&["PING"][..], &["ECHO", "x"], &["TIME"], &["CLIENT", "ID"], &["INFO"]] {
@@ -67,7 +71,7 @@ fn a_name_server_that_does_not_answer_delays_no_other_client() {
     let has_own_view =
         ["unshare", "--mount", "mount", "--bind", &settings.to_string_lossy(), "/etc/resolv.conf"];
     let tried = std::process::Command::new(has_own_view[0]).args(&has_own_view[1..]).status();
-    let (Ok(_silent), true) = (std::net::UdpSocket::bind(SILENT), tried.is_ok_and(|status| status.success()))
+    let (Ok(silent), true) = (std::net::UdpSocket::bind(SILENT), tried.is_ok_and(|status| status.success()))
     else {
         println!("skipped: only root can give a node a name server of its own");
         return;
@@ -79,7 +83,8 @@ fn a_name_server_that_does_not_answer_delays_no_other_client() {
     let (mut asks, mut honest) = (node.client(), node.client());
     assert!(asks.call(&["SET", "key", "value"]).is_ok());
     asks.send(&["MIGRATE", "target.example", "7000", "key", "0", "60000"]).expect("sent");
-    std::thread::sleep(Duration::from_millis(50));
+    silent.set_read_timeout(Some(TIMEOUT)).expect("a timeout can be set");
+    silent.recv_from(&mut [0; 512]).expect("the node asks the name server");
     assert!(honest.call(&["PING"]).is_pong());
     asks.set_timeout(Duration::from_millis(1));
     assert!(asks.read().is_err(), "the name server answers, or PING waited for it");

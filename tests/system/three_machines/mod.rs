@@ -101,10 +101,11 @@ fn from_the_package_to_tls_users_and_alerts_and_the_data_outlast_the_package() {
     (0..3).for_each(|machine| drop(run("TLS, on each machine", machine)));
     testbed.wait_until_whole().expect("the cluster is whole");
     // For a moment after its restart, others still take a node for failed.
-    let check = || testbed.run_documented_commands(repository, "Check TLS", 0);
-    let checked =
-        (0..30).find_map(|_| check().inspect_err(|_| std::thread::sleep(Duration::from_secs(1))).ok());
-    let checked = checked.unwrap_or_else(|| check().expect("all is well under TLS"));
+    let mut checked = String::new();
+    wait_for("all to be well under TLS", TIMEOUT, || {
+        let outcome = testbed.run_documented_commands(repository, "Check TLS", 0);
+        outcome.map(|text| checked = text).err().map(|error| format!("{error:#}"))
+    });
     assert!(
         checked.starts_with("OK ") && checked.contains(":7101") && checked.ends_with("\nOK"),
         "{checked}"
@@ -275,6 +276,7 @@ impl Scenario {
     fn shut_a_machine_down(&mut self) {
         self.under_load("systemctl poweroff of a", Clients::NoFailure, |testbed| {
             testbed.machines[0].shut_down().expect("it shuts down");
+            // How long the machine stays off.
             std::thread::sleep(Duration::from_secs(2));
             testbed.power_on(0).expect("it boots");
         });
@@ -311,6 +313,7 @@ impl Scenario {
             wait_until("it says what it waits for", || {
                 testbed.property(node, "StatusText").is_ok_and(|text| text == waits)
             });
+            // Time in which it must not report that it is ready.
             std::thread::sleep(Duration::from_secs(2));
             let state = testbed.property(node, "ActiveState").expect("systemctl answers");
             assert_eq!(state, "activating", "a node that is cut off is not ready");

@@ -13,6 +13,17 @@ use crate::wire::frame::FrameKind;
 use crate::wire::hello::{self, Identity};
 use crate::wire::secrets::Secrets;
 
+const TIMEOUT_MS: u64 = holdfast_test_support::wait::TIMEOUT.as_millis() as u64;
+
+/// Lets the links' tasks run meanwhile: they share the test's thread.
+async fn wait_until(what: &str, is_so: impl Fn() -> bool) {
+    let give_up_ms = platform::now_ms() + TIMEOUT_MS;
+    while !is_so() {
+        assert!(platform::now_ms() < give_up_ms, "waited in vain until {what}");
+        platform::sleep_ms(5).await;
+    }
+}
+
 struct Node {
     id: NodeId,
     address: SocketAddr,
@@ -45,7 +56,7 @@ impl Node {
     }
 
     async fn next_event(&mut self) -> Option<ConnectionEvent> {
-        platform::within_ms(5000, self.events.recv()).await.flatten()
+        platform::within_ms(TIMEOUT_MS, self.events.recv()).await.flatten()
     }
 
     /// Sender and epoch of the next message.
@@ -122,8 +133,7 @@ async fn a_dropped_link_is_dialed_again_and_replaces_the_old_one_at_the_other_si
     one.links.drop_link(two.id);
     one.ping(&two, 2);
     assert_eq!(two.next_gossip().await, (one.id, 2));
-    platform::sleep_ms(50).await;
-    assert_eq!(two.links.list().len(), 1);
+    wait_until("only the new link is left", || two.links.list().len() == 1).await;
 }
 
 #[tokio::test(flavor = "current_thread")]
@@ -131,9 +141,9 @@ async fn a_newer_gossip_connection_replaces_an_older_one_that_never_ended() {
     let mut two = node(2, "s").await;
     let one = Identity::new(NodeId([1; 20]), "s");
     let (mut older, _) = connect::connect(&one, two.address, FrameKind::Gossip, None).await.unwrap();
-    platform::sleep_ms(50).await;
+    wait_until("it is accepted", || two.links.list().len() == 1).await;
     let (_newer, _) = connect::connect(&one, two.address, FrameKind::Gossip, None).await.unwrap();
-    assert!(platform::within_ms(2000, older.reader.next()).await.unwrap().unwrap().is_none());
+    assert!(platform::within_ms(TIMEOUT_MS, older.reader.next()).await.unwrap().unwrap().is_none());
     assert_eq!(two.links.list().len(), 1);
     two.events.close();
 }
@@ -150,9 +160,11 @@ async fn a_newer_gossip_connection_replaces_one_that_another_listener_accepted()
     let links = Links::open(me, AddressBook::default(), listeners, sender);
     let one = Identity::new(NodeId([1; 20]), "s");
     let (mut older, _) = connect::connect(&one, addresses[0], FrameKind::Gossip, None).await.unwrap();
-    platform::sleep_ms(50).await;
+    wait_until("it is accepted", || links.list().len() == 1).await;
     let (_newer, _) = connect::connect(&one, addresses[1], FrameKind::Gossip, None).await.unwrap();
-    assert!(platform::within_ms(2000, older.reader.next()).await.expect("a hang-up").unwrap().is_none());
+    assert!(
+        platform::within_ms(TIMEOUT_MS, older.reader.next()).await.expect("a hang-up").unwrap().is_none()
+    );
     assert_eq!(links.list().len(), 1);
 }
 
@@ -204,7 +216,7 @@ async fn gossip_with_a_forged_sender_is_dropped_and_its_connection_closed() {
     let header = Header { sender: NodeId([3; 20]), ..Header::default() };
     let forged = gossip::encode(Message { header, body: Body::Ping(Vec::new()) }).unwrap();
     connection.writer.send(&forged).await.unwrap();
-    let ended = platform::within_ms(2000, connection.reader.next()).await.expect("a hang-up");
+    let ended = platform::within_ms(TIMEOUT_MS, connection.reader.next()).await.expect("a hang-up");
     assert!(ended.unwrap().is_none());
     assert!(two.events.try_recv().is_err());
 }
@@ -267,6 +279,8 @@ async fn a_wrong_secret_is_logged_once_per_peer_not_per_attempt() {
             let refused = connect::connect(&stranger, two.address, FrameKind::Gossip, None).await;
             assert!(matches!(refused, Err(connect::ConnectError::Hello { .. })));
         }
+        wait_until("it is logged", || warnings.load(Ordering::Relaxed) >= expected).await;
+        // Time in which no more must be logged.
         platform::sleep_ms(50).await;
         assert_eq!(warnings.load(Ordering::Relaxed), expected, "node {claimed} with secret {secret:?}");
     }
@@ -283,7 +297,7 @@ async fn a_node_with_a_wrong_secret_logs_one_warning_however_often_it_dials() {
         one.ping(&two, 1);
         platform::sleep_ms(100).await;
     }
-    // One warning at each end.
+    wait_until("each end has warned", || warnings.load(Ordering::Relaxed) >= 2).await;
     assert_eq!(warnings.load(Ordering::Relaxed), 2);
     assert!(one.links.list().is_empty());
 }
@@ -300,7 +314,7 @@ async fn too_many_silent_connections_keep_no_node_out() {
         let connected = connect::connect(&identity, two.address, kind, Some(two.id)).await;
         assert!(connected.is_ok(), "{kind:?}: {:?}", connected.err());
     }
-    assert!(platform::within_ms(100, two.events.recv()).await.is_some());
+    assert!(two.next_event().await.is_some());
 }
 
 #[tokio::test(flavor = "current_thread")]
@@ -333,12 +347,13 @@ async fn a_silent_peer_is_given_up_in_time_however_often_the_wait_for_it_is_inte
     let one = Identity::new(NodeId([1; 20]), "s");
     let (mut connection, _) = connect::connect(&one, two.address, FrameKind::Metadata, None).await.unwrap();
     let mut silence = SilenceLimit::new(300);
-    let began_ms = platform::now_ms();
+    let mut interruptions = 0;
     let ended = loop {
         if let Some(ended) = platform::within_ms(50, silence.next_body(&mut connection.reader)).await {
             break ended;
         }
-        assert!(platform::now_ms() - began_ms < 3000, "the time begins again with each interruption");
+        interruptions += 1;
+        assert!(interruptions < 60, "the time begins again with each interruption");
     };
     assert!(matches!(ended, Err(PeerError::Silent(300))), "{ended:?}");
 }

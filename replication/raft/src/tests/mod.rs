@@ -25,7 +25,7 @@ mod outside;
 const CLUSTER: ClusterId = ClusterId([7; 20]);
 const NODE_TIMEOUT_MS: u64 = 1500;
 /// Longer than anything here may take, even on a busy machine.
-const TIMEOUT_MS: u64 = 20_000;
+const TIMEOUT_MS: u64 = holdfast_test_support::wait::TIMEOUT.as_millis() as u64;
 
 fn id(number: u8) -> NodeId {
     NodeId([number; 20])

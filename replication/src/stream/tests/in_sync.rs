@@ -60,15 +60,6 @@ impl Node {
     }
 }
 
-async fn wait_until(what: &str, is_so: impl Fn() -> bool) {
-    let waiting = async {
-        while !is_so() {
-            platform::sleep_ms(5).await;
-        }
-    };
-    platform::within_ms(5000, waiting).await.unwrap_or_else(|| panic!("not in time: {what}"));
-}
-
 #[tokio::test(flavor = "current_thread")]
 async fn at_the_start_of_an_epoch_no_replica_that_lacks_acknowledged_writes_joins_the_set() {
     let mut master = master_of(&[2, 3], &[1, 2]).await;
@@ -126,7 +117,6 @@ async fn a_disconnected_replica_is_dropped_from_the_set_without_any_write() {
     master.replicas.on_ack(replica, connection, progress_at(master.end()));
     master.replicas.on_disconnect(replica, connection);
     assert_eq!(master.replicas.plan_in_sync_change(60_000, 200), None);
-    platform::sleep_ms(250).await;
     wait_until("the set without it is asked for", || {
         master.replicas.plan_in_sync_change(60_000, 200).is_some_and(|wanted| wanted.to == ids(&[1]))
     })
@@ -167,7 +157,6 @@ async fn a_master_asks_to_be_alone_in_sync_only_when_all_acknowledged_writes_are
     assert!(master.durable() < acknowledged, "nothing was synced yet");
     master.replicas.on_disconnect(replica, connection);
     master.set("key", "waits");
-    platform::sleep_ms(2 * LAG_MAX_MS).await;
     wait_until("it asks to be alone", || {
         let wanted = master.replicas.plan_in_sync_change(LAG_MAX_MS, 60_000);
         assert!(
@@ -300,6 +289,8 @@ async fn a_reset_does_not_wait_for_a_checkpoint_that_waits_for_former_members() 
     master.set("key", "node 2 does not have this");
     let store = master.store.clone();
     let checkpoint = tokio::task::spawn_blocking(move || store.checkpoint());
+    wait_until("the checkpoint has begun", || master.store.checkpoint_stats().running).await;
+    // Time in which it must not end, because it waits for node 2.
     platform::sleep_ms(100).await;
     let (done, is_done) = tokio::sync::oneshot::channel();
     master.actions.send(RoleAction::Reset { node: master.id, shard: SHARD, done }).unwrap();
@@ -355,7 +346,7 @@ async fn what_a_replica_still_receives_while_it_becomes_master_is_applied_before
     go_on.send(()).unwrap();
     work.join().unwrap().unwrap().unwrap();
     drop(read);
-    platform::within_ms(5000, replica.done.recv()).await.expect("it leads").unwrap();
+    platform::within_ms(TIMEOUT_MS, replica.done.recv()).await.expect("it leads").unwrap();
     assert_eq!(replica.store.digest(), master.store.digest());
 }
 
@@ -374,6 +365,6 @@ async fn a_replica_that_could_not_apply_a_record_leads_with_all_of_its_log() {
     let is_following = || replica.member.positions(platform::now_ms()).stream_down_ms == 0;
     wait_until("it has stopped following", || !is_following()).await;
     drop(read);
-    platform::within_ms(5000, replica.done.recv()).await.expect("it leads").unwrap();
+    platform::within_ms(TIMEOUT_MS, replica.done.recv()).await.expect("it leads").unwrap();
     assert_eq!(replica.store.digest(), master.store.digest());
 }

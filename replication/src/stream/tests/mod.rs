@@ -40,6 +40,17 @@ use crate::status::replication::LinkState;
 
 const NODE_TIMEOUT_MS: u64 = 1000;
 const SHARD: ShardId = ShardId([77; 20]);
+/// How long a test waits for what must happen. Less than the minute that stands for "never" in these tests.
+const TIMEOUT_MS: u64 = 50_000;
+
+async fn wait_until(what: &str, is_so: impl Fn() -> bool) {
+    let waiting = async {
+        while !is_so() {
+            platform::sleep_ms(5).await;
+        }
+    };
+    platform::within_ms(TIMEOUT_MS, waiting).await.unwrap_or_else(|| panic!("not in time: {what}"));
+}
 
 /// Small segments. `retain_bytes` of log are kept for replicas that are away.
 fn store_at(path: &Path, retain_bytes: u64) -> Arc<Store> {
@@ -126,7 +137,7 @@ async fn node(number: u8, retain_bytes: u64) -> Node {
 impl Node {
     async fn run_action(&mut self, action: RoleAction) {
         self.actions.send(action).unwrap();
-        platform::within_ms(5000, self.done.recv()).await.expect("the action is carried out").unwrap();
+        platform::within_ms(TIMEOUT_MS, self.done.recv()).await.expect("the action is carried out").unwrap();
     }
 
     async fn leads(&mut self, epoch: u64) {
@@ -164,21 +175,16 @@ impl Node {
 
     /// Waits until this node has the master's data and the master knows it.
     async fn catches_up_with(&self, master: &Node) {
-        let caught_up = async {
-            loop {
-                let at_end = self.end() == master.end() && self.store.is_complete();
-                let known = master
-                    .status
-                    .replicas()
-                    .iter()
-                    .any(|r| r.node == self.id && r.online && r.applied_lsn == master.end());
-                if at_end && known && self.link() == Some(LinkState::Streaming) {
-                    return;
-                }
-                platform::sleep_ms(5).await;
-            }
-        };
-        platform::within_ms(10_000, caught_up).await.expect("the replica catches up");
+        wait_until("the replica catches up", || {
+            let at_end = self.end() == master.end() && self.store.is_complete();
+            let known = master
+                .status
+                .replicas()
+                .iter()
+                .any(|r| r.node == self.id && r.online && r.applied_lsn == master.end());
+            at_end && known && self.link() == Some(LinkState::Streaming)
+        })
+        .await;
         assert_eq!(self.store.digest(), master.store.digest());
     }
 
@@ -191,7 +197,8 @@ impl Node {
 }
 
 async fn next(connection: &mut BusConnection) -> Option<Message<'static>> {
-    let body = platform::within_ms(5000, connection.reader.next()).await.expect("a word in time").unwrap();
+    let body =
+        platform::within_ms(TIMEOUT_MS, connection.reader.next()).await.expect("a word in time").unwrap();
     // Leaked, so that the test can keep the message, which borrows from it.
     body.map(|body| Message::decode(body.to_vec().leak()).unwrap())
 }
@@ -383,6 +390,8 @@ async fn acknowledgements_of_another_epoch_are_ignored() {
     for (epoch, counted) in [(2, 0), (4, 0), (3, 900)] {
         let ack = Message::Ack { epoch, written: 900, durable: 900, applied: 900 };
         connection.writer.send(&ack.encode().unwrap()).await.unwrap();
+        wait_until("it is counted", || master.status.replicas()[0].written_lsn >= Lsn(counted)).await;
+        // Time in which one of another epoch must not be counted.
         platform::sleep_ms(100).await;
         assert_eq!(master.status.replicas()[0].written_lsn, Lsn(counted), "acknowledged under epoch {epoch}");
     }
@@ -483,11 +492,10 @@ async fn with_write_ack_local_and_appendfsync_always_synced_writes_are_committed
     master.replicas.set_write_ack(WriteAck::Local);
     master.set("key", "value");
     let positions = master.store.log().positions();
-    let durable = async {
-        while positions.committed_lsn() < master.end() {
-            assert!(positions.committed_lsn() <= positions.durable_lsn());
-            platform::sleep_ms(5).await;
-        }
-    };
-    platform::within_ms(5000, durable).await.expect("it is synced");
+    wait_until("it is synced", || {
+        let committed = positions.committed_lsn();
+        assert!(committed <= positions.durable_lsn());
+        committed >= master.end()
+    })
+    .await;
 }

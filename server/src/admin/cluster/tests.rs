@@ -2,6 +2,7 @@
 
 use holdfast_cluster::gossip::view::Owner;
 use holdfast_ids::SlotId;
+use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 use crate::node::testing::TestNode;
 
@@ -68,15 +69,10 @@ fn what_a_node_announces_can_be_changed_while_it_runs() {
     ] {
         assert_eq!(client.call(&format!("CONFIG SET {set}")), "OK", "{set}");
     }
-    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
-    loop {
+    wait_for("the node to announce it", TIMEOUT, || {
         let nodes = client.call("CLUSTER NODES");
-        if nodes.contains(":7777@17777,node.example") && nodes.contains("nofailover") {
-            break;
-        }
-        assert!(std::time::Instant::now() < deadline, "{nodes}");
-        std::thread::sleep(std::time::Duration::from_millis(20));
-    }
+        (!nodes.contains(":7777@17777,node.example") || !nodes.contains("nofailover")).then_some(nodes)
+    });
     let slots = client.call("CLUSTER SLOTS");
     assert!(slots.contains("[node.example 7777 "), "{slots}");
     for (set, why) in [

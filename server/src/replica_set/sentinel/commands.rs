@@ -441,3 +441,32 @@ impl Client {
         After::Continue
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use holdfast_test_support::wait::wait_until;
+
+    use super::*;
+    use crate::node::testing::{TestNode, block_on};
+
+    #[test]
+    fn a_master_whose_lease_has_ended_unnoticed_does_not_name_itself() {
+        let test = TestNode::cluster_with(&["--replica-set", "main"]);
+        let cluster = test.node.replica_set().expect("a replica set");
+        let newest = || Topology::of(&cluster.view(), &test.node.config.snapshot());
+        wait_until("it is the master", || newest().standing == Standing::Current && !newest().is_changing());
+        // Nothing updates it, as just after a pause of the process.
+        let (_sender, topology) = watch::channel(Arc::new(newest()));
+        let mut client = Client::new(test.node.clone(), cluster.clone(), topology, test.client().session);
+        let mut ask = || {
+            let request: [&[u8]; 3] = [b"SENTINEL", b"GET-MASTER-ADDR-BY-NAME", b"main"];
+            let mut bytes = Vec::new();
+            let after =
+                block_on(client.sentinel(&request, &mut ReplyWriter::new(&mut bytes, Protocol::Resp2)));
+            (matches!(after, Ok(After::Close)), bytes)
+        };
+        assert!(ask().1.starts_with(b"*2\r\n"), "with a lease it names itself");
+        test.end_lease();
+        assert_eq!(ask(), (true, Vec::new()), "it closes the connection without an answer");
+    }
+}

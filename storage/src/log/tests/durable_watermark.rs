@@ -1,7 +1,7 @@
 //! The durable watermark is written at once by an explicit sync, and a little later when syncs follow each
 //! other.
 
-use std::time::Duration;
+use holdfast_test_support::wait::wait_until;
 
 use super::*;
 
@@ -61,17 +61,9 @@ fn the_watermark_is_written_soon_after_the_last_sync() {
         append(&log, 5, b"one");
     }
     let end = append(&log, 5, b"one");
-    let deadline = crate::platform::clock::monotonic_ms() + 30_000;
     // A deadline of less than a second would prove nothing on a busy machine, because an idle log does its
     // work once a second anyway. The test only shows that the watermark comes without another write.
-    while watermark_on_disk(&log) < end {
-        assert!(
-            crate::platform::clock::monotonic_ms() < deadline,
-            "the watermark stays at {}",
-            watermark_on_disk(&log)
-        );
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    wait_until("the watermark is written", || watermark_on_disk(&log) >= end);
 }
 
 #[test]

@@ -132,6 +132,7 @@ fn an_unfinished_copy_becomes_the_masters_data_only_when_no_thread_applies_recor
             std::thread::yield_now();
         }
         let keeping = scope.spawn(|| replica.keep_unfinished_copy());
+        // Time in which it must not drop the waiting records.
         std::thread::sleep(Duration::from_millis(300));
         let is_waiting = replica.has_waiting_records();
         drop(read);

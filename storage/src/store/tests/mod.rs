@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holdfast_ids::{CommitLimit, DatabaseId, Epoch, Lsn, ShardId, SlotId, SlotSequence};
+use holdfast_test_support::wait::wait_until;
 
 use super::checkpoint_source::Source;
 use super::*;
@@ -265,6 +266,8 @@ fn images_hold_only_changes_that_the_replicas_have() {
     set(&store, "key", "only here");
     std::thread::scope(|scope| {
         let checkpoint = scope.spawn(|| store.checkpoint());
+        wait_until("the checkpoint has begun", || store.checkpoint_stats().running);
+        // Time in which it must not write images.
         std::thread::sleep(Duration::from_millis(50));
         assert_eq!(store.manifest().rows().rows, images, "the checkpoint did not wait for the replicas");
         positions.set_commit_limit(CommitLimit::default());
@@ -275,7 +278,7 @@ fn images_hold_only_changes_that_the_replicas_have() {
     set(&store, "key", "a failover takes this back");
     std::thread::scope(|scope| {
         let checkpoint = scope.spawn(|| store.checkpoint());
-        std::thread::sleep(Duration::from_millis(50));
+        wait_until("the checkpoint has begun", || store.checkpoint_stats().running);
         positions.drop_waiting_replies();
         positions.set_commit_limit(CommitLimit::default());
         assert!(matches!(checkpoint.join().unwrap(), Err(PassError::MasterChanges)));
@@ -313,6 +316,7 @@ fn truncated_tails_do_not_fill_the_disk() {
         let at = store.log().end().lsn;
         set(&store, &format!("{number}"), "cut");
         kept.push(store.truncate_at(at).unwrap());
+        // The oldest is found by its timestamp, which has a resolution of some milliseconds.
         std::thread::sleep(Duration::from_millis(5));
     }
     assert_eq!(store.quarantine_count().unwrap(), 1, "wal-retain-size is 0 here");

@@ -145,6 +145,7 @@ impl Pair {
         };
         let difference = self.compare(client, after, &step.request(), question);
         if matches!(step, Step::Expire { .. }) {
+            // Time alone expires the key. To ask whether it has would remove it.
             std::thread::sleep(Duration::from_millis(3));
         }
         difference

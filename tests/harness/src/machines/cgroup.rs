@@ -7,6 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use holdfast_test_support::wait::TIMEOUT;
 
 /// A cgroup for one machine, in every hierarchy that systemd may want to use.
 pub struct Cgroup {
@@ -62,10 +63,10 @@ impl Cgroup {
     /// Freezes all processes of the cgroup. Returns when they are frozen.
     ///
     /// # Errors
-    /// When they are not frozen after 10 s.
+    /// When they are not frozen after [`TIMEOUT`].
     pub fn freeze(&self) -> anyhow::Result<()> {
         fs::write(self.unified.join("cgroup.freeze"), "1").context("freeze a cgroup")?;
-        let deadline = Instant::now() + Duration::from_secs(10);
+        let deadline = Instant::now() + TIMEOUT;
         while !self.events()?.contains("frozen 1") {
             if Instant::now() > deadline {
                 bail!("the cgroup does not freeze");
@@ -78,10 +79,10 @@ impl Cgroup {
     /// Kills all processes of the cgroup with SIGKILL, frozen or not. Returns when none is left.
     ///
     /// # Errors
-    /// When a process is left after 10 s.
+    /// When a process is left after [`TIMEOUT`].
     pub fn kill(&self) -> anyhow::Result<()> {
         fs::write(self.unified.join("cgroup.kill"), "1").context("kill a cgroup")?;
-        let deadline = Instant::now() + Duration::from_secs(10);
+        let deadline = Instant::now() + TIMEOUT;
         while self.events()?.contains("populated 1") {
             if Instant::now() > deadline {
                 bail!("processes of a cgroup outlive kill -9");

@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use holdfast_test_support::wait::wait_until;
 pub use observed::Observed;
 
 use crate::client::{Client, Reply};
@@ -213,6 +214,7 @@ impl RecordedClient {
                 self.read_set(&self.key('s', era, owner));
             }
         }
+        // The pace of the load.
         std::thread::sleep(Duration::from_micros(self.rng.u64(500..8_000)));
     }
 
@@ -324,22 +326,18 @@ impl RecordedClient {
     }
 
     fn read_finally(&mut self, key: &Arc<str>) {
-        let deadline = Instant::now() + Duration::from_secs(120);
-        while self.record(key, Call::Get).is_none() {
-            assert!(Instant::now() < deadline, "{key} cannot be read after the run");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        wait_until(&format!("{key} can be read after the run"), || self.record(key, Call::Get).is_some());
     }
 
     fn read_set_finally(&mut self, set: &str) -> BTreeSet<u64> {
-        let deadline = Instant::now() + Duration::from_secs(120);
-        loop {
-            match self.call(slot_of(set), &["SMEMBERS", set]) {
-                Reached::Answered(reply @ Reply::Array(_)) => return numbers(reply),
-                _ => std::thread::sleep(Duration::from_millis(20)),
+        let mut found = None;
+        wait_until(&format!("{set} can be read after the run"), || {
+            if let Reached::Answered(reply @ Reply::Array(_)) = self.call(slot_of(set), &["SMEMBERS", set]) {
+                found = Some(numbers(reply));
             }
-            assert!(Instant::now() < deadline, "{set} cannot be read after the run");
-        }
+            found.is_some()
+        });
+        found.expect("it was waited for")
     }
 
     /// Sends a command to the node that is believed to serve the slot, and follows redirections.
@@ -388,7 +386,7 @@ impl RecordedClient {
         Reached::Refused
     }
 
-    /// Forgets which node serves the slot, so that the next call tries a random one.
+    /// Forgets which node serves the slot, so that the next call tries a random one, after a pause.
     fn forget(&mut self, slot: u16) {
         self.map.remove(&slot);
         std::thread::sleep(Duration::from_millis(self.rng.u64(5..40)));

@@ -2,9 +2,8 @@
 
 mod redis8;
 
-use std::time::{Duration, Instant};
-
 use holdfast_protocol::resp::Protocol;
+use holdfast_storage::platform::clock::thread_cpu_us;
 use holdfast_test_support::reply::Reply;
 use holdfast_test_support::templates;
 
@@ -385,11 +384,12 @@ fn a_group_that_is_far_behind_does_not_slow_down_trimming() {
     for number in 1..=10_000 {
         tester.run(&format!("XADD s {number} f v"));
     }
-    let began = Instant::now();
+    let began_us = thread_cpu_us();
     for number in 10_001..=10_500 {
         tester.run(&format!("XADD s ACKED MAXLEN 10 {number} f v"));
     }
     // Examining every unread entry would take some milliseconds per command.
-    assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
+    let took_us = thread_cpu_us() - began_us;
+    assert!(took_us < 1_000_000, "{took_us} µs");
     assert_eq!(tester.run("XLEN s"), Reply::Integer(10_500));
 }
