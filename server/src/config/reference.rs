@@ -184,6 +184,7 @@ const NOTES: &[(&str, &str)] = &[
         "cluster-rebalance-masters",
         "holdfast's own. Once all is well and in sync for three node timeouts, masters are handed back until no machine (`cluster-zone`) has two more than another could take over; the metadata leader's setting counts.",
     ),
+    ("cluster-rebalance-slots-delay", OWN),
     (
         "cluster-rebalance-slots",
         "holdfast's own. When a master has more than 10 % above the mean number of slots, it gives some to the master with the fewest, once all has been well and no other slots have moved for `cluster-rebalance-slots-delay`. Masters without slots get none. The metadata leader's setting counts: [operations.md](operations.md#slots).",

@@ -365,7 +365,7 @@ impl Config {
 impl Config {
     /// Tells the data types from which size on a collection leaves its compact form, and whether uses of keys
     /// are counted. These settings are global in the process.
-    pub fn apply_layout(&self) {
+    pub fn apply_global_limits(&self) {
         let all = [
             (&limits::HASH_MAX_LISTPACK_ENTRIES, self.hash_max_listpack_entries),
             (&limits::HASH_MAX_LISTPACK_VALUE, self.hash_max_listpack_value),

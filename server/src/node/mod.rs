@@ -177,7 +177,7 @@ impl Node {
         checkpoint_wanted: mpsc::UnboundedSender<&'static str>,
     ) -> Arc<Self> {
         let snapshot = config.snapshot();
-        snapshot.apply_layout();
+        snapshot.apply_global_limits();
         let is_sharded = cluster.is_some() && !snapshot.is_replica_set();
         let node = Self {
             is_sharded,

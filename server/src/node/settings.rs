@@ -10,7 +10,7 @@ impl Node {
     /// Applies changed settings (CONFIG SET) to the parts that do not read the configuration at every use.
     pub fn apply_config(&self, changed: &[&'static str]) {
         let config = self.config.snapshot();
-        config.apply_layout();
+        config.apply_global_limits();
         self.configure_tracking();
         self.configure_costs();
         for name in changed {

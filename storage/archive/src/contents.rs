@@ -10,14 +10,14 @@ use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 
 use holdfast_ids::{Epoch, Lsn, ShardId};
-use holdfast_storage::log::format::{SegmentHeader, Watermark, decode_record};
+use holdfast_storage::log::format::{HeaderFault, SegmentHeader, Watermark, decode_record};
 use holdfast_storage::log::{
     EpochHistory, MORE_FOLLOWS, RecordView, SEGMENT_HEADER_SIZE, view_checked_record,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Result, damaged};
+use crate::error::{ArchiveError, Result, damaged};
 use crate::names::{LogName, Object, PASSES_PER_MS, SetupName, TimelineId};
 use crate::objects::Objects;
 
@@ -186,8 +186,10 @@ pub fn encode(name: &str, fields: &impl Serialize) -> Vec<u8> {
 pub fn decode<T: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<T> {
     let valid =
         bytes.split_last_chunk().filter(|(body, crc)| crc32fast::hash(body) == u32::from_le_bytes(**crc));
-    let [VERSION, body @ ..] = valid.ok_or_else(|| damaged(name, "its CRC is wrong"))?.0 else {
-        return Err(damaged(name, "a newer holdfast has written it: use that one"));
+    let body = match valid.ok_or_else(|| damaged(name, "its CRC is wrong"))?.0 {
+        [VERSION, body @ ..] => body,
+        [version, ..] if *version > VERSION => return Err(ArchiveError::Newer(name.to_owned())),
+        _ => return Err(damaged(name, "it has no version")),
     };
     match rmp_serde::from_slice::<(String, T)>(body).map_err(|error| damaged(name, error))? {
         (own, fields) if own == name => Ok(fields),
@@ -254,7 +256,7 @@ impl LogChunk {
     /// Unpacks the object with this name.
     ///
     /// # Errors
-    /// When it is not what the name says, or a record is damaged.
+    /// When it is not what the name says, a record is damaged, or a newer version wrote it.
     pub fn decode(timeline: &TimelineId, name: &LogName, packed: &[u8]) -> Result<Self> {
         let wrong = |what: String| damaged(&timeline.name(Object::Log(*name)), what);
         let length = name.end.since(name.first).saturating_add(SEGMENT_HEADER_SIZE);
@@ -262,7 +264,10 @@ impl LogChunk {
         let mut bytes = Vec::with_capacity(length.min(packed.len() as u64 * 255) as usize);
         let mut frame = lz4_flex::frame::FrameDecoder::new(packed).take(length.saturating_add(1));
         frame.read_to_end(&mut bytes).map_err(|error| wrong(format!("it cannot be unpacked: {error}")))?;
-        let (header, _) = SegmentHeader::decode(&bytes).map_err(|fault| wrong(fault.to_string()))?;
+        let (header, _) = SegmentHeader::decode(&bytes).map_err(|fault| match fault {
+            HeaderFault::Newer { .. } => ArchiveError::Newer(timeline.name(Object::Log(*name))),
+            HeaderFault::Damaged(_) => wrong(fault.to_string()),
+        })?;
         if (header.shard, header.first_lsn, bytes.len() as u64) != (timeline.shard, name.first, length) {
             return Err(wrong("its shard, its first LSN or its length is not what its name says".into()));
         }

@@ -1,12 +1,12 @@
 //! Rebuilds the slots as of a moment: loads each shard's images and replays its log up to the cut, with the
 //! code that a restart uses. A slot that migrated near the cut may then be in two shards, or in none.
-//! `Claim` decides.
+//! `Ownership` decides.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use holdfast_ids::{DatabaseId, SLOT_COUNT, ShardId, SlotId};
-use holdfast_storage::checkpoint::image_format::{ChunkHeader, ImageDecoder};
+use holdfast_storage::checkpoint::image_format::{ChunkHeader, ImageDecoder, ImageError};
 use holdfast_storage::log::{RecordKind, RecordView};
 use holdfast_storage::mutation::{Mutation, decode_body};
 use holdfast_storage::platform::sabotage::{self, Switch};
@@ -44,7 +44,7 @@ pub struct Restored {
 
 /// How strong a shard's claim to a slot is at the restored moment. The highest claim wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Claim {
+enum Ownership {
     /// The shard has keys, but the slot was taken from it without them.
     Leftover,
     /// The slot had just left, and these were its keys until then. If the other shard's cut is before their
@@ -89,15 +89,15 @@ impl Traced {
         MigrationNote::of(self.data.keyspace(DatabaseId::SYSTEM))
     }
 
-    fn into_claim(mut self) -> Option<((Claim, u64), Slot)> {
+    fn into_claim(mut self) -> Option<((Ownership, u64), Slot)> {
         let claim = match (self.note(), self.owned_ms) {
-            (Some(MigrationNote::Out(_)), _) => Claim::Leaving,
+            (Some(MigrationNote::Out(_)), _) => Ownership::Leaving,
             (Some(MigrationNote::Whole(_)) | None, Some(_)) if self.is_proven || self.data.holds_keys() => {
-                Claim::Serving
+                Ownership::Serving
             }
-            (Some(MigrationNote::Whole(_)) | None, Some(_)) => Claim::Leaving,
-            (None, None) if self.data.holds_keys() => Claim::Leftover,
-            _ => return self.left.map(|(keys, at_ms)| ((Claim::Left, at_ms), *keys)),
+            (Some(MigrationNote::Whole(_)) | None, Some(_)) => Ownership::Leaving,
+            (None, None) if self.data.holds_keys() => Ownership::Leftover,
+            _ => return self.left.map(|(keys, at_ms)| ((Ownership::Left, at_ms), *keys)),
         };
         Some(((claim, self.owned_ms.unwrap_or_default()), self.data.take_keys()))
     }
@@ -176,7 +176,7 @@ pub fn restore(
                 restored.on_their_way.push(slot);
             }
             if let Some((claim, keys)) = traced.into_claim()
-                && (!cut.is_gone || matches!(claim.0, Claim::Left | Claim::Leaving))
+                && (!cut.is_gone || matches!(claim.0, Ownership::Left | Ownership::Leaving))
                 && claims.get(&slot).is_none_or(|(best, _)| claim > *best)
             {
                 claims.insert(slot, (claim, cut.timeline.shard));
@@ -193,7 +193,7 @@ pub fn restore(
     };
     let young: Vec<ShardId> = cuts.iter().filter(is_young).map(|cut| cut.timeline.shard).collect();
     let is_in_doubt = |slot: &SlotId| {
-        claims.get(slot).is_none_or(|((claim, _), shard)| *claim <= Claim::Left && !young.contains(shard))
+        claims.get(slot).is_none_or(|((claim, _), shard)| *claim <= Ownership::Left && !young.contains(shard))
     };
     if slots.iter().any(is_in_doubt) {
         let mut arriving = Vec::new();
@@ -335,7 +335,10 @@ fn load_images(
                 bytes.get(at..at + part.bytes as usize).ok_or_else(|| wrong(&"the object ends before it"))?;
             while !chunks.is_empty() {
                 let ChunkHeader { stamp, index: number, .. } =
-                    ChunkHeader::decode(chunks).map_err(|error| wrong(&error))?;
+                    ChunkHeader::decode(chunks).map_err(|error| match error {
+                        ImageError::Newer { .. } => ArchiveError::Newer(name.clone()),
+                        _ => wrong(&error),
+                    })?;
                 if (stamp.shard, stamp.slot, stamp.sequence.0) != (timeline.shard, slots[place], sequence) {
                     return Err(wrong(&"it is not the one that the index names"));
                 }

@@ -56,25 +56,6 @@ pub static STREAM_IDMP_DURATION: Limit = Limit::new(100);
 /// `stream-idmp-maxsize`
 pub static STREAM_IDMP_MAXSIZE: Limit = Limit::new(100);
 
-/// The limit with this name in redis.conf, or with the name that it had before Redis 7; `None` when there is
-/// none.
-pub fn by_name(name: &str) -> Option<&'static Limit> {
-    Some(match name {
-        "hash-max-listpack-entries" | "hash-max-ziplist-entries" => &HASH_MAX_LISTPACK_ENTRIES,
-        "hash-max-listpack-value" | "hash-max-ziplist-value" => &HASH_MAX_LISTPACK_VALUE,
-        "list-max-listpack-size" | "list-max-ziplist-size" => &LIST_MAX_LISTPACK_SIZE,
-        "set-max-intset-entries" => &SET_MAX_INTSET_ENTRIES,
-        "set-max-listpack-entries" => &SET_MAX_LISTPACK_ENTRIES,
-        "set-max-listpack-value" => &SET_MAX_LISTPACK_VALUE,
-        "zset-max-listpack-entries" | "zset-max-ziplist-entries" => &ZSET_MAX_LISTPACK_ENTRIES,
-        "zset-max-listpack-value" | "zset-max-ziplist-value" => &ZSET_MAX_LISTPACK_VALUE,
-        "hll-sparse-max-bytes" => &HLL_SPARSE_MAX_BYTES,
-        "stream-node-max-bytes" => &STREAM_NODE_MAX_BYTES,
-        "stream-node-max-entries" => &STREAM_NODE_MAX_ENTRIES,
-        _ => return None,
-    })
-}
-
 /// Whether OBJECT ENCODING reports a list of this size as `listpack`.
 pub(crate) fn is_small_list(elements: usize, bytes: usize) -> bool {
     const KIB: usize = 1024;

@@ -57,7 +57,7 @@ impl Connection {
             platform::sleep_ms(CHECK_PERIOD_MS).await;
             self.check_connected()?;
         }
-        let mut moved = describe(&self.session);
+        let mut moved = save(&self.session);
         self.session.unsubscribe_all(&node.channels);
         self.take_in_mail().await?;
         if !sabotage::is_on(Switch::RepliesLeftBehind) {
@@ -100,7 +100,7 @@ fn login_of(Session { login, .. }: &Session) -> Option<MovedLogin> {
 }
 
 /// The session's state for a move, without the login, which may still change.
-fn describe(session: &Session) -> MovedSession {
+fn save(session: &Session) -> MovedSession {
     let info = &session.info;
     let library = info.library.lock().clone();
     let is_watching = !session.watching.keys.is_empty() || session.watching.flag.load(Acquire);

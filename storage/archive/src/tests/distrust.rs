@@ -1,6 +1,8 @@
 //! Tests with second writers, damage, wrong clocks and pruning. The master's verdict must be true, and a
 //! restore must be correct or refused.
 
+use holdfast_storage::checkpoint::image_format::CHUNK_HEADER_SIZE;
+
 use super::*;
 use crate::catalog::Occurrence;
 use crate::contents::{self, Backup};
@@ -455,6 +457,57 @@ fn without_the_object_complete_a_time_can_still_be_restored() {
     objects.delete(&first_named(&objects, "/complete/")).unwrap();
     assert!(catalog(&objects).is_continuous() && digests(&objects, &Moment::Newest).is_err());
     assert_eq!(digests(&objects, &Moment::Time(at_ms)).unwrap(), expected);
+}
+
+/// Raises the version at `version_at`, and corrects the CRC that follows the first `covered` bytes.
+fn raise_version(bytes: &mut [u8], version_at: usize, covered: usize) {
+    bytes[version_at] += 1;
+    let crc = crc32fast::hash(&bytes[..covered]);
+    bytes[covered..covered + 4].copy_from_slice(&crc.to_le_bytes());
+}
+
+#[test]
+fn an_object_of_a_newer_version_is_refused_as_such_and_no_repair_touches_it() {
+    use std::io::{Read as _, Write as _};
+    for kind in ["/complete/", "/index/", "/log/", "/images/"] {
+        let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+        let mut shard = Shard::open(directory.path(), &objects);
+        ["a", "b"].into_iter().for_each(|key| shard.set(key, b"in an image"));
+        shard.upload(ALWAYS);
+        shard.set("b", b"in the log");
+        shard.upload(RARELY);
+        let newer = named(&objects, kind);
+        for name in &newer {
+            let mut bytes = objects.read(name, None).unwrap().to_vec();
+            match kind {
+                "/images/" => raise_version(&mut bytes, 4, CHUNK_HEADER_SIZE - 4),
+                "/log/" => {
+                    let mut segment = Vec::new();
+                    lz4_flex::frame::FrameDecoder::new(&bytes[..]).read_to_end(&mut segment).unwrap();
+                    raise_version(&mut segment, 8, 44);
+                    let mut frame = lz4_flex::frame::FrameEncoder::new(Vec::new());
+                    frame.write_all(&segment).unwrap();
+                    bytes = frame.finish().unwrap();
+                }
+                _ => {
+                    let covered = bytes.len() - 4;
+                    raise_version(&mut bytes, 0, covered);
+                }
+            }
+            objects.put(name, bytes).unwrap();
+        }
+        // One slot of two, so that the restore does not compare the whole object with the CRC in its index.
+        let refusal = restored(&objects, &Moment::Newest, &[SlotId::from_key(b"b")]).err();
+        assert!(matches!(refusal, Some(PlanError::Archive(ArchiveError::Newer(_)))), "{kind}: {refusal:?}");
+        if kind == "/images/" {
+            continue;
+        }
+        let read_newer = || Vec::from_iter(newer.iter().map(|name| objects.get(name, None).unwrap()));
+        let before = read_newer();
+        shard.uploader.repair();
+        assert!(matches!(shard.try_upload(RARELY), Err(ArchiveError::Newer(_))), "{kind}");
+        assert_eq!(read_newer(), before, "{kind}");
+    }
 }
 
 #[test]

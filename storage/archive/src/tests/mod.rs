@@ -19,6 +19,7 @@ use holdfast_storage::types::ValueRef;
 
 use crate::catalog::Catalog;
 use crate::contents::{RestorePoint, epoch_before};
+use crate::error::ArchiveError;
 use crate::names::{self, Object};
 use crate::objects::{InMemory, Objects};
 use crate::plan::{Moment, PlanError, plan};
@@ -87,6 +88,10 @@ impl Shard {
 
     /// Uploads all that is committed.
     fn upload(&mut self, index_bytes: u64) {
+        self.try_upload(index_bytes).unwrap();
+    }
+
+    fn try_upload(&mut self, index_bytes: u64) -> Result<(), ArchiveError> {
         self.store.log().sync().unwrap();
         let role = Role {
             cluster: CLUSTER,
@@ -96,16 +101,13 @@ impl Shard {
         };
         for _ in 0..2 {
             self.uploader.hurry();
-            while self
-                .uploader
-                .step_and_check(
-                    &self.store,
-                    &|| role.clone(),
-                    Settings { keep_ms: self.keep_ms, ..settings(index_bytes) },
-                )
-                .unwrap()
-            {}
+            while self.uploader.step_and_check(
+                &self.store,
+                &|| role.clone(),
+                Settings { keep_ms: self.keep_ms, ..settings(index_bytes) },
+            )? {}
         }
+        Ok(())
     }
 
     fn repair(&mut self) {

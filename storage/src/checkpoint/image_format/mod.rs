@@ -42,6 +42,8 @@ use std::ops::Range;
 
 use holdfast_ids::{DatabaseId, Epoch, Lsn, ShardId, SlotId, SlotSequence};
 
+use crate::types::value_format::VALUE_FORMAT_VERSION;
+
 pub use builder::{Compression, ImageBuilder, ImageSize};
 pub use decoder::ImageDecoder;
 
@@ -155,11 +157,15 @@ pub enum ImageError {
     Header(&'static str),
     /// A newer version of holdfast wrote the image.
     #[error(
-        "the image has format version {found}, this program reads up to {IMAGE_FORMAT_VERSION}: use the newer program"
+        "the image has {format} format version {found}, this program reads up to {known}: use the newer program"
     )]
     Newer {
+        /// Which format is newer: `image` or `value`.
+        format: &'static str,
         /// Version in the header.
         found: u8,
+        /// The newest version that this program reads.
+        known: u8,
     },
     /// The body's crc is wrong.
     #[error("the chunk's body is damaged (crc32 is {found:08x}, the header says {expected:08x})")]
@@ -253,8 +259,13 @@ impl ChunkHeader {
         if u32::from_le_bytes(field(bytes, HEADER_CRC)) != crc32fast::hash(&bytes[..HEADER_CRC.start]) {
             return Err(ImageError::Header("crc32 differs"));
         }
-        if bytes[VERSION] > IMAGE_FORMAT_VERSION {
-            return Err(ImageError::Newer { found: bytes[VERSION] });
+        for (format, found, known) in [
+            ("image", bytes[VERSION], IMAGE_FORMAT_VERSION),
+            ("value", bytes[VALUE_VERSION], VALUE_FORMAT_VERSION),
+        ] {
+            if found > known {
+                return Err(ImageError::Newer { format, found, known });
+            }
         }
         if bytes[VERSION] < IMAGE_FORMAT_VERSION {
             return Err(ImageError::Header("it was written before version 1.0"));

@@ -194,12 +194,16 @@ fn chunks_of_other_images_or_out_of_order_are_refused() {
 
 #[test]
 fn a_newer_version_is_not_reported_as_damage() {
-    let mut bytes = encoded(&[], Compression::None);
-    bytes[VERSION] = IMAGE_FORMAT_VERSION + 1;
-    assert_eq!(ChunkHeader::decode(&bytes), Err(ImageError::Header("crc32 differs")));
-    let crc = crc32fast::hash(&bytes[..HEADER_CRC.start]);
-    bytes[HEADER_CRC].copy_from_slice(&crc.to_le_bytes());
-    assert_eq!(ChunkHeader::decode(&bytes), Err(ImageError::Newer { found: IMAGE_FORMAT_VERSION + 1 }));
+    for (format, at, known) in
+        [("image", VERSION, IMAGE_FORMAT_VERSION), ("value", VALUE_VERSION, VALUE_FORMAT_VERSION)]
+    {
+        let mut bytes = encoded(&[], Compression::None);
+        bytes[at] = known + 1;
+        assert_eq!(ChunkHeader::decode(&bytes), Err(ImageError::Header("crc32 differs")));
+        let crc = crc32fast::hash(&bytes[..HEADER_CRC.start]);
+        bytes[HEADER_CRC].copy_from_slice(&crc.to_le_bytes());
+        assert_eq!(ChunkHeader::decode(&bytes), Err(ImageError::Newer { format, found: known + 1, known }));
+    }
 }
 
 #[test]
