@@ -1,24 +1,7 @@
-//! Places where a rule does not hold yet, each with the reason why it may stay. The tables only shrink: a
-//! test fails when one of their rows is no longer needed. After files were renamed, print the tables as they
-//! have to be, and take them over:
-//!
-//! ```text
-//! TIDY_PRINT=1 cargo test -p holdfast-tidy -- --nocapture
-//! ```
-//!
-//! Rows that are still needed keep their reasons. New ones have `?`, which fails until a reason stands there;
-//! the reasons of rows that are gone are printed below the table.
+//! Places where the platform rule does not hold, each with the reason why it may stay. A test fails when one
+//! of the rows is no longer needed. The other rules have no exceptions.
 
 use crate::findings::Exceptions;
-
-/// Imports against the layer order of a list of modules: the importing module, the imported one.
-#[rustfmt::skip]
-pub const LAYERS: &Exceptions = &[
-];
-
-/// Files that import each other in a circle: their folder, the files.
-#[rustfmt::skip]
-pub const CIRCLES: &Exceptions = &[];
 
 /// Code that reaches the system without the platform module: the file, what it uses.
 #[rustfmt::skip]
@@ -42,10 +25,3 @@ pub const PLATFORM: &Exceptions = &[
     ("server/src/lifecycle/start.rs", "tokio::spawn", "starts a real node; simulated ones start in `simulation`"),
     ("server/src/lifecycle/systemd.rs", "sd_notify", "a simulated node has no systemd"),
 ];
-
-/// Files that describe a format without being its home.
-#[rustfmt::skip]
-pub const FORMATS: &Exceptions = &[];
-
-/// Files with too many lines, and how many they may have.
-pub const LONG: &[(&str, usize)] = &[];

@@ -36,6 +36,7 @@ pub fn lints_without_a_reason(sources: &[Source]) -> Vec<Finding> {
 }
 
 /// `unsafe` blocks and implementations without a `SAFETY:` comment that ends at most three lines above them.
+/// clippy has this rule too, but does not see the code for other processors.
 pub fn unsafe_without_a_proof(sources: &[Source]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for source in sources {
@@ -75,41 +76,13 @@ pub fn wide_comments(sources: &[Source]) -> Vec<Finding> {
     findings
 }
 
-/// Files that have more lines than [`LINES_MAX`] and than `limits` allows them, and limits that are no longer
-/// needed.
-pub fn long_files(files: &Files, limits: &[(&str, usize)]) -> Vec<Finding> {
-    let limit = |path: &str| limits.iter().find(|(file, _)| *file == path).map(|(_, limit)| *limit);
-    let mut findings = Vec::new();
-    for (path, lines) in lengths(files) {
-        let text = match limit(path) {
-            Some(_) if lines <= LINES_MAX => {
-                "is short enough now: remove it from LONG in tests/tidy/src/exceptions.rs"
-            }
-            Some(limit) if lines > limit => {
-                "must not grow: move something that stands for itself to a file of its own"
-            }
-            None if lines > LINES_MAX => "is too long to be understood: divide it by what its parts are for",
-            _ => continue,
-        };
-        findings.push(Finding::new(path, lines, format!("a file of {lines} lines {text}")));
-    }
-    let gone = limits.iter().filter(|(file, _)| !files.contains_key(*file));
-    findings.extend(gone.map(|(file, _)| {
-        Finding::new(file, 1, "is gone: remove it from LONG in tests/tidy/src/exceptions.rs")
-    }));
-    findings
-}
-
-/// The table of long files as it has to be.
-pub fn printed(files: &Files) -> String {
-    let long = lengths(files).filter(|(_, lines)| *lines > LINES_MAX);
-    let rows: String = long.map(|(path, lines)| format!("    ({path:?}, {lines}),\n")).collect();
-    format!("pub const LONG: &[(&str, usize)] = &[\n{rows}];\n")
-}
-
-fn lengths(files: &Files) -> impl Iterator<Item = (&str, usize)> {
+/// Rust files that have more lines than [`LINES_MAX`].
+pub fn long_files(files: &Files) -> Vec<Finding> {
+    let text = "the file is too long to be understood: divide it by what its parts are for";
     let sources = files.iter().filter(|(path, _)| path.ends_with(".rs"));
-    sources.map(|(path, text)| (&**path, text.lines().count()))
+    let lengths = sources.map(|(path, source)| (path, source.lines().count()));
+    let long = lengths.filter(|(_, lines)| *lines > LINES_MAX);
+    long.map(|(path, lines)| Finding::new(path, lines, text)).collect()
 }
 
 #[test]
@@ -136,14 +109,9 @@ fn heads_reasons_and_proofs_are_missed() {
 }
 
 #[test]
-fn long_files_only_shrink() {
+fn only_long_rust_files_are_found() {
     let file = |name: &str, lines: usize| (name.to_owned(), &*"\n".repeat(lines).leak());
     let files = Files::from([file("a.rs", 701), file("b.rs", 800), file("c.rs", 700), file("d.md", 900)]);
-    let found = |limits| long_files(&files, limits).into_iter().map(|found| found.key.0).collect::<Vec<_>>();
-    assert_eq!(found(&[]), ["a.rs", "b.rs"]);
-    assert_eq!(found(&[("a.rs", 702), ("b.rs", 800)]), [""; 0]);
-    assert_eq!(
-        found(&[("a.rs", 701), ("b.rs", 799), ("c.rs", 800), ("e.rs", 900)]),
-        ["b.rs", "c.rs", "e.rs"]
-    );
+    let found: Vec<_> = long_files(&files).into_iter().map(|found| found.key.0).collect();
+    assert_eq!(found, ["a.rs", "b.rs"]);
 }

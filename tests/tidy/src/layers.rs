@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::findings::Finding;
-use crate::modules::{Module, Modules, Named, folder_of, joined};
+use crate::modules::{Module, Modules, Named, joined};
 use crate::source::Files;
 #[cfg(test)]
 use crate::source::Source;
@@ -133,8 +133,7 @@ pub fn imports_against_the_order(modules: &Modules) -> Vec<Finding> {
             lower.name,
         );
         let finding = Finding::new(&modules.all[import.from].file, import.path.line, text);
-        let key = (&lower.file, &upper.file);
-        findings.entry(key).or_insert_with(|| finding.excepted_as(key.0, key.1));
+        findings.entry((&lower.file, &upper.file)).or_insert(finding);
     }
     findings.into_values().collect()
 }
@@ -182,11 +181,7 @@ fn circle(files: &[&str], next: &BTreeMap<&str, BTreeMap<&str, usize>>) -> Findi
          them:\n{}",
         inside.join("\n")
     );
-    let folder =
-        files.iter().map(|file| folder_of(file)).min_by_key(|folder| folder.len()).unwrap_or_default();
-    let names: Vec<_> = files.iter().map(|file| file.strip_prefix(folder).unwrap_or(file)).collect();
     Finding::new(files[0], next[files[0]].values().copied().min().unwrap_or(1), text)
-        .excepted_as(folder, &names.join(" "))
 }
 
 #[cfg(test)]
@@ -210,7 +205,7 @@ fn an_import_from_below_in_the_list_is_found() {
         findings.len() == 1 && findings[0].text.starts_with("a/low/y.rs:2: `crate::H::new` leads to"),
         "{findings:?}"
     );
-    assert_eq!(findings[0].key, ("a/low.rs".to_owned(), "a/high.rs".to_owned()));
+    assert!(findings[0].text.contains("crate::high, which a/lib.rs lists below crate::low."), "{findings:?}");
 }
 
 #[test]
@@ -223,8 +218,15 @@ fn a_circle_is_found_unless_the_order_forbids_it_already() {
         ("a/low/z.rs", "use super::x; use crate::high::H;"),
         ("a/high.rs", "use crate::low::z;"),
     ]);
-    let keys: Vec<_> = circles(&modules).into_iter().map(|found| found.key).collect();
-    assert_eq!(keys, [("a/low/".to_owned(), "x.rs y.rs z.rs".to_owned())]);
+    let findings = circles(&modules);
+    let imports: Vec<_> =
+        findings.iter().flat_map(|found| found.text.lines().skip(1)).map(str::trim).collect();
+    let expected = [
+        "a/low/x.rs:1 imports a/low/y.rs",
+        "a/low/y.rs:1 imports a/low/z.rs",
+        "a/low/z.rs:1 imports a/low/x.rs",
+    ];
+    assert_eq!(imports, expected);
 }
 
 #[test]

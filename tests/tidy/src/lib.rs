@@ -6,7 +6,6 @@
 //! cargo test -p holdfast-tidy
 //! ```
 //!
-//! `TIDY_PRINT=1` prints the tables of exceptions as they have to be (`tidy/src/exceptions.rs`);
 //! `TIDY_WRITE=1` writes the hashes of formats (`tidy/src/formats.rs`). Modules in layer order, lowest first.
 
 #![cfg(test)]
@@ -15,9 +14,9 @@
 mod tokens;
 /// The files of the repository.
 mod source;
-/// What checks find, compared with the tables of exceptions.
+/// What checks find, compared with the table of exceptions.
 mod findings;
-/// The tables of exceptions.
+/// The table of exceptions.
 mod exceptions;
 /// The modules of the crates, and where their paths lead.
 mod modules;
@@ -52,19 +51,19 @@ fn packages_depend_only_on_packages_above_them_in_the_workspace() {
 
 #[test]
 fn modules_import_only_modules_above_them_in_their_list() {
-    judge(&layers::imports_against_the_order(&MODULES), "LAYERS", exceptions::LAYERS);
+    expect_none(&layers::imports_against_the_order(&MODULES));
 }
 
 #[test]
 fn files_do_not_import_each_other_in_a_circle() {
-    judge(&layers::circles(&MODULES), "CIRCLES", exceptions::CIRCLES);
+    expect_none(&layers::circles(&MODULES));
 }
 
 #[test]
 fn only_the_platform_modules_reach_the_system() {
     let is_there = MODULES.all.iter().any(|module| module.name == "crate::platform");
     assert!(is_there, "no crate has a module `platform`: tell tidy/platform.rs its new name");
-    judge(&platform::bypasses(&MODULES), "PLATFORM", exceptions::PLATFORM);
+    judge(&platform::bypasses(&MODULES), exceptions::PLATFORM);
 }
 
 #[test]
@@ -80,7 +79,7 @@ fn every_format_is_in_its_document_as_it_is_in_the_code() {
 
 #[test]
 fn every_format_has_a_file_of_its_own() {
-    judge(&formats::formats_without_a_home(&SOURCES), "FORMATS", exceptions::FORMATS);
+    expect_none(&formats::formats_without_a_home(&SOURCES));
 }
 
 #[test]
@@ -124,10 +123,6 @@ fn comments_are_no_wider_than_the_code() {
 }
 
 #[test]
-fn long_files_do_not_grow() {
-    if findings::is_printing() {
-        println!("{}", habits::printed(&FILES));
-    } else {
-        expect_none(&habits::long_files(&FILES, exceptions::LONG));
-    }
+fn no_file_is_too_long() {
+    expect_none(&habits::long_files(&FILES));
 }
