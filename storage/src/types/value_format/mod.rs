@@ -15,12 +15,9 @@
 //!
 //! Streams and hashes with fields that expire came with version 2. All other types are still written as
 //! version 1. A collection is never empty, except a stream, which has its counters. No field or member occurs
-//! twice, and no score is NaN. A large value need not be in memory as bytes: [`encode_chunks`] writes it
-//! piece by piece, and [`Decoder`] reads pieces that are cut anywhere.
+//! twice, and no score is NaN.
 //!
 //! [`VALUE_FORMAT_VERSION`]: crate::types::value_format::VALUE_FORMAT_VERSION
-//! [`encode_chunks`]: crate::types::value_format::encode_chunks
-//! [`Decoder`]: crate::types::value_format::Decoder
 
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
@@ -116,24 +113,12 @@ fn kind_of(value: ValueRef<'_>) -> Kind {
     }
 }
 
-/// Collects bytes and passes them to `emit` in pieces of at most `chunk` bytes.
-struct Writer<'e> {
-    bytes: Vec<u8>,
-    chunk: usize,
-    emit: &'e mut dyn FnMut(&[u8]),
-}
+/// Appends the parts of a value to its bytes.
+struct Writer<'b>(&'b mut Vec<u8>);
 
 impl Writer<'_> {
     fn put(&mut self, bytes: &[u8]) {
-        if self.bytes.len() + bytes.len() > self.chunk && !self.bytes.is_empty() {
-            (self.emit)(&self.bytes);
-            self.bytes.clear();
-        }
-        if bytes.len() > self.chunk {
-            bytes.chunks(self.chunk).for_each(&mut self.emit);
-        } else {
-            self.bytes.extend_from_slice(bytes);
-        }
+        self.0.extend_from_slice(bytes);
     }
 
     fn begin(&mut self, kind: Kind, count: usize) {
@@ -188,22 +173,7 @@ impl Writer<'_> {
 
 /// Appends a value's bytes to `out`.
 pub fn encode(value: ValueRef<'_>, out: &mut Vec<u8>) {
-    let bytes = std::mem::take(out);
-    let mut emit = |_: &[u8]| unreachable!("a chunk of unlimited size is never full");
-    let mut writer = Writer { bytes, chunk: usize::MAX, emit: &mut emit };
-    writer.value(value);
-    *out = writer.bytes;
-}
-
-/// Passes a value's bytes to `emit` in pieces of at most `chunk` bytes, which must not be 0.
-pub fn encode_chunks(value: ValueRef<'_>, chunk: usize, mut emit: impl FnMut(&[u8])) {
-    assert!(chunk > 0);
-    let mut writer = Writer { bytes: Vec::new(), chunk, emit: &mut emit };
-    writer.value(value);
-    let rest = std::mem::take(&mut writer.bytes);
-    if !rest.is_empty() {
-        emit(&rest);
-    }
+    Writer(out).value(value);
 }
 
 /// Splits a large value into several, each with some of its items. [`append_part`] puts them together again.
@@ -301,9 +271,7 @@ pub(crate) fn append_part(value: Value, part: &[u8]) -> Result<Value, ValueFault
         Value::Bytes(text) => return append_text(text),
         Value::Hash(_) | Value::List(_) | Value::Set(_) | Value::SortedSet(_) | Value::Stream(_) => {}
     }
-    let mut decoder = Decoder { begun: Some(Begun { kind, value, left }), ..Decoder::default() };
-    decoder.push(&part[reader.at..])?;
-    decoder.finish()
+    read_items(Begun { kind, value, left }, Reader { bytes: &part[reader.at..], at: 0 })
 }
 
 /// The string's contents when these bytes are the value of a string, otherwise `None`.
@@ -478,17 +446,6 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Reads a value whose bytes come in pieces, cut anywhere. It holds the value read so far, and no
-/// more than one item's bytes.
-#[derive(Default)]
-pub struct Decoder {
-    /// Bytes of an item that is not complete yet.
-    rest: Vec<u8>,
-    /// Number of bytes before `rest`.
-    taken: usize,
-    begun: Option<Begun>,
-}
-
 /// A value that has been read in part.
 struct Begun {
     kind: Kind,
@@ -497,75 +454,21 @@ struct Begun {
     left: u64,
 }
 
-impl Decoder {
-    /// Reads the next bytes.
-    ///
-    /// # Errors
-    /// When the bytes are not a valid value. The decoder must not be used after that.
-    pub fn push(&mut self, bytes: &[u8]) -> Result<(), ValueFault> {
-        if self.rest.is_empty() {
-            let used = self.read(bytes)?;
-            self.rest.extend_from_slice(&bytes[used..]);
-        } else {
-            self.rest.extend_from_slice(bytes);
-            let rest = std::mem::take(&mut self.rest);
-            let used = self.read(&rest)?;
-            self.rest = rest;
-            self.rest.drain(..used);
-        }
-        Ok(())
-    }
-
-    /// Returns the value when all its bytes have been read.
-    ///
-    /// # Errors
-    /// When bytes are missing, or there are more than the value has.
-    pub fn finish(self) -> Result<Value, ValueFault> {
-        match self.begun {
-            Some(Begun { value: Value::Bytes(bytes), .. }) => Ok(Value::string(&bytes)),
-            Some(Begun { value, left: 0, .. }) if self.rest.is_empty() => Ok(value),
-            _ => Err(ValueFault::Length(self.taken)),
+/// Reads the items that a collection still lacks. They must end where the bytes end.
+fn read_items(Begun { kind, mut value, left }: Begun, mut reader: Reader<'_>) -> Result<Value, ValueFault> {
+    for _ in 0..left {
+        let start = reader.at;
+        if !item(kind, &mut value, &mut reader).ok_or(ValueFault::Length(start))? {
+            return Err(ValueFault::Contents(reader.at));
         }
     }
-
-    /// Reads all complete items; returns the number of bytes that they take.
-    fn read(&mut self, bytes: &[u8]) -> Result<usize, ValueFault> {
-        let mut reader = Reader { bytes, at: 0 };
-        if self.begun.is_none() {
-            self.begun = begin(&mut reader)?;
-        }
-        let mut used = 0;
-        match &mut self.begun {
-            // The header is not complete yet.
-            None => {}
-            Some(Begun { value: Value::Bytes(text), .. }) => {
-                text.extend_from_slice(&bytes[reader.at..]);
-                used = bytes.len();
-                if text.len() > STRING_MAX {
-                    return Err(ValueFault::Contents(self.taken + used));
-                }
-            }
-            Some(Begun { kind, value, left }) => {
-                used = reader.at;
-                while *left > 0 {
-                    match item(*kind, value, &mut reader) {
-                        Some(true) => used = reader.at,
-                        Some(false) => return Err(ValueFault::Contents(self.taken + reader.at)),
-                        None => break,
-                    }
-                    *left -= 1;
-                }
-                if *left == 0 && used < bytes.len() {
-                    return Err(ValueFault::Length(self.taken + used));
-                }
-            }
-        }
-        self.taken += used;
-        Ok(used)
+    if reader.at < reader.bytes.len() {
+        return Err(ValueFault::Length(reader.at));
     }
+    Ok(value)
 }
 
-/// Reads the header before the items; `None` when it is not complete yet.
+/// Reads the header before the items; `None` when the bytes end within it.
 fn begin(reader: &mut Reader<'_>) -> Result<Option<Begun>, ValueFault> {
     let Some([version, kind]) = reader.array() else { return Ok(None) };
     let known = Kind::from_byte(kind).filter(|known| version == version_of(*known));
@@ -585,8 +488,8 @@ fn begin(reader: &mut Reader<'_>) -> Result<Option<Begun>, ValueFault> {
     }
 }
 
-/// Reads one item into the collection. `None`: the item is not complete yet. `false`: the collection must not
-/// have it.
+/// Reads one item into the collection. `None`: the bytes end within it. `false`: the collection must not have
+/// it.
 fn item(kind: Kind, value: &mut Value, reader: &mut Reader<'_>) -> Option<bool> {
     Some(match value {
         Value::Hash(hash) if kind == Kind::ExpiringHash => {
@@ -608,7 +511,7 @@ fn item(kind: Kind, value: &mut Value, reader: &mut Reader<'_>) -> Option<bool> 
     })
 }
 
-/// Reads a value that is in memory as a whole.
+/// Reads a value.
 ///
 /// # Errors
 /// When the bytes are not a valid value.
@@ -616,9 +519,13 @@ pub fn decode(bytes: &[u8]) -> Result<Value, ValueFault> {
     if let Some(text) = as_string(bytes) {
         return Ok(Value::string(text));
     }
-    let mut decoder = Decoder::default();
-    decoder.push(bytes)?;
-    decoder.finish()
+    let mut reader = Reader { bytes, at: 0 };
+    let begun = begin(&mut reader)?.ok_or(ValueFault::Length(0))?;
+    if begun.kind == Kind::String {
+        // `as_string` has refused it, so it is too long.
+        return Err(ValueFault::Contents(bytes.len()));
+    }
+    read_items(begun, reader)
 }
 
 #[cfg(test)]

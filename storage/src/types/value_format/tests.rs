@@ -1,4 +1,4 @@
-//! Values are written as bytes and read back, whole and in pieces.
+//! Values are written as bytes and read back.
 
 use super::*;
 use crate::types::digest;
@@ -58,21 +58,11 @@ fn assert_same(value: &Value, read: &Value) {
 }
 
 #[test]
-fn a_value_is_the_same_after_encoding_and_decoding_whole_or_in_pieces() {
+fn a_value_is_the_same_after_encoding_and_decoding() {
     for value in samples() {
         let bytes = bytes_of(&value);
         assert_eq!(encoded_len(value.as_ref()), bytes.len() as u64);
         assert_same(&value, &decode(&bytes).unwrap());
-        for chunk in [1, 2, 3, 7, 64, 1_000, 1 << 20] {
-            let (mut decoder, mut pieces) = (Decoder::default(), Vec::new());
-            encode_chunks(value.as_ref(), chunk, |piece| {
-                assert!(piece.len() <= chunk && !piece.is_empty());
-                pieces.extend_from_slice(piece);
-                decoder.push(piece).unwrap();
-            });
-            assert_eq!(pieces, bytes);
-            assert_same(&value, &decoder.finish().unwrap());
-        }
     }
 }
 
@@ -132,18 +122,11 @@ fn invalid_values_are_refused() {
 proptest! {
     #[test]
     fn random_bytes_give_a_value_or_an_error_never_a_panic(
-        version in 1..3u8, kind in 0..8u8, count in 0..5u64, rest in prop::collection::vec(0..4u8, 0..60), cut in 1..20usize
+        version in 1..3u8, kind in 0..8u8, count in 0..5u64, rest in prop::collection::vec(0..4u8, 0..60)
     ) {
         let bytes = [&[version, kind], &count.to_le_bytes()[..], &rest].concat();
-        let whole = decode(&bytes);
-        let mut decoder = Decoder::default();
-        let pieces = bytes.chunks(cut).try_for_each(|piece| decoder.push(piece)).and_then(|()| decoder.finish());
-        match (whole, pieces) {
-            (Ok(whole), Ok(pieces)) => {
-                prop_assert_eq!(digest::of_value(whole.as_ref()), digest::of_value(pieces.as_ref()));
-                prop_assert_eq!(decode(&bytes_of(&whole)).is_ok(), true);
-            }
-            (whole, pieces) => prop_assert_eq!(whole.is_ok(), pieces.is_ok()),
+        if let Ok(value) = decode(&bytes) {
+            prop_assert!(decode(&bytes_of(&value)).is_ok());
         }
     }
 }
