@@ -59,11 +59,6 @@ impl Keys {
         }
     }
 
-    /// The id of the key that encrypts, in hexadecimal digits. The id is not secret.
-    pub fn first_id(&self) -> String {
-        hex(&id_of(&self.0[0]))
-    }
-
     fn encrypt(&self, name: &str, plain: &[u8], salt: [u8; 32]) -> Vec<u8> {
         let (key, length) = (&self.0[0], plain.len() as u64);
         let mut header = [&MAGIC[..], &id_of(key), &salt, &length.to_le_bytes()].concat();

@@ -242,21 +242,6 @@ impl ImageFileWriter {
         Ok(())
     }
 
-    /// Appends a whole image and returns its row.
-    ///
-    /// # Errors
-    /// When it cannot be written; the file is useless then.
-    pub fn append_image(
-        &mut self,
-        stamp: &ImageStamp,
-        image: &[u8],
-        size: ImageSize,
-    ) -> Result<ImageRow, ImageFileError> {
-        let row = ImageRow::new(stamp, self.number, self.len(), image.len() as u64, size.keys);
-        self.append(image)?;
-        Ok(row)
-    }
-
     /// Appends the rest of the image that begins at `begins_at`, and returns the image's row.
     ///
     /// # Errors
@@ -548,7 +533,7 @@ mod tests {
             builder.begin(stamp(slot));
             builder.push(b"key", None, &vec![3; usize::from(slot) * CHUNK_RAW_TARGET / 3]);
             let (of, image, size) = builder.finish();
-            rows.push((*of, writer.append_image(of, image, size).unwrap()));
+            rows.push((*of, writer.append_rest(of, writer.len(), image, size).unwrap()));
         }
         writer.sync().unwrap();
         writer.publish().unwrap();
@@ -575,7 +560,7 @@ mod tests {
             builder.begin(stamp(slot));
             builder.push(b"key", None, b"value");
             let (of, image, size) = builder.finish();
-            writer.append_image(of, image, size).unwrap();
+            writer.append_rest(of, writer.len(), image, size).unwrap();
         }
         writer.sync().unwrap();
         writer.publish().unwrap();

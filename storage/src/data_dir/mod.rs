@@ -233,11 +233,6 @@ impl DataDir {
         self.boot
     }
 
-    /// The identity as the previous start left it; `None` at the first start.
-    pub fn previous_identity(&self) -> Option<Identity> {
-        self.previous
-    }
-
     /// Whether the machine is still in the boot in which the log was last known to be complete. The page
     /// cache has then survived, so the log is still complete.
     pub fn is_same_boot(&self) -> bool {

@@ -52,7 +52,7 @@ fn every_start_takes_the_next_incarnation_and_keeps_the_identity() {
     let root = dir.path().join("a/node");
     let first = DataDir::open_or_create(&root, None).unwrap();
     let was = first.identity();
-    assert_eq!((was.earlier, first.previous_identity()), (EarlierStarts::default(), None));
+    assert_eq!((was.earlier, first.previous), (EarlierStarts::default(), None));
     assert!(!first.is_same_boot());
     assert!(was.boot != BootId::default() && was.node != NodeId::default());
     drop(first);
@@ -63,7 +63,7 @@ fn every_start_takes_the_next_incarnation_and_keeps_the_identity() {
         second.identity(),
         Identity { incarnation, earlier: EarlierStarts::only(was.incarnation), ..was }
     );
-    assert_eq!(second.previous_identity(), Some(was));
+    assert_eq!(second.previous, Some(was));
     assert!(second.is_same_boot());
     assert!(
         [second.wal(), second.images(), second.metadata(), second.quarantine_dir()]

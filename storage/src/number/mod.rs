@@ -28,18 +28,6 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
     if negative { 0i64.checked_sub_unsigned(magnitude) } else { i64::try_from(magnitude).ok() }
 }
 
-/// Parses an unsigned integer by the same rules, up to 2^64 - 1.
-pub fn parse_u64(text: &[u8]) -> Option<u64> {
-    match text {
-        [b'0'] => Some(0),
-        [b'1'..=b'9', ..] if text.len() <= 20 => text.iter().try_fold(0u64, |number, digit| {
-            let digit = digit.is_ascii_digit().then(|| u64::from(digit - b'0'))?;
-            number.checked_mul(10)?.checked_add(digit)
-        }),
-        _ => None,
-    }
-}
-
 /// Parses a double as Redis's `string2d` does. The whole text must be a number for `strtod` (`inf`, `+1`,
 /// `.5`, `0x10` included). Leading spaces and NaN are refused, and so are numbers that overflow to infinity
 /// or underflow to zero.
@@ -276,8 +264,6 @@ mod tests {
         ] {
             assert_eq!(parse_i64(text.as_bytes()), None, "{text}");
         }
-        assert_eq!(parse_u64(b"18446744073709551615"), Some(u64::MAX));
-        assert_eq!(parse_u64(b"18446744073709551616"), None);
     }
 
     #[test]

@@ -113,7 +113,7 @@ impl Node {
         store.log().positions().set_commit_limit(CommitLimit::Durable { others: Lsn(u64::MAX) });
         store.log().set_sync_at_once(self.rng.bool());
         let end = store.log().end().lsn;
-        let same_boot = store.directory().previous_identity().is_some() && store.directory().is_same_boot();
+        let same_boot = store.directory().is_same_boot();
         if end < self.acked {
             return Err(format!("{} was acknowledged, the log ends at {end}", self.acked));
         }

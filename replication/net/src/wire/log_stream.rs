@@ -19,9 +19,6 @@ use serde::{Deserialize, Serialize};
 
 use super::body::{self, BodyError};
 
-/// Version of these messages.
-pub const LOG_STREAM_VERSION: u16 = 1;
-
 /// One message. A decoded message borrows the log's bytes from the frame's body.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Message<'a> {

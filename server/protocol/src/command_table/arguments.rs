@@ -171,31 +171,9 @@ impl<'a> OptionReader<'a> {
         integer(self.value()?)
     }
 
-    /// Takes the current option's value as a double.
-    ///
-    /// # Errors
-    /// A syntax error, when no argument follows; as [`float`].
-    pub fn float(&mut self) -> Result<f64, CommandError> {
-        float(self.value()?)
-    }
-
     /// The error for an option that the command does not have.
     pub fn refuse(&self) -> CommandError {
         CommandError::Syntax
-    }
-}
-
-/// Sets an option that excludes others of its kind (EX, PX, KEEPTTL …).
-///
-/// # Errors
-/// A syntax error, when one of them was already given.
-pub fn set_once<T>(option: &mut Option<T>, value: T) -> Result<(), CommandError> {
-    match option {
-        Some(_) => Err(CommandError::Syntax),
-        None => {
-            *option = Some(value);
-            Ok(())
-        }
     }
 }
 
@@ -240,10 +218,5 @@ mod tests {
         options.next_word();
         assert!(options.is("ex"));
         assert_eq!(options.integer(), Err(CommandError::Syntax));
-        let mut once = None;
-        assert_eq!(
-            (set_once(&mut once, 1), set_once(&mut once, 2), once),
-            (Ok(()), Err(CommandError::Syntax), Some(1))
-        );
     }
 }

@@ -165,16 +165,6 @@ impl SharedConfig {
         &self.user_lines
     }
 
-    /// Longest argument of a request, bytes.
-    pub fn proto_max_bulk_len(&self) -> usize {
-        self.snapshot().proto_max_bulk_len
-    }
-
-    /// How many good replicas there must be, or writes are refused.
-    pub fn min_replicas_to_write(&self) -> usize {
-        self.snapshot().min_replicas_to_write
-    }
-
     /// The lines of all directives that differ from their defaults, without secrets.
     pub fn public_lines(&self) -> Vec<String> {
         self.values.lock().lines_that_differ(&Values::default())

@@ -249,11 +249,6 @@ impl Manifest {
         }
     }
 
-    /// The data directory of this manifest.
-    pub fn data_dir(&self) -> &Arc<DataDir> {
-        &self.dir
-    }
-
     /// The directory of the image files.
     pub fn directory(&self) -> &Path {
         &self.directory

@@ -37,7 +37,7 @@ fn publish_of(
         });
         builder.push(b"key", None, &[0; 100]);
         let (stamp, image, size) = builder.finish();
-        changes.push((stamp.of(), writer.append_image(stamp, image, size).unwrap()));
+        changes.push((stamp.of(), writer.append_rest(stamp, writer.len(), image, size).unwrap()));
     }
     let number = writer.number();
     writer.sync().unwrap();

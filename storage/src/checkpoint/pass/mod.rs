@@ -166,7 +166,6 @@ pub struct PassProgress {
     running: AtomicBool,
     slots_total: AtomicU64,
     slots_done: AtomicU64,
-    bytes_written: AtomicU64,
     passes_done: AtomicU64,
     passes_failed: AtomicU64,
     last_took_ms: AtomicU64,
@@ -188,11 +187,6 @@ impl PassProgress {
     /// Number of slots that the running or newest pass has to image, and number of those it has imaged.
     pub fn slots(&self) -> (u64, u64) {
         (self.slots_total.load(Ordering::Relaxed), self.slots_done.load(Ordering::Relaxed))
-    }
-
-    /// Bytes that the running or newest pass has written.
-    pub fn bytes_written(&self) -> u64 {
-        self.bytes_written.load(Ordering::Relaxed)
     }
 
     /// Number of passes since the start that succeeded, and that failed.
@@ -282,7 +276,6 @@ impl Checkpointer {
         let progress = &self.progress;
         progress.slots_total.store(dirty.len() as u64, Ordering::Relaxed);
         progress.slots_done.store(0, Ordering::Relaxed);
-        progress.bytes_written.store(0, Ordering::Relaxed);
 
         let mut report = PassReport::default();
         let mut builder = ImageBuilder::new(self.settings.compression);
@@ -314,7 +307,6 @@ impl Checkpointer {
             report.keys += size.keys;
             report.bytes += size.stored_bytes;
             progress.slots_done.store(report.slots, Ordering::Relaxed);
-            progress.bytes_written.store(report.bytes, Ordering::Relaxed);
             throttle.rest_if_due(|| rate(report.slots));
             if file.writer.len() >= file_size
                 && let Some(full) = open.take()
