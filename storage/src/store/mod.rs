@@ -53,4 +53,6 @@ pub use state::{NeededByReplicas, Store, StoreConfig};
 pub use truncate::RebuildError;
 
 #[cfg(test)]
+pub(crate) mod testing;
+#[cfg(test)]
 mod tests;

@@ -155,23 +155,14 @@ impl ImageVisitor for LoadsSlot<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-    use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
-    use crate::log::LogConfig;
     use crate::mutation::Mutation;
     use crate::slots::Scratch;
-    use crate::store::StoreConfig;
+    use crate::store::testing::open;
 
     const KEYS: [&[u8]; 3] = [b"imaged", b"logged", b"new"];
-
-    fn open(path: &Path) -> Arc<Store> {
-        let log = LogConfig { segment_size: 1 << 20, ..LogConfig::default() };
-        let config = StoreConfig { log, load_threads: 1, checkpoint_log_size: 0, retain_bytes: 0 };
-        Store::open(path, config).unwrap().0
-    }
 
     fn push(data: &mut LockedSlots<'_>, key: &[u8], number: u64) {
         let member = format!("{number:0500}");

@@ -2,9 +2,8 @@
 
 use holdfast_harness::cluster::{ClusterUnderTest, Suite, redis_cli, text_of};
 use holdfast_harness::process::Node;
+use holdfast_test_support::files::copy;
 use holdfast_test_support::wait::TIMEOUT;
-
-use crate::node::data_directories::copy;
 
 const SUITE: Suite = crate::suite("cluster_addresses");
 

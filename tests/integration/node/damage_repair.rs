@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -14,6 +13,7 @@ use holdfast_harness::cluster_view::{cluster_info, info, info_number};
 use holdfast_harness::process::Node;
 use holdfast_ids::Lsn;
 use holdfast_storage::log::{RecordView, VisitError, reader};
+use holdfast_test_support::files::{copy, files, flip};
 
 const SUITE: Suite = crate::suite("damage_repair");
 /// A log of many segments, which all stay: no checkpoint unless a test asks for it, and no scrub.
@@ -122,21 +122,6 @@ impl Shard {
 
 fn value(key: &str) -> String {
     key.repeat(8000 / key.len())
-}
-
-fn files(directory: &Path, ending: &str) -> Vec<PathBuf> {
-    let entries = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
-    let mut files: Vec<PathBuf> = entries.filter(|path| path.to_str().unwrap().ends_with(ending)).collect();
-    files.sort();
-    files
-}
-
-fn flip(path: &Path, offset: u64) {
-    let file = fs::File::options().read(true).write(true).open(path).unwrap();
-    let mut byte = [0];
-    file.read_exact_at(&mut byte, offset).unwrap();
-    file.write_all_at(&[byte[0] ^ 1], offset).unwrap();
-    file.sync_all().unwrap();
 }
 
 /// Checks that the text names the file, an offset and a slot.
@@ -407,15 +392,14 @@ fn salvage_does_not_call_a_log_that_is_older_than_the_images_harmless() {
     let mut node = Node::started(SUITE.binary, &directory, OPTIONS);
     write_keys(&node, 0..10);
     assert!(node.terminate().success());
-    assert!(Command::new("cp").arg("-a").args([&directory, &older]).status().unwrap().success());
+    copy(&directory, &older);
     node.start();
     write_keys(&node, 10..20);
     assert!(node.client().call(&["SAVE"]).is_ok());
     write_keys(&node, 20..30);
     node.kill();
     fs::remove_dir_all(directory.join("wal")).unwrap();
-    let copied = Command::new("cp").arg("-a").args([&older.join("wal"), &directory]).status();
-    assert!(copied.unwrap().success());
+    copy(&older.join("wal"), &directory.join("wal"));
 
     let (is_done, output) = output_of(salvage(&directory, &[]));
     assert!(is_done && output.contains("LOST") && !output.contains("Nothing is lost"), "{output}");

@@ -10,14 +10,10 @@ use holdfast_harness::cluster::{ClusterUnderTest, NODE_TIMEOUT, Suite, redis_cli
 use holdfast_harness::cluster_view::{self, has_slot};
 use holdfast_harness::process::Node;
 use holdfast_harness::zeroed_log::wait_until_log_is_durable;
+use holdfast_test_support::files::copy;
 use holdfast_test_support::wait::TIMEOUT;
 
 const SUITE: Suite = crate::suite("data_directories");
-
-pub fn copy(from: &Path, to: &Path) {
-    let copied = Command::new("cp").arg("-a").arg(from).arg(to).status().expect("cp runs");
-    assert!(copied.success());
-}
 
 /// The value of a key in a directory that is read without a cluster.
 fn value_in(directory: &Path, key: &str) -> String {

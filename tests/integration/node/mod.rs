@@ -2,5 +2,5 @@
 
 mod crash_recovery;
 mod damage_repair;
-pub mod data_directories;
+mod data_directories;
 mod standalone;

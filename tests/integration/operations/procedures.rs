@@ -3,7 +3,7 @@
 //! that matter.
 
 use std::fs::{self, File};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
@@ -14,6 +14,7 @@ use holdfast_harness::cluster_view::{self, has_slot};
 use holdfast_harness::mixed_keys::{connect, write};
 use holdfast_harness::operations::Operator;
 use holdfast_harness::ports::free_ports;
+use holdfast_test_support::files::flip;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 const SUITE: Suite = crate::suite("operator");
@@ -45,13 +46,6 @@ fn client(port: u16) -> Client {
 
 fn holdfast(args: &[&str]) -> Output {
     Command::new(SUITE.binary).args(args).output().expect("the tool can be started")
-}
-
-fn flip(path: &Path, offset: u64) {
-    let file = File::options().read(true).write(true).open(path).expect("the file is there");
-    let mut byte = [0];
-    file.read_exact_at(&mut byte, offset).expect("it is long enough");
-    file.write_all_at(&[byte[0] ^ 1], offset).expect("it can be written");
 }
 
 /// The first and the last slot without an owner.

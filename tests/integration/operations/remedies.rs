@@ -3,13 +3,13 @@
 //! `tests/tidy/remedies.txt` names the test of every remedy.
 
 use std::fs;
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use holdfast_harness::cluster::{ClusterUnderTest, Suite, slot_of, text_of};
 use holdfast_harness::cluster_view::{self, cluster_info};
 use holdfast_harness::process::Node;
+use holdfast_test_support::files::{copy, files, flip};
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 const SUITE: Suite = crate::suite("remedies");
@@ -52,28 +52,8 @@ fn status(node: &Node) -> String {
     holdfast(&["status", "--wide", "--port", &node.port.to_string()])
 }
 
-fn copy(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-aT").arg(from).arg(to).status().expect("cp runs").success());
-}
-
-fn files_in(folder: &Path) -> Vec<PathBuf> {
-    let paths = fs::read_dir(folder).expect("a folder").flatten().map(|entry| entry.path());
-    let mut files: Vec<PathBuf> = paths.filter(|path| path.is_file()).collect();
-    files.sort();
-    files
-}
-
 fn segments(node: &Node) -> Vec<PathBuf> {
-    let mut files = files_in(&node.directory().join("wal"));
-    files.retain(|path| path.extension().is_some_and(|end| end == "wal"));
-    files
-}
-
-fn flip(path: &Path, offset: u64) {
-    let file = fs::File::options().read(true).write(true).open(path).expect("the file is there");
-    let mut byte = [0];
-    file.read_exact_at(&mut byte, offset).expect("it is long enough");
-    file.write_all_at(&[byte[0] ^ 1], offset).expect("it can be written");
+    files(&node.directory().join("wal"), ".wal")
 }
 
 /// Writes about 3 MB, and returns the digest of all data.
@@ -119,7 +99,7 @@ fn a_node_that_does_not_start_has_all_its_data_when_the_cause_is_removed() {
 
     let newer_segments = segments(&node).into_iter().rev();
     let [_, before_last, ..] = &newer_segments.collect::<Vec<_>>()[..] else { panic!("one segment") };
-    let image = files_in(&images).into_iter().max_by_key(|path| path.metadata().map_or(0, |it| it.len()));
+    let image = files(&images, "").into_iter().max_by_key(|path| path.metadata().map_or(0, |it| it.len()));
     for (path, replacement, message) in [
         (&wal, None, "/wal is empty"),
         (&images, None, "/images has no image files"),

@@ -7,6 +7,8 @@ pub mod skip;
 pub mod long_run;
 /// Waits for a condition, with one generous timeout.
 pub mod wait;
+/// Lists, copies and damages files.
+pub mod files;
 /// Bytes that earlier versions wrote, for the tests of the formats.
 pub mod samples;
 /// Reads and writes RESP.

@@ -66,29 +66,13 @@ pub fn digest(registry: &Registry) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_cluster::{Change, NodeAddress, NodeRecord};
-    use holdfast_ids::{ClusterId, Epoch, Incarnation, ShardId, SlotId, SlotRange, Zone};
+    use holdfast_cluster::Change;
+    use holdfast_ids::{ClusterId, Epoch, ShardId, SlotId, SlotRange};
     use openraft::CommittedLeaderId;
 
     use super::*;
     use crate::messages::PackedRegistry;
-
-    fn record(n: u8) -> NodeRecord {
-        NodeRecord {
-            id: NodeId([n; 20]),
-            address: NodeAddress {
-                ip: "10.0.0.1".into(),
-                hostname: String::new(),
-                port: 7000,
-                bus_port: 17000,
-                replica_set: None,
-            },
-            zone: Zone("z".into()),
-            shard: ShardId([n; 20]),
-            incarnation: Incarnation(1),
-            no_failover: false,
-        }
-    }
+    use crate::messages::tests::record;
 
     #[test]
     fn news_are_decoded_as_they_were_encoded_and_a_digest_is_that_of_the_snapshots_bytes() {

@@ -18,7 +18,7 @@ fn id(n: u8) -> NodeId {
     NodeId([n; 20])
 }
 
-fn record(n: u8) -> NodeRecord {
+pub(super) fn record(n: u8) -> NodeRecord {
     NodeRecord {
         id: id(n),
         address: NodeAddress {

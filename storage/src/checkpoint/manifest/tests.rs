@@ -59,11 +59,16 @@ fn quarantine(dir: &DataDir) -> usize {
     fs::read_dir(dir.quarantine_dir()).unwrap().count()
 }
 
-#[test]
-fn rows_survive_a_restart_and_files_without_rows_are_removed() {
+fn new_manifest() -> (tempfile::TempDir, Arc<DataDir>, Manifest) {
     let temp = tempfile::tempdir().unwrap();
     let dir = Arc::new(DataDir::open_or_create(temp.path(), None).unwrap());
     let manifest = Manifest::open(dir.clone()).unwrap();
+    (temp, dir, manifest)
+}
+
+#[test]
+fn rows_survive_a_restart_and_files_without_rows_are_removed() {
+    let (_temp, dir, manifest) = new_manifest();
     store(&manifest, &[1, 2], 5);
     store(&manifest, &[2, 3], 6);
     store(&manifest, &[1], 7);
@@ -80,9 +85,7 @@ fn rows_survive_a_restart_and_files_without_rows_are_removed() {
 
 #[test]
 fn a_manifest_behind_its_files_is_brought_up_to_date() {
-    let temp = tempfile::tempdir().unwrap();
-    let dir = Arc::new(DataDir::open_or_create(temp.path(), None).unwrap());
-    let manifest = Manifest::open(dir.clone()).unwrap();
+    let (_temp, dir, manifest) = new_manifest();
     store(&manifest, &[1, 2], 5);
     publish(&manifest, &[2], 6);
     drop(manifest);
@@ -217,9 +220,7 @@ fn the_state_of_another_node_makes_no_start_remove_images() {
 
 #[test]
 fn an_image_file_of_another_shard_is_refused() {
-    let temp = tempfile::tempdir().unwrap();
-    let dir = Arc::new(DataDir::open_or_create(temp.path(), None).unwrap());
-    let manifest = Manifest::open(dir.clone()).unwrap();
+    let (_temp, dir, manifest) = new_manifest();
     store(&manifest, &[1], 5);
     publish_of(ShardId([8; 20]), &manifest, &[1], 6);
     drop(manifest);
@@ -230,9 +231,7 @@ fn an_image_file_of_another_shard_is_refused() {
 
 #[test]
 fn the_header_has_the_tally_of_images_that_were_moved() {
-    let temp = tempfile::tempdir().unwrap();
-    let dir = Arc::new(DataDir::open_or_create(temp.path(), None).unwrap());
-    let manifest = Manifest::open(dir.clone()).unwrap();
+    let (_temp, dir, manifest) = new_manifest();
     store(&manifest, &[1, 2, 3], 5);
     store(&manifest, &[1, 2], 6);
     assert_eq!(crate::checkpoint::rewrite::run(&manifest, 1 << 20).unwrap(), 1);
@@ -290,9 +289,7 @@ fn lost_images_are_noticed_when_the_state_is_lost_too() {
 
 #[test]
 fn a_rebuild_over_a_damaged_file_is_refused_with_its_place() {
-    let temp = tempfile::tempdir().unwrap();
-    let dir = Arc::new(DataDir::open_or_create(temp.path(), None).unwrap());
-    let manifest = Manifest::open(dir.clone()).unwrap();
+    let (_temp, dir, manifest) = new_manifest();
     store(&manifest, &[1], 5);
     drop(manifest);
     let path = image_files::path_of(&dir.images(), 1);
@@ -344,9 +341,7 @@ fn void_images_never_come_back() {
 
 #[test]
 fn usage_counts_the_newest_images_only() {
-    let temp = tempfile::tempdir().unwrap();
-    let dir = Arc::new(DataDir::open_or_create(temp.path(), None).unwrap());
-    let manifest = Manifest::open(dir.clone()).unwrap();
+    let (_temp, _dir, manifest) = new_manifest();
     store(&manifest, &[1, 2], 5);
     store(&manifest, &[2], 6);
     let usage = manifest.usage().unwrap();

@@ -4,37 +4,25 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::FileExt;
 
+use holdfast_test_support::files::flip;
+
 use super::*;
 use crate::log::format::Watermark;
-use crate::log::{FsyncPolicy, LogConfig, RecordView, VisitError, reader};
-use crate::mutation::{Expiry, Mutation, decode_body};
+use crate::log::{RecordView, VisitError, reader};
+use crate::mutation::decode_body;
 use crate::repair::at_start::{Extent, repair_log};
 use crate::repair::member_log::MemberLog;
-use crate::slots::Scratch;
+use crate::store::testing::{self, set};
 use crate::store::{Store, StoreConfig, StoreError};
 
 const KEYS: usize = 300;
 
 fn config() -> StoreConfig {
-    let log = LogConfig {
-        segment_size: 64 << 10,
-        fsync: FsyncPolicy::No,
-        spare_segments: 0,
-        ..LogConfig::default()
-    };
-    StoreConfig { log, load_threads: 1, checkpoint_log_size: 0, retain_bytes: u64::MAX }
+    StoreConfig { retain_bytes: u64::MAX, ..testing::with_segments(64 << 10, 0) }
 }
 
 fn open(root: &Path) -> Result<Arc<Store>, StoreError> {
     Store::open(root, config()).map(|(store, _)| store)
-}
-
-fn set(store: &Store, key: &str, value: &str) {
-    let mut scratch = Scratch::default();
-    let mut slots = store.lock(&[SlotId::from_key(key.as_bytes())], 1, &mut scratch);
-    let (key, value) = (key.as_bytes().into(), value.as_bytes().into());
-    slots.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear });
-    slots.commit().unwrap();
 }
 
 fn write(store: &Store, round: &str) {
@@ -66,12 +54,6 @@ fn place_of(root: &Path, key: &str, round: usize) -> (PathBuf, u64) {
     let found = reader::read(&root.join("wal"), Lsn::ZERO, &mut find).unwrap();
     let segment = found.segments.iter().rfind(|segment| segment.header.first_lsn <= lsns[round]).unwrap();
     (segment.path.clone(), crate::log::segment::offset_of(lsns[round], segment.header.first_lsn))
-}
-
-fn flip(path: &Path, offset: u64) {
-    let mut bytes = fs::read(path).unwrap();
-    bytes[offset as usize] ^= 1;
-    fs::write(path, bytes).unwrap();
 }
 
 /// The last letter of a key's value.

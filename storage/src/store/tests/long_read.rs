@@ -7,10 +7,9 @@ use std::time::Duration;
 use holdfast_ids::{Lsn, SlotId};
 use tempfile::TempDir;
 
-use crate::log::{FsyncPolicy, LogConfig};
-use crate::mutation::{Expiry, Mutation};
 use crate::slots::Scratch;
-use crate::store::{Store, StoreConfig};
+use crate::store::Store;
+use crate::store::testing::{open, set};
 
 /// How long the log may take to arrive.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -24,22 +23,13 @@ struct Shard {
 impl Shard {
     fn new() -> Self {
         let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        let [master, replica] = directories.each_ref().map(|directory| {
-            let log = LogConfig { segment_size: 1 << 20, fsync: FsyncPolicy::No, ..LogConfig::default() };
-            let config = StoreConfig { log, load_threads: 1, checkpoint_log_size: 0, retain_bytes: 0 };
-            Store::open(directory.path(), config).unwrap().0
-        });
+        let [master, replica] = directories.each_ref().map(|directory| open(directory.path()));
         replica.restart_as_empty_member(replica.node_id(), master.shard_id(), Lsn::ZERO, Vec::new()).unwrap();
         Self { master, replica, _directories: directories }
     }
 
     fn set(&self, key: &str, value: &str) {
-        let mut scratch = Scratch::default();
-        let mut slots = self.master.lock(&[SlotId::from_key(key.as_bytes())], 1, &mut scratch);
-        let (key, value) = (key.as_bytes().into(), value.as_bytes().into());
-        slots.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear });
-        let end = slots.commit().unwrap();
-        self.master.log().write_up_to(end).unwrap();
+        self.master.log().write_up_to(set(&self.master, key, value)).unwrap();
     }
 
     /// Sends the replica what its log lacks.

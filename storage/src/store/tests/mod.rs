@@ -8,7 +8,6 @@ mod shared_scratch;
 mod whole_value;
 
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -16,38 +15,17 @@ use holdfast_ids::{CommitLimit, DatabaseId, Epoch, Lsn, ShardId, SlotId, SlotSeq
 use holdfast_test_support::wait::wait_until;
 
 use super::checkpoint_source::Source;
+use super::testing::{config, open, set};
 use super::*;
 use crate::checkpoint::image_format::{ChunkHeader, Compression, ImageBuilder};
 use crate::checkpoint::pass::{PassError, SlotSource};
 use crate::checkpoint::receive::ImageReceiver;
 use crate::data_dir::DataDir;
+use crate::log::AppendError;
 use crate::log::tests::record_of;
-use crate::log::{AppendError, FsyncPolicy, LogConfig};
 use crate::mutation::{DeleteReason, Expiry, Mutation, SmallList};
 use crate::platform::files::faults::{self, Operation};
 use crate::slots::{MigrationPhase, Refusal, Scratch, Slot, Slots};
-
-fn config() -> StoreConfig {
-    let log = LogConfig {
-        segment_size: 1 << 20,
-        fsync: FsyncPolicy::No,
-        spare_segments: 1,
-        ..LogConfig::default()
-    };
-    StoreConfig { log, load_threads: 1, checkpoint_log_size: 0, retain_bytes: 0 }
-}
-
-fn open(path: &Path) -> Arc<Store> {
-    Store::open(path, config()).unwrap().0
-}
-
-fn set(store: &Store, key: &str, value: &str) {
-    let mut scratch = Scratch::default();
-    let mut slots = store.lock(&[SlotId::from_key(key.as_bytes())], 1, &mut scratch);
-    let (key, value) = (key.as_bytes().into(), value.as_bytes().into());
-    slots.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear });
-    slots.commit().unwrap();
-}
 
 fn images(store: &Store) -> Vec<Vec<u8>> {
     let mut builder = ImageBuilder::new(Compression::Lz4);

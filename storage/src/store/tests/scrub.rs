@@ -2,26 +2,20 @@
 //! another member's bytes, and it reports what could not be repaired.
 
 use std::fs;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use holdfast_ids::{Lsn, SlotId};
+use holdfast_test_support::files::flip;
 
-use crate::log::{FsyncPolicy, LogConfig};
 use crate::mutation::{Expiry, Mutation};
 use crate::repair::sources::no_source;
 use crate::slots::Scratch;
+use crate::store::testing::{self, set};
 use crate::store::*;
 
 fn config() -> StoreConfig {
-    let log = LogConfig {
-        segment_size: 64 << 10,
-        fsync: FsyncPolicy::No,
-        spare_segments: 1,
-        ..LogConfig::default()
-    };
-    StoreConfig { log, load_threads: 1, checkpoint_log_size: 0, retain_bytes: 1 << 30 }
+    StoreConfig { retain_bytes: 1 << 30, ..testing::with_segments(64 << 10, 1) }
 }
 
 fn open(path: &Path) -> Arc<Store> {
@@ -29,14 +23,8 @@ fn open(path: &Path) -> Arc<Store> {
 }
 
 fn fill(store: &Store, round: u32) {
-    let mut scratch = Scratch::default();
     for number in 0..300u32 {
-        let key = format!("key{number}");
-        let value = format!("{round}-{number}-").repeat(40);
-        let mut slots = store.lock(&[SlotId::from_key(key.as_bytes())], 1, &mut scratch);
-        let (key, value) = (key.as_bytes().into(), value.as_bytes().into());
-        slots.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear });
-        let end = slots.commit().unwrap();
+        let end = set(store, &format!("key{number}"), &format!("{round}-{number}-").repeat(40));
         store.log().write_up_to(end).unwrap();
     }
     // Seals the full segments now; otherwise the log's thread would do it at some later time.
@@ -45,13 +33,6 @@ fn fill(store: &Store, round: u32) {
 
 fn pass(store: &Store) {
     while !store.scrub(10_000, &mut no_source).1 {}
-}
-
-fn flip(path: &Path, offset: u64) {
-    let file = fs::File::options().read(true).write(true).open(path).unwrap();
-    let mut byte = [0];
-    file.read_exact_at(&mut byte, offset).unwrap();
-    file.write_all_at(&[byte[0] ^ 1], offset).unwrap();
 }
 
 fn image_file(store: &Store) -> PathBuf {

@@ -1,21 +1,13 @@
 //! Tests of commands that run one after the other in the memory that their worker keeps for them.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use holdfast_ids::{DatabaseId, SlotId};
 
-use crate::log::{FsyncPolicy, LogConfig};
 use crate::mutation::{Expiry, Mutation};
 use crate::slots::testing::Client;
 use crate::slots::{DatabaseKey, LockedSlots, MigrationPhase, NotHeld, QueuedClientRef, Scratch};
-use crate::store::{Store, StoreConfig};
-
-fn open(path: &Path) -> Arc<Store> {
-    let log = LogConfig { segment_size: 1 << 20, fsync: FsyncPolicy::No, ..LogConfig::default() };
-    let config = StoreConfig { log, load_threads: 1, checkpoint_log_size: 0, retain_bytes: 0 };
-    Store::open(path, config).unwrap().0
-}
+use crate::store::testing::open;
 
 fn set(slots: &mut LockedSlots<'_>, key: &str) {
     let (key, value) = (key.as_bytes().into(), b"value".as_slice().into());

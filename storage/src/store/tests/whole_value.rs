@@ -1,23 +1,13 @@
 //! Tests of values that move to another slot or database as a whole.
 
-use std::path::Path;
-use std::sync::Arc;
-
 use holdfast_ids::{DatabaseId, SlotId};
 
-use crate::log::LogConfig;
 use crate::mutation::{Mutation, SmallList};
 use crate::slots::{Refusal, Scratch};
-use crate::store::{Store, StoreConfig};
+use crate::store::testing::open;
 
 const DATABASES: [DatabaseId; 2] = [DatabaseId::ZERO, DatabaseId(3)];
 const KEYS: [&[u8]; 2] = [b"one", b"another"];
-
-fn open(path: &Path) -> Arc<Store> {
-    let log = LogConfig { segment_size: 1 << 20, ..LogConfig::default() };
-    let config = StoreConfig { log, load_threads: 1, checkpoint_log_size: 0, retain_bytes: 0 };
-    Store::open(path, config).unwrap().0
-}
 
 fn slots() -> Vec<SlotId> {
     let mut slots = KEYS.map(SlotId::from_key).to_vec();
