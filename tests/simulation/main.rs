@@ -19,6 +19,7 @@ use holdfast_harness::simulation::layout::Layout;
 use holdfast_harness::simulation::processes::{parallel_runs, run, run_in_parallel, run_in_this_process};
 use holdfast_harness::simulation::sabotage::{ALL, Sabotage};
 use holdfast_harness::simulation::scripted::{SCRIPTED_SCENARIOS, ScriptedScenario};
+use holdfast_test_support::long_run::setting;
 
 const RANDOM_FAULTS: &str = "random-faults";
 const REPLICA_SET_FAULTS: &str = "replica-set-faults";
@@ -32,10 +33,6 @@ const SEEDS_MAX: u64 = 80;
 const REPLICA_SET_SEEDS: u64 = 8;
 /// Number of seeds for each scenario while no rule is broken.
 const KEPT_SEEDS: u64 = 2;
-
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().and_then(|text| text.parse().ok())
-}
 
 /// The command that runs one seed again.
 fn again(seed: u64, test: &str) -> String {
@@ -120,9 +117,9 @@ fn a_replica_set_is_one_strictly_serializable_redis_under_faults() {
 /// Runs the seeds that the environment asks for. Otherwise runs the `usual` number, and more while something
 /// is `missing`. `test` is the beginning of the caller's name.
 fn run_seeds_of(scenario: &str, test: &str, usual: u64, missing: fn(&Coverage) -> Vec<&'static str>) {
-    let asked_for = number("HOLDFAST_TEST_SEED");
-    let budget = number("HOLDFAST_TEST_MINUTES").map(|minutes| Duration::from_secs(60 * minutes));
-    let rounds = number("HOLDFAST_TEST_ROUNDS").unwrap_or(match (asked_for, budget) {
+    let asked_for = setting("HOLDFAST_TEST_SEED");
+    let budget = setting("HOLDFAST_TEST_MINUTES").map(|minutes| Duration::from_secs(60 * minutes));
+    let rounds = setting("HOLDFAST_TEST_ROUNDS").unwrap_or(match (asked_for, budget) {
         (Some(_), _) => 1,
         (None, Some(_)) => u64::MAX,
         (None, None) => usual,
@@ -200,7 +197,7 @@ struct Tried {
 
 #[test]
 fn every_sabotage_is_detected() {
-    let first = number("HOLDFAST_TEST_SEED").unwrap_or(FIRST_SEED);
+    let first = setting("HOLDFAST_TEST_SEED").unwrap_or(FIRST_SEED);
     let kept: Vec<(ScriptedScenario, u64)> = SCRIPTED_SCENARIOS
         .into_iter()
         .flat_map(|scripted| (first..first + KEPT_SEEDS).map(move |seed| (scripted, seed)))

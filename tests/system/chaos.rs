@@ -13,16 +13,13 @@ use holdfast_harness::cluster::{ClusterUnderTest, NODE_TIMEOUT, Suite, slot_of};
 use holdfast_harness::cluster_view::{self, has_slot};
 use holdfast_harness::router::Router;
 use holdfast_harness::zeroed_log::zero_log_tail;
+use holdfast_test_support::long_run::setting;
 use holdfast_tools::nodes::NodeLine;
 
 const SUITE: Suite = crate::suite("cluster_chaos");
 /// A small log, so that checkpoints, retention and full copies take part.
 const OPTIONS: &[&str] =
     &["--wal-segment-size", "1mb", "--wal-retain-size", "2mb", "--checkpoint-log-size", "1mb"];
-
-fn number(name: &str, default: u64) -> u64 {
-    std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
-}
 
 /// The seed of the run that guards the main branch. Its rounds are: a killed shard, a master without power, a
 /// paused master, and all nodes without power.
@@ -138,9 +135,9 @@ fn carry_out(
 
 #[test]
 fn the_cluster_recovers_from_random_faults_without_losing_acknowledged_writes() {
-    let rounds = number("HOLDFAST_TEST_ROUNDS", USUAL_ROUNDS);
+    let rounds = setting("HOLDFAST_TEST_ROUNDS").unwrap_or(USUAL_ROUNDS);
     let seed = if rounds == USUAL_ROUNDS { USUAL_SEED } else { fastrand::u64(..) };
-    let seed = number("HOLDFAST_TEST_SEED", seed);
+    let seed = setting("HOLDFAST_TEST_SEED").unwrap_or(seed);
     println!("HOLDFAST_TEST_SEED={seed}");
     let mut rng = fastrand::Rng::with_seed(seed);
     let mut cluster = ClusterUnderTest::formed(SUITE, "shared", OPTIONS);

@@ -8,34 +8,13 @@ use std::time::Duration;
 
 use holdfast_harness::cluster::{ClusterUnderTest, Suite};
 use holdfast_harness::cluster_view;
-use holdfast_harness::loop_device::MountedImage;
+use holdfast_harness::loop_device::{Frozen, MountedImage};
 use holdfast_harness::process::Node;
 use holdfast_test_support::skip::skip_test;
 use holdfast_test_support::wait::TIMEOUT;
 
 const SUITE: Suite = crate::suite("disks_and_boots");
 const OPTIONS: [&str; 2] = ["--wal-segment-size", "8mb"];
-
-/// A file system that is frozen until this is dropped. A process that writes to it waits, and cannot even be
-/// killed.
-struct Frozen<'a>(&'a Path);
-
-impl<'a> Frozen<'a> {
-    fn new(path: &'a Path) -> Self {
-        assert!(fsfreeze("--freeze", path), "the file system of {} cannot be frozen", path.display());
-        Self(path)
-    }
-}
-
-impl Drop for Frozen<'_> {
-    fn drop(&mut self) {
-        assert!(fsfreeze("--unfreeze", self.0), "{} stays frozen", self.0.display());
-    }
-}
-
-fn fsfreeze(what: &str, path: &Path) -> bool {
-    Command::new("fsfreeze").arg(what).arg(path).status().is_ok_and(|status| status.success())
-}
 
 #[test]
 fn a_master_whose_disk_hangs_is_replaced_and_no_acknowledged_write_is_lost() {

@@ -21,7 +21,7 @@ use holdfast_harness::fault_plan::{Mix, carry_out, plan};
 use holdfast_harness::history::{ConflictKind, Findings, Verdict};
 use holdfast_harness::network::Network;
 use holdfast_harness::recorded_clients::RecordedClients;
-use holdfast_test_support::long_run::is_long_run;
+use holdfast_test_support::long_run::{is_long_run, setting};
 use holdfast_test_support::skip::skip_test;
 
 const SUITE: Suite = crate::suite("cluster_linearizability");
@@ -33,10 +33,6 @@ const ANSWERED_PER_SECOND_MIN: u64 = 100;
 const LONG_RUN: (u64, u64) = (60, 1);
 /// Those of an ordinary run. Its faults are a master that is killed and one that is cut off.
 const SHORT_RUN: (u64, u64) = (20, 466);
-
-fn number(name: &str, default: u64) -> u64 {
-    std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
-}
 
 /// One run: its faults, and what the clients saw.
 struct Run {
@@ -114,14 +110,14 @@ fn random_faults_break_no_linearizability_and_lose_no_acknowledged_write() {
         }
     };
     let (usual_seconds, usual_seed) = if is_long_run() { LONG_RUN } else { SHORT_RUN };
-    let length = Duration::from_secs(number("HOLDFAST_TEST_SECONDS", usual_seconds));
+    let length = Duration::from_secs(setting("HOLDFAST_TEST_SECONDS").unwrap_or(usual_seconds));
     let is_usual =
         ["HOLDFAST_TEST_SECONDS", "HOLDFAST_TEST_RUNS"].iter().all(|name| std::env::var(name).is_err());
     let seed = if is_usual { usual_seed } else { fastrand::u64(..1_000_000_000) };
-    let first = number("HOLDFAST_TEST_SEED", seed);
+    let first = setting("HOLDFAST_TEST_SEED").unwrap_or(seed);
     let mut rows = Vec::new();
     let mut violated = 0_u32;
-    for seed in first..first + number("HOLDFAST_TEST_RUNS", 1) {
+    for seed in first..first + setting("HOLDFAST_TEST_RUNS").unwrap_or(1) {
         println!("HOLDFAST_TEST_SEED={seed} HOLDFAST_TEST_SECONDS={}", length.as_secs());
         let (run, cluster) = Run::of(seed, length, &network);
         println!("{HEAD}\n{}", run.row());

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_harness::client::{Client, Reply};
+use holdfast_harness::cluster_view::field;
 use holdfast_harness::ports::free_port;
 
 use crate::machine::{CoreChoice, Cores};
@@ -317,9 +318,4 @@ fn spawn(launch: &Launch, port: u16, directory: &Path, cores: &Cores) -> Result<
         .stdout(output.try_clone()?)
         .stderr(output);
     command.spawn().with_context(|| format!("cannot start {}", launch.kind.name()))
-}
-
-/// The value of a field in the text of INFO.
-pub fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
-    info.lines().find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim()))
 }

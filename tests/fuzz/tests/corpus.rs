@@ -8,17 +8,13 @@ use std::time::{Duration, Instant};
 
 use holdfast_fuzz::mutate::mutated;
 use holdfast_fuzz::{TARGETS, Target, seeds};
-use holdfast_test_support::long_run::is_long_run;
+use holdfast_test_support::long_run::{is_long_run, setting};
 
 /// How long each target gets random changes in `.ci/long`.
 const LONG_RUN: Duration = Duration::from_secs(2);
 /// That time in an ordinary run.
 const SHORT_RUN: Duration = Duration::from_millis(300);
 const SEED: u64 = 1;
-
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().and_then(|text| text.parse().ok())
-}
 
 /// The first inputs, then the kept ones. The corpus file has a line of hexadecimal digits for each kept input
 /// (`tests/fuzz/run` writes it).
@@ -47,8 +43,8 @@ fn run_target(name: &str, target: Target, input: &[u8]) {
 
 #[test]
 fn no_input_makes_a_reader_panic() {
-    let seconds = number("HOLDFAST_TEST_SECONDS");
-    let seed = number("HOLDFAST_TEST_SEED").or(seconds.map(|_| fastrand::u64(..))).unwrap_or(SEED);
+    let seconds = setting("HOLDFAST_TEST_SECONDS");
+    let seed = setting("HOLDFAST_TEST_SEED").or(seconds.map(|_| fastrand::u64(..))).unwrap_or(SEED);
     println!("HOLDFAST_TEST_SEED={seed}");
     let usual = if is_long_run() { LONG_RUN } else { SHORT_RUN };
     let time = seconds.map_or(usual, Duration::from_secs);

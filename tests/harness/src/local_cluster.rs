@@ -1,8 +1,9 @@
 //! A cluster that `holdfast up` runs on this machine, as users start it.
 
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 
+use holdfast_test_support::child::KillOnDrop;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 use tempfile::TempDir;
 
@@ -47,7 +48,7 @@ impl LocalCluster {
             let length = output.read_line(&mut welcome).expect("text");
             assert!(length > 0, "holdfast up ended:\n{welcome}");
         }
-        Up { process, welcome }
+        Up { process: KillOnDrop(process), welcome }
     }
 
     /// Sends a signal, such as `-KILL`, to the node on this port.
@@ -87,7 +88,7 @@ impl Drop for LocalCluster {
 
 /// `holdfast up` in the foreground. When this is dropped, the tool is killed, but not its nodes.
 pub struct Up {
-    process: Child,
+    process: KillOnDrop,
     /// What it printed until the cluster served.
     pub welcome: String,
 }
@@ -95,16 +96,8 @@ pub struct Up {
 impl Up {
     /// Stops the tool as Ctrl-C does, and waits until it has stopped its nodes.
     pub fn interrupt(mut self) -> ExitStatus {
-        let pid = rustix::process::Pid::from_raw(self.process.id() as i32).expect("a child's id is not 0");
+        let pid = rustix::process::Pid::from_raw(self.process.0.id() as i32).expect("a child's id is not 0");
         rustix::process::kill_process(pid, rustix::process::Signal::INT).expect("the child can be signalled");
-        self.process.wait().expect("the tool ends")
-    }
-}
-
-impl Drop for Up {
-    fn drop(&mut self) {
-        // An error says that it has ended already, as it should.
-        self.process.kill().ok();
-        self.process.wait().ok();
+        self.process.0.wait().expect("the tool ends")
     }
 }

@@ -124,3 +124,25 @@ impl Drop for MountedImage {
         let _ = run("losetup", &["-d", &self.disk.device]).map_err(|error| eprintln!("{error:#}"));
     }
 }
+
+/// A file system that is frozen until this is dropped. A process that writes to it waits, and cannot even be
+/// killed, so drop this before such a node.
+pub struct Frozen(String);
+
+impl Frozen {
+    /// Freezes the file system that is mounted here.
+    ///
+    /// # Panics
+    /// When `fsfreeze` fails.
+    pub fn new(mount_point: &Path) -> Self {
+        let mount_point = mount_point.display().to_string();
+        run("fsfreeze", &["--freeze", &mount_point]).expect("the file system can be frozen");
+        Self(mount_point)
+    }
+}
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        run("fsfreeze", &["--unfreeze", &self.0]).expect("the file system can be thawed");
+    }
+}

@@ -2,8 +2,9 @@
 
 use std::fs::File;
 use std::path::Path;
-use std::process::{Child, Command};
+use std::process::Command;
 
+use holdfast_test_support::child::KillOnDrop;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 use serde_json::Value;
 
@@ -11,7 +12,7 @@ use crate::{ports, web};
 
 /// A running Prometheus. It is stopped when this is dropped.
 pub struct Prometheus {
-    child: Child,
+    _process: KillOnDrop,
     port: u16,
     _data: tempfile::TempDir,
 }
@@ -32,7 +33,7 @@ impl Prometheus {
             .stderr(File::create(&log).expect("a file for its log"))
             .spawn()
             .expect("prometheus is installed");
-        let started = Self { child, port, _data: data };
+        let started = Self { _process: KillOnDrop(child), port, _data: data };
         wait_for("Prometheus", TIMEOUT, || {
             (web::get(port, "/-/ready").0 != 200).then(|| std::fs::read_to_string(&log).unwrap_or_default())
         });
@@ -54,13 +55,5 @@ impl Prometheus {
             .flatten()
             .map(|series| series["metric"].clone())
             .collect()
-    }
-}
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        if let Err(error) = self.child.kill().and_then(|()| self.child.wait()) {
-            eprintln!("Prometheus could not be stopped: {error}");
-        }
     }
 }

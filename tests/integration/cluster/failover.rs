@@ -12,6 +12,7 @@ use holdfast_harness::mixed_keys::{assert_all_there, connect, write};
 use holdfast_harness::router::{Router, redirection};
 use holdfast_harness::zeroed_log::{wait_until_log_is_durable, zero_log_range};
 use holdfast_ids::Lsn;
+use holdfast_test_support::long_run::setting;
 use holdfast_test_support::wait::TIMEOUT;
 
 const SUITE: Suite = crate::suite("cluster_failover");
@@ -22,7 +23,7 @@ static CLUSTERS: ClusterPool = ClusterPool::new(SUITE, &["--wal-segment-size", "
 const SLACK: Duration = Duration::from_secs(20);
 
 fn key_count() -> u64 {
-    std::env::var("HOLDFAST_TEST_KEYS").ok().and_then(|text| text.parse().ok()).unwrap_or(20_000)
+    setting("HOLDFAST_TEST_KEYS").unwrap_or(20_000)
 }
 
 fn wait_until_role(cluster: &ClusterUnderTest, index: usize, master: bool) {

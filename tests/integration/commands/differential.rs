@@ -21,7 +21,7 @@ use holdfast_harness::differential::shrink::shrink;
 use holdfast_harness::differential::step::Step;
 use holdfast_harness::peers::{self, Peer};
 use holdfast_protocol::command_table::CommandId;
-use holdfast_test_support::long_run::is_long_run;
+use holdfast_test_support::long_run::{is_long_run, setting};
 use holdfast_test_support::skip::skip_test;
 use parking_lot::Mutex;
 
@@ -145,10 +145,6 @@ fn has_several_scores(steps: &str) -> bool {
     additions.any(|(_, rest)| rest.split(' ').skip(1).step_by(2).any(|score| score != "0"))
 }
 
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().and_then(|text| text.parse().ok())
-}
-
 /// The data commands that a peer has, too.
 fn comparable(pair: &Pair) -> BTreeSet<String> {
     const GROUPS: [&str; 7] = ["string", "list", "set", "sorted-set", "hash", "stream", "generic"];
@@ -185,7 +181,7 @@ fn random_commands_get_the_same_answers_as_from_valkey_or_redis() {
     }
     // Unlike `eprintln!`, this is shown for a test that passes, too.
     writeln!(std::io::stderr(), "compared with {}", peers::listed(&peers)).expect("errors can be printed");
-    let (asked_for, budget) = (number("HOLDFAST_TEST_SEED"), number("HOLDFAST_TEST_SECONDS"));
+    let (asked_for, budget) = (setting("HOLDFAST_TEST_SEED"), setting("HOLDFAST_TEST_SECONDS"));
     let (first, count) = match (asked_for, budget) {
         (Some(seed), _) => (seed, 1),
         (None, Some(_)) => (fastrand::u64(..1 << 40), u64::MAX >> 1),

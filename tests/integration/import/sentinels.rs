@@ -1,13 +1,14 @@
 //! From real servers with three real Sentinels into a replica set.
 
 use std::fs::File;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use holdfast_harness::cluster::text_of;
 use holdfast_harness::operations::Operator;
 use holdfast_harness::peers::Peer;
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
+use holdfast_test_support::child::KillOnDrop;
 use holdfast_test_support::wait::wait_for;
 
 use super::contents::assert_same;
@@ -17,16 +18,6 @@ use super::support::{
     wait_for_answer,
 };
 use crate::BINARY;
-
-/// A process that is killed when this is dropped.
-struct Program(Child);
-
-impl Drop for Program {
-    fn drop(&mut self) {
-        self.0.kill().ok();
-        self.0.wait().ok();
-    }
-}
 
 /// A master, two replicas, and three Sentinels that know all of them.
 struct Watched {
@@ -98,7 +89,7 @@ fn sidekiq_moves_in_as_the_recipe_says_although_both_sides_fail_over() {
         ruby.args(args).arg(concat!(env!("CARGO_MANIFEST_DIR"), "/clients/sidekiq_moves.rb"));
         ruby.env("SENTINELS", &ports).stdin(Stdio::piped());
         let file = |name| File::create(files.join(name)).unwrap();
-        Program(ruby.stdout(file(output)).stderr(file(errors)).spawn().unwrap())
+        KillOnDrop(ruby.stdout(file(output)).stderr(file(errors)).spawn().unwrap())
     };
     let _worker = ruby(&["-S", "sidekiq", "--concurrency", "2", "--require"], "worker", "worker-errors");
     let mut producer = ruby(&[], "queued", "errors");

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -16,6 +16,7 @@ use holdfast_harness::differential::step::{CLIENTS, Step, library, shown};
 use holdfast_harness::peers::{self, Peer};
 use holdfast_harness::process::Node;
 use holdfast_harness::router::Router;
+use holdfast_test_support::child::KillOnDrop;
 use holdfast_test_support::wait::wait_for;
 
 use super::contents::Details;
@@ -188,7 +189,7 @@ pub fn import(to: &Node, args: &[&str]) -> Output {
 
 /// A running `holdfast import --follow`. It is killed when this is dropped.
 pub struct Import {
-    child: Child,
+    child: KillOnDrop,
     screen: tempfile::NamedTempFile,
 }
 
@@ -211,18 +212,18 @@ impl Import {
             .stderr(output())
             .spawn()
             .expect("it can be started");
-        Self { child, screen }
+        Self { child: KillOnDrop(child), screen }
     }
 
     pub fn signal(&self, name: &str) {
         Command::new("sh")
-            .args(["-c", &format!("kill -{name} {}", self.child.id())])
+            .args(["-c", &format!("kill -{name} {}", self.child.0.id())])
             .output()
             .expect("a shell");
     }
 
     pub fn has_ended(&mut self) -> bool {
-        self.child.try_wait().expect("it can be asked").is_some()
+        self.child.0.try_wait().expect("it can be asked").is_some()
     }
 
     pub fn screen(&self) -> String {
@@ -252,14 +253,7 @@ impl Import {
     /// Waits until the import ends. Returns its output.
     pub fn end(mut self, succeeds: bool) -> String {
         wait_for("its end", TIMEOUT, || (!self.has_ended()).then(|| self.screen()));
-        assert_eq!(self.child.wait().expect("it has ended").success(), succeeds, "{}", self.screen());
+        assert_eq!(self.child.0.wait().expect("it has ended").success(), succeeds, "{}", self.screen());
         self.screen()
-    }
-}
-
-impl Drop for Import {
-    fn drop(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use holdfast_harness::certificates::make_certificates;
 use holdfast_harness::cluster::text_of;
-use holdfast_harness::loop_device::MountedImage;
+use holdfast_harness::loop_device::{Frozen, MountedImage};
 use holdfast_harness::ports::free_port;
 use holdfast_harness::process::Node;
 use holdfast_harness::prometheus::Prometheus;
@@ -91,19 +91,6 @@ fn alerts(prometheus: &Prometheus, query: &str) -> BTreeSet<String> {
     prometheus.query(query).into_iter().map(named).collect()
 }
 
-fn fsfreeze(option: &str, path: &Path) -> bool {
-    Command::new("fsfreeze").arg(option).arg(path).output().is_ok_and(|output| output.status.success())
-}
-
-/// Lets a frozen disk go on when it is dropped.
-struct Thaw<'p>(&'p Path);
-
-impl Drop for Thaw<'_> {
-    fn drop(&mut self) {
-        fsfreeze("--unfreeze", self.0);
-    }
-}
-
 /// Each incident has a cluster or a node of its own, so that all can happen at once.
 #[test]
 #[ignore = "takes long: .ci/long runs it"]
@@ -127,8 +114,6 @@ fn each_incident_gives_its_alert_and_no_other() {
     let memory = lone_node("memory", &[]);
     let full = lone_node_in(&disk.path().join("node"), &["--wal-segment-size", "1mb"]);
     let frozen = lone_node_in(&frozen_disk.path().join("node"), &["--wal-segment-size", "1mb"]);
-    // Dropped before its node, which cannot end while its disk stands still.
-    let _thaw = Thaw(frozen_disk.path());
     let behind = lone_node("behind", &["--archive-delay", "1"]);
     let (tls_port, [certificate, key]) = (free_port().to_string(), ["node.crt", "node.key"].map(path));
     let tls = ["--tls-port", &tls_port, "--tls-cert-file", &certificate, "--tls-key-file", &key];
@@ -178,7 +163,7 @@ fn each_incident_gives_its_alert_and_no_other() {
     });
 
     let mut waiting = frozen.0.client();
-    assert!(fsfreeze("--freeze", frozen_disk.path()));
+    let _frozen = Frozen::new(frozen_disk.path());
     waiting.send(&["SET", "key", "value"]).expect("it is sent");
 
     let wanted: BTreeSet<String> = [

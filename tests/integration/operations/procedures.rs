@@ -5,7 +5,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 
 use holdfast_harness::client::{Client, Reply};
 use holdfast_harness::cluster::{ClusterUnderTest, Suite, text_of};
@@ -14,6 +14,7 @@ use holdfast_harness::cluster_view::{self, has_slot};
 use holdfast_harness::mixed_keys::{connect, write};
 use holdfast_harness::operations::Operator;
 use holdfast_harness::ports::free_ports;
+use holdfast_test_support::child::KillOnDrop;
 use holdfast_test_support::files::flip;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
@@ -21,19 +22,9 @@ const SUITE: Suite = crate::suite("operator");
 const OPTIONS: &[&str] = &["--wal-segment-size", "8mb", "--cluster-node-timeout", "2000"];
 static CLUSTERS: ClusterPool = ClusterPool::new(SUITE, OPTIONS);
 
-struct Server(Child);
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        // An error says that it has ended already.
-        self.0.kill().ok();
-        self.0.wait().ok();
-    }
-}
-
-fn start(program: &str, args: &[&str]) -> Server {
+fn start(program: &str, args: &[&str]) -> KillOnDrop {
     let mut command = Command::new(program);
-    Server(command.args(args).stdout(Stdio::null()).spawn().expect("the server can be started"))
+    KillOnDrop(command.args(args).stdout(Stdio::null()).spawn().expect("the server can be started"))
 }
 
 fn client(port: u16) -> Client {
@@ -292,7 +283,7 @@ fn backups_of_replicas_restore_flushed_keys() {
     let import = |&(_, replica): &(usize, usize)| {
         let port = free_ports(1);
         let replaced = [("/restore/7001", &*format!("{backups}/{replica}")), ("7777", &port.to_string())];
-        let _alone = Server(operator.start("holdfast server --dir /restore", &replaced));
+        let _alone = KillOnDrop(operator.start("holdfast server --dir /restore", &replaced));
         client(port);
         let replaced = [("7777", &*port.to_string()), ("10.0.0.1:7000", &addresses[0]), ("user:", "kept")];
         let output = operator.run("holdfast import --from 127.0.0.1", &replaced);
@@ -384,7 +375,7 @@ fn journal_lines_have_priorities_and_name_the_client_of_a_config_change() {
     let mut command = Command::new(SUITE.binary);
     command.args(["server", "--port", &port.to_string(), "--dir", dir.to_str().expect("text")]);
     command.env("JOURNAL_STREAM", format!("{}:{}", meta.dev(), meta.ino())).stdout(file);
-    let _server = Server(command.spawn().expect("it starts"));
+    let _server = KillOnDrop(command.spawn().expect("it starts"));
     assert!(client(port).call(&["CONFIG", "SET", "requirepass", "geheim"]).is_ok());
     wait_for("the line", TIMEOUT, || {
         let text = fs::read_to_string(&log).expect("it is there");

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use holdfast_harness::cluster::{ClusterUnderTest, redis_cli, slot_of, text_of};
 use holdfast_harness::mixed_keys::{assert_all_there, connect, write};
 use holdfast_harness::recorded_clients::RecordedClients;
-use holdfast_test_support::long_run::is_long_run;
+use holdfast_test_support::long_run::{is_long_run, setting};
 use holdfast_test_support::wait::TIMEOUT;
 
 use super::migrations::{
@@ -56,10 +56,6 @@ impl Victim {
     }
 }
 
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().and_then(|text| text.parse().ok())
-}
-
 /// All pairs of a step and a victim. Every five of them, from the first on, have each step and each victim
 /// once.
 fn steps_and_victims(seed: u64) -> Vec<(&'static str, Victim)> {
@@ -71,9 +67,9 @@ fn steps_and_victims(seed: u64) -> Vec<(&'static str, Victim)> {
 
 /// The rounds of this run.
 fn rounds() -> Vec<(&'static str, Victim)> {
-    let asked_for = number("HOLDFAST_TEST_ROUNDS");
+    let asked_for = setting("HOLDFAST_TEST_ROUNDS");
     let usual = if is_long_run() { STEPS.len() * VICTIMS.len() } else { STEPS.len() };
-    let seed = number("HOLDFAST_TEST_SEED").unwrap_or_else(|| match asked_for {
+    let seed = setting("HOLDFAST_TEST_SEED").unwrap_or_else(|| match asked_for {
         Some(_) => fastrand::u64(..),
         None => USUAL_SEED,
     });

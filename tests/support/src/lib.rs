@@ -3,10 +3,12 @@
 
 /// Skips a test on a machine that lacks something it needs.
 pub mod skip;
-/// Whether tests that take long run in full.
+/// Whether tests that take long run in full, and with which numbers.
 pub mod long_run;
 /// Waits for a condition, with one generous timeout.
 pub mod wait;
+/// A process that ends with its test.
+pub mod child;
 /// Lists, copies and damages files.
 pub mod files;
 /// Bytes that earlier versions wrote, for the tests of the formats.

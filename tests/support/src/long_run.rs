@@ -5,3 +5,8 @@
 pub fn is_long_run() -> bool {
     std::env::var("HOLDFAST_TEST_LONG").is_ok_and(|value| value == "1")
 }
+
+/// The number in this variable of the environment, such as `HOLDFAST_TEST_SEED`.
+pub fn setting(name: &str) -> Option<u64> {
+    std::env::var(name).ok().and_then(|text| text.parse().ok())
+}

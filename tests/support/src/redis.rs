@@ -3,8 +3,9 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
+use crate::child::KillOnDrop;
 use crate::frame::encode;
 use crate::reply::Reply;
 use crate::skip::skip_test;
@@ -12,7 +13,7 @@ use crate::wait::wait_until;
 
 /// A running redis-server that stores no data on disk. It is stopped when this is dropped.
 pub struct RedisServer {
-    child: Child,
+    _process: KillOnDrop,
     directory: tempfile::TempDir,
 }
 
@@ -31,7 +32,7 @@ impl RedisServer {
         command.args(["--save", "", "--appendonly", "no", "--unixsocket"]).arg(&socket);
         command.arg("--dir").arg(directory.path()).stdout(Stdio::null()).stderr(Stdio::null());
         match command.spawn() {
-            Ok(child) => Some(Self { child, directory }),
+            Ok(child) => Some(Self { _process: KillOnDrop(child), directory }),
             Err(error) => {
                 skip_test(format!("redis-server cannot be started ({error}; package redis-server)"));
                 None
@@ -48,13 +49,6 @@ impl RedisServer {
         }
         client.call(&[b"FLUSHALL".to_vec()]);
         client
-    }
-}
-
-impl Drop for RedisServer {
-    fn drop(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
     }
 }
 

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 
 use holdfast_harness::client::encode;
-use holdfast_test_support::long_run::is_long_run;
+use holdfast_test_support::long_run::{is_long_run, setting};
 
 use super::extreme_numbers::{EXTREMES, GRAMMAR};
 use super::servers::{Kind, Server, pipeline, servers};
@@ -59,11 +59,10 @@ fn misbehave(server: &Server, rng: &mut fastrand::Rng, crowd: &mut Vec<TcpStream
 /// `HOLDFAST_TEST_ROUNDS` sets the number of rounds, `HOLDFAST_TEST_SEED` the seed.
 #[test]
 fn an_honest_client_gets_its_answers_among_hostile_ones() {
-    let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let seed = number("HOLDFAST_TEST_SEED").unwrap_or(12);
+    let seed = setting("HOLDFAST_TEST_SEED").unwrap_or(12);
     for server in servers(&[]) {
         let is_short = server.kind == Kind::Forwarded && !is_long_run();
-        let rounds = number("HOLDFAST_TEST_ROUNDS").unwrap_or(if is_short { 2000 } else { 10_000 });
+        let rounds = setting("HOLDFAST_TEST_ROUNDS").unwrap_or(if is_short { 2000 } else { 10_000 });
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut honest = server.client();
         assert!(honest.call(&[b"SET", &b"large"[..], &[b'v'; 6000]]).is_ok());

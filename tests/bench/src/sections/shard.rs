@@ -3,10 +3,11 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use holdfast_harness::cluster_view::field;
 
 use super::context::SectionContext;
 use crate::machine::CoreChoice;
-use crate::servers::{Launch, Server, field};
+use crate::servers::{Launch, Server};
 
 /// How long a shard may take to form.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -8,16 +8,7 @@ use holdfast_test_support::frame::Frame;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use turmoil::net::TcpStream;
 
-use crate::client::Reply;
-
-/// A command as a client sends it.
-pub fn encode(args: &[&str]) -> Vec<u8> {
-    let mut request = format!("*{}\r\n", args.len());
-    for word in args {
-        request.push_str(&format!("${}\r\n{word}\r\n", word.len()));
-    }
-    request.into_bytes()
-}
+use crate::client::{Reply, encode};
 
 /// A client's connection to one node.
 pub struct Connection {

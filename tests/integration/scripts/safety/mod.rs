@@ -10,7 +10,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use holdfast_harness::client::Reply;
-use holdfast_test_support::long_run::is_long_run;
+use holdfast_test_support::long_run::{is_long_run, setting};
 use holdfast_test_support::lua_grammar;
 use holdfast_test_support::skip::skip_test;
 
@@ -29,9 +29,8 @@ fn the_sanitizer_sees_when_lua_reads_past_a_block_of_the_rust_allocator() {
 
 #[test]
 fn scripts_from_a_grammar_do_no_harm() {
-    let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let seconds = number("HOLDFAST_TEST_SECONDS");
-    let seed = number("HOLDFAST_TEST_SEED").or(seconds.map(|_| fastrand::u64(..))).unwrap_or(1);
+    let seconds = setting("HOLDFAST_TEST_SECONDS");
+    let seed = setting("HOLDFAST_TEST_SEED").or(seconds.map(|_| fastrand::u64(..))).unwrap_or(1);
     println!("HOLDFAST_TEST_SEED={seed}");
     let time = Duration::from_secs(seconds.unwrap_or(if is_long_run() { 20 } else { 0 }));
     let mut node = Sanitized::with(&["--busy-reply-threshold", "100", "--script-rollback-threshold", "100"]);

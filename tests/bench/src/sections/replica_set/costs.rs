@@ -74,7 +74,7 @@ pub fn requests(context: &SectionContext<'_>, findings: &mut Findings) -> Result
         endpoint("the master's service port", set.service_address(0).port(), &[master], false),
         endpoint("a cluster node", shard.master.port, &[shard.master.pid()], false),
         endpoint("the replica's service port", set.service_address(1).port(), &[master, replica], false),
-        endpoint("HAProxy and the peer", haproxy.port, &[theirs[0], theirs[1], haproxy.child.id()], true),
+        endpoint("HAProxy and the peer", haproxy.port, &[theirs[0], theirs[1], haproxy.child.0.id()], true),
         endpoint("the peer", peers[0].port, &theirs, true),
     ];
     let (keys, mut lines) = (context.count(20_000), Vec::new());

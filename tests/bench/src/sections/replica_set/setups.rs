@@ -1,7 +1,7 @@
 //! The servers that are compared: a replica set, and the first peer with replicas, Sentinels or HAProxy.
 
 use std::net::SocketAddr;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result};
 use holdfast_harness::client::Client;
@@ -10,6 +10,7 @@ use holdfast_harness::network::Network;
 use holdfast_harness::ports::free_port;
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::{NAME, ReplicaSet};
+use holdfast_test_support::child::KillOnDrop;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 use crate::programs::Kind;
@@ -110,7 +111,7 @@ pub fn sentinels(master: &Node, network: &Network) -> Result<Vec<Node>> {
 /// HAProxy with one thread in front of one server; killed when dropped.
 pub struct Haproxy {
     /// Its process.
-    pub child: Child,
+    pub child: KillOnDrop,
     /// Its port, on 127.0.0.1.
     pub port: u16,
 }
@@ -129,16 +130,11 @@ impl Haproxy {
         );
         std::fs::write(&config, text).context("cannot write HAProxy's configuration")?;
         let child = Command::new("haproxy").args(["-db", "-f"]).arg(config).stdin(Stdio::null()).spawn();
-        let haproxy = Self { child: child.context("HAProxy cannot be started; install haproxy")?, port };
+        let haproxy = Self {
+            child: child.map(KillOnDrop).context("HAProxy cannot be started; install haproxy")?,
+            port,
+        };
         wait_for_text(([127, 0, 0, 1], port).into(), &["PING"], "PONG");
         Ok(haproxy)
-    }
-}
-
-impl Drop for Haproxy {
-    fn drop(&mut self) {
-        if let Err(error) = self.child.kill().and_then(|()| self.child.wait()) {
-            eprintln!("holdfast-bench: HAProxy cannot be stopped: {error}");
-        }
     }
 }

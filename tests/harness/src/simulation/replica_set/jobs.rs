@@ -8,10 +8,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::super::connection::encode;
 use super::super::findings::Finding;
 use super::plain_client::{Closed, PlainClient, Trouble};
-use crate::client::Reply;
+use crate::client::{Reply, encode};
 
 /// The database of all these lists.
 pub(super) const DATABASE: usize = 9;

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::super::connection::encode;
 use super::super::findings::Finding;
 use super::plain_client::{Closed, PlainClient, Trouble};
+use crate::client::encode;
 
 /// The command that publishes, the one that subscribes, and what that one names. Each publisher has a channel
 /// of its own.

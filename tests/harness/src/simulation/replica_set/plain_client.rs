@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::super::connection::{Connection, encode};
+use super::super::connection::Connection;
 use super::super::findings::Finding;
 use super::super::trace::note;
-use crate::client::Reply;
+use crate::client::{Reply, encode};
 
 /// The errors of a master whose disk is full or has failed. A lone Redis has them, too.
 const DISK_ERRORS: [&str; 2] = ["MISCONF ", "OOM "];

@@ -6,10 +6,9 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::super::connection::encode;
 use super::super::findings::Finding;
 use super::plain_client::{Closed, PlainClient, Trouble};
-use crate::client::Reply;
+use crate::client::{Reply, encode};
 use crate::history::{Anomaly, Ending, Step, Transaction, check_transactions};
 
 /// The databases that have lists.
@@ -198,7 +197,7 @@ impl Writer {
         for wish in wishes {
             args.extend([wish.database.to_string(), wish.key.into(), wish.value.clone().unwrap_or_default()]);
         }
-        encode(&args.iter().map(String::as_str).collect::<Vec<_>>())
+        encode(&args)
     }
 
     /// Sends this many transactions before it reads a reply.
