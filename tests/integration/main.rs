@@ -13,6 +13,7 @@ mod replica_set;
 mod scripts;
 mod security;
 mod slot_migration;
+mod tool;
 
 use holdfast_harness::cluster::Suite;
 

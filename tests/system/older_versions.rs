@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use holdfast_harness::background_writers::BackgroundWriters;
-use holdfast_harness::client::{Client, Reply};
+use holdfast_harness::client::Reply;
 use holdfast_harness::cluster::{ClusterUnderTest, Suite, text_of};
 use holdfast_harness::ports;
 use holdfast_harness::process::Node;
@@ -74,10 +74,6 @@ fn ask_cluster(router: &mut Router, command: &str) -> Reply {
     replies.find_map(Result::ok).expect("a node of the cluster answers")
 }
 
-fn ask_node(client: &mut Client, command: &str) -> Reply {
-    client.call(&command.split(' ').collect::<Vec<_>>())
-}
-
 fn router_of(cluster: &ClusterUnderTest) -> Router {
     let addresses: Vec<SocketAddr> = cluster.nodes.iter().map(Node::address).collect();
     Router::of(&addresses, None)
@@ -125,11 +121,7 @@ fn clusters_of_older_versions_go_on_with_all_their_data() {
 #[ignore = "takes long: .ci/long runs it"]
 fn nodes_without_a_cluster_go_on_with_the_data_of_older_versions() {
     for version in versions() {
-        let directory = Path::new(SUITE.target).join(SUITE.name).join(format!("{ALONE}-{version}"));
-        if directory.exists() {
-            std::fs::remove_dir_all(&directory).expect("what an earlier run left can be removed");
-        }
-        std::fs::create_dir_all(&directory).expect("the directory can be made");
+        let directory = SUITE.empty_directory(&format!("{ALONE}-{version}"));
         let archive = folder().join(format!("{version}.tar.gz"));
         run(Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(&directory).arg(ALONE));
         let mut node = Node::new(SUITE.binary, &directory.join(ALONE), OPTIONS);
@@ -137,9 +129,8 @@ fn nodes_without_a_cluster_go_on_with_the_data_of_older_versions() {
         for _ in 0..2 {
             node.start();
             let mut client = node.client();
-            let differences = holdfast_harness::sample_data::differences(&replies, |command| {
-                ask_node(&mut client, command)
-            });
+            let differences =
+                holdfast_harness::sample_data::differences(&replies, |command| client.call_line(command));
             assert!(differences.is_empty(), "{differences:#?}\n{}", node.log());
             assert!(node.terminate().success(), "{}", node.log());
         }

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io::{self, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::str::FromStr;
 use std::time::Duration;
 
 use holdfast_test_support::frame::Frame;
@@ -213,6 +214,39 @@ impl Client {
         self.try_call(args).expect("the node answers")
     }
 
+    /// As [`Self::call`], for a command whose arguments are separated by spaces.
+    pub fn call_line(&mut self, line: &str) -> Reply {
+        self.call(&Vec::from_iter(line.split(' ')))
+    }
+
+    /// As [`Self::call_line`]. Returns the reply as [`Reply::flat`] does.
+    pub fn say(&mut self, line: &str) -> String {
+        self.call_line(line).flat()
+    }
+
+    /// Runs commands as [`Self::call_line`] does. Returns the last reply.
+    ///
+    /// # Panics
+    /// When one of them fails.
+    pub fn run_all(&mut self, lines: &[&str]) -> Reply {
+        let mut reply = Reply::Null;
+        for line in lines {
+            reply = self.call_line(line);
+            assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply}");
+        }
+        reply
+    }
+
+    /// A field of INFO, asked on this connection.
+    ///
+    /// # Panics
+    /// When there is no such field, or it is not of this type.
+    pub fn info<T: FromStr>(&mut self, name: &str) -> T {
+        let text = self.call(&["INFO", "everything"]).text();
+        let value = field(&text, name).and_then(|value| value.parse().ok());
+        value.unwrap_or_else(|| panic!("INFO has no {name} of the expected type:\n{text}"))
+    }
+
     /// Sends a command.
     ///
     /// # Errors
@@ -241,4 +275,9 @@ impl Client {
     pub fn read_frame(&mut self) -> io::Result<Frame> {
         Frame::read(&mut self.stream)
     }
+}
+
+/// The value of a field in a text of `name:value` lines.
+pub fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
 }

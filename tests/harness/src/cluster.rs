@@ -41,6 +41,16 @@ impl Suite {
     fn directory(self, name: &str) -> PathBuf {
         Path::new(self.target).join(self.name).join(name)
     }
+
+    /// An empty directory within the suite's.
+    pub fn empty_directory(self, name: &str) -> PathBuf {
+        let directory = self.directory(name);
+        if directory.exists() {
+            std::fs::remove_dir_all(&directory).expect("what an earlier run left can be removed");
+        }
+        std::fs::create_dir_all(&directory).expect("the directory can be made");
+        directory
+    }
 }
 
 /// The program that runs as the nodes instead of holdfast, from `HOLDFAST_TEST_PEER`; `None` when that is not

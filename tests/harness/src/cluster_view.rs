@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use holdfast_tools::nodes::{NodeLine, parse_nodes};
 
+pub use crate::client::field;
 use crate::client::{Address, Client, Reply};
 
 /// How long a node may take to answer. Tests also ask nodes that hang.
@@ -21,11 +22,6 @@ pub fn ask(at: impl Into<Address>, args: &[&str]) -> io::Result<Reply> {
         Reply::Error(text) => Err(io::Error::other(text)),
         reply => Ok(reply),
     }
-}
-
-/// The value of a field in a text of `name:value` lines.
-pub fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
-    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
 }
 
 /// A field of a node's INFO.

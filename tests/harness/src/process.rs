@@ -11,6 +11,8 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 
 use holdfast_test_support::wait::{TIMEOUT, wait_for, wait_until};
 
+use tempfile::TempDir;
+
 use crate::client::Client;
 use crate::ports::free_port;
 
@@ -32,6 +34,8 @@ pub struct Node {
     options: Vec<String>,
     environment: Vec<(String, String)>,
     child: Option<Child>,
+    /// Its directory, if that is removed with the node.
+    _temporary: Option<TempDir>,
 }
 
 impl Node {
@@ -54,12 +58,31 @@ impl Node {
             options,
             environment: Vec::new(),
             child: None,
+            _temporary: None,
         }
     }
 
     /// A started node.
     pub fn started(binary: Binary, directory: &Path, options: &[&str]) -> Self {
         let mut node = Self::new(binary, directory, options);
+        node.start();
+        node
+    }
+
+    /// A started node whose directory is removed when the node is dropped.
+    pub fn temporary(binary: Binary, options: &[&str]) -> Self {
+        Self::temporary_of(&[binary, "server"], options)
+    }
+
+    /// As [`Self::temporary`], but the redis-server in `PATH`. It saves nothing.
+    pub fn redis_server() -> Self {
+        Self::temporary_of(&["redis-server"], &["--save", ""])
+    }
+
+    fn temporary_of(program: &[&str], options: &[&str]) -> Self {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let mut node = Self::from_program(program, directory.path(), options);
+        node._temporary = Some(directory);
         node.start();
         node
     }
@@ -234,6 +257,11 @@ impl Node {
     /// A client connected to the node.
     pub fn client(&self) -> Client {
         Client::connect(self.address()).expect("the node accepts connections")
+    }
+
+    /// As [`Client::say`], on a new connection.
+    pub fn say(&self, line: &str) -> String {
+        self.client().say(line)
     }
 
     /// What the process has printed so far.

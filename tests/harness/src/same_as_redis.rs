@@ -47,9 +47,7 @@ impl RecordedServer<'_> {
     }
 
     fn blocked_count(&self) -> usize {
-        let text = self.client().call(&["INFO", "clients"]).text();
-        let line = text.lines().find_map(|line| line.strip_prefix("blocked_clients:"));
-        line.and_then(|count| count.trim().parse().ok()).expect("INFO says it")
+        self.client().info("blocked_clients")
     }
 
     /// Waits until this many clients are blocked.
@@ -60,7 +58,6 @@ impl RecordedServer<'_> {
 
 /// Plays the scenario on a holdfast node and on redis-server, and panics when their answers differ.
 pub fn assert_same_as_redis(binary: Binary, scenario: impl Fn(&mut RecordedServer<'_>)) {
-    let directory = tempfile::tempdir().expect("a temporary directory");
     let play_on = |node: Node| {
         let mut server = RecordedServer { node: &node, answers: Vec::new() };
         // Right after its start, a node holds writes back for a moment. Clients with such writes would count
@@ -70,10 +67,8 @@ pub fn assert_same_as_redis(binary: Binary, scenario: impl Fn(&mut RecordedServe
         server.answers
     };
     // Two workers, so that a blocked client and the client that serves it can be on different ones.
-    let ours = play_on(Node::started(binary, &directory.path().join("ours"), &["--io-threads", "2"]));
-    let mut theirs = Node::from_program(&["redis-server"], &directory.path().join("theirs"), &["--save", ""]);
-    theirs.start();
-    let theirs = play_on(theirs);
+    let ours = play_on(Node::temporary(binary, &["--io-threads", "2"]));
+    let theirs = play_on(Node::redis_server());
     let length = ours.len().max(theirs.len());
     let differ: Vec<usize> = (0..length).filter(|&place| ours.get(place) != theirs.get(place)).collect();
     if let Some(first) = differ.first() {

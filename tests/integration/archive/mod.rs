@@ -28,6 +28,8 @@ use holdfast_test_support::skip;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 use serde_json::{Value, json};
 
+use crate::tool::succeeded;
+
 const SUITE: Suite = crate::suite("archive");
 /// So small that checkpoints release log, and images are uploaded.
 const SMALL: [&str; 8] = [
@@ -143,11 +145,6 @@ impl Drop for Storage {
             self.kill();
         }
     }
-}
-
-fn succeeded(output: &Output) -> String {
-    assert!(output.status.success(), "{}", text_of(output));
-    text_of(output)
 }
 
 fn failed(output: &Output) -> String {
@@ -473,7 +470,7 @@ fn history_diff_and_feed_say_who_did_what() {
     let (at, mut shop, mut purge) = ([("10.0.0.1:7000", &*node)], server.client(), server.client());
     let run = |client: &mut Client, lines: &[&str]| {
         for line in lines {
-            let reply = client.call(&line.split(' ').collect::<Vec<_>>());
+            let reply = client.call_line(line);
             assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply}");
         }
     };

@@ -6,16 +6,6 @@ fn args(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
-/// Runs commands, none of which may fail. Returns the last reply.
-fn run(client: &mut Client, lines: &[&str]) -> Reply {
-    let call = |line: &&str| {
-        let reply = client.call(&args(line));
-        assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply}");
-        reply
-    };
-    lines.iter().map(call).collect::<Vec<_>>().pop().expect("there is a command")
-}
-
 /// Fewer masters than `redis-cli` makes a cluster of.
 fn small_cluster(name: &str, count: usize) -> ClusterUnderTest {
     let cluster = ClusterUnderTest::lone_nodes(SUITE, name, count, &SMALL);
@@ -63,10 +53,10 @@ fn the_flush_of_one_master_is_undone_there_alone_and_partitioned_sets_come_back_
     // A node on a restored directory reads the set, and deletes its parts with it.
     succeeded(&storage.line(&format!("restore --node {node} --dir {}/old", storage.root.path().display())));
     let (old, _) = storage.node("old", &[]);
-    assert_eq!(run(&mut old.client(), &["ZRANK board m299"]).integer(), 299);
-    run(&mut old.client(), &["DEL board"]);
+    assert_eq!(old.client().run_all(&["ZRANK board m299"]).integer(), 299);
+    old.client().run_all(&["DEL board"]);
     let has_parts = |listed: Reply| Some(listed.flat()).filter(|listed| listed.contains("part:"));
-    wait_for("the parts to go", TIMEOUT, || has_parts(run(&mut old.client(), &["HF.ZPARTS LIST 0"])));
+    wait_for("the parts to go", TIMEOUT, || has_parts(old.client().run_all(&["HF.ZPARTS LIST 0"])));
 
     // The other master deletes its parts before it is flushed itself, by another client.
     assert!(cluster.ask(flushed, &["FLUSHALL"]).is_ok());
@@ -75,10 +65,11 @@ fn the_flush_of_one_master_is_undone_there_alone_and_partitioned_sets_come_back_
     cluster.wait_until("the parts to go", TIMEOUT, || {
         (0..2).find_map(|master| has_parts(cluster.ask(master, &["HF.ZPARTS", "LIST", "0"])))
     });
-    run(
-        &mut cluster.client(1 - flushed),
-        &["CLIENT SETNAME other", &format!("SET {logged_out}{{{logged_out}}} v"), "FLUSHALL"],
-    );
+    cluster.client(1 - flushed).run_all(&[
+        "CLIENT SETNAME other",
+        &format!("SET {logged_out}{{{logged_out}}} v"),
+        "FLUSHALL",
+    ]);
     let dry = succeeded(&storage.line(&format!("{undo} --dry-run")));
     assert!(dry.contains("missing: \"board\"") && call("EXISTS board").integer() == 0, "{dry}");
     succeeded(&storage.line(&undo));
@@ -98,29 +89,29 @@ fn one_writers_deletions_functions_and_users_are_undone_but_no_lock() {
     let (mut shop, mut purge) = (server.client(), server.client());
     let library = "#!lua name=shop\nredis.register_function('one', function() return 1 end)";
     (0..2).for_each(|_| assert_eq!(shop.call(&["FUNCTION", "LOAD", "REPLACE", library]).text(), "shop"));
-    run(&mut shop, &["ACL SETUSER app on >pw ~* +get", "MSET a 1 b 1 own 1 again 1 newer 1"]);
-    let old = run(&mut shop, &["HF.LOCK lock first PX 3600000"]).integer();
+    shop.run_all(&["ACL SETUSER app on >pw ~* +get", "MSET a 1 b 1 own 1 again 1 newer 1"]);
+    let old = shop.run_all(&["HF.LOCK lock first PX 3600000"]).integer();
     assert!(!succeeded(&storage.line(&format!("wal diff --node {node}"))).contains("FUNCTION"));
 
-    run(&mut purge, &["CLIENT SETNAME it's;purge", "DEL a again newer lock"]);
-    run(&mut shop, &["SET b 2", "DEL own", "SET again 2", "DEL again", "SET newer 2"]);
-    run(&mut purge, &["MULTI", "INCR b", "DEL b", "EXEC", "FUNCTION FLUSH", "ACL DELUSER app"]);
-    let new = run(&mut shop, &["HF.LOCK lock second PX 3600000"]).integer();
-    run(&mut shop, &[&format!("HF.UNLOCK lock {new}")]);
+    purge.run_all(&["CLIENT SETNAME it's;purge", "DEL a again newer lock"]);
+    shop.run_all(&["SET b 2", "DEL own", "SET again 2", "DEL again", "SET newer 2"]);
+    purge.run_all(&["MULTI", "INCR b", "DEL b", "EXEC", "FUNCTION FLUSH", "ACL DELUSER app"]);
+    let new = shop.run_all(&["HF.LOCK lock second PX 3600000"]).integer();
+    shop.run_all(&[&format!("HF.UNLOCK lock {new}")]);
     let undo = storage.remedy(&node, "keys deleted by it");
     let said = succeeded(&storage.line(&undo));
     assert!(said.contains("Left out: 1 lock") && said.contains("Left out: 1 key"), "{said}");
     let values = ["a", "b", "newer"].map(|key| shop.call(&["GET", key]).text());
     assert_eq!(values, ["1", "3", "2"]);
-    assert_eq!(run(&mut shop, &["EXISTS own again"]).integer(), 0);
+    assert_eq!(shop.run_all(&["EXISTS own again"]).integer(), 0);
     succeeded(&storage.line(&format!("{undo} --replace")));
     assert!(shop.call(&["HF.FENCED", "lock", &old.to_string(), "SET", "a", "0"]).is_error_code("FENCED"));
 
     for text in ["FLUSH of the functions of \"shop\" by it", "the user \"app\" was deleted"] {
         succeeded(&storage.line(&storage.remedy(&node, text)));
     }
-    assert_eq!(run(&mut shop, &["FCALL one 0"]).integer(), 1);
-    run(&mut server.client(), &["AUTH app pw"]);
+    assert_eq!(shop.run_all(&["FCALL one 0"]).integer(), 1);
+    server.client().run_all(&["AUTH app pw"]);
 }
 
 #[test]
@@ -128,21 +119,18 @@ fn an_undo_is_not_misled_by_a_backup_or_a_later_flush_and_its_line_has_the_login
     let storage = Storage::folder();
     let (server, node) = storage.node("node", &["--archive", &storage.url()]);
     let (mut shop, mut purge) = (server.client(), server.client());
-    run(
-        &mut shop,
-        &["MSET {k}a 1 {k}gone 1 {k}newer 1 {k}renamed 1", "ACL SETUSER admin on nopass ~* +@all"],
-    );
-    run(&mut purge, &["CLIENT SETNAME purge", "DEL {k}a {k}gone {k}newer {k}renamed"]);
+    shop.run_all(&["MSET {k}a 1 {k}gone 1 {k}newer 1 {k}renamed 1", "ACL SETUSER admin on nopass ~* +@all"]);
+    purge.run_all(&["CLIENT SETNAME purge", "DEL {k}a {k}gone {k}newer {k}renamed"]);
     // It has the same records once more.
     succeeded(&storage.line(&format!("restore-point careful --keep 1 --node {node}")));
     let undo = storage.remedy(&node, "keys deleted by purge");
     let keys = |client: &mut Client| {
-        BTreeSet::from_iter(run(client, &["KEYS *"]).array().iter().map(|key| key.text()[3..].to_owned()))
+        BTreeSet::from_iter(client.run_all(&["KEYS *"]).array().iter().map(|key| key.text()[3..].to_owned()))
     };
     succeeded(&storage.line(&undo));
     assert_eq!(Vec::from_iter(keys(&mut shop)), ["a", "gone", "newer", "renamed"]);
 
-    run(&mut shop, &["DEL {k}gone", "SET {k}newer 2", "RENAME {k}renamed {k}other", "FLUSHALL"]);
+    shop.run_all(&["DEL {k}gone", "SET {k}newer 2", "RENAME {k}renamed {k}other", "FLUSHALL"]);
     succeeded(&storage.line(&undo));
     assert_eq!(Vec::from_iter(keys(&mut shop)), ["a"]);
 
@@ -156,12 +144,12 @@ fn a_restore_point_has_the_users_of_its_moment() {
     let (server, node) = storage.node("node", &["--archive", &storage.url(), "--archive-delay", "3600"]);
     let mut client = server.client();
     succeeded(&storage.line(&format!("restore-point first --node {node}")));
-    run(&mut client, &["ACL SETUSER app on >pw +get (~other +set)"]);
-    let rules = run(&mut client, &["ACL LIST"]);
+    client.run_all(&["ACL SETUSER app on >pw +get (~other +set)"]);
+    let rules = client.run_all(&["ACL LIST"]);
     succeeded(&storage.line(&format!("restore-point second --node {node}")));
-    run(&mut client, &["ACL DELUSER app"]);
+    client.run_all(&["ACL DELUSER app"]);
     succeeded(&storage.line(&format!("restore --users --until second --into {node}")));
-    assert_eq!(run(&mut client, &["ACL LIST"]), rules);
+    assert_eq!(client.run_all(&["ACL LIST"]), rules);
 }
 
 #[test]
@@ -169,13 +157,13 @@ fn another_clusters_data_come_only_when_it_is_named_and_only_into_databases_that
     let storage = Storage::folder();
     let url = storage.url();
     let (staging, test) = storage.node("staging", &["--archive", &url]);
-    run(&mut staging.client(), &["SET price 0", "SELECT 9", "SET gone 1", "SET ninth 1", "DEL gone"]);
+    staging.client().run_all(&["SET price 0", "SELECT 9", "SET gone 1", "SET ninth 1", "DEL gone"]);
     succeeded(&storage.line(&format!("restore-point upgrade --node {test}")));
     let (early, undo) = (moment(), storage.remedy(&test, "deleted by"));
     moment();
     let (shop, live) = storage.node("shop", &["--archive", &url, "--databases", "4"]);
     let restore = |until: &str| format!("restore --until {until} --replace --into {live}");
-    run(&mut shop.client(), &["SET other 1"]);
+    shop.client().run_all(&["SET other 1"]);
     for line in [restore("upgrade"), restore(&early), undo.replace(&test, &live)] {
         assert!(failed(&storage.line(&line)).contains("--cluster"), "{line}");
     }
@@ -188,13 +176,13 @@ fn another_clusters_data_come_only_when_it_is_named_and_only_into_databases_that
     succeeded(&storage.line(&format!("restore --archive {backups} --replace --into {beside}")));
     let to_directory = format!("restore --node {test} --dir {}/old", storage.root.path().display());
     assert!(succeeded(&storage.line(&to_directory)).contains("--databases 10"));
-    let position = run(&mut staging.client(), &["HF.ARCHIVE POSITION"]).array();
+    let position = staging.client().run_all(&["HF.ARCHIVE POSITION"]).array();
     let id = position.iter().map(Reply::text).skip_while(|word| word != "cluster").nth(1).unwrap();
     let named = format!("{} --cluster {id}", restore("upgrade"));
     assert!(failed(&storage.line(&named)).contains("nothing was restored: there are keys in database 9"));
-    assert_eq!(run(&mut shop.client(), &["DBSIZE"]).integer(), 1);
+    assert_eq!(shop.client().run_all(&["DBSIZE"]).integer(), 1);
     succeeded(&storage.line(&format!("{named} --database 0")));
-    assert_eq!(run(&mut shop.client(), &["GET price"]).text(), "0");
+    assert_eq!(shop.client().run_all(&["GET price"]).text(), "0");
 }
 
 #[test]
@@ -203,8 +191,8 @@ fn the_archive_alone_has_the_users_and_the_configuration_without_secrets() {
     let (url, backups) = (storage.url(), format!("file://{}/up/backups", storage.root.path().display()));
     let mut cluster = small_cluster("users", 1);
     let (mut admin, node) = (cluster.client(0), cluster.addresses()[0].clone());
-    run(&mut admin, &[&format!("CONFIG SET archive {url} masterauth hunter2"), "SET key v"]);
-    run(&mut admin, &["ACL SETUSER app on >hunter3 ~key +get", "CONFIG SET maxmemory 3000000000"]);
+    admin.run_all(&[&format!("CONFIG SET archive {url} masterauth hunter2"), "SET key v"]);
+    admin.run_all(&["ACL SETUSER app on >hunter3 ~key +get", "CONFIG SET maxmemory 3000000000"]);
     succeeded(&storage.line(&format!("restore-point now --node {node}")));
     succeeded(&storage.line(&format!("backup {backups} --node {node}")));
     cluster.kill9_all();
@@ -221,7 +209,7 @@ fn the_archive_alone_has_the_users_and_the_configuration_without_secrets() {
     );
     for server in [&new, &storage.node("dir", &[]).0] {
         let mut app = server.client();
-        assert_eq!(run(&mut app, &["AUTH app hunter3", "GET key"]).text(), "v");
+        assert_eq!(app.run_all(&["AUTH app hunter3", "GET key"]).text(), "v");
         assert!(app.call(&["DEL", "key"]).is_error_code("NOPERM"));
     }
 }
@@ -232,7 +220,7 @@ fn the_feed_names_log_that_is_missing_or_damaged_and_goes_on() {
     let (url, positions) = (storage.url(), storage.root.path().join("positions.json"));
     let (mut server, node) = storage.node("node", &["--archive", &url, "--archive-delay", "3600"]);
     for number in 0..6 {
-        run(&mut server.client(), &[&format!("SET k{number} v")]);
+        server.client().run_all(&[&format!("SET k{number} v")]);
         succeeded(&storage.line(&format!("restore-point m{number} --node {node}")));
     }
     assert!(server.terminate().success());

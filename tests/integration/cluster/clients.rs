@@ -17,6 +17,7 @@ use holdfast_test_support::wait::{wait_for_more, wait_until};
 use redis::Commands;
 
 use crate::BINARY;
+use crate::tool::succeeded;
 
 const TARGET: &str = env!("CARGO_TARGET_TMPDIR");
 const SUITE: Suite = Suite { binary: BINARY, target: TARGET, name: "cluster_clients" };
@@ -30,10 +31,7 @@ fn script(name: &str) -> String {
 }
 
 fn assert_runs(command: &mut Command) {
-    let output = command.output().expect("the program can be started");
-    let text = text_of(&output);
-    assert!(output.status.success(), "{text}");
-    print!("{text}");
+    print!("{}", succeeded(&command.output().expect("the program can be started")));
 }
 
 #[test]

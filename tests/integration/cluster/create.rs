@@ -1,23 +1,20 @@
 //! `holdfast cluster create`, and what follows a FORGET at once.
 
-use std::process::Command;
-
-use holdfast_harness::cluster::{ClusterUnderTest, Suite, text_of};
+use holdfast_harness::cluster::{ClusterUnderTest, Suite};
 use holdfast_test_support::wait::TIMEOUT;
 
-const SUITE: Suite = crate::suite("cluster_create");
+use crate::tool::tool;
 
-/// What `holdfast cluster` prints; an error if it fails.
-fn tool<W: AsRef<std::ffi::OsStr>>(verb: &str, args: &[W]) -> Result<String, String> {
-    let output = Command::new(SUITE.binary).args(["cluster", verb]).args(args).output().expect("it starts");
-    if output.status.success() { Ok(text_of(&output)) } else { Err(text_of(&output)) }
-}
+const SUITE: Suite = crate::suite("cluster_create");
 
 #[test]
 fn an_interrupted_run_is_completed_and_a_cluster_is_never_changed() {
     let cluster = ClusterUnderTest::lone_nodes(SUITE, "again", 5, &[]);
     let all = cluster.addresses();
-    let create = |nodes: &[usize]| tool("create", &nodes.iter().map(|&node| &all[node]).collect::<Vec<_>>());
+    let create = |nodes: &[usize]| {
+        let addresses: Vec<&str> = nodes.iter().map(|&node| all[node].as_str()).collect();
+        tool(&format!("cluster create {}", addresses.join(" ")))
+    };
     let refusal = |nodes: &[usize], why: &str| {
         let text = create(nodes).expect_err(why);
         assert!(text.contains(why), "{text}");
@@ -47,7 +44,7 @@ fn a_node_with_keys_is_refused_before_anything_changes() {
     cluster.wait_until("a write", TIMEOUT, || {
         Some(cluster.ask(0, &["SET", "b", "1"])).filter(|reply| !reply.is_ok()).map(|reply| reply.to_string())
     });
-    let text = tool("create", &[cluster.addresses(), vec!["--replicas=0".to_owned()]].concat())
+    let text = tool(&format!("cluster create {} --replicas=0", cluster.addresses().join(" ")))
         .expect_err("it has a key");
     assert!(text.contains("has keys"), "{text}");
     assert!(cluster.ask(1, &["CLUSTER", "INFO"]).text().contains("cluster_known_nodes:1"));
@@ -56,7 +53,7 @@ fn a_node_with_keys_is_refused_before_anything_changes() {
 #[test]
 fn a_replica_can_be_reset_and_added_in_the_moment_after_it_was_forgotten() {
     let cluster = ClusterUnderTest::lone_nodes(SUITE, "forgotten", 2, &[]);
-    tool("create", &cluster.addresses()).expect("a master and its replica");
+    tool(&format!("cluster create {}", cluster.addresses().join(" "))).expect("a master and its replica");
     assert!(cluster.ask(0, &["SET", "key", "value"]).is_ok());
     let (mut replica, port) = (cluster.client(1), cluster.nodes[0].port.to_string());
     for _ in 0..3 {
@@ -74,6 +71,7 @@ fn a_replica_can_be_reset_and_added_in_the_moment_after_it_was_forgotten() {
             let reply = replica.call(&["CLUSTER", "RESET"]);
             assert!(!reply.to_string().contains("containing keys"), "{reply}");
         });
-        tool("add", &[&cluster.addresses()[1], "--replica", "--port", &port]).expect("it is added again");
+        tool(&format!("cluster add {} --replica --port {port}", cluster.addresses()[1]))
+            .expect("it is added again");
     }
 }

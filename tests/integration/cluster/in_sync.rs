@@ -11,6 +11,8 @@ use holdfast_harness::cluster_pool::ClusterPool;
 use holdfast_harness::cluster_view::{self, field};
 use holdfast_test_support::wait::TIMEOUT;
 
+use crate::tool::holdfast;
+
 const SUITE: Suite = crate::suite("cluster_in_sync");
 /// With this limit, a replica is dropped well before the node timeout ends its connection.
 static CLUSTERS: ClusterPool =
@@ -37,8 +39,7 @@ impl Shard<'_> {
     /// The output of `holdfast status`, and its row about the replica.
     fn status(&self) -> (String, String) {
         let port = self.cluster.nodes[self.master].port.to_string();
-        let output = Command::new(SUITE.binary).args(["status", "--wide", "--port", &port]).output();
-        let text = text_of(&output.expect("the tool starts"));
+        let text = text_of(&holdfast(&["status", "--wide", "--port", &port]));
         let row =
             text.lines().find(|line| line.contains(&self.address(self.replica)) && line.contains("replica"));
         (text.clone(), row.unwrap_or_default().to_owned())
@@ -308,7 +309,7 @@ fn an_unacknowledged_write_at_a_replaced_master_gets_an_error_and_is_kept_in_a_r
         .next_back()
         .expect("wal ls shows it");
     assert!(kept.starts_with(&wal.display().to_string()), "{ls}");
-    let dump = Command::new(SUITE.binary).args(["wal", "dump", kept]).output().expect("the tool starts");
+    let dump = holdfast(&["wal", "dump", kept]);
     assert!(dump.status.success() && text_of(&dump).contains(&key), "{} bytes of dump", dump.stdout.len());
     cluster.assert_equal_digests();
     for number in 0..acknowledged {

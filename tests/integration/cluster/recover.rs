@@ -1,8 +1,7 @@
 //! `holdfast cluster recover`: two of three machines are lost for good, and the third one becomes a cluster
 //! again. And what needs no recovery: half of the nodes are killed one after the other.
 
-use std::io::Write as _;
-use std::process::{Command, Output, Stdio};
+use std::process::Output;
 use std::time::Duration;
 
 use holdfast_harness::client::Reply;
@@ -10,29 +9,15 @@ use holdfast_harness::cluster::{ClusterUnderTest, Suite, redis_cli, slot_of, tex
 use holdfast_harness::cluster_view::{self, has_slot};
 use holdfast_test_support::wait::TIMEOUT;
 
+use crate::tool::{holdfast_answering, succeeded};
+
 const SUITE: Suite = crate::suite("cluster_recover");
 const KEYS: usize = 600;
 
 /// Runs `holdfast cluster recover` on a node's directory, with this answer to its question.
 fn recover(cluster: &ClusterUnderTest, node: usize, options: &[&str], answer: &str) -> Output {
-    let mut tool = Command::new(SUITE.binary)
-        .args(["cluster", "recover"])
-        .arg(cluster.nodes[node].directory())
-        .args(options)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("the tool starts");
-    // The tool may have ended without asking.
-    tool.stdin.take().expect("it is piped").write_all(answer.as_bytes()).ok();
-    tool.wait_with_output().expect("the tool ends")
-}
-
-fn assert_success(output: &Output) -> String {
-    let text = text_of(output);
-    assert!(output.status.success(), "{text}");
-    text
+    let directory = cluster.nodes[node].directory().to_str().expect("the path is text");
+    holdfast_answering(&[&["cluster", "recover", directory], options].concat(), answer)
 }
 
 fn assert_refused(output: &Output, because: &str) {
@@ -103,7 +88,7 @@ fn one_machine_of_three_can_be_recovered_as_a_new_cluster() {
     cluster.stop(master);
     cluster.stop(replica);
 
-    let shown = assert_success(&recover(&cluster, replica, &[], ""));
+    let shown = succeeded(&recover(&cluster, replica, &[], ""));
     assert!(ids.iter().all(|id| shown.contains(id)) && shown.contains("Nothing is changed"), "{shown}");
     let keep = format!("{},{}", &ids[master][..12], cluster.addresses()[replica]);
     assert_refused(&recover(&cluster, replica, &["--keep", &keep], "y\n"), "nothing was changed");
@@ -115,11 +100,11 @@ fn one_machine_of_three_can_be_recovered_as_a_new_cluster() {
         &recover(&cluster, replica, &["--lost", &ids[replica]], "yes\n"),
         "cannot be among the lost",
     );
-    let text = assert_success(&recover(&cluster, replica, &["--keep", &keep], "yes\n"));
+    let text = succeeded(&recover(&cluster, replica, &["--keep", &keep], "yes\n"));
     println!("{text}");
     assert!(text.contains("no member is left: its keys are LOST"), "{text}");
     let into = text.split("--into ").nth(1).and_then(|rest| rest.split_whitespace().next()).expect("an id");
-    assert_success(&recover(&cluster, master, &["--into", into, "--yes"], ""));
+    succeeded(&recover(&cluster, master, &["--into", into, "--yes"], ""));
     assert_refused(&recover(&cluster, master, &["--into", into, "--yes"], ""), "start it");
 
     cluster.nodes[master].spawn();

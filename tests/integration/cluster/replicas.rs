@@ -57,7 +57,7 @@ fn commands_without_the_write_flag_change_nothing_on_a_replica() {
         "ZADD zset 1 a 2 b 3 7",
         "HSET hash a 1 b 2 7 x",
     ] {
-        filling.call(&args.split(' ').collect::<Vec<_>>());
+        filling.call_line(args);
     }
     set.wait_caught_up(0, 1);
     let state = || (call(two, &["DEBUG", "DIGEST"]).text(), info(two, "slave_repl_offset"));
@@ -129,8 +129,7 @@ fn a_script_that_has_written_continues_when_the_replicas_disconnect() {
 
 #[test]
 fn client_unblock_ends_a_wait_for_replicas() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(BINARY, directory.path(), &[]);
+    let node = Node::temporary(BINARY, &[]);
     let mut client = node.client();
     let id = client.call(&["CLIENT", "ID"]).integer().to_string();
     for (how, answer) in [("ERROR", "UNBLOCKED client unblocked via CLIENT UNBLOCK"), ("TIMEOUT", "0")] {

@@ -11,6 +11,8 @@ use holdfast_harness::mixed_keys::{connect, write};
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 use holdfast_tools::nodes::NodeLine;
 
+use crate::tool::assert_has;
+
 const SUITE: Suite = crate::suite("cluster_tools");
 const OPTIONS: &[&str] = &["--wal-segment-size", "8mb"];
 static CLUSTERS: ClusterPool = ClusterPool::new(SUITE, OPTIONS);
@@ -21,12 +23,6 @@ fn cluster_command(args: &[&str]) -> String {
     let text = text_of(&output);
     assert!(output.status.success(), "redis-cli --cluster {}:\n{text}", args.join(" "));
     text
-}
-
-fn assert_says(text: &str, lines: &[&str]) {
-    for line in lines {
-        assert!(text.contains(line), "{line:?} is not in\n{text}");
-    }
 }
 
 fn wait_until_known(cluster: &ClusterUnderTest, count: usize) {
@@ -50,26 +46,26 @@ fn redis_cli_creates_checks_and_describes_a_cluster_of_six_empty_nodes() {
     args.extend(addresses.iter().map(String::as_str));
     args.extend(["--cluster-replicas", "1", "--cluster-yes"]);
     let text = cluster_command(&args);
-    assert_says(&text, &["[OK] All nodes agree about slots configuration.", "[OK] All 16384 slots covered."]);
+    assert_has(&text, &["[OK] All nodes agree about slots configuration.", "[OK] All 16384 slots covered."]);
     cluster.wait_until_whole();
     write(&mut connect(&addresses), "tools", 0..300);
     for address in &addresses {
         let text = cluster_command(&["check", address]);
-        assert_says(
+        assert_has(
             &text,
             &["[OK] 300 keys in 3 masters.", "[OK] All nodes agree about slots configuration."],
         );
-        assert_says(&text, &["[OK] All 16384 slots covered.", "1 additional replica(s)"]);
+        assert_has(&text, &["[OK] All 16384 slots covered.", "1 additional replica(s)"]);
     }
     let text = cluster_command(&["info", &addresses[0]]);
-    assert_says(&text, &["[OK] 300 keys in 3 masters.", "slots | 1 slaves."]);
+    assert_has(&text, &["[OK] 300 keys in 3 masters.", "slots | 1 slaves."]);
     let text = cluster_command(&["call", &addresses[4], "PING"]);
     assert_eq!(text.lines().filter(|line| line.ends_with("PONG")).count(), 6, "{text}");
     // redis-cli does not create a cluster from nodes that hold keys.
     let output =
         redis_cli(&["--cluster", "create", &addresses[0], &addresses[1], &addresses[2], "--cluster-yes"]);
     assert!(!output.status.success());
-    assert_says(&text_of(&output), &["is not empty"]);
+    assert_has(&text_of(&output), &["is not empty"]);
 }
 
 #[test]

@@ -1,14 +1,15 @@
 //! `unclean-failover`: what happens to a shard when no member of its in-sync set is left, in a cluster of six
 //! real processes.
 
-use std::io::Write as _;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use holdfast_harness::cluster::{ClusterUnderTest, Suite, slot_of, text_of};
 use holdfast_harness::cluster_view;
 use holdfast_harness::process::Node;
 use holdfast_test_support::wait::TIMEOUT;
+
+use crate::tool::{holdfast, holdfast_answering};
 
 const SUITE: Suite = crate::suite("unclean_failover");
 /// How long something may take on a busy machine.
@@ -95,17 +96,7 @@ fn without_unclean_failover_a_shard_stays_down_until_its_in_sync_member_returns(
 fn when_the_newest_writes_are_lost_for_good_an_operator_lets_the_stale_replica_lead() {
     let Stale { mut cluster, master, replica, key } = stale("accept_loss", "no", "no");
     let accept_loss = |answer: &str| {
-        let mut tool = Command::new(SUITE.binary)
-            .args(["cluster", "accept-loss"])
-            .arg(&cluster.addresses()[replica])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("the tool starts");
-        // The tool may have ended without asking.
-        tool.stdin.take().expect("it is piped").write_all(answer.as_bytes()).ok();
-        let output = tool.wait_with_output().expect("the tool ends");
+        let output = holdfast_answering(&["cluster", "accept-loss", &cluster.addresses()[replica]], answer);
         (output.status.success(), text_of(&output))
     };
     // Until the master has failed, it may come back with everything.
@@ -161,7 +152,7 @@ fn accept_loss_names_the_slots_that_moved_in_and_those_that_moved_out_can_come_b
     let mut said = String::new();
     cluster.wait_until("the loss to be accepted", LONG, || {
         let arguments = ["cluster", "accept-loss", &cluster.addresses()[replica], "--yes"];
-        let output = Command::new(SUITE.binary).args(arguments).output().expect("the tool starts");
+        let output = holdfast(&arguments);
         said = text_of(&output);
         (!output.status.success()).then(|| said.clone())
     });
@@ -229,7 +220,7 @@ fn a_stale_replica_keeps_its_data_while_its_master_hangs_and_status_names_it_whe
     let (port, way_out) =
         (cluster.nodes[1].port.to_string(), format!("accept-loss {}", cluster.addresses()[replica]));
     cluster.wait_until("status to name the way out", LONG, || {
-        let shown = text_of(&Command::new(SUITE.binary).args(["status", "--port", &port]).output().unwrap());
+        let shown = text_of(&holdfast(&["status", "--port", &port]));
         (!shown.starts_with("DOWN") || !shown.contains(&way_out)).then_some(shown)
     });
 }

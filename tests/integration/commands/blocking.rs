@@ -178,7 +178,7 @@ fn a_block_ends_by_timeout_or_client_unblock_and_wrong_arguments_are_refused() {
         let id = blocked.call(&["CLIENT", "ID"]).integer();
         let mut unblock = |server: &mut RecordedServer<'_>, how: &str| {
             let args = format!("CLIENT UNBLOCK {id}{how}");
-            let reply = client.call(&args.split(' ').collect::<Vec<_>>());
+            let reply = client.call_line(&args);
             server.answers.push(format!("UNBLOCK{how}: {reply}"));
         };
         unblock(server, "");
@@ -196,8 +196,7 @@ fn a_block_ends_by_timeout_or_client_unblock_and_wrong_arguments_are_refused() {
 
 #[test]
 fn an_error_that_ends_a_wait_counts_as_a_failed_call() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(SUITE.binary, directory.path(), &[]);
+    let node = Node::temporary(SUITE.binary, &[]);
     let (mut waiting, mut other) = (node.client(), node.client());
     let id = waiting.call(&["CLIENT", "ID"]).integer().to_string();
     waiting.send(&["WAIT", "1", "0"]).expect("sent");
@@ -217,7 +216,7 @@ fn clients_blocked_on_sorted_sets_are_served_in_both_protocols() {
         let mut blocked = server.client();
         let mut other = server.client();
         for protocol in ["HELLO 2", "HELLO 3"] {
-            drop(blocked.call(&protocol.split(' ').collect::<Vec<_>>()));
+            drop(blocked.call_line(protocol));
             for args in ["BZPOPMIN none z 0", "BZPOPMAX z 0", "BZMPOP 0 2 none z MAX COUNT 2"] {
                 server.block(&mut blocked, args);
                 server.ask(&mut other, "ZADD z 1 one 2.5 two 3 three");
@@ -258,8 +257,7 @@ fn requests_behind_a_blocked_one_wait_and_a_closed_client_takes_no_element() {
 /// by the other one.
 #[test]
 fn an_element_that_comes_after_a_blocked_client_has_left_is_for_the_next_one() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(SUITE.binary, directory.path(), &["--io-threads", "2"]);
+    let node = Node::temporary(SUITE.binary, &["--io-threads", "2"]);
     let server = RecordedServer { node: &node, answers: Vec::new() };
     assert!(server.client().call(&["XGROUP", "CREATE", "events", "workers", "$", "MKSTREAM"]).is_ok());
     for (takes, adds) in [
@@ -286,7 +284,7 @@ fn an_element_that_comes_after_a_blocked_client_has_left_is_for_the_next_one() {
             } else {
                 leaves.disconnect();
             }
-            drop(adds_it.call(&adds.split(' ').collect::<Vec<_>>()));
+            drop(adds_it.call_line(adds));
             if !is_next_blocked {
                 next.send(&takes.split(' ').collect::<Vec<_>>()).expect("sent");
             }
@@ -300,8 +298,7 @@ fn an_element_that_comes_after_a_blocked_client_has_left_is_for_the_next_one() {
 
 #[test]
 fn a_push_and_the_blocked_move_it_serves_survive_a_crash_together() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut node = Node::started(SUITE.binary, directory.path(), &["--io-threads", "2"]);
+    let mut node = Node::temporary(SUITE.binary, &["--io-threads", "2"]);
     let server = RecordedServer { node: &node, answers: Vec::new() };
     let mut blocked = server.blocked_client("BLMOVE in out LEFT RIGHT 0");
     let mut other = server.client();

@@ -122,8 +122,7 @@ fn check(mut client: Client) {
 
 #[test]
 fn all_databases_survive_a_crash_with_and_without_a_checkpoint() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut node = Node::started(BINARY, directory.path(), &[]);
+    let mut node = Node::temporary(BINARY, &[]);
     fill(&node);
     node.kill();
     node.start();
@@ -169,19 +168,14 @@ fn a_replica_gets_all_databases_from_the_full_copy_and_from_the_log() {
 
 #[test]
 fn used_memory_is_about_the_same_after_a_restart() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut node = Node::started(BINARY, directory.path(), &[]);
+    let mut node = Node::temporary(BINARY, &[]);
     let mut client = node.client();
     for (database, count) in [("0", 30_000), ("3", 20_000)] {
         assert!(client.call(&["SELECT", database]).is_ok());
         let fill = "for n = 1, ARGV[1] do redis.call('set', 'key ' .. n, 'value') end";
         client.call(&["EVAL", fill, "0", &count.to_string()]);
     }
-    let taken = |node: &Node| {
-        let text = node.client().call(&["INFO", "memory"]).text();
-        let line = text.lines().find_map(|line| line.strip_prefix("used_memory_dataset:"));
-        line.and_then(|bytes| bytes.trim().parse::<u64>().ok()).expect("INFO says it")
-    };
+    let taken = |node: &Node| node.client().info::<u64>("used_memory_dataset");
     let before = taken(&node);
     assert!(node.client().call(&["SAVE"]).is_ok());
     for _ in 0..2 {

@@ -5,21 +5,19 @@ use holdfast_harness::cluster::Suite;
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_test_support::wait::wait_until;
-use tempfile::TempDir;
 
 use crate::BINARY;
 
 const SUITE: Suite = crate::suite("info");
 
-fn start(options: &[&str]) -> (Node, TempDir) {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    (Node::started(BINARY, directory.path(), &[&["--wal-segment-size", "1mb"], options].concat()), directory)
+fn start(options: &[&str]) -> Node {
+    Node::temporary(BINARY, &[&["--wal-segment-size", "1mb"], options].concat())
 }
 
 /// Runs commands that are separated by semicolons.
 fn run(client: &mut Client, commands: &str) {
     for command in commands.split("; ") {
-        let reply = client.call(&command.split(' ').collect::<Vec<_>>());
+        let reply = client.call_line(command);
         assert!(!reply.is_error_code("ERR"), "{command}: {reply}");
     }
 }
@@ -47,7 +45,7 @@ fn wait_for(client: &mut Client, name: &str, mut work: impl FnMut()) {
 #[test]
 fn changes_are_counted_from_the_last_checkpoint_on_also_after_a_restart() {
     const FIELDS: [&str; 3] = ["rdb_changes_since_last_save", "rdb_saves", "rdb_last_load_keys_loaded"];
-    let (mut node, _directory) = start(&[]);
+    let mut node = start(&[]);
     let mut client = node.client();
     run(&mut client, "SET a 1; MSET b 1 c 1; GET a; DEL missing");
     assert_eq!(stats(&mut client, FIELDS), [3.0, 0.0, 0.0]);
@@ -60,7 +58,7 @@ fn changes_are_counted_from_the_last_checkpoint_on_also_after_a_restart() {
 
 #[test]
 fn expiry_shows_in_the_average_time_to_live_and_in_the_count_of_expired_fields() {
-    let (node, _directory) = start(&[]);
+    let node = start(&[]);
     let mut client = node.client();
     run(&mut client, "SET a 1 EX 100000; SET b 1 EX 300000; HSET h f 1 g 1 i 1; HPEXPIRE h 1 FIELDS 2 f g");
     let [ttl_ms] = stats(&mut client, ["avg_ttl"]);
@@ -74,7 +72,7 @@ fn expiry_shows_in_the_average_time_to_live_and_in_the_count_of_expired_fields()
 
 #[test]
 fn memory_adds_up_and_time_above_maxmemory_is_counted() {
-    let (node, _directory) = start(&[]);
+    let node = start(&[]);
     let mut client = node.client();
     run(&mut client, "SETRANGE long 9999999 x; EVAL return(1) 0");
     let names = ["used_memory", "used_memory_overhead", "used_memory_dataset", "used_memory_rss"];
@@ -102,7 +100,7 @@ fn clients_that_watch_wait_or_listen_are_counted_with_their_keys() {
         "total_blocking_keys_on_nokey",
         "pubsub_clients",
     ];
-    let (node, _directory) = start(&[]);
+    let node = start(&[]);
     let [mut client, mut pops, mut reads, mut listens] = [(); 4].map(|()| node.client());
     run(&mut client, "XGROUP CREATE s g $ MKSTREAM; WATCH a b c d");
     run(&mut listens, "SUBSCRIBE channel");
@@ -142,7 +140,7 @@ fn traffic_of_clients_and_of_replicas_is_counted() {
 
 #[test]
 fn clients_and_scripts_that_a_limit_removes_are_counted() {
-    let (node, _directory) = start(&["--client-query-buffer-limit", "1mb"]);
+    let node = start(&["--client-query-buffer-limit", "1mb"]);
     let mut client = node.client();
     // The node may close the connection before it has read everything.
     let send_unfinished = |bytes| {

@@ -235,8 +235,7 @@ fn keyspace_events_are_published_for_expired_keys_and_blocked_pops() {
 
 #[test]
 fn times_in_the_past_and_increx_have_the_events_of_the_newest_servers() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(BINARY, directory.path(), &["--notify-keyspace-events", "KA"]);
+    let node = Node::temporary(BINARY, &["--notify-keyspace-events", "KA"]);
     let (mut client, mut subscriber) = (node.client(), node.client());
     subscriber.call(&["SUBSCRIBE", "__keyspace@0__:k"]);
     for (command, events) in [
@@ -250,7 +249,7 @@ fn times_in_the_past_and_increx_have_the_events_of_the_newest_servers() {
         ("INCREX k PERSIST", "incrby persist"),
     ] {
         client.call(&["SETEX", "k", "1000", "1"]);
-        client.call(&command.split(' ').collect::<Vec<_>>());
+        client.call_line(command);
         for event in ["set", "expire"].into_iter().chain(events.split(' ')) {
             assert_eq!(subscriber.read().expect("a message").array()[2].text(), event, "{command}");
         }
@@ -329,8 +328,7 @@ fn monitor_shows_every_request_without_passwords() {
 
 #[test]
 fn no_keyspace_events_are_published_by_default() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(BINARY, directory.path(), &[]);
+    let node = Node::temporary(BINARY, &[]);
     let (mut subscriber, mut client) = (node.client(), node.client());
     subscriber.call(&["PSUBSCRIBE", "*"]);
     assert!(client.call(&["SET", "k", "v"]).is_ok());

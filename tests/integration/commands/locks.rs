@@ -85,8 +85,7 @@ fn an_acknowledged_lock_survives_a_power_cut_even_with_appendfsync_no() {
 
 #[test]
 fn a_fenced_command_runs_only_while_its_token_holds_the_lock() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(SUITE.binary, directory.path(), &["--io-threads", "2"]);
+    let node = Node::temporary(SUITE.binary, &["--io-threads", "2"]);
     let mut client = node.client();
     let token = lock(&mut client, "l", 1).integer().to_string();
     let mut fenced =
@@ -138,8 +137,7 @@ fn the_example_programs_in_the_locks_document_work() {
         let after = page.split_once(&format!("```{language}\n")).expect("a program").1;
         after.split_once("```").expect("its end").0.to_owned()
     };
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(SUITE.binary, directory.path(), &[]);
+    let node = Node::temporary(SUITE.binary, &[]);
     let target = env!("CARGO_TARGET_TMPDIR");
     let mut commands = Vec::new();
     match python(target) {

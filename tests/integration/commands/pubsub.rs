@@ -80,10 +80,8 @@ fn received_messages(node: &Node) -> Vec<String> {
 
 #[test]
 fn subscribers_get_the_same_messages_as_with_redis() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let ours = Node::started(SUITE.binary, &directory.path().join("ours"), &["--io-threads", "2"]);
-    let mut theirs = Node::from_program(&["redis-server"], &directory.path().join("theirs"), &["--save", ""]);
-    theirs.start();
+    let ours = Node::temporary(SUITE.binary, &["--io-threads", "2"]);
+    let theirs = Node::redis_server();
     let (ours, theirs) = (received_messages(&ours), received_messages(&theirs));
     for (ours, theirs) in ours.iter().zip(&theirs) {
         assert_eq!(ours, theirs, "holdfast, redis-server");
@@ -93,9 +91,7 @@ fn subscribers_get_the_same_messages_as_with_redis() {
 
 #[test]
 fn messages_of_one_client_and_its_scripts_keep_their_order() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node =
-        Node::started(SUITE.binary, directory.path(), &["--io-threads", "2", "--appendfsync", "always"]);
+    let node = Node::temporary(SUITE.binary, &["--io-threads", "2", "--appendfsync", "always"]);
     let (mut subscriber, mut other) = (node.client(), node.client());
     subscriber.call(&["SUBSCRIBE", "c"]);
     let mut expected = Vec::new();
@@ -121,8 +117,7 @@ fn messages_of_one_client_and_its_scripts_keep_their_order() {
 
 #[test]
 fn a_subscriber_that_does_not_read_is_disconnected_and_takes_limited_memory() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(SUITE.binary, directory.path(), &[]);
+    let node = Node::temporary(SUITE.binary, &[]);
     let (mut slow, mut subscriber, mut other) = (node.client(), node.client(), node.client());
     slow.call(&["SUBSCRIBE", "c"]);
     subscriber.call(&["SUBSCRIBE", "c"]);
@@ -217,8 +212,7 @@ fn shard_channel_messages_reach_all_nodes_of_the_shard() {
 
 #[test]
 fn messages_published_before_reset_arrive_before_its_reply() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(SUITE.binary, directory.path(), &["--io-threads", "2"]);
+    let node = Node::temporary(SUITE.binary, &["--io-threads", "2"]);
     let message = "x".repeat(10_000);
     for end in [&["RESET"][..], &["UNSUBSCRIBE", "news"]] {
         let (mut subscriber, mut publisher) = (node.client(), node.client());

@@ -64,8 +64,7 @@ fn every_blocked_reader_gets_a_new_entry_but_only_one_consumer_of_a_group() {
 
 #[test]
 fn a_blocked_xreadgroup_gets_an_error_when_its_stream_or_group_is_removed() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(SUITE.binary, directory.path(), &["--io-threads", "2"]);
+    let node = Node::temporary(SUITE.binary, &["--io-threads", "2"]);
     let mut other = node.client();
     for (gone, code) in [
         (&["DEL", "s"][..], "NOGROUP"),
@@ -88,8 +87,7 @@ fn a_blocked_xreadgroup_gets_an_error_when_its_stream_or_group_is_removed() {
 #[test]
 fn a_blocked_reader_claims_an_entry_when_it_has_been_idle_long_enough() {
     const HOUR: &str = "3600000";
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(SUITE.binary, directory.path(), &["--io-threads", "2"]);
+    let node = Node::temporary(SUITE.binary, &["--io-threads", "2"]);
     let (mut other, mut reader) = (node.client(), node.client());
     let read =
         |idle_ms| ["XREADGROUP", "GROUP", "g", "c", "BLOCK", "0", "CLAIM", idle_ms, "STREAMS", "s", ">"];
@@ -100,15 +98,14 @@ fn a_blocked_reader_claims_an_entry_when_it_has_been_idle_long_enough() {
     for change in ["XNACK s g FAIL IDS 1 1", "XCLAIM s g first 0 1 IDLE 3599950"] {
         reader.send(&read(HOUR)).expect("sent");
         wait_for("a blocked reader", TIMEOUT, || (blocked_clients(&node) == 0).then(String::new));
-        other.call(&change.split(' ').collect::<Vec<_>>());
+        other.call_line(change);
         assert_eq!(ids_of(&reader.read().expect("an answer")), ["1-0"], "{change}");
     }
 }
 
 #[test]
 fn a_stream_keeps_the_configured_retention_and_frees_expired_messages_by_itself() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(SUITE.binary, directory.path(), &["--stream-idmp-duration", "1"]);
+    let node = Node::temporary(SUITE.binary, &["--stream-idmp-duration", "1"]);
     let mut client = node.client();
     assert!(client.call(&["CONFIG", "SET", "stream-idmp-maxsize", "7"]).is_ok());
     for producer in 0..1000 {
@@ -128,15 +125,12 @@ fn wait_until_blocked(node: &Node) {
 }
 
 fn blocked_clients(node: &Node) -> usize {
-    let text = node.client().call(&["INFO", "clients"]).text();
-    let line = text.lines().find_map(|line| line.strip_prefix("blocked_clients:"));
-    line.and_then(|count| count.trim().parse().ok()).expect("INFO says it")
+    node.client().info("blocked_clients")
 }
 
 #[test]
 fn streams_and_their_groups_survive_a_crash() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut node = Node::started(SUITE.binary, directory.path(), &[]);
+    let mut node = Node::temporary(SUITE.binary, &[]);
     let mut client = node.client();
     for number in 1..=1000 {
         client.call(&["XADD", "s", &number.to_string(), "number", &number.to_string()]);
@@ -159,7 +153,7 @@ fn streams_and_their_groups_survive_a_crash() {
         "XGROUP CREATE s far 0 ENTRIESREAD 9223372036854775807",
         "XREADGROUP GROUP far c COUNT 1 STREAMS s >",
     ] {
-        let reply = client.call(&args.split(' ').collect::<Vec<_>>());
+        let reply = client.call_line(args);
         assert!(!matches!(reply, Reply::Error(_)), "{args}: {reply}");
     }
     let looks = |node: &Node| {
@@ -172,7 +166,7 @@ fn streams_and_their_groups_survive_a_crash() {
             "XADD s IDMP producer message * f v",
             "DEBUG DIGEST",
         ]
-        .map(|args| client.call(&args.split(' ').collect::<Vec<_>>()))
+        .map(|args| client.call_line(args))
         .into_iter()
         .map(|reply| without_times(reply).to_string())
         .collect::<Vec<_>>()

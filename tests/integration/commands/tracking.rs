@@ -45,8 +45,7 @@ fn compare(options: &'static str, commands: &[(&'static str, &'static str)]) {
 
 #[test]
 fn of_a_script_the_keys_are_tracked_that_it_reads_and_not_those_that_it_declares() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(BINARY, directory.path(), &[]);
+    let node = Node::temporary(BINARY, &[]);
     let (mut tracker, mut other) = (node.client(), node.client());
     drop(tracker.call(&["HELLO", "3"]));
     assert!(tracker.call(&["CLIENT", "TRACKING", "ON"]).is_ok());
@@ -183,8 +182,7 @@ fn bcast_invalidates_by_prefix_and_redirect_notifies_another_client() {
 
 #[test]
 fn a_lower_tracking_table_limit_invalidates_keys_at_once() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(BINARY, directory.path(), &[]);
+    let node = Node::temporary(BINARY, &[]);
     let mut tracker = node.client();
     tracker.call(&["HELLO", "3"]);
     assert!(tracker.call(&["CLIENT", "TRACKING", "ON"]).is_ok());

@@ -3,14 +3,14 @@
 use holdfast_harness::cluster::text_of;
 
 use super::contents::assert_same;
-use super::support::{all_peers, call, details, import, lone_node, play, server, wait_for_answer};
+use super::support::{all_peers, details, import, lone_node, play, server, wait_for_answer};
 
 #[test]
 fn snapshots_and_append_only_files_bring_all_that_their_server_had() {
     for peer in all_peers() {
         let source = server(&peer, "files", &["--appendonly", "yes", "--aof-timestamp-enabled", "yes"]);
         (0..6).for_each(|seed| play(&source, &peer, seed, &["flush"]));
-        call(&source, "BGREWRITEAOF");
+        source.say("BGREWRITEAOF");
         wait_for_answer(&source, "INFO persistence", "aof_rewrites:1");
         wait_for_answer(&source, "INFO persistence", "aof_rewrite_in_progress:0");
         (6..12).for_each(|seed| play(&source, &peer, seed, &["flush"]));
@@ -18,15 +18,15 @@ fn snapshots_and_append_only_files_bring_all_that_their_server_had() {
         let large = "for i = 1, 30000 do local v = string.rep('x', 40) .. i redis.call('RPUSH', 'L', v) redis.call('SADD', 'S', v) \
             redis.call('ZADD', 'Z', i / 7, v) redis.call('APPEND', 'T', v) end redis.call('PEXPIRE', 'L', 900000)";
         source.client().call(&["EVAL", large, "0"]);
-        assert_eq!(call(&source, "SAVE"), "OK");
+        assert_eq!(source.say("SAVE"), "OK");
         for name in ["dump.rdb", "appendonlydir"] {
             let (target, path) = (lone_node("files"), source.directory().join(name));
-            call(&target, "CONFIG SET proto-max-bulk-len 1mb");
+            target.say("CONFIG SET proto-max-bulk-len 1mb");
             let output = import(&target, &["--from", path.to_str().unwrap()]);
             assert!(output.status.success(), "{peer} {name}: {}", text_of(&output));
             assert!(assert_same(&format!("{peer} {name}"), &[&source], &[&target], details(&peer)) > 5);
             let again = text_of(&import(&target, &["--from", path.to_str().unwrap()]));
-            assert!(again.contains("not empty") && call(&target, "SET k v") == "OK", "{again}");
+            assert!(again.contains("not empty") && target.say("SET k v") == "OK", "{again}");
         }
     }
 }
@@ -58,13 +58,13 @@ fn a_file_that_is_damaged_or_has_keys_of_modules_leaves_the_target_empty_and_ope
     ] {
         let (succeeds, text) = run(&bytes, &[]);
         assert!(!succeeds && text.contains(complaint) && text.contains("empty again"), "{text}");
-        assert_eq!([call(&target, "DBSIZE"), call(&target, "DEL k")], ["0", "0"]);
+        assert_eq!([target.say("DBSIZE"), target.say("DEL k")], ["0", "0"]);
     }
     let (succeeds, text) = run(&many, &["--from", path.to_str().unwrap()]);
     assert!(!succeeds && text.contains("an earlier source has the key \"k\""), "{text}");
     let (succeeds, text) = run(&with_module, &["--without", "rejson*"]);
     assert!(
-        succeeds && text.contains("left out: keys of type ReJSON-RL: 1") && call(&target, "GET k") == "v",
+        succeeds && text.contains("left out: keys of type ReJSON-RL: 1") && target.say("GET k") == "v",
         "{text}"
     );
 }
@@ -81,7 +81,7 @@ fn key_by_key_functions_come_along_and_so_does_the_expiry_of_fields_in_a_hash_th
             "LOAD",
             "#!lua name=l\nredis.register_function('f', function() end)",
         ]);
-        call(&target, "CONFIG SET proto-max-bulk-len 1mb");
+        target.say("CONFIG SET proto-max-bulk-len 1mb");
         let output = import(&target, &["--from", &source.address().to_string()]);
         assert!(output.status.success(), "{peer}: {}", text_of(&output));
         assert_eq!(assert_same(&peer.to_string(), &[&source], &[&target], details(&peer)), 2);

@@ -7,8 +7,8 @@ use holdfast_test_support::wait::wait_for;
 
 use super::contents::assert_same;
 use super::support::{
-    Import, LONG_PAUSE, SOURCE_OPTIONS, TIMEOUT, Writer, all_peers, call, details, directory, import,
-    lone_node, masters, play, server, target_cluster, wait_for_answer,
+    Import, LONG_PAUSE, SOURCE_OPTIONS, TIMEOUT, Writer, all_peers, details, directory, import, lone_node,
+    masters, play, server, target_cluster, wait_for_answer,
 };
 
 /// A cluster cannot sort by the keys of other slots.
@@ -20,7 +20,7 @@ fn url(node: &Node) -> String {
 
 /// The list has each number once, and at least those that were acknowledged.
 fn assert_numbered(masters: &[&Node], acknowledged: u64) {
-    let lists = masters.iter().map(|master| call(master, "LRANGE list 0 -1"));
+    let lists = masters.iter().map(|master| master.say("LRANGE list 0 -1"));
     let list = lists.into_iter().find(|list| !list.starts_with("MOVED")).unwrap();
     let numbers: Vec<u64> = list.split(' ').map(|number| number.parse().unwrap()).collect();
     assert!(numbers.iter().copied().eq(1..=numbers.len() as u64) && numbers.len() as u64 >= acknowledged);
@@ -46,9 +46,9 @@ fn random_commands_of_each_server_arrive_in_a_cluster() {
         }
         let screen = running.switch(&cluster.nodes[0]);
         assert!(screen.contains("on both sides") && !screen.contains("begins again"), "{screen}");
-        assert!(call(&source, "SET k v").starts_with("NOREPLICAS"));
+        assert!(source.say("SET k v").starts_with("NOREPLICAS"));
         for master in masters(&cluster) {
-            assert_eq!([call(master, "FLUSHALL"), call(master, "FUNCTION FLUSH")], ["OK", "OK"]);
+            assert_eq!([master.say("FLUSHALL"), master.say("FUNCTION FLUSH")], ["OK", "OK"]);
         }
     }
     cluster.assert_no_errors_logged();
@@ -61,8 +61,8 @@ fn nothing_is_lost_or_doubled_when_the_import_the_link_a_master_and_the_source_f
         target_cluster("failures"),
         server(&peer, "failures", &["--appendonly", "yes", "--appendfsync", "no"]),
     );
-    call(&source, "DEBUG POPULATE 3000");
-    call(&source, "BGREWRITEAOF");
+    source.say("DEBUG POPULATE 3000");
+    source.say("BGREWRITEAOF");
     let (writer, from) = (Writer::start(&[source.port], false), url(&source));
     let start =
         |cluster: &ClusterUnderTest| Import::start(&from, &cluster.nodes[cluster.running()[0]], &LONG_PAUSE);
@@ -79,7 +79,7 @@ fn nothing_is_lost_or_doubled_when_the_import_the_link_a_master_and_the_source_f
     let refusal = cluster.ask(0, &["SET", &cluster.key_served_by(0, "k"), "v"]).flat();
     assert_eq!(refusal, format!("READONLY this node is importing from {}", source.address()));
     for (master, replica) in cluster.shards(0) {
-        call(&source, "CLIENT KILL TYPE replica");
+        source.say("CLIENT KILL TYPE replica");
         cluster.wait_caught_up(master, replica);
         cluster.kill9(master);
         cluster.wait_until_promoted(replica);
@@ -97,7 +97,7 @@ fn nothing_is_lost_or_doubled_when_the_import_the_link_a_master_and_the_source_f
     assert!(assert_same("all keys", &[&source], &masters(&cluster), details(&peer)) > 5);
     source.kill();
     source.start();
-    assert!(call(&source, "SET k v").starts_with("NOREPLICAS"), "the fence outlasts a restart");
+    assert!(source.say("SET k v").starts_with("NOREPLICAS"), "the fence outlasts a restart");
 }
 
 #[test]
@@ -131,23 +131,21 @@ fn a_cluster_is_followed_through_a_failover_and_a_moving_slot() {
     running.switch(&target);
     writer.stop();
     assert_eq!(assert_same("all keys", &masters(&source), &[&target], details(&peer)), 28);
-    assert!(
-        source.nodes.iter().all(|node| call(node, "CONFIG GET min-replicas-to-write").ends_with("100000"))
-    );
+    assert!(source.nodes.iter().all(|node| node.say("CONFIG GET min-replicas-to-write").ends_with("100000")));
 }
 
 #[test]
 fn a_switch_that_finds_a_difference_or_takes_too_long_is_undone_and_cancel_opens_both_sides() {
     let Some(peer) = all_peers().pop() else { return };
     let (source, target) = (server(&peer, "undone", &[]), lone_node("undone"));
-    call(&source, "DEBUG POPULATE 5000");
+    source.say("DEBUG POPULATE 5000");
     let refusal = |expected: &[&str]| {
         wait_for(expected[0], TIMEOUT, || {
             let output = import(&target, &["--switch"]);
             assert!(!output.status.success());
             Some(text_of(&output)).filter(|text| !expected.iter().any(|part| text.contains(part)))
         });
-        assert!(call(&source, "SET written v") == "OK" && call(&target, "SET k v").starts_with("READONLY"));
+        assert!(source.say("SET written v") == "OK" && target.say("SET k v").starts_with("READONLY"));
     };
     let mut hasty = Import::start(&url(&source), &target, &["--max-pause", "1ms"]);
     hasty.wait_for("ready:");
@@ -156,14 +154,11 @@ fn a_switch_that_finds_a_difference_or_takes_too_long_is_undone_and_cancel_opens
     running.wait_for("ready:");
     assert!(hasty.end(false).to_lowercase().contains("another holdfast import has taken over"));
     // DEBUG POPULATE is not passed on to replicas.
-    call(&source, "DEBUG POPULATE 1 unseen");
+    source.say("DEBUG POPULATE 1 unseen");
     refusal(&["keys at the source", "differs"]);
     assert!(import(&target, &["--cancel"]).status.success());
     assert!(running.end(false).contains("cancelled"));
-    assert_eq!(
-        [call(&target, "DBSIZE"), call(&target, "SET k v"), call(&source, "SET k v")],
-        ["0", "OK", "OK"]
-    );
+    assert_eq!([target.say("DBSIZE"), target.say("SET k v"), source.say("SET k v")], ["0", "OK", "OK"]);
     assert!(text_of(&import(&target, &["--follow", "--from", &url(&source)])).contains("not empty"));
 }
 
@@ -193,9 +188,9 @@ fn source_and_target_never_both_take_writes_whenever_the_import_is_stopped() {
         ));
         // One that only stands still goes on after another has switched.
         running.signal(if round % 3 == 1 { "STOP" } else { "KILL" });
-        let is_open = call(&target, "DEL nothing") == "0";
+        let is_open = target.say("DEL nothing") == "0";
         assert!(
-            !is_open || call(&source, "CONFIG GET min-replicas-to-write").ends_with("100000"),
+            !is_open || source.say("CONFIG GET min-replicas-to-write").ends_with("100000"),
             "round {round}"
         );
         if round % 3 == 2 && !is_open && import(&target, &["--cancel"]).status.success() {
@@ -205,10 +200,10 @@ fn source_and_target_never_both_take_writes_whenever_the_import_is_stopped() {
         running.signal("CONT");
         wait_for("the first run's end", TIMEOUT, || (!running.has_ended()).then(|| running.screen()));
         assert_numbered(&[&target], writer.stop());
-        assert!(call(&source, "SET k v").starts_with("NOREPLICAS"));
+        assert!(source.say("SET k v").starts_with("NOREPLICAS"));
         assert_same("all keys", &[&source], &[&target], details(&peer));
-        assert_eq!(call(&source, "CONFIG SET min-replicas-to-write 0"), "OK");
-        assert_eq!([call(&source, "FLUSHALL"), call(&target, "FLUSHALL")], ["OK", "OK"]);
+        assert_eq!(source.say("CONFIG SET min-replicas-to-write 0"), "OK");
+        assert_eq!([source.say("FLUSHALL"), target.say("FLUSHALL")], ["OK", "OK"]);
     }
 }
 
@@ -219,7 +214,7 @@ fn keys_that_have_expired_by_the_targets_clock_live_as_long_as_at_the_source() {
     let mut running = Import::start(&url(&source), &target, &LONG_PAUSE);
     running.wait_for("ready:");
     // The target gets the changes two seconds late, as if its clock were so far ahead.
-    call(&target, "CLIENT PAUSE 2000 WRITE");
+    target.say("CLIENT PAUSE 2000 WRITE");
     let script = "redis.call('SET', 'n', 7, 'PX', 500) redis.call('INCR', 'n') redis.call('PERSIST', 'n') \
         redis.call('XADD', 's', '*', 'f', 1) redis.call('PEXPIRE', 's', 500) redis.call('XADD', 's', '*', 'f', 2) \
         redis.call('PEXPIRE', 's', 900000) redis.call('SET', 'gone', 1, 'PX', 500)";
@@ -233,7 +228,7 @@ fn keys_that_have_expired_by_the_targets_clock_live_as_long_as_at_the_source() {
 fn a_run_that_is_killed_in_its_hook_is_finished_by_the_next() {
     let Some(peer) = all_peers().pop() else { return };
     let (source, target) = (server(&peer, "hook", &[]), lone_node("hook"));
-    call(&source, "SET k v");
+    source.say("SET k v");
     let start = |hook| {
         Import::start(
             &url(&source),
@@ -242,7 +237,7 @@ fn a_run_that_is_killed_in_its_hook_is_finished_by_the_next() {
         )
     };
     start("kill -9 $PPID").end(false);
-    assert!(call(&target, "SET k w") == "OK" && call(&source, "ROLE").starts_with("master"));
+    assert!(target.say("SET k w") == "OK" && source.say("ROLE").starts_with("master"));
     assert!(start("echo pointed").end(true).contains("pointed"));
     wait_for_answer(&source, "GET k", "w");
     assert!(!start("echo pointed").end(true).contains("pointed"));
@@ -253,7 +248,7 @@ fn what_holdfast_cannot_hold_ends_the_import_unless_it_is_left_out() {
     let Some(peer) = holdfast_harness::peers::newest_redis().filter(|peer| peer.is_recent()) else { return };
     let (source, target) = (server(&peer, "without", &[]), lone_node("without"));
     for command in ["ARSET a 5 x 123 1.5 averyveryverylongstring", "ARINSERT b p q", "SET c 1", "SET d 1"] {
-        call(&source, command);
+        source.say(command);
     }
     let screen = Import::start(&url(&source), &target, &[]).end(false);
     assert!(screen.contains("2 of type array") && screen.contains("--cancel"), "{screen}");
@@ -267,11 +262,11 @@ fn what_holdfast_cannot_hold_ends_the_import_unless_it_is_left_out() {
         "XADD s IDMP p i * f v",
         "XADD s MAXLEN ~ 1 LIMIT 9 * f v",
     ] {
-        call(&source, command);
+        source.say(command);
     }
     let screen = running.switch(&target);
     assert!(screen.contains("left out: commands ARSET: 1; keys of type array: 2"), "{screen}");
-    assert_eq!([call(&target, "DBSIZE"), call(&target, "GET f"), call(&target, "XLEN s")], ["2", "1", "2"]);
+    assert_eq!([target.say("DBSIZE"), target.say("GET f"), target.say("XLEN s")], ["2", "1", "2"]);
 }
 
 #[test]
@@ -281,7 +276,7 @@ fn a_switch_is_refused_while_a_replica_cannot_be_fenced_and_a_failed_hook_is_rep
     let replica = server(&peer, "unfenced-replica", &["--replicaof", "127.0.0.1", &source.port.to_string()]);
     wait_for_answer(&replica, "INFO replication", "master_link_status:up");
     let user = "ACL SETUSER mover on >p ~* +@all";
-    call(&source, user);
+    source.say(user);
     let from = format!("redis://mover:p@{}", source.address());
     let mut running = Import::start(&from, &target, &[&["--on-switch", "exit 3"], &LONG_PAUSE[..]].concat());
     running.wait_for("ready:");
@@ -294,9 +289,9 @@ fn a_switch_is_refused_while_a_replica_cannot_be_fenced_and_a_failed_hook_is_rep
         });
     };
     fails_with("a replica cannot be fenced");
-    call(&replica, user);
+    replica.say(user);
     fails_with("--on-switch has failed");
-    assert!(call(&target, "SET k v") == "OK" && running.end(false).contains("switched:"));
+    assert!(target.say("SET k v") == "OK" && running.end(false).contains("switched:"));
 }
 
 #[test]
@@ -306,16 +301,16 @@ fn a_transaction_that_was_applied_in_part_is_completed_and_not_repeated() {
         (server(&peer, "in-part", &["--repl-ping-replica-period", "3600"]), lone_node("in-part"));
     let mut running = Import::start(&url(&source), &target, &[]);
     running.wait_for("ready:");
-    call(&source, "SET k v");
-    let info = call(&source, "INFO replication");
+    source.say("SET k v");
+    let info = source.say("INFO replication");
     let field = |name| info.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim();
     let at = |step| format!("{} {} {step} 0", field("master_replid:"), field("master_repl_offset:"));
     wait_for_answer(&target, "HF.IMPORT STATE", &at(0));
     drop(running);
     source.client().call(&["EVAL", "redis.call('INCR', 'a') redis.call('INCR', 'b')", "0"]);
-    call(&target, &format!("HF.IMPORT BEGIN killed {}", source.address()));
+    target.say(&format!("HF.IMPORT BEGIN killed {}", source.address()));
     target.client().call(&["HF.IMPORT", "APPLY", "killed", "0", &at(0), &at(1), "2", "INCR", "a"]);
-    assert_eq!(call(&target, "GET a"), "1");
+    assert_eq!(target.say("GET a"), "1");
     let screen = Import::start(&url(&source), &target, &LONG_PAUSE).switch(&target);
-    assert!(!screen.contains("begins again") && call(&target, "MGET a b") == "1 1", "{screen}");
+    assert!(!screen.contains("begins again") && target.say("MGET a b") == "1 1", "{screen}");
 }

@@ -13,12 +13,12 @@ use holdfast_test_support::wait::wait_for;
 
 use super::contents::{Details, assert_same};
 use super::support::{
-    SUITE, TIMEOUT, Writer, all_peers, call, details, import, lone_node, masters, play, server,
-    target_cluster, wait_for_answer,
+    SUITE, TIMEOUT, Writer, all_peers, details, import, lone_node, masters, play, server, target_cluster,
+    wait_for_answer,
 };
 
 fn follow(psync_replica: &Node, node: &Node) {
-    call(psync_replica, &format!("REPLICAOF 127.0.0.1 {}", node.port));
+    psync_replica.say(&format!("REPLICAOF 127.0.0.1 {}", node.port));
     wait_for_answer(psync_replica, "INFO replication", "master_link_status:up");
 }
 
@@ -37,7 +37,7 @@ fn each_server_follows_random_commands_with_one_file() {
             play(&node, &peer, seed, &["flush", "swapdb"]);
             assert_same(&format!("{peer}, seed {seed}"), &[&node], &[&psync_replica], details);
             if seed % 8 == 7 {
-                call(&psync_replica, "CLIENT KILL TYPE master");
+                psync_replica.say("CLIENT KILL TYPE master");
             }
         }
         assert!(!psync_replica.log().contains("CRITICAL"), "{}", psync_replica.log());
@@ -47,7 +47,7 @@ fn each_server_follows_random_commands_with_one_file() {
             "INFO replication",
             &format!("psync_replica0:ip=127.0.0.1,port={},state=online", psync_replica.port),
         );
-        assert_eq!(call(&node, "WAIT 1 1"), "0");
+        assert_eq!(node.say("WAIT 1 1"), "0");
         // A field that expires must not cost a server that does not know of that the rest of the transaction.
         let script = "redis.call('FLUSHALL') redis.call('HSET', 'h', 'f', 1)";
         node.client().call(&["EVAL", script, "0"]);
@@ -93,9 +93,8 @@ fn psync_replicas_of_a_shard_go_on_after_failovers_without_a_new_file() {
     assert_eq!(cluster.nodes.iter().map(files_sent).sum::<usize>(), 3, "{}", cluster.logs());
 
     // A key that has moved is at the other shard's psync replica, and only there.
-    let holders = || {
-        psync_replicas.iter().map(|psync_replica| call(psync_replica, "EXISTS list{0}")).collect::<Vec<_>>()
-    };
+    let holders =
+        || psync_replicas.iter().map(|psync_replica| psync_replica.say("EXISTS list{0}")).collect::<Vec<_>>();
     let from = holders().iter().position(|count| count == "1").unwrap();
     let (to, slot) = ((from + 1) % 3, slot_of("{0}").to_string());
     let migrate = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &slot, &slot, "NODE", &cluster.id(shards[to].1)];
@@ -112,19 +111,19 @@ fn a_psync_replica_that_has_more_than_the_new_master_gets_a_new_file() {
     let Some(peer) = all_peers().pop() else { return };
     let (mut set, psync_replica) =
         (ReplicaSet::master_and_spare(SUITE, "behind", &[]), server(&peer, "ahead", &[]));
-    call(&set.nodes[0], "SET k 0");
+    set.nodes[0].say("SET k 0");
     set.join(1);
     follow(&psync_replica, &set.nodes[0]);
-    call(&set.nodes[0], "SET k 1");
+    set.nodes[0].say("SET k 1");
     set.wait_caught_up(0, 1);
     // The replica goes its own way.
     set.stop(1);
     set.nodes[1].add_options(&["--replica-set", "", "--service-port", "0", "--sentinel-port", "0"]);
     set.restart(1);
     let (old, new) = (&set.nodes[0], &set.nodes[1]);
-    assert_eq!(call(new, "REPLICAOF NO ONE"), "OK");
+    assert_eq!(new.say("REPLICAOF NO ONE"), "OK");
     // The same number of bytes in both streams.
-    assert_eq!([call(old, "SET a 1"), call(new, "SET b 1"), call(new, "SET c 1")], ["OK"; 3]);
+    assert_eq!([old.say("SET a 1"), new.say("SET b 1"), new.say("SET c 1")], ["OK"; 3]);
     wait_for_answer(&psync_replica, "GET a", "1");
     follow(&psync_replica, new);
     assert_eq!(assert_same("the new master's keys", &[new], &[&psync_replica], details(&peer)), 3);
@@ -137,20 +136,17 @@ fn a_file_is_of_one_moment_and_is_read_by_the_servers_and_by_holdfast() {
         (0..8).for_each(|seed| play(&node, &peer, seed, &["flush"]));
         let fill = "for i = 1, 20000 do redis.call('RPUSH', 'left', i) redis.call('SET', 'filler' .. i % 500, i) end";
         node.client().call(&["EVAL", fill, "0"]);
-        call(
-            &node,
-            &format!(
-                "CONFIG SET rdb-format {}",
-                if peer.family == Family::Valkey { "valkey" } else { "redis" }
-            ),
-        );
+        node.say(&format!(
+            "CONFIG SET rdb-format {}",
+            if peer.family == Family::Valkey { "valkey" } else { "redis" }
+        ));
         let path = reader.directory().join("dump.rdb").display().to_string();
         let mut fetch_and_load = || {
             reader.kill();
             let output = redis_cli(&["-p", &node.port.to_string(), "--rdb", &path]);
             assert!(output.status.success(), "{}", text_of(&output));
             reader.start();
-            ["LLEN left", "LLEN right"].map(|command| call(&reader, command).parse::<u64>().unwrap())
+            ["LLEN left", "LLEN right"].map(|command| reader.say(command).parse::<u64>().unwrap())
         };
         let is_done = AtomicBool::new(false);
         let lengths = std::thread::scope(|scope| {
@@ -179,9 +175,9 @@ fn a_psync_replica_gets_a_new_file_from_a_node_that_was_restored_and_nothing_wit
     let Some(peer) = all_peers().pop() else { return };
     let (mut node, psync_replica) =
         (lone_node("restored"), server(&peer, "restored", &["--masteruser", "u", "--masterauth", "p"]));
-    call(&node, "ACL SETUSER u on >p +psync +replconf +ping");
+    node.say("ACL SETUSER u on >p +psync +replconf +ping");
     follow(&psync_replica, &node);
-    call(&node, "SET k 0");
+    node.say("SET k 0");
     wait_for_answer(&psync_replica, "GET k", "0");
     node.terminate();
     let shell = |node: &Node, script: &str| {
@@ -190,7 +186,7 @@ fn a_psync_replica_gets_a_new_file_from_a_node_that_was_restored_and_nothing_wit
     };
     shell(&node, "rm -rf $0.backup; cp -a $0 $0.backup");
     node.start();
-    call(&node, "SET a 1");
+    node.say("SET a 1");
     wait_for_answer(&psync_replica, "GET a", "1");
     node.terminate();
     psync_replica.signal(libc::SIGSTOP);
@@ -198,11 +194,11 @@ fn a_psync_replica_gets_a_new_file_from_a_node_that_was_restored_and_nothing_wit
     node.start();
     // Its stream has a PING for each note, which the node has not written this time.
     for command in ["ACL SETUSER other", "SET b 1", "SET c 1"] {
-        call(&node, command);
+        node.say(command);
     }
     psync_replica.signal(libc::SIGCONT);
     assert_eq!(assert_same("the backup's keys", &[&node], &[&psync_replica], details(&peer)), 3);
-    call(&node, "ACL SETUSER u -psync");
+    node.say("ACL SETUSER u -psync");
     wait_for_answer(&psync_replica, "INFO replication", "master_link_status:down");
 }
 

@@ -11,7 +11,7 @@ use holdfast_harness::ports::free_port;
 use holdfast_harness::process::Node;
 use holdfast_test_support::wait::wait_for;
 
-use super::support::{Import, TIMEOUT, all_peers, call, directory, lone_node, server, wait_for_answer};
+use super::support::{Import, TIMEOUT, all_peers, directory, lone_node, server, wait_for_answer};
 use crate::BINARY;
 
 const PAGE: &str = include_str!("../../../docs/moving.md");
@@ -118,8 +118,8 @@ fn every_command_of_the_page_works() {
         used: RefCell::default(),
         addresses,
     };
-    let empty_target = || assert_eq!([call(&target, "GET k"), call(&target, "FLUSHALL")], ["v", "OK"]);
-    assert_eq!(call(&source, "SET k v"), "OK");
+    let empty_target = || assert_eq!([target.say("GET k"), target.say("FLUSHALL")], ["v", "OK"]);
+    assert_eq!(source.say("SET k v"), "OK");
     wait_for_answer(&replica, "INFO replication", "master_link_status:up");
     wait_for_answer(&source, "SAVE", "OK");
 
@@ -131,14 +131,14 @@ fn every_command_of_the_page_works() {
     }
     let mut rehearsal = Import::of(&mut reader.shell("--follow --with-users"));
     rehearsal.wait_for("compared 100 %, 0 differ");
-    assert!(call(&target, "ACL USERS").contains("mover"));
+    assert!(target.say("ACL USERS").contains("mover"));
     reader.run("--cancel");
     rehearsal.end(false);
 
     // With users, TLS and a Sentinel, which replaces the master meanwhile.
     let monitor = format!("sentinel monitor main 127.0.0.1 {master_port} 1\n");
     std::fs::write(file("sentinel.conf"), monitor).unwrap();
-    assert_eq!(call(&replica, "ACL SETUSER mover on >secret ~* +@all"), "OK");
+    assert_eq!(replica.say("ACL SETUSER mover on >secret ~* +@all"), "OK");
     let mut sentinel = Node::from_program(
         &peer.command(),
         &directory.join("sentinel"),
@@ -151,21 +151,21 @@ fn every_command_of_the_page_works() {
     wait_for_answer(&sentinel, "SENTINEL FAILOVER main", "OK");
     wait_for_answer(&sentinel, "SENTINEL GET-MASTER-ADDR-BY-NAME main", &replica_port);
     wait_for_answer(&source, "INFO replication", "master_link_status:up");
-    assert_eq!(call(&replica, "SET later v"), "OK");
+    assert_eq!(replica.say("SET later v"), "OK");
     reader.switch(running);
-    assert!(call(&target, "GET later") == "v" && call(&replica, "SET k w").starts_with("NOREPLICAS"));
+    assert!(target.say("GET later") == "v" && replica.say("SET k w").starts_with("NOREPLICAS"));
     drop((sentinel, replica));
     reader.run("REPLICAOF NO ONE");
-    assert!(call(&source, "SET k w").starts_with("NOREPLICAS"), "the replica was fenced, too");
+    assert!(source.say("SET k w").starts_with("NOREPLICAS"), "the replica was fenced, too");
     reader.run("min-replicas-to-write 0");
     reader.run("CONFIG REWRITE");
     empty_target();
 
     reader.switch(Import::of(&mut reader.shell("--keep-source")));
-    assert!(directory.join("pointed").exists() && call(&target, "SET new v") == "OK");
+    assert!(directory.join("pointed").exists() && target.say("SET new v") == "OK");
     wait_for_answer(&source, "MGET k new", "v v");
     reader.run("REPLICAOF NO ONE");
-    assert_eq!(call(&source, "SET new w"), "OK");
+    assert_eq!(source.say("SET new w"), "OK");
     reader.run("REPLICAOF 10.0.0.1");
     wait_for_answer(&source, "MGET k new", "v v");
     assert!(reader.run("INFO replication").contains("psync_replica0"));

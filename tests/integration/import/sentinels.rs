@@ -14,10 +14,11 @@ use holdfast_test_support::wait::wait_for;
 use super::contents::assert_same;
 use super::page::{commands_in, recipe};
 use super::support::{
-    Import, LONG_PAUSE, SUITE, TIMEOUT, all_peers, call, details, directory, import, lone_node, server,
+    Import, LONG_PAUSE, SUITE, TIMEOUT, all_peers, details, directory, import, lone_node, server,
     wait_for_answer,
 };
 use crate::BINARY;
+use crate::tool::{holdfast, succeeded};
 
 /// A master, two replicas, and three Sentinels that know all of them.
 struct Watched {
@@ -31,7 +32,7 @@ impl Watched {
         let port = servers[0].port.to_string();
         for index in 1..3 {
             servers.push(server(peer, &format!("{test}-{index}"), &[]));
-            call(&servers[index], &format!("REPLICAOF 127.0.0.1 {port}"));
+            servers[index].say(&format!("REPLICAOF 127.0.0.1 {port}"));
             wait_for_answer(&servers[index], "INFO replication", "master_link_status:up");
         }
         let sentinel = |index| {
@@ -52,7 +53,7 @@ impl Watched {
 
     fn assert_forgotten(&self, sentinels: std::ops::Range<usize>) {
         for sentinel in &self.sentinels[sentinels] {
-            assert_eq!(call(sentinel, "SENTINEL MASTERS"), "", "it could still promote a replica");
+            assert_eq!(sentinel.say("SENTINEL MASTERS"), "", "it could still promote a replica");
         }
     }
 }
@@ -105,16 +106,16 @@ fn sidekiq_moves_in_as_the_recipe_says_although_both_sides_fail_over() {
 
     // The source's own failover may lose jobs. Those after it count.
     wait_for_answer(&old.sentinels[0], "SENTINEL FAILOVER main", "OK");
-    let named = || call(&old.sentinels[0], "SENTINEL GET-MASTER-ADDR-BY-NAME main");
+    let named = || old.sentinels[0].say("SENTINEL GET-MASTER-ADDR-BY-NAME main");
     let first = format!("127.0.0.1 {}", old.servers[0].port);
     for sentinel in &old.sentinels {
         wait_for("another master", TIMEOUT, || {
-            Some(call(sentinel, "SENTINEL GET-MASTER-ADDR-BY-NAME main")).filter(|named| *named == first)
+            Some(sentinel.say("SENTINEL GET-MASTER-ADDR-BY-NAME main")).filter(|named| *named == first)
         });
     }
     // The Sentinels would do this ten seconds later.
     for command in [format!("REPLICAOF {}", named()), "CLIENT KILL TYPE normal".to_owned()] {
-        call(&old.servers[0], &command);
+        old.servers[0].say(&command);
     }
     wait_for_more_jobs();
     let (before, failed_before) = (read("queued").lines().count(), failures().len());
@@ -156,7 +157,7 @@ fn sidekiq_moves_in_as_the_recipe_says_although_both_sides_fail_over() {
 fn the_switch_needs_most_sentinels_to_agree_and_leaves_them_no_server_to_promote() {
     let Some(peer) = all_peers().pop() else { return };
     let (mut old, target) = (Watched::start(&peer, "agree"), lone_node("agree"));
-    call(&old.servers[0], "SET k v");
+    old.servers[0].say("SET k v");
     let from = format!("sentinel://{}/main", old.sentinels[0].address());
     let start = |hook| Import::start(&from, &target, &[&["--on-switch", hook], &LONG_PAUSE[..]].concat());
     let mut running = start("exit 3");
@@ -173,7 +174,7 @@ fn the_switch_needs_most_sentinels_to_agree_and_leaves_them_no_server_to_promote
     old.sentinels[1].start();
     let watch = |port: u16| {
         for command in ["SENTINEL REMOVE main".into(), format!("SENTINEL MONITOR main 127.0.0.1 {port} 2")] {
-            assert_eq!(call(&old.sentinels[1], &command), "OK");
+            assert_eq!(old.sentinels[1].say(&command), "OK");
         }
     };
     watch(1);
@@ -182,8 +183,8 @@ fn the_switch_needs_most_sentinels_to_agree_and_leaves_them_no_server_to_promote
 
     // The master lists neither replica: one is down, and the other cannot log in.
     old.servers[1].kill();
-    call(&old.servers[2], "CONFIG SET masteruser nobody masterauth wrong");
-    call(&old.servers[2], "CLIENT KILL TYPE master");
+    old.servers[2].say("CONFIG SET masteruser nobody masterauth wrong");
+    old.servers[2].say("CLIENT KILL TYPE master");
     wait_for_answer(&old.servers[0], "INFO replication", "connected_slaves:1\r");
     fails_with("--on-switch has failed");
     let screen = running.end(false);
@@ -194,9 +195,9 @@ fn the_switch_needs_most_sentinels_to_agree_and_leaves_them_no_server_to_promote
         assert!(screen.contains(&warning), "{screen}");
     }
     old.assert_forgotten(0..2);
-    assert_eq!(call(&old.servers[2], "REPLICAOF NO ONE"), "OK");
+    assert_eq!(old.servers[2].say("REPLICAOF NO ONE"), "OK");
     for server in [&old.servers[0], &old.servers[2]] {
-        assert!(call(server, "SET k w").starts_with("NOREPLICAS"));
+        assert!(server.say("SET k w").starts_with("NOREPLICAS"));
     }
     assert!(start("echo pointed").end(true).contains("pointed"), "no Sentinel names the master any more");
 }
@@ -210,16 +211,14 @@ fn a_file_and_single_keys_reach_a_replica_set_through_any_member() {
     super::support::play(&source, &peer, 1, &["expire", " px", " ex"]);
     let mut client = source.client();
     assert!(client.call(&["SELECT", "15"]).is_ok() && client.call(&["MSET", "a", "1", "b", "2"]).is_ok());
-    assert_eq!(call(&source, "SAVE"), "OK");
+    assert_eq!(source.say("SAVE"), "OK");
     let (file, server) =
         (source.directory().join("dump.rdb").display().to_string(), source.address().to_string());
     for to in [set.nodes[1].address(), set.service_address(1)] {
         for from in [&file, &server] {
-            let output =
-                Command::new(BINARY).args(["import", "--from", from, "--to", &to.to_string()]).output();
-            assert!(output.as_ref().unwrap().status.success(), "{}", text_of(&output.unwrap()));
+            succeeded(&holdfast(&["import", "--from", from, "--to", &to.to_string()]));
             assert!(assert_same(from, &[&source], &[&set.nodes[0]], details(&peer)) > 2);
-            assert_eq!(["FLUSHALL", "FUNCTION FLUSH"].map(|command| call(&set.nodes[0], command)), ["OK"; 2]);
+            assert_eq!(["FLUSHALL", "FUNCTION FLUSH"].map(|command| set.nodes[0].say(command)), ["OK"; 2]);
         }
     }
 }

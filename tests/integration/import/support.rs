@@ -1,7 +1,7 @@
 //! Real servers, writers for them, and a running import.
 
 use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -21,6 +21,7 @@ use holdfast_test_support::wait::wait_for;
 
 use super::contents::Details;
 use crate::BINARY;
+use crate::tool::holdfast;
 
 pub const SUITE: Suite = crate::suite("moving");
 pub const TIMEOUT: Duration = Duration::from_secs(90);
@@ -46,10 +47,7 @@ pub fn details(peer: &Peer) -> Details {
 
 /// An empty directory for one server or one import of a test.
 pub fn directory(test: &str, name: impl std::fmt::Display) -> PathBuf {
-    let path = Path::new(SUITE.target).join(SUITE.name).join(format!("{test}-{name}").replace(' ', "-"));
-    std::fs::remove_dir_all(&path).ok();
-    std::fs::create_dir_all(&path).expect("the directory can be made");
-    path
+    SUITE.empty_directory(&format!("{test}-{name}").replace(' ', "-"))
 }
 
 /// A running Redis or Valkey with a configuration file that it can rewrite.
@@ -84,13 +82,9 @@ pub fn masters(cluster: &ClusterUnderTest) -> Vec<&Node> {
         .collect()
 }
 
-pub fn call(node: &Node, command: &str) -> String {
-    node.client().call(&command.split(' ').collect::<Vec<_>>()).flat()
-}
-
 pub fn wait_for_answer(node: &Node, command: &str, part: &str) {
     wait_for(part, TIMEOUT, || {
-        Some(call(node, command)).filter(|answer| !answer.contains(part)).map(|answer| answer + &node.log())
+        Some(node.say(command)).filter(|answer| !answer.contains(part)).map(|answer| answer + &node.log())
     });
 }
 
@@ -179,12 +173,7 @@ impl Writer {
 
 /// Runs `holdfast import` to its end.
 pub fn import(to: &Node, args: &[&str]) -> Output {
-    let mut command = Command::new(BINARY);
-    command
-        .args(["import", "--to", &to.address().to_string()])
-        .args(args)
-        .output()
-        .expect("holdfast can be started")
+    holdfast(&[&["import", "--to", to.address().to_string().as_str()], args].concat())
 }
 
 /// A running `holdfast import --follow`. It is killed when this is dropped.

@@ -6,7 +6,6 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use holdfast_harness::certificates::make_certificates;
-use holdfast_harness::cluster::text_of;
 use holdfast_harness::loop_device::{Frozen, MountedImage};
 use holdfast_harness::ports::free_port;
 use holdfast_harness::process::Node;
@@ -17,7 +16,8 @@ use holdfast_test_support::skip::skip_test;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 use serde_json::{Value, json};
 
-use super::watched::{SUITE, Watched, folder, lone_node, lone_node_in};
+use super::watched::{SUITE, Watched, lone_node, lone_node_in};
+use crate::tool::succeeded;
 
 fn shipped(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../configs/monitoring").join(name)
@@ -41,8 +41,7 @@ fn every_rule_fires_in_its_test_and_links_to_its_remedy() {
         return skip_test(why);
     }
     for (args, file) in [(["test", "rules"], "alerts-test.yml"), (["check", "config"], "prometheus.yml")] {
-        let output = Command::new("promtool").args(args).arg(shipped(file)).output().expect("it starts");
-        assert!(output.status.success(), "{}", text_of(&output));
+        succeeded(&Command::new("promtool").args(args).arg(shipped(file)).output().expect("it starts"));
     }
 }
 
@@ -61,7 +60,7 @@ fn assert_all_queries_find_something(prometheus: &Prometheus) {
         metrics_in(&texts).into_iter().filter(|name| *name != "redis_exporter").map(str::to_owned).collect();
     // A member that is alone would set off alerts, so Prometheus does not watch it.
     let (mut member, port) =
-        (Node::new(SUITE.binary, &folder("member"), &["--replica-set", "main"]), free_port());
+        (Node::new(SUITE.binary, &SUITE.empty_directory("member"), &["--replica-set", "main"]), free_port());
     member.add_options(&["--metrics-port", &port.to_string()]);
     member.start();
     for name in ["holdfast_replica_set_info", "holdfast_witness"] {
@@ -98,7 +97,7 @@ fn each_incident_gives_its_alert_and_no_other() {
     if let Some(why) = web::missing(&["prometheus", "losetup"]) {
         return skip_test(why);
     }
-    let files = folder("incidents");
+    let files = SUITE.empty_directory("incidents");
     let disk = match MountedImage::create(&files.join("disk"), 300 << 20) {
         Ok(disk) => disk,
         Err(error) => return skip_test(format!("no disk can be mounted: {error:#}")),

@@ -20,6 +20,8 @@ use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 use watched::{SUITE, Watched};
 
+use crate::tool::holdfast;
+
 /// Waits until a node's metrics have these series with these values.
 fn wait_for_metrics(port: u16, wanted: &[(&str, f64)]) {
     wait_for("the metrics", TIMEOUT, || {
@@ -72,7 +74,7 @@ fn metrics_and_health_checks_follow_the_loss_of_one_machine_and_of_two() {
 #[test]
 fn a_node_that_would_answer_clients_with_nothing_is_not_ready() {
     let empty = ["--cluster-enabled", "yes", "--cluster-require-full-coverage", "no"];
-    let (mut node, port) = (Node::new(SUITE.binary, &watched::folder("empty"), &empty), free_port());
+    let (mut node, port) = (Node::new(SUITE.binary, &SUITE.empty_directory("empty"), &empty), free_port());
     node.add_options(&["--metrics-port", &port.to_string()]);
     node.start();
     wait_for_readiness(port, 503, "in no cluster");
@@ -125,10 +127,7 @@ fn commands_are_counted_and_nothing_of_a_client_is_shown() {
         let (status, text) = get(port, path);
         assert!(status == 200 && !text.contains("PRIVATE") && !text.contains("127.0.0.1"), "{path}: {text}");
     }
-    let status = Command::new(SUITE.binary)
-        .args(["status", "--port", &node.port.to_string(), "--password", "PRIVATE-password"])
-        .output()
-        .expect("the tool starts");
+    let status = holdfast(&["status", "--port", &node.port.to_string(), "--password", "PRIVATE-password"]);
     assert!(text_of(&status).starts_with("OK "), "{}", text_of(&status));
     if let Some(why) = web::missing(&["promtool"]) {
         return skip_test(why);

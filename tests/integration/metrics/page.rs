@@ -8,7 +8,7 @@ use holdfast_harness::web;
 use holdfast_test_support::skip::skip_test;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
-use super::watched::{Watched, folder};
+use super::watched::{SUITE, Watched};
 
 fn wait_for_text(browser: &Browser, wanted: &[&str]) {
     wait_for("the page", TIMEOUT, || {
@@ -22,7 +22,8 @@ fn the_page_follows_a_failover_and_says_when_it_knows_nothing() {
     if let Some(why) = web::missing(&browser::PROGRAMS) {
         return skip_test(why);
     }
-    let (Watched { mut cluster, ports }, pictures) = (Watched::formed("page", &[]), folder("pictures"));
+    let (Watched { mut cluster, ports }, pictures) =
+        (Watched::formed("page", &[]), SUITE.empty_directory("pictures"));
     let [master, replica] = [0, 4].map(|node| cluster.nodes[node].address());
     let writers = BackgroundWriters::start(&cluster.ports(), 1, "page");
     let browser = Browser::open(&format!("http://127.0.0.1:{}/", ports[2]));

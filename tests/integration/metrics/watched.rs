@@ -1,27 +1,18 @@
 //! Nodes and clusters that have a `metrics-port`.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 
-use holdfast_harness::cluster::{ClusterUnderTest, Suite, text_of};
+use holdfast_harness::cluster::{ClusterUnderTest, Suite};
 use holdfast_harness::ports::free_port;
 use holdfast_harness::process::Node;
 
-pub const SUITE: Suite = crate::suite("metrics");
+use crate::tool::tool;
 
-/// An empty folder.
-pub fn folder(name: &str) -> PathBuf {
-    let folder = Path::new(SUITE.target).join(SUITE.name).join(name);
-    if folder.exists() {
-        std::fs::remove_dir_all(&folder).expect("what an earlier run left can be removed");
-    }
-    std::fs::create_dir_all(&folder).expect("the folder can be made");
-    folder
-}
+pub const SUITE: Suite = crate::suite("metrics");
 
 /// A running node without a cluster, and its `metrics-port`.
 pub fn lone_node(name: &str, options: &[&str]) -> (Node, u16) {
-    lone_node_in(&folder(name), options)
+    lone_node_in(&SUITE.empty_directory(name), options)
 }
 
 /// As [`lone_node`], with its data in this folder.
@@ -55,10 +46,8 @@ impl Watched {
             node.add_options(&["--metrics-port", &port.to_string(), "--cluster-zone", zone]);
         }
         cluster.restart_all();
-        let created =
-            Command::new(SUITE.binary).args(["cluster", "create"]).args(cluster.addresses()).output();
-        let created = created.expect("the tool starts");
-        assert!(created.status.success(), "{}\n{}", text_of(&created), cluster.logs());
+        let created = tool(&format!("cluster create {}", cluster.addresses().join(" ")));
+        assert!(created.is_ok(), "{created:?}\n{}", cluster.logs());
         cluster.wait_until_whole();
         cluster.wait_replicas_caught_up();
         Self { cluster, ports }

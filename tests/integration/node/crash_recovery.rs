@@ -5,11 +5,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use holdfast_harness::client::{Client, Reply};
+use holdfast_harness::cluster::text_of;
 use holdfast_harness::model::{Args, Model, random_command};
 use holdfast_harness::process::Node;
 use holdfast_test_support::wait::wait_for_more;
 
 use crate::BINARY;
+use crate::tool::holdfast;
 
 const WRITERS: usize = 3;
 
@@ -112,12 +114,8 @@ fn a_damaged_byte_near_the_logs_end_deletes_no_valid_record() {
     std::fs::write(&segment, &bytes).expect("it can be written");
 
     let tool = |arguments: &[&str]| {
-        let output = std::process::Command::new(BINARY).args(arguments).arg(directory.path()).output();
-        let output = output.expect("the tool starts");
-        (
-            output.status.success(),
-            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
-        )
+        let output = holdfast(&[arguments, &[directory.path().to_str().expect("the path is text")]].concat());
+        (output.status.success(), text_of(&output))
     };
     let (is_valid, text) = tool(&["wal", "verify"]);
     assert!(!is_valid && text.contains("damage at offset"), "{text}");

@@ -15,6 +15,8 @@ use holdfast_ids::Lsn;
 use holdfast_storage::log::{RecordView, VisitError, reader};
 use holdfast_test_support::files::{copy, files, flip};
 
+use crate::tool::{holdfast, succeeded, tool};
+
 const SUITE: Suite = crate::suite("damage_repair");
 /// A log of many segments, which all stay: no checkpoint unless a test asks for it, and no scrub.
 const OPTIONS: &[&str] = &[
@@ -339,18 +341,9 @@ fn salvage_of_a_lone_node_keeps_undamaged_keys_and_names_the_lost_ones() {
     assert!(kept.any(is_there), "the old log cannot be read");
 }
 
-/// An empty directory for nodes without a cluster.
-fn new_directory(name: &str) -> PathBuf {
-    let directory = Path::new(SUITE.target).join(SUITE.name).join(name);
-    if directory.exists() {
-        fs::remove_dir_all(&directory).unwrap();
-    }
-    directory
-}
-
 #[test]
 fn damage_that_a_checkpoint_covers_does_not_keep_a_lone_node_from_starting() {
-    let directory = new_directory("covered");
+    let directory = SUITE.empty_directory("covered");
     let mut node = Node::started(SUITE.binary, &directory, OPTIONS);
     let keys: Vec<String> = (0..300).map(|number| format!("key{number}")).collect();
     let mut client = node.client();
@@ -388,7 +381,7 @@ fn write_keys(node: &Node, numbers: std::ops::Range<usize>) {
 
 #[test]
 fn salvage_does_not_call_a_log_that_is_older_than_the_images_harmless() {
-    let (directory, older) = (new_directory("older-log"), new_directory("older-log-copy"));
+    let (directory, older) = (SUITE.empty_directory("older-log"), SUITE.empty_directory("older-log-copy"));
     let mut node = Node::started(SUITE.binary, &directory, OPTIONS);
     write_keys(&node, 0..10);
     assert!(node.terminate().success());
@@ -412,7 +405,7 @@ fn salvage_does_not_call_a_log_that_is_older_than_the_images_harmless() {
 
 #[test]
 fn salvage_rebuilds_a_damaged_image_from_the_log() {
-    let directory = new_directory("rebuilt");
+    let directory = SUITE.empty_directory("rebuilt");
     let mut node = Node::started(SUITE.binary, &directory, OPTIONS);
     write_keys(&node, 0..100);
     assert!(node.client().call(&["SAVE"]).is_ok());
@@ -433,13 +426,7 @@ fn salvage_rebuilds_a_damaged_image_from_the_log() {
 fn the_keys_of_a_master_that_has_lost_its_metadata_are_imported() {
     let mut cluster = ClusterUnderTest::lone_nodes(SUITE, "no-metadata", 3, OPTIONS);
     let addresses = cluster.addresses();
-    let holdfast = |args: &[&str]| {
-        let mut command = Command::new(SUITE.binary);
-        command.args(args);
-        let (is_done, output) = output_of(command);
-        assert!(is_done, "{output}");
-    };
-    holdfast(&["cluster", "create", "--replicas", "0", &addresses[0], &addresses[1], &addresses[2]]);
+    tool(&format!("cluster create --replicas 0 {}", addresses.join(" "))).expect("three masters");
     let lost = cluster.master_of_slot(0, 0);
     let (living, key, id) = ((lost + 1) % 3, cluster.key_served_by(lost, "kept"), cluster.id(lost));
     let succeeds = |cluster: &ClusterUnderTest, node, args: &[&str]| {
@@ -473,6 +460,6 @@ fn the_keys_of_a_master_that_has_lost_its_metadata_are_imported() {
     for node in [living, (lost + 2) % 3] {
         succeeds(&cluster, node, &["SET", &cluster.key_served_by(node, "serves"), "v"]);
     }
-    holdfast(&["import", "--from", &alone.address().to_string(), "--to", &addresses[living]]);
+    succeeded(&holdfast(&["import", "--from", &alone.address().to_string(), "--to", &addresses[living]]));
     assert_eq!(cluster.ask(living, &["GET", &key]).text(), "v");
 }

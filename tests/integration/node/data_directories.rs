@@ -2,7 +2,6 @@
 //! nodes are removed too early.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use holdfast_harness::client::Reply;
@@ -12,6 +11,8 @@ use holdfast_harness::process::Node;
 use holdfast_harness::zeroed_log::wait_until_log_is_durable;
 use holdfast_test_support::files::copy;
 use holdfast_test_support::wait::TIMEOUT;
+
+use crate::tool::{holdfast, succeeded};
 
 const SUITE: Suite = crate::suite("data_directories");
 
@@ -173,8 +174,7 @@ fn a_master_that_was_started_on_an_older_directory_leads_again_with_the_newer_on
         wait_for(cluster, &["INFO", "everything"], "log_may_lack_writes:1");
         cluster.wait_until("status to say so", TIMEOUT, || {
             let port = cluster.nodes[0].port.to_string();
-            let shown =
-                text_of(&Command::new(SUITE.binary).args(["status", "--port", &port]).output().unwrap());
+            let shown = text_of(&holdfast(&["status", "--port", &port]));
             (!shown.contains("may lack its shard's newest writes")).then_some(shown)
         });
     };
@@ -246,12 +246,10 @@ fn voters_remember_through_their_own_restart_how_far_the_log_of_a_master_without
     let port = cluster.nodes[1].port.to_string();
     cluster.wait_until("status to name the way out", TIMEOUT, || {
         assert_ne!(cluster.ask(0, &["GET", &key]).flat(), "old");
-        let shown = text_of(&Command::new(SUITE.binary).args(["status", "--port", &port]).output().unwrap());
+        let shown = text_of(&holdfast(&["status", "--port", &port]));
         (!shown.contains(&format!("holdfast cluster accept-loss {}", addresses[0]))).then_some(shown)
     });
-    let accepted =
-        Command::new(SUITE.binary).args(["cluster", "accept-loss", &addresses[0], "--yes"]).output().unwrap();
-    assert!(accepted.status.success(), "{}", text_of(&accepted));
+    succeeded(&holdfast(&["cluster", "accept-loss", &addresses[0], "--yes"]));
     set(&cluster, "after the loss");
 }
 

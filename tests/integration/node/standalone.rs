@@ -10,17 +10,9 @@ use holdfast_test_support::wait::wait_until;
 
 use crate::BINARY;
 
-fn info(client: &mut Client, field: &str) -> String {
-    let text = client.call(&["INFO", "everything"]).text();
-    let prefix = format!("{field}:");
-    let found = text.lines().find_map(|line| line.strip_prefix(&prefix).map(str::to_owned));
-    found.unwrap_or_else(|| panic!("INFO has no {field}:\n{text}"))
-}
-
 #[test]
 fn the_limits_of_small_sets_can_be_configured() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(BINARY, directory.path(), &["--set-max-listpack-entries", "2"]);
+    let node = Node::temporary(BINARY, &["--set-max-listpack-entries", "2"]);
     let mut client = node.client();
     assert!(client.call(&["CONFIG", "SET", "set-max-listpack-value", "3"]).is_ok());
     for (args, encoding) in [
@@ -48,8 +40,7 @@ fn fill(client: &mut Client) {
 
 #[test]
 fn a_key_above_the_length_limit_is_refused_and_changes_nothing() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(BINARY, directory.path(), &[]);
+    let node = Node::temporary(BINARY, &[]);
     let mut client = node.client();
     let key = "k".repeat((64 << 20) + 1);
     for command in [&["SET", &key, "v"][..], &["RENAME", "a", &key], &["MSET", "a", "1", &key, "2"]] {
@@ -66,8 +57,7 @@ fn a_key_above_the_length_limit_is_refused_and_changes_nothing() {
 
 #[test]
 fn all_data_survive_a_stop_a_kill_and_a_save() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut node = Node::started(BINARY, directory.path(), &["--wal-segment-size", "1mb"]);
+    let mut node = Node::temporary(BINARY, &["--wal-segment-size", "1mb"]);
     let mut client = node.client();
     fill(&mut client);
     let digest = client.call(&["DEBUG", "DIGEST"]);
@@ -88,18 +78,15 @@ fn all_data_survive_a_stop_a_kill_and_a_save() {
 
 #[test]
 fn a_checkpoint_lets_older_log_segments_be_removed() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
     let options = ["--wal-segment-size", "1mb", "--checkpoint-log-size", "3mb", "--wal-retain-size", "0"];
-    let node = Node::started(BINARY, directory.path(), &options);
+    let node = Node::temporary(BINARY, &options);
     let mut client = node.client();
     let value = "x".repeat(10_000);
     for number in 0..1_500 {
         assert!(client.call(&["SET", &format!("k{}", number % 50), &value]).is_ok());
     }
-    wait_until("the log is released", || {
-        info(&mut client, "log_first_lsn").parse::<u64>().expect("a number") > 3 << 20
-    });
-    assert!(info(&mut client, "log_bytes").parse::<u64>().expect("a number") < 12 << 20);
+    wait_until("the log is released", || client.info::<u64>("log_first_lsn") > 3 << 20);
+    assert!(client.info::<u64>("log_bytes") < 12 << 20);
 }
 
 #[test]
@@ -139,8 +126,7 @@ fn debians_redis_conf_starts_the_node_and_a_bad_line_is_named() {
 
 #[test]
 fn a_transaction_runs_whole_or_not_at_all_when_a_watched_key_changes() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut node = Node::started(BINARY, directory.path(), &[]);
+    let mut node = Node::temporary(BINARY, &[]);
     let (mut one, mut two) = (node.client(), node.client());
     one.call(&["SET", "watched", "1"]);
     assert!(one.call(&["WATCH", "watched"]).is_ok());
@@ -193,15 +179,14 @@ fn a_transaction_runs_whole_or_not_at_all_when_a_watched_key_changes() {
 
 #[test]
 fn keys_expire_by_themselves_and_stay_gone_after_a_restart() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut node = Node::started(BINARY, directory.path(), &[]);
+    let mut node = Node::temporary(BINARY, &[]);
     let mut client = node.client();
     for number in 0..500 {
         client.call(&["SET", &format!("k{number}"), "v", "PX", "300"]);
     }
     client.call(&["SET", "stays", "v"]);
     wait_until("active expiry", || client.call(&["DBSIZE"]).integer() == 1);
-    assert_eq!(info(&mut client, "expired_keys"), "500");
+    assert_eq!(client.info::<u64>("expired_keys"), 500);
     node.kill();
     node.start();
     let mut client = node.client();
@@ -215,8 +200,7 @@ fn keys_expire_by_themselves_and_stay_gone_after_a_restart() {
 
 #[test]
 fn a_long_pipeline_is_answered_in_order_by_both_workers() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(BINARY, directory.path(), &["--io-threads", "2"]);
+    let node = Node::temporary(BINARY, &["--io-threads", "2"]);
     std::thread::scope(|scope| {
         for worker in 0..4 {
             let node = &node;
@@ -240,8 +224,7 @@ fn a_long_pipeline_is_answered_in_order_by_both_workers() {
 
 #[test]
 fn a_client_can_be_listed_paused_and_killed() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(BINARY, directory.path(), &["--requirepass", "secret"]);
+    let node = Node::temporary(BINARY, &["--requirepass", "secret"]);
     let mut client = node.client();
     assert!(client.call(&["GET", "k"]).is_error_code("NOAUTH"));
     assert!(client.call(&["AUTH", "wrong"]).is_error_code("WRONGPASS"));
@@ -263,8 +246,7 @@ fn a_client_can_be_listed_paused_and_killed() {
 
 #[test]
 fn redis_benchmark_runs_without_errors() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(BINARY, directory.path(), &[]);
+    let node = Node::temporary(BINARY, &[]);
     let port = node.port.to_string();
     let run = Command::new("redis-benchmark").args(["-p", &port, "-n", "2000", "-q"]).output();
     let Ok(run) = run else {
@@ -278,8 +260,7 @@ fn redis_benchmark_runs_without_errors() {
 
 #[test]
 fn loglevel_can_be_changed_at_run_time() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(BINARY, directory.path(), &[]);
+    let node = Node::temporary(BINARY, &[]);
     let mut client = node.client();
     let saves = |client: &mut Client| {
         client.call(&["SET", "key", "value"]);
@@ -296,9 +277,8 @@ fn loglevel_can_be_changed_at_run_time() {
 
 #[test]
 fn a_request_above_the_query_buffer_limit_ends_its_connection_and_debug_needs_permission() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
     let options = ["--client-query-buffer-limit", "1mb", "--enable-debug-command", "no"];
-    let node = Node::started(BINARY, directory.path(), &options);
+    let node = Node::temporary(BINARY, &options);
     let mut client = node.client();
     let mut long = b"*2\r\n$3\r\nGET\r\n$100000000\r\n".to_vec();
     long.resize(3 << 20, b'x');
@@ -313,21 +293,20 @@ fn a_request_above_the_query_buffer_limit_ends_its_connection_and_debug_needs_pe
 
 /// A `maxmemory` that leaves `bytes` for data.
 fn room_for_data(client: &mut Client, bytes: u64) -> String {
-    let own: u64 = info(client, "used_memory_startup").trim().parse().expect("a number");
+    let own: u64 = client.info("used_memory_startup");
     (own + bytes).to_string()
 }
 
 #[test]
 fn keys_are_evicted_at_maxmemory_only_with_an_eviction_policy() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(BINARY, directory.path(), &["--maxmemory-policy", "allkeys-random"]);
+    let node = Node::temporary(BINARY, &["--maxmemory-policy", "allkeys-random"]);
     let mut client = node.client();
     let value = "x".repeat(1000);
     for number in 0..2000 {
         assert!(client.call(&["SET", &format!("first{number}"), &value]).is_ok());
     }
     // Leave memory for about as much again.
-    let used: u64 = info(&mut client, "used_memory").trim().parse().expect("a number");
+    let used: u64 = client.info("used_memory");
     let limit = (used.max(2_000_000) * 2).to_string();
     assert!(client.call(&["CONFIG", "SET", "maxmemory", &limit]).is_ok());
     for number in 0..10_000 {
@@ -336,7 +315,7 @@ fn keys_are_evicted_at_maxmemory_only_with_an_eviction_policy() {
     }
     let held = client.call(&["DBSIZE"]).integer();
     assert!((1000..9000).contains(&held), "{held} keys");
-    assert_ne!(info(&mut client, "evicted_keys").trim(), "0");
+    assert_ne!(client.info::<u64>("evicted_keys"), 0);
     // A transaction makes room for itself, too.
     let small = room_for_data(&mut client, 500_000);
     assert!(client.call(&["CONFIG", "SET", "maxmemory", &small]).is_ok());
@@ -360,10 +339,9 @@ fn keys_are_evicted_at_maxmemory_only_with_an_eviction_policy() {
 
 #[test]
 fn an_lfu_policy_evicts_the_keys_that_are_used_seldom() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
     // With this factor every use counts.
     let options = ["--maxmemory-policy", "allkeys-lfu", "--lfu-log-factor", "0"];
-    let node = Node::started(BINARY, directory.path(), &options);
+    let node = Node::temporary(BINARY, &options);
     let mut client = node.client();
     let value = "x".repeat(1000);
     let often: Vec<String> = (0..100).map(|number| format!("often{number}")).collect();
@@ -380,15 +358,14 @@ fn an_lfu_policy_evicts_the_keys_that_are_used_seldom() {
     for number in 0..10_000 {
         assert!(client.call(&["SET", &format!("seldom{number}"), &value]).is_ok());
     }
-    assert_ne!(info(&mut client, "evicted_keys").trim(), "0");
+    assert_ne!(client.info::<u64>("evicted_keys"), 0);
     let exists: Vec<&str> = ["EXISTS"].into_iter().chain(often.iter().map(String::as_str)).collect();
     assert_eq!(client.call(&exists).integer(), 100);
 }
 
 #[test]
 fn restore_sets_how_often_and_when_a_key_was_used() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(BINARY, directory.path(), &["--maxmemory-policy", "allkeys-lfu"]);
+    let node = Node::temporary(BINARY, &["--maxmemory-policy", "allkeys-lfu"]);
     let mut client = node.client();
     client.call(&["SET", "key", "value"]);
     let Reply::Bulk(payload) = client.call(&["DUMP", "key"]) else { panic!("the key exists") };
@@ -419,7 +396,7 @@ fn called_by_a_link_with_the_name_holdfast_server_the_program_is_a_node() {
     let printed = Command::new(BINARY).arg("--version").output().unwrap().stdout;
     assert_eq!(
         String::from_utf8(printed).unwrap(),
-        format!("holdfast {}\n", info(&mut client, "holdfast_version"))
+        format!("holdfast {}\n", client.info::<String>("holdfast_version"))
     );
 }
 
@@ -436,8 +413,7 @@ fn sleeps_of_workers(pid: u32) -> Vec<u64> {
 
 #[test]
 fn a_commit_does_not_wake_workers_that_hold_no_reply() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(BINARY, directory.path(), &["--io-threads", "4", "--appendfsync", "always"]);
+    let node = Node::temporary(BINARY, &["--io-threads", "4", "--appendfsync", "always"]);
     let mut client = node.client();
     // A thread names itself, so the node may serve before all its workers can be found.
     wait_until("four workers", || sleeps_of_workers(node.pid()).len() == 4);
@@ -462,8 +438,7 @@ fn only_a_large_node_may_use_huge_pages() {
     if !may_use_them("self") {
         return eprintln!("this machine has no huge pages");
     }
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(BINARY, directory.path(), &[]);
+    let node = Node::temporary(BINARY, &[]);
     assert!(!may_use_them(&node.pid().to_string()));
     // Memory that holds only zeros may never be touched.
     let mut client = node.client();

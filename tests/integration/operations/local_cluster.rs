@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Command;
 
 use holdfast_harness::client::Client;
 use holdfast_harness::cluster::text_of;
@@ -13,16 +13,7 @@ use holdfast_harness::mixed_keys::{assert_all_there, connect, write};
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 use crate::BINARY;
-
-fn holdfast(args: &[&str]) -> Output {
-    Command::new(BINARY).args(args).output().expect("the tool can be started")
-}
-
-fn assert_succeeds(args: &[&str]) -> String {
-    let output = holdfast(args);
-    assert!(output.status.success(), "holdfast {}: {}", args.join(" "), text_of(&output));
-    text_of(&output)
-}
+use crate::tool::{holdfast, succeeded};
 
 /// Checks that the cluster's directory has a secret. Only its owner can read it there, and the process list
 /// does not show it. Returns the secret.
@@ -79,13 +70,14 @@ fn up_starts_a_cluster_and_starts_it_again_with_its_data() {
     }
     assert!(std::net::TcpStream::connect(("127.0.0.1", first_port)).is_err(), "a node still listens");
 
-    let text =
-        assert_succeeds(&[&["up", "--detach"], &options[..], &["--", "--requirepass", "geheim"]].concat());
+    let text = succeeded(&holdfast(
+        &[&["up", "--detach"], &options[..], &["--", "--requirepass", "geheim"]].concat(),
+    ));
     assert!(text.contains("cluster_state:ok"), "{text}");
     // One node is dead. The next `up` starts it again, with the options that the cluster has.
     let gone = first_port + 4;
     cluster.kill(gone);
-    let text = assert_succeeds(&[&["up", "--detach"], &options[..]].concat());
+    let text = succeeded(&holdfast(&[&["up", "--detach"], &options[..]].concat()));
     assert!(text.contains(&format!("5 nodes run already; started: {gone}")), "{text}");
     // `up` also starts a node again that still runs when `up` looks, and ends before it answers.
     let going = first_port + 3;
@@ -112,14 +104,14 @@ fn up_starts_a_cluster_and_starts_it_again_with_its_data() {
     }
     assert_all_there(&mut connect(&addresses), "up", 0..2000);
     assert_eq!(assert_has_a_secret_of_its_own(Path::new(dir), first_port), secret, "a new secret was made");
-    let text = assert_succeeds(&["status", "--port", &port]);
+    let text = succeeded(&holdfast(&["status", "--port", &port]));
     assert!(text.starts_with("OK       all slots are served, nothing needs attention"), "{text}");
     for address in &addresses {
         assert!(text.contains(address), "{address} is missing in\n{text}");
     }
     let again = holdfast(&[&["up"], &options[..]].concat());
     assert!(!again.status.success(), "a second up on the same ports must fail");
-    let text = assert_succeeds(&["down", "--dir", dir]);
+    let text = succeeded(&holdfast(&["down", "--dir", dir]));
     assert_eq!(text.trim(), "6 nodes stopped");
     assert!(!holdfast(&["status", "--port", &port]).status.success(), "no node is left to answer");
     assert!(Path::new(dir).join("cluster.json").exists());
@@ -144,7 +136,7 @@ fn up_names_the_nodes_that_wait_for_log_bytes_that_no_node_has() {
     let (dir, first_port) = (&*cluster.dir, cluster.first_port);
     let up = ["up", "--detach", "--dir", dir, "--port", &first_port.to_string()];
     // Sync every write. A power cut may lose what was not synced, so that would not count as damage.
-    assert_succeeds(&[&up[..], &["--", "--appendfsync", "always"]].concat());
+    succeeded(&holdfast(&[&up[..], &["--", "--appendfsync", "always"]].concat()));
     let addresses: Vec<String> =
         (first_port..first_port + 6).map(|port| format!("127.0.0.1:{port}")).collect();
     write(&mut connect(&addresses), "up", 0..2000);
@@ -153,7 +145,7 @@ fn up_names_the_nodes_that_wait_for_log_bytes_that_no_node_has() {
     for port in damaged {
         cluster.kill(port);
     }
-    assert_succeeds(&["down", "--dir", dir]);
+    succeeded(&holdfast(&["down", "--dir", dir]));
     for (port, offset) in damaged.into_iter().zip([4096 + 500, 4096 + 5000]) {
         let log = std::fs::read_dir(format!("{dir}/{port}/wal")).expect("a node has a log");
         let mut segments: Vec<_> = log.map(|entry| entry.expect("it can be listed").path()).collect();
@@ -173,9 +165,9 @@ fn up_names_the_nodes_that_wait_for_log_bytes_that_no_node_has() {
     assert!(text.contains(&format!("without the nodes on {damaged:?}")), "{text}");
     // Together the two logs have everything.
     let [one, other] = damaged.map(|port| format!("{dir}/{port}"));
-    let text = assert_succeeds(&["salvage", &one, "--with", &other]);
+    let text = succeeded(&holdfast(&["salvage", &one, "--with", &other]));
     assert!(text.contains("put back: ") && text.contains("nothing is lost"), "{text}");
-    assert_succeeds(&up);
+    succeeded(&holdfast(&up));
     assert_all_there(&mut connect(&addresses), "up", 0..2000);
 }
 
@@ -183,10 +175,9 @@ fn up_names_the_nodes_that_wait_for_log_bytes_that_no_node_has() {
 fn a_node_joins_a_local_cluster_only_with_its_secret() {
     let cluster = LocalCluster::new(BINARY);
     let port = cluster.first_port.to_string();
-    assert_succeeds(&["up", "--detach", "--dir", &cluster.dir, "--port", &port]);
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    succeeded(&holdfast(&["up", "--detach", "--dir", &cluster.dir, "--port", &port]));
     let options = ["--cluster-enabled", "yes", "--cluster-node-timeout", "5000"];
-    let mut node = holdfast_harness::process::Node::started(BINARY, directory.path(), &options);
+    let mut node = holdfast_harness::process::Node::temporary(BINARY, &options);
     let meet = ["CLUSTER", "MEET", "127.0.0.1", &port];
     assert!(node.client().call(&meet).to_string().contains("cluster-secret"));
     node.kill();

@@ -5,7 +5,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 
 use holdfast_harness::client::{Client, Reply};
 use holdfast_harness::cluster::{ClusterUnderTest, Suite, text_of};
@@ -17,6 +17,8 @@ use holdfast_harness::ports::free_ports;
 use holdfast_test_support::child::KillOnDrop;
 use holdfast_test_support::files::flip;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
+
+use crate::tool::holdfast;
 
 const SUITE: Suite = crate::suite("operator");
 const OPTIONS: &[&str] = &["--wal-segment-size", "8mb", "--cluster-node-timeout", "2000"];
@@ -33,10 +35,6 @@ fn client(port: u16) -> Client {
         (!matches!(&answer, Ok(reply) if reply.text() == "PONG")).then(|| format!("{answer:?}"))
     });
     Client::connect(port).expect("it has just answered")
-}
-
-fn holdfast(args: &[&str]) -> Output {
-    Command::new(SUITE.binary).args(args).output().expect("the tool can be started")
 }
 
 /// The first and the last slot without an owner.

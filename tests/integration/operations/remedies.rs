@@ -4,7 +4,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use holdfast_harness::cluster::{ClusterUnderTest, Suite, slot_of, text_of};
 use holdfast_harness::cluster_view::{self, cluster_info};
@@ -37,15 +36,11 @@ fn does_not_start(node: &mut Node, message: &str) {
 /// Sends a command until it gets this reply.
 #[track_caller]
 fn answers(node: &Node, command: &str, wanted: &str) {
-    wait_for(command, TIMEOUT, || Some(ask(node, command)).filter(|reply| reply != wanted));
-}
-
-fn ask(node: &Node, command: &str) -> String {
-    node.client().call(&command.split(' ').collect::<Vec<_>>()).flat()
+    wait_for(command, TIMEOUT, || Some(node.say(command)).filter(|reply| reply != wanted));
 }
 
 fn holdfast(args: &[&str]) -> String {
-    text_of(&Command::new(SUITE.binary).args(args).output().expect("the tool starts"))
+    text_of(&crate::tool::holdfast(args))
 }
 
 fn status(node: &Node) -> String {
@@ -62,7 +57,7 @@ fn fill(node: &Node, prefix: &str) -> String {
     for number in 0..60 {
         assert!(client.call(&["SET", &format!("{prefix}{number}"), &"x".repeat(50_000)]).is_ok());
     }
-    ask(node, "DEBUG DIGEST")
+    node.say("DEBUG DIGEST")
 }
 
 /// Runs `trouble` while `path` is moved away, and then brings it back.
@@ -82,12 +77,12 @@ fn a_node_that_does_not_start_has_all_its_data_when_the_cause_is_removed() {
     let [directory, older, foreign] = ["node", "older", "foreign"].map(|name| root.path().join(name));
     let (wal, images) = (directory.join("wal"), directory.join("images"));
     let mut node = Node::started(SUITE.binary, &directory, &SEGMENTS);
-    assert_eq!(ask(&node, "SET first 1"), "OK");
+    assert_eq!(node.say("SET first 1"), "OK");
     copy(&wal, &older);
     fill(&node, "imaged");
-    assert_eq!(ask(&node, "SAVE"), "OK");
+    assert_eq!(node.say("SAVE"), "OK");
     let digest = fill(&node, "logged");
-    ask(&node, "WAITAOF 1 0 0");
+    node.say("WAITAOF 1 0 0");
     let mut other = Node::new(SUITE.binary, &directory, &[]);
     does_not_start(&mut other, "is in use by process");
     node.kill();
@@ -112,7 +107,7 @@ fn a_node_that_does_not_start_has_all_its_data_when_the_cause_is_removed() {
             does_not_start(&mut node, message);
         });
         node.start();
-        assert_eq!(ask(&node, "DEBUG DIGEST"), digest, "after {message:?}");
+        assert_eq!(node.say("DEBUG DIGEST"), digest, "after {message:?}");
         node.kill();
     }
     // A damaged file is restored from a backup.
@@ -124,7 +119,7 @@ fn a_node_that_does_not_start_has_all_its_data_when_the_cause_is_removed() {
         does_not_start(&mut node, message);
         copy(&backup, path);
         node.start();
-        assert_eq!(ask(&node, "DEBUG DIGEST"), digest, "after {message:?}");
+        assert_eq!(node.say("DEBUG DIGEST"), digest, "after {message:?}");
         node.kill();
     }
 }
@@ -134,18 +129,18 @@ fn bgsave_saves_the_data_of_a_segment_that_cannot_be_repaired() {
     let root = tempfile::tempdir_in(SUITE.target).expect("a temporary directory");
     let mut node = Node::started(SUITE.binary, root.path(), &SEGMENTS);
     let digest = fill(&node, "key");
-    ask(&node, "WAITAOF 1 0 0");
+    node.say("WAITAOF 1 0 0");
     flip(&segments(&node)[0], 500_000);
-    assert_eq!(ask(&node, "CONFIG SET scrub-rate 100mb"), "OK");
+    assert_eq!(node.say("CONFIG SET scrub-rate 100mb"), "OK");
     sees("a damaged segment could not be repaired", || node.log());
-    ask(&node, "BGSAVE");
+    node.say("BGSAVE");
     wait_for("the checkpoint", TIMEOUT, || {
         let covered = cluster_view::info_number(node.address(), "log_checkpoint_lsn").expect("it answers");
         (covered == 0).then(|| "none".into())
     });
     node.kill();
     node.start();
-    assert_eq!(ask(&node, "DEBUG DIGEST"), digest);
+    assert_eq!(node.say("DEBUG DIGEST"), digest);
 }
 
 #[test]
@@ -157,9 +152,9 @@ fn the_keys_of_a_detached_directory_enter_a_cluster_by_import() {
     single.kill();
     single.add_options(&["--cluster-enabled", "no"]);
     single.start();
-    assert!(ask(&single, "SET key value").starts_with("READONLY"));
-    assert_eq!(ask(&single, "REPLICAOF NO ONE"), "OK");
-    assert_eq!(ask(&single, "SET key newer"), "OK");
+    assert!(single.say("SET key value").starts_with("READONLY"));
+    assert_eq!(single.say("REPLICAOF NO ONE"), "OK");
+    assert_eq!(single.say("SET key newer"), "OK");
     single.kill();
     single.add_options(&["--cluster-enabled", "yes"]);
     does_not_start(&mut single, "this directory was detached from its cluster");
@@ -167,7 +162,7 @@ fn the_keys_of_a_detached_directory_enter_a_cluster_by_import() {
     single.start();
     let said =
         holdfast(&["import", "--from", &single.address().to_string(), "--to", &cluster.addresses()[0]]);
-    assert_eq!(ask(&cluster.nodes[0], "GET key"), "newer", "{said}");
+    assert_eq!(cluster.nodes[0].say("GET key"), "newer", "{said}");
 }
 
 #[test]
@@ -175,7 +170,7 @@ fn a_node_that_cannot_join_does_so_when_its_secret_its_directory_or_its_address_
     const SECRET: [&str; 2] = ["--cluster-secret", "the secret of this cluster"];
     let mut cluster = ClusterUnderTest::stopped_nodes(SUITE, "join", 4, &[]);
     let meet = |cluster: &ClusterUnderTest, new: usize| {
-        ask(&cluster.nodes[new], &format!("CLUSTER MEET 127.0.0.1 {}", cluster.nodes[0].port))
+        cluster.nodes[new].say(&format!("CLUSTER MEET 127.0.0.1 {}", cluster.nodes[0].port))
     };
     let joins = |cluster: &ClusterUnderTest, new: usize| {
         cluster.wait_until("MEET", TIMEOUT, || Some(meet(cluster, new)).filter(|reply| reply != "OK"));
@@ -217,7 +212,7 @@ fn a_node_that_cannot_join_does_so_when_its_secret_its_directory_or_its_address_
     let mut waiting = cluster.client(3);
     waiting.send(&["CLUSTER", "MEET", "127.0.0.1", &cluster.nodes[0].port.to_string()]).expect("it is sent");
     cluster.wait_until("the node to be admitted", TIMEOUT, || {
-        Some(ask(&cluster.nodes[0], "CLUSTER NODES")).filter(|nodes| !nodes.contains("127.0.0.9"))
+        Some(cluster.nodes[0].say("CLUSTER NODES")).filter(|nodes| !nodes.contains("127.0.0.9"))
     });
     cluster.stop(3);
     cluster.nodes[3].add_options(&["--cluster-announce-ip", "127.0.0.1"]);
@@ -236,17 +231,17 @@ fn a_shard_without_a_master_serves_again_by_each_of_the_documented_ways() {
     cluster.wait_replicas_caught_up();
     answers(&cluster.nodes[master], &format!("SET {key} kept"), "OK");
 
-    assert_eq!(ask(&cluster.nodes[replica], "CONFIG SET cluster-replica-no-failover yes"), "OK");
+    assert_eq!(cluster.nodes[replica].say("CONFIG SET cluster-replica-no-failover yes"), "OK");
     cluster.kill9(master);
     sees("master gone: MAY NOT TAKE OVER", || status(&cluster.nodes[other]));
-    sees("Master is down or failed", || ask(&cluster.nodes[replica], "CLUSTER FAILOVER"));
+    sees("Master is down or failed", || cluster.nodes[replica].say("CLUSTER FAILOVER"));
     answers(&cluster.nodes[replica], "CLUSTER FAILOVER FORCE", "OK");
     answers(&cluster.nodes[replica], &get, "kept");
 
     // The other shards serve while this one has no node.
     cluster.stop(replica);
     sees("this master stops without handing over", || cluster.nodes[replica].log());
-    sees("slot_master_failed", || ask(&cluster.nodes[other], "CLUSTER INFO"));
+    sees("slot_master_failed", || cluster.nodes[other].say("CLUSTER INFO"));
     for node in [other_replica, other] {
         cluster.nodes[node].add_options(&["--cluster-require-full-coverage", "no"]);
         cluster.stop(node);
@@ -254,7 +249,7 @@ fn a_shard_without_a_master_serves_again_by_each_of_the_documented_ways() {
     }
     cluster.wait_until("another shard to serve", TIMEOUT, || {
         let replies =
-            [other, other_replica].map(|node| ask(&cluster.nodes[node], &format!("SET {other_key} 1")));
+            [other, other_replica].map(|node| cluster.nodes[node].say(&format!("SET {other_key} 1")));
         (!replies.contains(&"OK".to_owned())).then(|| format!("{replies:?}"))
     });
 
@@ -282,15 +277,15 @@ fn a_slot_moves_to_a_master_that_had_old_keys_of_it_after_flushall_there() {
     answers(two, &format!("CLUSTER MEET 127.0.0.1 {}", one.port), "OK");
     answers(one, "SET key old", "OK");
     answers(one, "CLUSTER DELSLOTSRANGE 0 16383", "OK");
-    sees("slot_unassigned", || ask(two, "CLUSTER INFO"));
+    sees("slot_unassigned", || two.say("CLUSTER INFO"));
     answers(two, "CLUSTER ADDSLOTSRANGE 0 16383", "OK");
     answers(two, "SET key new", "OK");
     let migrate = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {}", cluster.id(0));
-    sees("the target still has keys in slot", || ask(two, &migrate) + &ask(two, "CLUSTER GETSLOTMIGRATIONS"));
+    sees("the target still has keys in slot", || two.say(&migrate) + &two.say("CLUSTER GETSLOTMIGRATIONS"));
     answers(one, "FLUSHALL", "OK");
     wait_for("the slot to move", TIMEOUT, || {
-        let said = ask(two, &migrate);
-        (ask(one, "GET key") != "new").then_some(said)
+        let said = two.say(&migrate);
+        (one.say("GET key") != "new").then_some(said)
     });
 }
 
@@ -318,7 +313,7 @@ fn a_recovery_can_be_undone_before_any_node_has_started() {
 
     cluster.kill9(1);
     cluster.kill9(2);
-    sees("no_majority_of_voters_heard", || ask(&cluster.nodes[0], "CLUSTER INFO"));
+    sees("no_majority_of_voters_heard", || cluster.nodes[0].say("CLUSTER INFO"));
     cluster.stop(0);
     let directory = cluster.directory_of(0);
     let said = holdfast(&[

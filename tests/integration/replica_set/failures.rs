@@ -11,8 +11,8 @@ use holdfast_harness::web;
 use holdfast_test_support::wait::TIMEOUT;
 
 use super::SUITE;
-use super::members::tool;
 use super::one_redis::{assert_closed, dialogue, say, send, wait_for_blocked};
+use crate::tool::tool;
 
 #[test]
 fn no_acknowledged_write_is_lost_and_none_runs_twice_when_the_master_dies_or_falls_silent() {

@@ -1,33 +1,18 @@
 //! A lone node becomes a replica set.
 
-use std::process::Command;
-
 use holdfast_harness::client::Client;
-use holdfast_harness::cluster::text_of;
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_storage::data_dir::DataDir;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 use super::SUITE;
+use crate::tool::{holdfast, succeeded, tool};
 
 const LIBRARY: &str = "#!lua name=old\nredis.register_function('answer', function() return 42 end)";
 
-fn call(client: &mut Client, command: &str) -> String {
-    client.call(&command.split(' ').collect::<Vec<_>>()).flat()
-}
-
-fn holdfast(args: &[&str]) -> String {
-    let output = Command::new(SUITE.binary).args(args).output().expect("holdfast can be started");
-    assert!(output.status.success(), "{args:?}: {}", text_of(&output));
-    text_of(&output)
-}
-
 fn create(set: &ReplicaSet) {
-    let addresses = set.addresses();
-    holdfast(
-        &[&["cluster", "create"][..], &addresses.iter().map(String::as_str).collect::<Vec<_>>()].concat(),
-    );
+    tool(&format!("cluster create {}", set.addresses().join(" "))).expect("the set is formed");
 }
 
 /// Kills the node, and starts it as after a power cut: it begins an epoch of its own.
@@ -56,47 +41,55 @@ fn a_lone_node_grows_with_all_that_it_has_and_can_then_be_killed() {
     lone.start();
     let mut client = lone.client();
     for database in 0..16 {
-        assert_eq!(call(&mut client, &format!("SELECT {database}")), "OK");
-        assert_eq!(call(&mut client, &format!("MSET a {database} b {database}")), "OK");
+        assert_eq!(client.say(&format!("SELECT {database}")), "OK");
+        assert_eq!(client.say(&format!("MSET a {database} b {database}")), "OK");
     }
     assert_eq!(client.call(&["FUNCTION", "LOAD", LIBRARY]).flat(), "old");
-    assert_eq!(call(&mut client, "ACL SETUSER app on >secret ~* +@all"), "OK");
+    assert_eq!(client.say("ACL SETUSER app on >secret ~* +@all"), "OK");
     (0..3).for_each(|_| cut_power(&mut lone));
     let old_token = token(&mut lone.client(), "{lock}old");
     assert_eq!(old_token >> 32, 3, "the node has begun epochs of its own");
     assert!(lone.terminate().success());
 
     let check = |mut client: Client| {
-        wait_for("the user", TIMEOUT, || Some(call(&mut client, "AUTH app secret")).filter(|it| it != "OK"));
-        assert_eq!(call(&mut client, "FCALL answer 0"), "42");
+        wait_for("the user", TIMEOUT, || Some(client.say("AUTH app secret")).filter(|it| it != "OK"));
+        assert_eq!(client.say("FCALL answer 0"), "42");
         for database in 0..16 {
-            assert_eq!(call(&mut client, &format!("SELECT {database}")), "OK");
-            assert_eq!(call(&mut client, "MGET a b"), format!("{database} {database}"));
+            assert_eq!(client.say(&format!("SELECT {database}")), "OK");
+            assert_eq!(client.say("MGET a b"), format!("{database} {database}"));
         }
         client
     };
     set.restart(0);
     let mut client = check(set.service_client(0));
-    assert_eq!(call(&mut client, "SET alone 1"), "OK", "it serves before any command of an operator");
+    assert_eq!(client.say("SET alone 1"), "OK", "it serves before any command of an operator");
     (1..3).for_each(|index| set.restart(index));
     create(&set);
-    assert_eq!(call(&mut client, "SET together 2"), "OK");
+    assert_eq!(client.say("SET together 2"), "OK");
 
     set.kill9(0);
     let master = set.master();
     let mut client = check(set.service_client(master));
-    assert_eq!(call(&mut client, "MGET alone together"), "1 2");
-    assert_eq!(call(&mut client, "SET elected 3"), "OK");
+    assert_eq!(client.say("MGET alone together"), "1 2");
+    assert_eq!(client.say("SET elected 3"), "OK");
     assert!(token(&mut client, "{lock}new") > old_token);
 
     // One archive has what the lone node and both masters have written.
-    holdfast(&["restore-point", "grown", "--node", &set.addresses()[master]]);
+    succeeded(&holdfast(&["restore-point", "grown", "--node", &set.addresses()[master]]));
     let restored = set.directory().join("restored");
-    holdfast(&["restore", "--archive", &archive, "--until", "grown", "--dir", &restored.to_string_lossy()]);
+    succeeded(&holdfast(&[
+        "restore",
+        "--archive",
+        &archive,
+        "--until",
+        "grown",
+        "--dir",
+        &restored.to_string_lossy(),
+    ]));
     let restored = Node::started(SUITE.binary, &restored, &[]);
     let mut client = restored.client();
-    assert_eq!(call(&mut client, "SELECT 15"), "OK");
-    assert_eq!(call(&mut client, "MGET a alone together elected"), "15 1 2 3");
+    assert_eq!(client.say("SELECT 15"), "OK");
+    assert_eq!(client.say("MGET a alone together elected"), "15 1 2 3");
     let folders = std::fs::read_dir(set.directory().join("archive")).expect("it is there");
     let is_of_cluster = |name: std::ffi::OsString| name.len() == 40;
     assert_eq!(folders.flatten().filter(|entry| is_of_cluster(entry.file_name())).count(), 1);
@@ -116,20 +109,17 @@ fn lone_nodes_that_have_taken_no_write_take_no_slots_and_can_be_formed() {
         assert!(info.contains("cluster_slots_assigned:0\r"), "{info}");
     }
     create(&set);
-    assert_eq!(call(&mut set.service_client(2), "SET key value"), "OK");
+    assert_eq!(set.service_client(2).say("SET key value"), "OK");
 }
 
 #[test]
 fn a_lone_node_whose_queue_is_empty_serves_at_once() {
     let mut set = ReplicaSet::stopped(SUITE, "emptied", 1, &[]);
     let mut lone = Node::started(SUITE.binary, &set.directory_of(0), &[]);
-    assert_eq!(
-        ["LPUSH queue job", "RPOP queue"].map(|command| call(&mut lone.client(), command)),
-        ["1", "job"]
-    );
+    assert_eq!(["LPUSH queue job", "RPOP queue"].map(|command| lone.client().say(command)), ["1", "job"]);
     assert!(lone.terminate().success());
     set.restart(0);
-    assert_eq!(call(&mut set.service_client(0), "LPUSH queue job"), "1");
+    assert_eq!(set.service_client(0).say("LPUSH queue job"), "1");
 
     // As when the line `replica-set` is lost from its file.
     set.stop(0);
@@ -149,11 +139,11 @@ fn a_master_whose_queue_is_empty_does_not_join_a_node_that_has_keys() {
         assert!(lone.terminate().success());
         set.restart(index);
     }
-    let answer = || call(&mut set.service_client(0), "FCALL answer 0");
+    let answer = || set.service_client(0).say("FCALL answer 0");
     assert_eq!(answer(), "42");
     let add = format!("cluster add {} --port {}", set.addresses()[1], set.nodes[0].port);
-    assert!(super::members::tool(&add).unwrap_err().contains("with an empty directory"));
-    let met = call(&mut set.client(0), &format!("CLUSTER MEET 127.0.0.1 {}", set.nodes[1].port));
+    assert!(tool(&add).unwrap_err().contains("with an empty directory"));
+    let met = set.client(0).say(&format!("CLUSTER MEET 127.0.0.1 {}", set.nodes[1].port));
     assert!(met.contains("ERR"), "{met}");
     assert_eq!(answer(), "42");
 }

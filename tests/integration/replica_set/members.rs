@@ -1,8 +1,6 @@
 //! Forming a replica set, its witness, and replacing its members.
 
-use std::process::Command;
-
-use holdfast_harness::cluster::{ClusterUnderTest, text_of};
+use holdfast_harness::cluster::ClusterUnderTest;
 use holdfast_harness::ports::{free_port, free_ports};
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::{NAME, ReplicaSet};
@@ -10,17 +8,7 @@ use holdfast_harness::{cluster_view, web};
 use holdfast_test_support::wait::TIMEOUT;
 
 use super::SUITE;
-
-/// What `holdfast` prints for this command line; an error if it fails.
-pub fn tool(line: &str) -> Result<String, String> {
-    let output = Command::new(SUITE.binary).args(line.split(' ')).output().expect("it starts");
-    if output.status.success() { Ok(text_of(&output)) } else { Err(text_of(&output)) }
-}
-
-#[track_caller]
-fn assert_has(text: &str, parts: &[&str]) {
-    parts.iter().for_each(|part| assert!(text.contains(part), "{part:?} is not in:\n{text}"));
-}
+use crate::tool::{assert_has, tool};
 
 /// What a node says that does not start with these further options. They are taken back afterwards.
 fn refusal_at_start(node: &mut Node, options: &[&str], back: &[&str]) -> String {

@@ -1,22 +1,12 @@
 //! The archive of a replica set: restore, undo and backups, with all that a replica set can hold.
 
-use holdfast_harness::client::{Client, Reply};
+use holdfast_harness::client::Client;
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_test_support::wait::TIMEOUT;
 
 use super::SUITE;
-use super::members::tool;
-
-/// Runs commands, none of which may fail. Returns the last reply.
-fn run(client: &mut Client, lines: &[&str]) -> String {
-    let call = |line: &&str| {
-        let reply = client.call(&Vec::from_iter(line.split(' ')));
-        assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply}");
-        reply.flat()
-    };
-    lines.iter().map(call).collect::<Vec<_>>().pop().expect("there is a command")
-}
+use crate::tool::tool;
 
 /// What a node has of the keys, the partitioned set and the function.
 fn contents(client: &mut Client) -> [String; 4] {
@@ -26,7 +16,7 @@ fn contents(client: &mut Client) -> [String; 4] {
         &["SELECT 0", "ZRANK board m299"],
         &["FCALL one 0"],
     ]
-    .map(|lines| run(client, lines))
+    .map(|lines| client.run_all(lines).flat())
 }
 
 #[test]
@@ -40,16 +30,17 @@ fn a_past_moment_comes_back_after_a_failover_whichever_member_is_named() {
     let library = "#!lua name=shop\nredis.register_function('one', function() return 1 end)";
     assert_eq!(client.call(&["FUNCTION", "LOAD", library]).text(), "shop");
     let members: String = (0..300).map(|number| format!(" {number} m{number}")).collect();
-    run(
-        &mut client,
-        &["HF.ZPARTITION board", &format!("ZADD board{members}"), "ACL SETUSER app on >pw ~* +@all"],
-    );
-    run(&mut client, &["SELECT 3", "MULTI", "MSET a 1 b 1", "SELECT 15", "RPUSH jobs x y", "EXEC"]);
-    let token = run(&mut client, &["HF.LOCK lock first PX 600000"]);
-    run(&mut client, &[&format!("HF.FENCED lock {token} RPUSH jobs z")]);
+    client.run_all(&[
+        "HF.ZPARTITION board",
+        &format!("ZADD board{members}"),
+        "ACL SETUSER app on >pw ~* +@all",
+    ]);
+    client.run_all(&["SELECT 3", "MULTI", "MSET a 1 b 1", "SELECT 15", "RPUSH jobs x y", "EXEC"]);
+    let token = client.run_all(&["HF.LOCK lock first PX 600000"]).integer();
+    client.run_all(&[&format!("HF.FENCED lock {token} RPUSH jobs z")]);
     let then = contents(&mut client);
     assert_eq!(then, ["1 1", "x y z", "299", "1"]);
-    run(&mut set.client(2), &["AUTH app pw"]);
+    set.client(2).run_all(&["AUTH app pw"]);
     tool(&format!("restore-point then --node {witness}")).unwrap();
     tool(&format!("backup file://{root}/backup --node {}", set.service_address(1))).unwrap();
 
@@ -59,19 +50,19 @@ fn a_past_moment_comes_back_after_a_failover_whichever_member_is_named() {
     set.wait_caught_up(1, 0);
     let mut client = set.service_client(2);
     assert_eq!(contents(&mut client), then);
-    run(&mut client, &["SELECT 15", &format!("HF.FENCED lock {token} SET fenced 1")]);
-    run(&mut client, &["SELECT 3", "MSET a 2 b 2", "FLUSHALL"]);
+    client.run_all(&["SELECT 15", &format!("HF.FENCED lock {token} SET fenced 1")]);
+    client.run_all(&["SELECT 3", "MSET a 2 b 2", "FLUSHALL"]);
     let diff = tool(&format!("wal diff --limit 0 --node {witness}")).unwrap();
     let below = diff.lines().skip_while(|line| !line.contains("FLUSHALL")).nth(1);
     tool(below.and_then(|line| line.split_once("to undo it: holdfast ")).expect(&diff).1).unwrap();
     assert_eq!(contents(&mut client), ["2 2", "x y z", "299", "1"]);
 
-    run(&mut client, &["FUNCTION FLUSH", "DEL board", "ACL DELUSER app"]);
+    client.run_all(&["FUNCTION FLUSH", "DEL board", "ACL DELUSER app"]);
     tool(&format!("restore --until then --replace --into {first}")).unwrap();
     assert_eq!(contents(&mut client), then);
     tool(&format!("restore --until then --users --into {first}")).unwrap();
-    run(&mut set.client(1), &["AUTH app pw"]);
-    run(&mut client, &["SELECT 3", "DEL a"]);
+    set.client(1).run_all(&["AUTH app pw"]);
+    client.run_all(&["SELECT 3", "DEL a"]);
     tool(&format!("restore --until then --into {}", set.service_address(2))).unwrap();
     assert_eq!(contents(&mut client), then);
     assert!(tool(&format!("wal history a --node {first}")).unwrap().contains("in database 3"));

@@ -191,6 +191,6 @@ fn check_answers(set: &ReplicaSet, index: usize) {
     for refused in
         ["GET key", "SHUTDOWN", "SENTINEL REMOVE main", "SENTINEL MASTER", "SENTINEL FAILOVER other"]
     {
-        assert!(client.call(&refused.split(' ').collect::<Vec<_>>()).is_error_code("ERR"), "{refused}");
+        assert!(client.call_line(refused).is_error_code("ERR"), "{refused}");
     }
 }

@@ -272,10 +272,8 @@ fn args<'a>(script: &'a str, more: &[&'a str]) -> Vec<&'a str> {
 
 #[test]
 fn scripts_answer_as_redis_answers() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let ours = Node::started(BINARY, &directory.path().join("ours"), &[]);
-    let mut theirs = Node::from_program(&["redis-server"], &directory.path().join("theirs"), &["--save", ""]);
-    theirs.start();
+    let ours = Node::temporary(BINARY, &[]);
+    let theirs = Node::redis_server();
     let mut clients = [ours.client(), theirs.client()];
     let mut differences = Vec::new();
     let mut compare = |clients: &mut [Client; 2], args: &[&str]| {

@@ -13,8 +13,7 @@ const SUITE: Suite = crate::suite("scripting");
 
 #[test]
 fn a_script_releases_a_lock_only_for_its_holder_and_serves_blocked_clients() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(SUITE.binary, directory.path(), &["--io-threads", "2"]);
+    let node = Node::temporary(SUITE.binary, &["--io-threads", "2"]);
     let (mut client, mut blocked) = (node.client(), node.client());
     let release =
         "if redis.call('get',KEYS[1]) == ARGV[1] then return redis.call('del',KEYS[1]) else return 0 end";
@@ -35,8 +34,7 @@ fn a_script_releases_a_lock_only_for_its_holder_and_serves_blocked_clients() {
 
 #[test]
 fn a_blocking_command_in_a_script_answers_at_once() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(SUITE.binary, directory.path(), &[]);
+    let node = Node::temporary(SUITE.binary, &[]);
     let mut client = node.client();
     client.call(&["RPUSH", "list", "a"]);
     let mut run = |args: &str| client.call(&["EVAL", &format!("return redis.call({args})"), "0"]);
@@ -59,8 +57,7 @@ fn a_blocking_command_in_a_script_answers_at_once() {
 fn time_stands_still_within_a_script_or_a_transaction() {
     const TWICE: &str =
         "local first = redis.call('TIME') for _ = 1, 1e4 do end return {first, redis.call('TIME')}";
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(SUITE.binary, directory.path(), &[]);
+    let node = Node::temporary(SUITE.binary, &[]);
     let mut client = node.client();
     let [one, two] = [(); 2].map(|()| client.call(&["EVAL", TWICE, "0"]).array());
     assert_eq!(one[0], one[1]);
@@ -76,8 +73,7 @@ fn time_stands_still_within_a_script_or_a_transaction() {
 /// The texts are those of Redis 8.8 and Valkey 9.1.
 #[test]
 fn a_number_reaches_a_command_in_its_shortest_form() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(SUITE.binary, directory.path(), &[]);
+    let node = Node::temporary(SUITE.binary, &[]);
     let mut client = node.client();
     for (number, text) in [
         ("19.99", "19.99"),
@@ -98,8 +94,7 @@ fn a_number_reaches_a_command_in_its_shortest_form() {
 
 #[test]
 fn each_script_has_its_own_random_numbers() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(SUITE.binary, directory.path(), &["--io-threads", "1"]);
+    let node = Node::temporary(SUITE.binary, &["--io-threads", "1"]);
     let mut client = node.client();
     let mut after_a_seed = || {
         assert_eq!(client.call(&["EVAL", "math.randomseed(0) return math.random(1000)", "0"]).integer(), 171);
@@ -110,8 +105,7 @@ fn each_script_has_its_own_random_numbers() {
 
 #[test]
 fn script_show_returns_the_text_of_a_known_script() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(SUITE.binary, directory.path(), &[]);
+    let node = Node::temporary(SUITE.binary, &[]);
     let mut client = node.client();
     let sha = client.call(&["SCRIPT", "LOAD", "return 1"]).text();
     assert_eq!(client.call(&["SCRIPT", "SHOW", &sha]).text(), "return 1");
@@ -123,8 +117,7 @@ fn script_show_returns_the_text_of_a_known_script() {
 /// and each script is executed as a whole.
 #[test]
 fn scripts_with_undeclared_keys_do_not_deadlock() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(SUITE.binary, directory.path(), &["--io-threads", "2"]);
+    let node = Node::temporary(SUITE.binary, &["--io-threads", "2"]);
     let transfer = "local from, to = 'k' .. ARGV[1], 'k' .. ARGV[2]
         redis.call('decr', from) redis.call('incr', to) return redis.call('get', from)";
     const CLIENTS: usize = 4;
@@ -158,8 +151,7 @@ fn scripts_with_undeclared_keys_do_not_deadlock() {
 
 #[test]
 fn after_a_crash_either_all_changes_of_a_script_are_there_or_none() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut node = Node::started(SUITE.binary, directory.path(), &["--io-threads", "2"]);
+    let mut node = Node::temporary(SUITE.binary, &["--io-threads", "2"]);
     let script = "for i = 1, 20 do redis.call('incr', 'c' .. i) end return 1";
     let mut client = node.client();
     for _ in 0..200 {
@@ -179,10 +171,9 @@ fn no_script_stops_the_node() {
     const LONG_TABLE: &str =
         "local fields = '' for i = 0, 29 do fields = fields .. '[2^' .. i .. '] = 1,' end
         local t = loadstring('return {' .. fields .. '}')() assert(#t == 2^29)";
-    let directory = tempfile::tempdir().expect("a temporary directory");
     let options =
         ["--io-threads", "2", "--busy-reply-threshold", "1000", "--script-rollback-threshold", "1000"];
-    let node = Node::started(SUITE.binary, directory.path(), &options);
+    let node = Node::temporary(SUITE.binary, &options);
     for script in [
         "while true do end",
         "while true do pcall(function() while true do end end) end",
@@ -323,8 +314,7 @@ fn no_script_stops_the_node() {
 /// for a minute.
 #[test]
 fn a_script_reads_many_long_texts_that_differ_in_a_few_characters() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(SUITE.binary, directory.path(), &["--busy-reply-threshold", "10000"]);
+    let node = Node::temporary(SUITE.binary, &["--busy-reply-threshold", "10000"]);
     let script = "local rest, texts = string.rep('x', 1000), {}
         for i = 1, 1e5 do texts[i] = string.format('%08d', i) .. rest end
         return #texts";

@@ -157,8 +157,7 @@ fn functions_survive_a_crash_and_a_failover() {
 
 #[test]
 fn one_of_several_libraries_loaded_at_once_with_the_same_name_wins() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(SUITE.binary, directory.path(), &["--io-threads", "2"]);
+    let node = Node::temporary(SUITE.binary, &["--io-threads", "2"]);
     for round in 0..40 {
         let load = |number: usize| {
             let code = format!(

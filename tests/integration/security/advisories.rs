@@ -1,19 +1,17 @@
 //! Inputs of the kinds that have broken Redis or Valkey. SECURITY.md lists the advisories; those about Lua
 //! are in `scripts::safety`.
 
-use std::process::Command;
-
 use holdfast_harness::client::Client;
 use holdfast_harness::cluster::text_of;
 use holdfast_harness::process::Node;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 use crate::BINARY;
+use crate::tool::holdfast;
 
 /// Runs `attack` against a node, which must serve a new client afterwards.
 fn survives(attack: impl FnOnce(&Node, &mut Client)) {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(BINARY, directory.path(), &[]);
+    let node = Node::temporary(BINARY, &[]);
     attack(&node, &mut node.client());
     assert!(node.client().call(&["SET", "after", "it"]).is_ok());
 }
@@ -44,8 +42,7 @@ fn a_very_long_pattern_needs_no_deep_stack() {
 
 #[test]
 fn the_offline_tool_takes_a_very_long_path() {
-    let output =
-        Command::new(BINARY).args(["wal", "verify", &"a/".repeat(10_000)]).output().expect("it starts");
+    let output = holdfast(&["wal", "verify", &"a/".repeat(10_000)]);
     assert!(output.status.code().is_some_and(|code| code != 0 && code != 101), "{}", text_of(&output));
 }
 

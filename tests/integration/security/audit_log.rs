@@ -8,14 +8,13 @@ use crate::BINARY;
 /// What the node logs while it answers this command.
 fn logged(node: &Node, client: &mut Client, command: &str) -> String {
     let before = node.log().len();
-    client.call(&command.split(' ').collect::<Vec<_>>());
+    client.call_line(command);
     node.log().split_off(before)
 }
 
 #[test]
 fn granted_permissions_and_outcomes_are_logged_and_passwords_are_not() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(BINARY, directory.path(), &["--loglevel", "nothing"]);
+    let node = Node::temporary(BINARY, &["--loglevel", "nothing"]);
     let mut admin = node.client();
     let padding = "on ".repeat(100);
     let (has_run, has_failed) = ("has run", "was refused, or has failed");
@@ -47,9 +46,8 @@ fn granted_permissions_and_outcomes_are_logged_and_passwords_are_not() {
 
 #[test]
 fn refusals_are_logged_and_cannot_fill_the_log() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
     let options = ["--requirepass", "right", "--user", "app on >pw +get ~app:*"];
-    let node = Node::started(BINARY, directory.path(), &options);
+    let node = Node::temporary(BINARY, &options);
     let mut client = node.client();
     assert!(logged(&node, &mut client, "AUTH app wrong").contains(r#"user="app" why="wrong password""#));
     assert!(logged(&node, &mut client, "AUTH hunter2 app").contains("no such user"));

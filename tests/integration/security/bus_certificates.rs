@@ -10,14 +10,15 @@ use holdfast_harness::ports::free_port;
 use holdfast_test_support::wait::TIMEOUT;
 use tempfile::TempDir;
 
+use crate::tool::succeeded;
+
 const SUITE: Suite = crate::suite("bus_certificates");
 const USUAL: [&str; 6] =
     ["--wal-segment-size", "8mb", "--cluster-secret", "a secret", "--cluster-node-timeout", "4000"];
 
 fn shell(directory: &Path, script: &str) {
     let output = Command::new("bash").args(["-euc", script]).current_dir(directory).output();
-    let output = output.expect("bash is installed");
-    assert!(output.status.success(), "{}", text_of(&output));
+    succeeded(&output.expect("bash is installed"));
 }
 
 /// An authority, its certificates for three nodes and a client, and one of another authority.

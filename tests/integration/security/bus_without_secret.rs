@@ -3,7 +3,6 @@
 
 use std::path::Path;
 
-use holdfast_harness::client::Client;
 use holdfast_harness::cluster::{ClusterUnderTest, Suite};
 use holdfast_harness::process::Node;
 use holdfast_test_support::wait::TIMEOUT;
@@ -12,15 +11,11 @@ const SUITE: Suite = crate::suite("bus_without_secret");
 const USUAL: [&str; 4] = ["--wal-segment-size", "8mb", "--cluster-node-timeout", "3000"];
 const ADMIN: &str = "admin on >admin-password ~* &* +@all";
 
-fn call(client: &mut Client, command: &str) -> String {
-    client.call(&command.split(' ').collect::<Vec<_>>()).flat()
-}
-
 fn as_admin(node: &Node, command: &str) -> String {
     let mut client = node.client();
     // It fails while there is no such user. Then `default` has all permissions.
-    call(&mut client, "AUTH admin admin-password");
-    call(&mut client, command)
+    client.say("AUTH admin admin-password");
+    client.say(command)
 }
 
 /// Repeats a command until its reply contains `wanted`.
@@ -36,9 +31,9 @@ fn assert_refuses(node: &Node, password: &str, directory: &Path) {
     let stranger = Node::started(SUITE.binary, directory, &options);
     let mut client = stranger.client();
     client.call(&["AUTH", password]);
-    let reply = call(&mut client, &format!("CLUSTER MEET 127.0.0.1 {}", node.port));
+    let reply = client.say(&format!("CLUSTER MEET 127.0.0.1 {}", node.port));
     assert!(reply.contains("hung up") && reply.contains("Set the same cluster-secret"), "{reply}");
-    let refusal = format!("node {}. Set the same cluster-secret", call(&mut client, "CLUSTER MYID"));
+    let refusal = format!("node {}. Set the same cluster-secret", client.say("CLUSTER MYID"));
     assert!(node.log().contains(&refusal), "{}", node.log());
 }
 
@@ -109,7 +104,7 @@ fn after_default_is_switched_off_the_members_go_on_and_strangers_stay_out() {
     write(&cluster, &others, "second");
     for node in others {
         wait_for_reply(&cluster, node, "INFO keyspace", "keys=2");
-        assert!(call(&mut cluster.client(node), "PING").starts_with("NOAUTH"));
+        assert!(cluster.client(node).say("PING").starts_with("NOAUTH"));
     }
 }
 

@@ -32,8 +32,7 @@ fn answer_to(port: u16, bytes: &[u8]) -> (String, bool) {
 
 #[test]
 fn protocol_errors_have_redis_texts_and_close_the_connection() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(BINARY, directory.path(), &[]);
+    let node = Node::temporary(BINARY, &[]);
     let mut bystander = node.client();
     assert!(bystander.call(&["SET", "k", "v"]).is_ok());
     let long_inline = vec![b'a'; 70_000];
@@ -58,8 +57,7 @@ fn protocol_errors_have_redis_texts_and_close_the_connection() {
 
 #[test]
 fn claimed_lengths_cost_no_memory_before_the_bytes_come() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(BINARY, directory.path(), &[]);
+    let node = Node::temporary(BINARY, &[]);
     let mut bystander = node.client();
     assert!(bystander.call(&["PING"]).is_pong());
     // Memory that is reserved but not touched yet shows only in the virtual size.
@@ -83,8 +81,7 @@ fn claimed_lengths_cost_no_memory_before_the_bytes_come() {
 
 #[test]
 fn a_request_sent_byte_by_byte_is_answered() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(BINARY, directory.path(), &[]);
+    let node = Node::temporary(BINARY, &[]);
     let mut stream = TcpStream::connect(("127.0.0.1", node.port)).expect("the port accepts connections");
     stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout can be set");
     stream.set_nodelay(true).expect("an option can be set");
@@ -100,8 +97,7 @@ fn a_request_sent_byte_by_byte_is_answered() {
 
 #[test]
 fn random_garbage_on_the_data_port_affects_no_other_client() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(BINARY, directory.path(), &[]);
+    let node = Node::temporary(BINARY, &[]);
     let mut bystander = node.client();
     let mut rng = fastrand::Rng::with_seed(11);
     let mut before = 0;

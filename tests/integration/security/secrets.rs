@@ -5,7 +5,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use holdfast_harness::client::{Client, Reply};
+use holdfast_harness::client::Reply;
 use holdfast_harness::cluster::text_of;
 use holdfast_harness::ports::free_port;
 use holdfast_harness::process::Node;
@@ -15,32 +15,28 @@ use holdfast_test_support::skip::skip_test;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 use crate::BINARY;
+use crate::tool::holdfast;
 
 const SECRET: &str = "a-secret-of-the-bus-0123456789abcdef";
 
-fn call(client: &mut Client, command: &str) -> String {
-    client.call(&command.split(' ').collect::<Vec<_>>()).flat()
-}
-
 #[test]
 fn config_shows_and_sets_passwords_only_for_those_who_manage_users_and_the_cluster_secret_for_none() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
     let options = format!(
         "--cluster-secret {SECRET} --cluster-secret-previous old-{SECRET} --requirepass hunter2 --masterauth hunter2"
     );
-    let node = Node::started(BINARY, directory.path(), &options.split(' ').collect::<Vec<_>>());
+    let node = Node::temporary(BINARY, &options.split(' ').collect::<Vec<_>>());
     let (mut admin, mut tuner) = (node.client(), node.client());
-    call(&mut admin, "AUTH hunter2");
-    assert_eq!(call(&mut admin, "ACL SETUSER tuner on >pw +@all -acl|setuser"), "OK");
-    assert_eq!(call(&mut tuner, "AUTH tuner pw"), "OK");
-    let (all, some) = (call(&mut admin, "CONFIG GET *"), call(&mut tuner, "CONFIG GET *"));
+    admin.say("AUTH hunter2");
+    assert_eq!(admin.say("ACL SETUSER tuner on >pw +@all -acl|setuser"), "OK");
+    assert_eq!(tuner.say("AUTH tuner pw"), "OK");
+    let (all, some) = (admin.say("CONFIG GET *"), tuner.say("CONFIG GET *"));
     assert!(all.contains("hunter2") && !all.contains(SECRET), "{all}");
     assert!(some.contains("maxmemory") && !some.contains("hunter2") && !some.contains(SECRET), "{some}");
-    let mut guess = |secret: &str| call(&mut admin, &format!("CONFIG SET cluster-secret {secret}"));
+    let mut guess = |secret: &str| admin.say(&format!("CONFIG SET cluster-secret {secret}"));
     assert_eq!(guess(SECRET), guess("wrong"));
     for name in ["requirepass", "masterauth", "primaryauth"] {
         for value in ["mine", "hunter2"] {
-            assert!(call(&mut tuner, &format!("CONFIG SET {name} {value}")).contains("may run ACL SETUSER"));
+            assert!(tuner.say(&format!("CONFIG SET {name} {value}")).contains("may run ACL SETUSER"));
         }
     }
     assert!(!node.log().contains(SECRET) && !node.log().contains("hunter2"));
@@ -54,10 +50,10 @@ fn where_data_go_and_how_long_they_stay_is_protected() {
     for change in
         [&elsewhere, "archive-keep 1", "archive-delay 3600", "archive-backlog 1", "wal-retain-size 0"]
     {
-        let reply = call(&mut client, &format!("CONFIG SET hz 20 {change}"));
+        let reply = client.say(&format!("CONFIG SET hz 20 {change}"));
         assert!(reply.contains("can't set protected config"), "{change}: {reply}");
     }
-    assert_eq!(call(&mut client, "CONFIG SET hz 20 archive-keep 14"), "OK", "it has that value");
+    assert_eq!(client.say("CONFIG SET hz 20 archive-keep 14"), "OK", "it has that value");
 }
 
 fn all_within(path: &Path) -> Vec<PathBuf> {
@@ -75,7 +71,7 @@ fn data_archive_and_backup_are_their_owners_alone_whatever_the_umask() {
         Node::new(BINARY, directory.path(), &["--dir", &dir, "--archive", &url, "--archive-delay", "1"]);
     node.run_within(&with_umask);
     node.start();
-    call(&mut node.client(), "SET payroll private");
+    node.client().say("SET payroll private");
     wait_for("the first upload", TIMEOUT, || (all_within(&archive).len() < 4).then(String::new));
     let (from, to) = (node.address().to_string(), format!("file://{}", backup.display()));
     let args = [BINARY, "backup", "--node", &from, &to];
@@ -97,7 +93,7 @@ fn data_archive_and_backup_are_their_owners_alone_whatever_the_umask() {
     node.terminate();
     if std::os::unix::fs::chown(data.join("node"), Some(65534), None).is_ok() {
         for args in [["salvage", "--accept-loss", &dir], ["cluster", "recover", &dir]] {
-            let output = Command::new(BINARY).args(args).output().expect("it starts");
+            let output = holdfast(&args);
             assert!(text_of(&output).contains("sudo -u '#65534'"), "{}", text_of(&output));
         }
     }
@@ -125,19 +121,18 @@ fn a_tool_uses_its_passwords_and_does_not_show_them_in_the_process_list() {
 
 #[test]
 fn a_client_that_does_not_log_in_is_closed_whatever_it_sends() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(BINARY, directory.path(), &["--requirepass", "pw"]);
+    let node = Node::temporary(BINARY, &["--requirepass", "pw"]);
     let [mut admin, mut after_reset, silent, mut busy] = [(); 4].map(|()| node.client());
-    assert_eq!([&mut admin, &mut after_reset].map(|client| call(client, "AUTH pw")), ["OK", "OK"]);
-    assert_eq!(call(&mut admin, "CONFIG SET login-timeout 2"), "OK");
+    assert_eq!([&mut admin, &mut after_reset].map(|client| client.say("AUTH pw")), ["OK", "OK"]);
+    assert_eq!(admin.say("CONFIG SET login-timeout 2"), "OK");
     wait_for("the strangers to be closed", TIMEOUT, || {
         (busy.try_call(&["RESET"]).is_ok() || !silent.is_closed()).then(String::new)
     });
-    assert_eq!(call(&mut after_reset, "RESET"), "RESET");
+    assert_eq!(after_reset.say("RESET"), "RESET");
     wait_for("the client that has logged out to be closed", TIMEOUT, || {
         (!after_reset.is_closed()).then(String::new)
     });
-    assert_eq!(call(&mut admin, "PING"), "PONG");
+    assert_eq!(admin.say("PING"), "PONG");
 }
 
 #[test]

@@ -13,10 +13,6 @@ use crate::BINARY;
 
 const SUITE: Suite = crate::suite("users");
 
-fn call(client: &mut Client, command: &str) -> String {
-    client.call(&command.split(' ').collect::<Vec<_>>()).flat()
-}
-
 fn may_log_in(node: &Node, password: &str) -> bool {
     node.client().call(&["AUTH", "app", password]).is_ok()
 }
@@ -26,10 +22,7 @@ fn a_password_is_changed_on_all_nodes_at_once_and_outlasts_failovers_and_restart
     let mut cluster = ClusterUnderTest::formed(SUITE, "passwords", &[]);
     for round in 0..12 {
         let (old, new) = (round.to_string(), (round + 1).to_string());
-        assert_eq!(
-            call(&mut cluster.client(round % 6), &format!("ACL SETUSER app reset on >{new} +@all ~*")),
-            "OK"
-        );
+        assert_eq!(cluster.client(round % 6).say(&format!("ACL SETUSER app reset on >{new} +@all ~*")), "OK");
         assert!(
             cluster.nodes.iter().all(|node| may_log_in(node, &new) && !may_log_in(node, &old)),
             "{round}"
@@ -39,7 +32,7 @@ fn a_password_is_changed_on_all_nodes_at_once_and_outlasts_failovers_and_restart
     std::thread::scope(|scope| {
         for index in 0..6 {
             let mut client = cluster.client(index);
-            scope.spawn(move || assert_eq!(call(&mut client, &format!("ACL SETUSER app >of{index}")), "OK"));
+            scope.spawn(move || assert_eq!(client.say(&format!("ACL SETUSER app >of{index}")), "OK"));
         }
     });
     assert!((0..6).all(|index| may_log_in(&cluster.nodes[0], &format!("of{index}"))));
@@ -49,18 +42,18 @@ fn a_password_is_changed_on_all_nodes_at_once_and_outlasts_failovers_and_restart
     cluster.wait_caught_up(master, replica);
     cluster.kill9(master);
     cluster.wait_until_promoted(replica);
-    assert_eq!(call(&mut cluster.client(replica), "ACL SETUSER app resetpass >last -del"), "OK");
+    assert_eq!(cluster.client(replica).say("ACL SETUSER app resetpass >last -del"), "OK");
     cluster.kill9_all();
     cluster.restart_all();
     cluster.wait_until_whole();
     assert!(cluster.nodes.iter().all(|node| may_log_in(node, "last") && !may_log_in(node, "12")));
     let mut app = cluster.client(cluster.master_of_slot(0, holdfast_harness::cluster::slot_of(&key)));
-    assert_eq!(call(&mut app, "AUTH app last"), "OK");
-    assert!(call(&mut app, &format!("DEL {key}")).starts_with("NOPERM"));
+    assert_eq!(app.say("AUTH app last"), "OK");
+    assert!(app.say(&format!("DEL {key}")).starts_with("NOPERM"));
 
     let port = cluster.nodes[0].port.to_string();
-    assert_eq!(call(&mut cluster.client(0), "ACL SETUSER guest on nopass +@all -info"), "OK");
-    assert_eq!(call(&mut cluster.client(0), "ACL SETUSER default off"), "OK");
+    assert_eq!(cluster.client(0).say("ACL SETUSER guest on nopass +@all -info"), "OK");
+    assert_eq!(cluster.client(0).say("ACL SETUSER default off"), "OK");
     let status = |login: &[&str]| {
         text_of(&Command::new(BINARY).args(["status", "--port", &port]).args(login).output().unwrap())
     };
@@ -74,11 +67,11 @@ fn a_password_is_changed_on_all_nodes_at_once_and_outlasts_failovers_and_restart
 fn a_node_that_stood_still_during_a_change_serves_nothing_by_the_old_rules() {
     let cluster = ClusterUnderTest::formed(SUITE, "stood_still", &[]);
     let (master, replica) = cluster.shards(0)[0];
-    assert_eq!(call(&mut cluster.client(master), "ACL SETUSER app on nopass +@all"), "OK");
+    assert_eq!(cluster.client(master).say("ACL SETUSER app on nopass +@all"), "OK");
     let mut app = cluster.client(replica);
-    assert_eq!((call(&mut app, "AUTH app any"), call(&mut app, "DBSIZE")), ("OK".into(), "0".into()));
+    assert_eq!((app.say("AUTH app any"), app.say("DBSIZE")), ("OK".into(), "0".into()));
     cluster.pause(replica);
-    assert_eq!(call(&mut cluster.client(master), "ACL SETUSER app -dbsize"), "OK");
+    assert_eq!(cluster.client(master).say("ACL SETUSER app -dbsize"), "OK");
     app.send(&["DBSIZE"]).unwrap();
     cluster.resume(replica);
     let reply = app.read().unwrap();
@@ -87,15 +80,14 @@ fn a_node_that_stood_still_during_a_change_serves_nothing_by_the_old_rules() {
 
 #[test]
 fn without_a_cluster_users_are_in_the_log_and_the_files_can_bring_a_lost_login_back() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut master = Node::started(BINARY, directory.path(), &[]);
-    assert_eq!(call(&mut master.client(), "ACL SETUSER app on >secret +flushall +client"), "OK");
+    let mut master = Node::temporary(BINARY, &[]);
+    assert_eq!(master.client().say("ACL SETUSER app on >secret +flushall +client"), "OK");
     let mut app = master.client();
     assert_eq!(
-        ["AUTH app secret", "CLIENT SETNAME web", "FLUSHALL"].map(|command| call(&mut app, command)),
+        ["AUTH app secret", "CLIENT SETNAME web", "FLUSHALL"].map(|command| app.say(command)),
         ["OK"; 3]
     );
-    assert_eq!(call(&mut master.client(), "ACL SETUSER default off"), "OK");
+    assert_eq!(master.client().say("ACL SETUSER default off"), "OK");
     master.kill();
     let log = master.log();
     assert!(
@@ -106,13 +98,13 @@ fn without_a_cluster_users_are_in_the_log_and_the_files_can_bring_a_lost_login_b
     );
     assert!(!log.contains(">secret"), "{log}");
     master.start();
-    assert!(may_log_in(&master, "secret") && call(&mut master.client(), "PING").starts_with("NOAUTH"));
+    assert!(may_log_in(&master, "secret") && master.client().say("PING").starts_with("NOAUTH"));
 
     master.kill();
     master.add_options(&["--users-from-file", "yes"]);
     master.start();
-    assert_eq!(call(&mut master.client(), "ACL SETUSER app on >new"), "OK");
-    assert!(may_log_in(&master, "new") && call(&mut master.client(), "PING") == "PONG");
+    assert_eq!(master.client().say("ACL SETUSER app on >new"), "OK");
+    assert!(may_log_in(&master, "new") && master.client().say("PING") == "PONG");
 }
 
 #[test]
@@ -120,9 +112,9 @@ fn a_node_that_was_reset_keeps_its_users_through_a_restart() {
     let mut cluster = ClusterUnderTest::lone_nodes(SUITE, "reset", 1, &[]);
     let mut client = cluster.client(0);
     wait_for("a first user", TIMEOUT, || {
-        Some(call(&mut client, "ACL SETUSER app on >secret")).filter(|reply| reply != "OK")
+        Some(client.say("ACL SETUSER app on >secret")).filter(|reply| reply != "OK")
     });
-    assert_eq!(call(&mut client, "CLUSTER RESET HARD"), "OK");
+    assert_eq!(client.say("CLUSTER RESET HARD"), "OK");
     let is_stored = || cluster.nodes[0].log().contains("stored in its new cluster");
     wait_for("the users in the new cluster", TIMEOUT, || (!is_stored()).then(String::new));
     cluster.kill9(0);
@@ -132,18 +124,16 @@ fn a_node_that_was_reset_keeps_its_users_through_a_restart() {
 
 #[test]
 fn connections_of_a_deleted_user_end_while_they_wait() {
-    let directory = tempfile::tempdir().unwrap();
-    let node =
-        Node::started(BINARY, directory.path(), &["--user", "app", "on", "nopass", "~*", "&*", "+@all"]);
+    let node = Node::temporary(BINARY, &["--user", "app", "on", "nopass", "~*", "&*", "+@all"]);
     let mut clients = ["PING", "SUBSCRIBE news", "BLPOP jobs 0", "PING"].map(|command| {
         let mut client = node.client();
-        assert_eq!(call(&mut client, "AUTH app any"), "OK");
+        assert_eq!(client.say("AUTH app any"), "OK");
         client.send(&command.split(' ').collect::<Vec<_>>()).unwrap();
         assert!(command.starts_with("BLPOP") || client.read().is_ok());
         client
     });
-    assert_eq!(call(&mut clients[3], "ACL DELUSER app"), "1", "the client that deletes it gets its answer");
-    call(&mut node.client(), "PUBLISH news late");
+    assert_eq!(clients[3].say("ACL DELUSER app"), "1", "the client that deletes it gets its answer");
+    node.client().say("PUBLISH news late");
     for client in &mut clients {
         let error = client.read().expect_err("nothing more comes");
         assert!(!matches!(error.kind(), std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut));
@@ -179,15 +169,14 @@ fn random_rules_allow_what_they_allow_in_valkey_and_redis() {
             let some: Vec<&str> = (0..rng.usize(1..6)).map(|_| rules[rng.usize(..rules.len())]).collect();
             let some = if rng.u8(..4) == 0 { format!("({})", some.join(" ")) } else { some.join(" ") };
             let [ours, theirs] =
-                clients.each_mut().map(|client| call(client, &format!("ACL SETUSER app {some}")));
+                clients.each_mut().map(|client| client.say(&format!("ACL SETUSER app {some}")));
             // The advice that follows is in our own words.
             let [ours, theirs] = [&ours, &theirs].map(|reply| reply.split(" after the * ").next());
             assert_eq!(ours, theirs, "{peer}: {some}");
-            let [ours, user] =
-                clients.each_mut().map(|client| call(client, "ACL LIST").replace(" alldbs", ""));
+            let [ours, user] = clients.each_mut().map(|client| client.say("ACL LIST").replace(" alldbs", ""));
             assert_eq!(ours, user, "{peer}: {some}");
             for command in COMMANDS.split(',') {
-                let answer = |client: &mut Client| call(client, &format!("ACL DRYRUN app {command}"));
+                let answer = |client: &mut Client| client.say(&format!("ACL DRYRUN app {command}"));
                 // Valkey names the command where it means the selected database.
                 let [ours, theirs] = clients
                     .each_mut()

@@ -1,7 +1,6 @@
 //! Requests slot migrations, and waits until they have reached a step.
 
 use std::collections::BTreeMap;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use holdfast_harness::client::{Client, Reply};
@@ -9,7 +8,7 @@ use holdfast_harness::cluster::{ClusterUnderTest, text_of};
 use holdfast_harness::cluster_view;
 use holdfast_test_support::wait::TIMEOUT;
 
-use super::SUITE;
+use crate::tool::holdfast;
 
 /// The steps of a migration, as its source shows them.
 pub static STEPS: [&str; 5] = ["connecting", "snapshotting", "streaming-buffer", "failover", "success"];
@@ -134,7 +133,7 @@ pub fn only_server(cluster: &ClusterUnderTest, key: &str) -> usize {
 pub fn holdfast_cluster(cluster: &ClusterUnderTest, args: &[&str]) -> String {
     let port = cluster.nodes[0].port.to_string();
     let args = [&["cluster"], args, &["--port", &port]].concat();
-    let output = Command::new(SUITE.binary).args(&args).output().expect("the tool can be started");
+    let output = holdfast(&args);
     let text = text_of(&output);
     assert!(output.status.success(), "{args:?}\n{text}\n{}", cluster.logs());
     text

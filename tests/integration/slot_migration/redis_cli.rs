@@ -109,16 +109,12 @@ fn write_large(source: &mut Client) -> Vec<String> {
         ("HSET large:hash", pairs.clone()),
         ("ZADD large:sorted", pairs),
     ] {
-        let reply = ask(source, &format!("{command} {}", args.join(" ")));
+        let reply = source.call_line(&format!("{command} {}", args.join(" ")));
         assert!(matches!(reply, Reply::Integer(_)), "{command}: {reply}");
     }
     let fields = format!("HMGET large:hash {}", numbers(7).join(" "));
     let others = ["LRANGE large:list 0 -1", "SORT large:set", "ZRANGE large:sorted 0 -1 WITHSCORES"];
     others.into_iter().map(str::to_owned).chain([fields]).collect()
-}
-
-fn ask(client: &mut Client, command: &str) -> Reply {
-    client.call(&command.split(' ').collect::<Vec<_>>())
 }
 
 #[test]
@@ -127,11 +123,9 @@ fn redis_cli_imports_keys_of_every_type_from_a_redis_server() {
         return skip_test("redis-server is not installed (package redis-server)");
     }
     let cluster = CLUSTERS.lend();
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut redis = Node::from_program(&["redis-server"], directory.path(), &["--save", ""]);
-    redis.start();
+    let redis = Node::redis_server();
     let mut source = redis.client();
-    sample_data::write_all(|command| ask(&mut source, command));
+    sample_data::write_all(|command| source.call_line(command));
     let large = write_large(&mut source);
     let mut router = Router::new(&cluster.ports());
     let mut differences = |replies: &str| {
@@ -144,24 +138,24 @@ fn redis_cli_imports_keys_of_every_type_from_a_redis_server() {
         differences
     };
     let read_all = |source: &mut Client| {
-        let large = large.iter().map(|command| format!("{command}\t{}\n", ask(source, command).flat()));
+        let large = large.iter().map(|command| format!("{command}\t{}\n", source.call_line(command).flat()));
         let large: String = large.collect();
-        sample_data::read_all(|command| ask(source, command)) + &large
+        sample_data::read_all(|command| source.call_line(command)) + &large
     };
     let import = |options: &[&str]| {
         let (to, from) = (cluster.addresses()[0].clone(), redis.address().to_string());
         let output = redis_cli(&[&["--cluster", "import", &to, "--cluster-from", &from], options].concat());
         (output.status.success(), text_of(&output))
     };
-    let (before, count) = (read_all(&mut source), ask(&mut source, "DBSIZE"));
+    let (before, count) = (read_all(&mut source), source.call_line("DBSIZE"));
     let (is_done, text) = import(&["--cluster-copy"]);
     assert!(is_done, "{text}");
     assert_eq!(differences(&before), Vec::<String>::new());
-    assert_eq!(ask(&mut source, "DBSIZE"), count, "--cluster-copy leaves the keys at the source");
+    assert_eq!(source.call_line("DBSIZE"), count, "--cluster-copy leaves the keys at the source");
     let lasting = Router::new(&cluster.ports()).call(&["PEXPIRETIME", "lasting:0"]).expect("an answer");
     assert!((lasting.integer() - 4_102_444_800_000).abs() < 60_000, "{lasting}");
     // The keys are there already.
-    assert!(ask(&mut source, "SET text:0 newer").is_ok());
+    assert!(source.call_line("SET text:0 newer").is_ok());
     for options in [&["--cluster-copy"][..], &[]] {
         let (is_done, text) = import(options);
         assert!(!is_done && text.contains("BUSYKEY"), "{text}");
@@ -171,10 +165,10 @@ fn redis_cli_imports_keys_of_every_type_from_a_redis_server() {
     let (is_done, text) = import(&["--cluster-replace"]);
     assert!(is_done, "{text}");
     assert_eq!(differences(&newer), Vec::<String>::new());
-    assert_eq!(ask(&mut source, "DBSIZE").integer(), 0, "the keys have moved");
-    assert!(ask(&mut source, "SET imported:last here").is_ok());
+    assert_eq!(source.call_line("DBSIZE").integer(), 0, "the keys have moved");
+    assert!(source.call_line("SET imported:last here").is_ok());
     let (is_done, text) = import(&[]);
     assert!(is_done, "{text}");
     assert_eq!(differences("GET imported:last\there\n"), Vec::<String>::new());
-    assert_eq!(ask(&mut source, "DBSIZE").integer(), 0);
+    assert_eq!(source.call_line("DBSIZE").integer(), 0);
 }

@@ -20,7 +20,7 @@ fn a_blocked_client_that_disconnects_is_removed() {
         };
         let wait_until_blocked = |honest: &mut Client| {
             wait_for(&format!("20 blocked clients of {}", server.name()), TIMEOUT, || {
-                Some(server.info(honest, "blocked_clients"))
+                Some(honest.info::<u64>("blocked_clients"))
                     .filter(|count| *count < 20)
                     .map(|count| count.to_string())
             });

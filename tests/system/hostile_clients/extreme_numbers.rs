@@ -51,7 +51,7 @@ fn fill(client: &mut Client) {
         "ZADD z2 1 a 2 b 3 c",
         "CONFIG SET maxclients 1000 timeout 0",
     ] {
-        client.call(&args.split(' ').collect::<Vec<_>>());
+        client.call_line(args);
     }
 }
 
@@ -171,7 +171,7 @@ fn hits_misses_and_refusals_are_counted_as_redis_counts_them() {
         for request in "GET s|GET none|MGET s none n|EXISTS s none|STRLEN s|TTL none|TYPE s|LRANGE l 0 -1|LLEN none|HGET h f|HGET none f                        |HGETALL h|SMEMBERS m|SISMEMBER none x|SINTER m m2|SUNION m none|ZRANGE z 0 -1|ZSCORE none x|ZCARD z|GETRANGE s 0 1                        |SET s new|INCR n|LPUSH l x|DEL none|GET l|GET|SET s|LPUSH s x|INCR s|NOSUCH x|MULTI|GET s|GET none|GET|EXEC|MULTI|GET s                        |GET none|EXEC|TOUCH s none|LINDEX l 0|HLEN h|SCARD m|ZRANK z a|ZCOUNT z 0 1"
             .split('|')
         {
-            client.call(&request.trim().split(' ').collect::<Vec<_>>());
+            client.call_line(request.trim());
         }
         let text = client.call(&["INFO", "everything"]).text();
         let fields = text.lines().filter_map(|line| {

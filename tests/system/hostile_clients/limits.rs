@@ -21,7 +21,7 @@ fn large_values_and_transactions_stay_within_maxmemory() {
                 &format!("{} to evict after {after}", server.name()),
                 Duration::from_millis(2100),
                 || {
-                    let bytes = server.info(client, "used_memory");
+                    let bytes = client.info::<u64>("used_memory");
                     (bytes >= LIMIT * 3 / 2).then(|| format!("{bytes} bytes"))
                 },
             );

@@ -13,8 +13,7 @@ use crate::BINARY;
 #[test]
 fn other_clients_are_served_while_a_long_buffered_pipeline_runs() {
     const COUNT: usize = 2_000_000;
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(BINARY, directory.path(), &["--io-threads", "1"]);
+    let node = Node::temporary(BINARY, &["--io-threads", "1"]);
     let (mut honest, mut busy) = (node.client(), node.client());
     let first = [encode(&["CLIENT", "REPLY", "OFF"]), encode(&["WAIT", "1", "1500"])].concat();
     busy.send_raw(&[first, pipeline(&[b"INCR", b"count"], COUNT)].concat()).expect("it is read meanwhile");
@@ -31,8 +30,7 @@ fn other_clients_are_served_while_a_long_buffered_pipeline_runs() {
 #[test]
 fn a_transaction_without_keys_waits_for_no_slot() {
     const LOOKS: usize = 2000;
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(BINARY, directory.path(), &["--io-threads", "2"]);
+    let node = Node::temporary(BINARY, &["--io-threads", "2"]);
     let mut client = node.client();
     let elements: Vec<&str> =
         ["RPUSH", "list"].into_iter().chain(std::iter::repeat_n("element", 100_000)).collect();
@@ -92,8 +90,7 @@ fn a_name_server_that_does_not_answer_delays_no_other_client() {
 
 #[test]
 fn a_panic_stops_the_node_and_loses_no_acknowledged_write() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut node = Node::started(BINARY, directory.path(), &[]);
+    let mut node = Node::temporary(BINARY, &[]);
     assert!(node.client().call(&["SET", "k", "acknowledged"]).is_ok());
     let mut client = node.client();
     // The SET that the same client sent after the panic must never run.

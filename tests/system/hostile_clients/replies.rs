@@ -128,8 +128,7 @@ fn client_reply_skip_suppresses_only_the_next_reply_even_of_a_blocked_command() 
 
 #[test]
 fn writes_under_client_reply_off_are_logged() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut node = Node::started(BINARY, directory.path(), &[]);
+    let mut node = Node::temporary(BINARY, &[]);
     let mut silenced = node.client();
     let requests = [encode(&["CLIENT", "REPLY", "OFF"]), encode(&["SET", "k", "v"])];
     silenced.send_raw(&requests.concat()).expect("sent");

@@ -144,18 +144,10 @@ impl Server {
         stream
     }
 
-    /// A field of INFO.
-    pub fn info(&self, client: &mut Client, name: &str) -> u64 {
-        let text = client.call(&["INFO", "everything"]).text();
-        let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-        line.and_then(|value| value.parse().ok())
-            .unwrap_or_else(|| panic!("{}: no {name} in INFO", self.name()))
-    }
-
     /// Waits until only the honest client is connected, also to the member that forwards.
     pub fn wait_until_others_are_gone(&self, honest: &mut Client, after: &str) {
         wait_for(&format!("the other clients of {} to be gone after {after}", self.name()), TIMEOUT, || {
-            (self.info(honest, "connected_clients") != 1).then(|| honest.call(&["CLIENT", "LIST"]).text())
+            (honest.info::<u64>("connected_clients") != 1).then(|| honest.call(&["CLIENT", "LIST"]).text())
         });
         if self.kind == Kind::Forwarded {
             wait_for(&format!("the replica to close its sockets after {after}"), TIMEOUT, || {
