@@ -49,9 +49,7 @@ fn a_master_whose_disk_hangs_is_replaced_and_no_acknowledged_write_is_lost() {
             (acknowledged.load(Ordering::SeqCst) < 100).then(|| "not yet".into())
         });
         let frozen = Frozen::new(disk.path());
-        cluster.wait_until("the replica to take over", TIMEOUT, || {
-            (!cluster.is_master(replica)).then(|| "not yet".into())
-        });
+        cluster.wait_until_master(replica);
         // Otherwise the next process that dies could stop the whole cluster.
         cluster.wait_until("another node to have its vote", TIMEOUT, || {
             let voters = cluster_view::cluster_info(cluster.nodes[replica].port, "cluster_metadata_voters");

@@ -282,16 +282,12 @@ fn a_master_whose_disk_is_full_hands_over_at_once_and_follows_when_there_is_spac
         assert!(acknowledged < 10_000, "the disk never fills");
     }
     assert!(acknowledged > 50, "only {acknowledged} writes fitted");
-    cluster.wait_until("the replica to take over", TIMEOUT, || {
-        (!cluster.is_master(replica)).then(|| "not yet".into())
-    });
+    cluster.wait_until_master(replica);
     cluster.wait_until_promoted(replica);
     let log = cluster.nodes[master].log();
     assert!(log.contains("This node cannot write its log: handing shard"), "{log}");
     let length = |index| cluster.ask(index, &["LLEN", &key]).integer();
-    cluster.wait_until("the old master to say that it is none", TIMEOUT, || {
-        cluster.is_master(master).then(|| "not yet".into())
-    });
+    cluster.wait_until_replica(master);
     // The last write may have been executed without an acknowledgement.
     assert!((acknowledged..=acknowledged + 1).contains(&length(replica)), "{acknowledged} acknowledged");
     let grown = cluster.ask(replica, &["RPUSH", &key, "written there"]).integer();

@@ -423,6 +423,20 @@ impl ClusterUnderTest {
         self.ask(index, &["ROLE"]).array()[0].text() == "master"
     }
 
+    /// Waits until a node says it is a master.
+    pub fn wait_until_master(&self, index: usize) {
+        self.wait_until("a master", TIMEOUT, || {
+            (!self.is_master(index)).then(|| format!("node {index} is none"))
+        });
+    }
+
+    /// Waits until a node no longer says it is a master.
+    pub fn wait_until_replica(&self, index: usize) {
+        self.wait_until("a replica", TIMEOUT, || {
+            self.is_master(index).then(|| format!("node {index} is master"))
+        });
+    }
+
     /// A node's id.
     pub fn id(&self, index: usize) -> String {
         self.ask(index, &["CLUSTER", "MYID"]).text()

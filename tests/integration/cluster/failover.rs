@@ -26,11 +26,6 @@ fn key_count() -> u64 {
     setting("HOLDFAST_TEST_KEYS").unwrap_or(20_000)
 }
 
-fn wait_until_role(cluster: &ClusterUnderTest, index: usize, master: bool) {
-    let what = format!("node {index} to be {}", if master { "a master" } else { "a replica" });
-    cluster.wait_until(&what, TIMEOUT, || (cluster.is_master(index) != master).then(|| "not yet".into()));
-}
-
 /// Writes to a replica until it serves, and returns how long that took. Every answer before must be a
 /// redirection or CLUSTERDOWN.
 fn wait_until_serves(cluster: &ClusterUnderTest, replica: usize, key: &str, since: Instant) -> Duration {
@@ -141,8 +136,8 @@ fn a_handover_under_load_loses_no_acknowledged_write_and_shows_only_redirections
     for round in 0..9 {
         let (master, replica) = cluster.shards(0)[round % 3];
         assert!(cluster.ask(replica, &["CLUSTER", "FAILOVER"]).is_ok());
-        wait_until_role(&cluster, replica, true);
-        wait_until_role(&cluster, master, false);
+        cluster.wait_until_master(replica);
+        cluster.wait_until_replica(master);
         cluster.wait_until_whole();
         writers.wait_for_more(500);
     }
@@ -184,7 +179,7 @@ fn failover_force_and_takeover_promote_the_replica_of_a_silent_master() {
         });
         println!("CLUSTER FAILOVER {mode}: the replica serves after {:?}", asked.elapsed());
         cluster.resume(master);
-        wait_until_role(&cluster, master, false);
+        cluster.wait_until_replica(master);
         cluster.wait_until_whole();
     }
     cluster.assert_equal_digests();

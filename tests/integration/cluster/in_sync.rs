@@ -279,9 +279,7 @@ fn an_unacknowledged_write_at_a_replaced_master_gets_an_error_and_is_kept_in_a_r
     let stopped = Instant::now();
     cluster.pause(master);
     cluster.resume(replica);
-    cluster.wait_until("the replica to take over", TIMEOUT, || {
-        (!cluster.is_master(replica)).then(|| "not yet".into())
-    });
+    cluster.wait_until_master(replica);
     println!("the replica took over {:?} after its master was paused", stopped.elapsed());
     cluster.resume(master);
     // The writes that the replica had got by then are acknowledged, and the replica has them. After that, the

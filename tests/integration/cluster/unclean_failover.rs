@@ -77,9 +77,7 @@ fn without_unclean_failover_a_shard_stays_down_until_its_in_sync_member_returns(
     let (_, other_replica) =
         cluster.shards(replica).into_iter().find(|(other, _)| *other != master).expect("another shard");
     assert!(cluster.ask(other_replica, &["CLUSTER", "FAILOVER", "FORCE"]).is_ok());
-    cluster.wait_until("the other shard's replica to take over", LONG, || {
-        (!cluster.is_master(other_replica)).then(|| "not yet".into())
-    });
+    cluster.wait_until_master(other_replica);
     assert!(!cluster.is_master(replica), "one out of sync was promoted\n{}", cluster.logs());
     assert_eq!(info(&cluster, replica, "last_unclean_failover_epoch"), "0");
     let refused = cluster.ask(replica, &["SET", &key, "lost"]);
@@ -172,9 +170,7 @@ fn accept_loss_names_the_slots_that_moved_in_and_those_that_moved_out_can_come_b
 #[test]
 fn with_unclean_failover_a_stale_replica_takes_over_and_logs_a_warning() {
     let Stale { mut cluster, master, replica, key } = stale("yes", "yes", "no");
-    cluster.wait_until("the stale replica to take over", LONG, || {
-        (!cluster.is_master(replica)).then(|| "not yet".into())
-    });
+    cluster.wait_until_master(replica);
     cluster.wait_until_promoted(replica);
     assert_eq!(
         cluster.ask(replica, &["GET", &key]).text(),

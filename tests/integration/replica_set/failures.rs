@@ -68,9 +68,7 @@ fn no_acknowledged_write_is_lost_and_none_runs_twice_when_the_master_dies_or_fal
                 let role = health_check.read().unwrap().flat();
                 assert!(role.starts_with("slave"), "a master that was replaced says {role}");
             }
-            set.wait_until("the old master to step down", TIMEOUT, || {
-                set.is_master(master).then(String::new)
-            });
+            set.wait_until_replica(master);
         }
         set.wait_until_settled();
         is_over.store(true, Ordering::Relaxed);
