@@ -2,7 +2,7 @@
 //! its lock lasts, and does not know that the other one has the lock now. Its late write is refused, because
 //! it has an older token.
 //!
-//! The master that has the lock may die meanwhile: its replica knows the lock, and gives higher tokens.
+//! The master that stores the lock may die meanwhile: its replica has the lock too, and issues higher tokens.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -51,7 +51,7 @@ impl Worker {
         }
     }
 
-    /// Sells a ticket, unless the token has lost its lock. Returns how many are left.
+    /// Sells a ticket, unless `token` no longer holds the lock. Returns the number of tickets left.
     fn sell(&mut self, token: u64) -> RedisResult<u32> {
         let left: u32 = self.call(cmd("HF.FENCED").arg(LOCK).arg(token).arg("GET").arg(LEFT))?;
         // SET instead of DECR: it does no harm if it arrives twice.

@@ -1,5 +1,5 @@
-//! The server's interface to the cluster: what this node shows of it, requests to the driver, published
-//! messages, and the repair of the log. Nothing here decides anything.
+//! The server's interface to the cluster: status queries, requests to the driver, published messages, and the
+//! repair of the log. Nothing here decides anything.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -133,7 +133,7 @@ impl Handle {
         self.status.replicas()
     }
 
-    /// Returns when the replicas' positions were updated.
+    /// Waits for the next update of the replicas' positions.
     pub async fn replicas_changed(&self) {
         self.status.replicas_changed().await;
     }
@@ -216,8 +216,8 @@ impl Handle {
 
     // ---- commands for other nodes ----
 
-    /// Connects to another node, so that this node's server can send commands to that node's server, or ask
-    /// it for stats. The connection belongs to the runtime of the caller.
+    /// Connects to the server of `node`, to send it commands or ask it for stats. The connection belongs to
+    /// the runtime of the caller.
     ///
     /// # Errors
     /// When the other node does not answer, or is of a version that does not know such connections.
@@ -246,7 +246,7 @@ impl Handle {
         self.requests.send_and_forget(Request::Settings(settings));
     }
 
-    /// CONFIG SET of what this node tells others about itself.
+    /// Applies a CONFIG SET of a setting that this node announces to others.
     pub fn announce(&self, announced: Announced) {
         self.requests.send_and_forget(Request::Announce(announced));
     }
@@ -321,7 +321,7 @@ impl Handle {
     }
 
     /// Gives up all slot migrations from and to this node, except one whose change of owner is being decided.
-    /// Returns these migrations when they have ended, each with its last stage.
+    /// Waits until they have ended, and returns them with their final stages.
     pub async fn cancel_migrations(&self) -> Result<Vec<Migration>, String> {
         let names = || self.migrations().into_iter().filter(|one| !one.stage.is_over()).map(|one| one.name);
         let mut under_way: BTreeSet<MigrationName> = names().collect();

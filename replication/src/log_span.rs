@@ -1,8 +1,8 @@
 //! What a member knows of its own log, and up to where the logs of two members are the same.
 //!
 //! An epoch has one master, and its first record is at one LSN. If both histories contain an epoch with the
-//! same start, everything below that start is the same. The logs then agree up to the point where the first
-//! of them leaves the epoch.
+//! same start, everything below that start is the same. The logs then agree up to the lower of the two LSNs
+//! at which that epoch ends in them.
 
 use holdfast_ids::{Epoch, LogPoint, Lsn};
 use holdfast_storage::log::{EpochHistory, Log};
@@ -10,10 +10,10 @@ use holdfast_storage::log::{EpochHistory, Log};
 /// What a member knows of its own log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogSpan {
-    /// Its epochs and where they begin, ascending. Segment headers keep only the newest epochs, so older ones
-    /// may be missing.
+    /// The log's epochs and their start LSNs, ascending. Segment headers keep only the newest epochs, so
+    /// older ones may be missing.
     pub history: EpochHistory,
-    /// LSN of the first byte that it still has.
+    /// LSN of the first byte that the log still has.
     pub first_lsn: Lsn,
     /// The end of the log.
     pub end: LogPoint,

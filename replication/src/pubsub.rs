@@ -232,14 +232,14 @@ mod tests {
 
     use super::*;
 
-    /// Another node, which does with its connections what a test wants.
+    /// A fake peer node whose connections the test controls.
     struct Other {
         id: NodeId,
         listener: TcpListener,
     }
 
     impl Other {
-        /// Starts it, with this node's queue of messages for it.
+        /// Starts the fake peer. Also returns this node's queue of messages for it.
         async fn start(node_timeout_ms: u64) -> (Self, PublishQueue) {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address: SocketAddr = listener.local_addr().unwrap();

@@ -24,7 +24,7 @@ pub struct Announced {
     pub seeds: Vec<(String, u16)>,
 }
 
-/// What is asked of the driver. The answer comes when the request is done, or has failed.
+/// A request to the driver. The answer comes when the request is done, or has failed.
 #[derive(Debug)]
 pub enum Request {
     /// A request that the cluster core decides.
@@ -47,7 +47,7 @@ pub enum Request {
     CancelMigrations,
     /// CONFIG SET of a directive that the cluster core uses.
     Settings(Settings),
-    /// CONFIG SET of what this node tells others about itself.
+    /// CONFIG SET of a setting that this node announces to others.
     Announce(Announced),
     /// The node stops: close all connections and stop the metadata group's Raft.
     Stop,
@@ -56,13 +56,13 @@ pub enum Request {
 /// Why a request failed. Displays as the text of the error reply.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RequestFailure {
-    /// It was refused: nothing has changed because of it, and nothing will.
+    /// The request was refused: nothing has changed because of it, and nothing will.
     #[error("{0}")]
     Refused(String),
     /// A client cancelled the request. As with `Refused`, nothing has changed.
     #[error("ERR it was cancelled")]
     Cancelled,
-    /// It is not known whether it was done: it may have taken effect, or may still do so.
+    /// The outcome is unknown: the request may have taken effect, or may still do so.
     #[error("{0}")]
     OutcomeUnknown(String),
 }
@@ -79,7 +79,7 @@ impl From<AdminError> for RequestFailure {
     }
 }
 
-/// Gets the answer to a request.
+/// The channel on which a request is answered.
 pub type Answer = oneshot::Sender<Result<Outcome, RequestFailure>>;
 
 /// The driver's end of the queue.

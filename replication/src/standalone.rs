@@ -3,7 +3,8 @@
 //! first member.
 //!
 //! A member's directory is read-only until an operator sends REPLICAOF NO ONE. From then on its log has
-//! records that no other member has. Its epochs show that, and no cluster takes the directory any more.
+//! records that no other member has. The log's epochs mark it as detached, and no cluster accepts the
+//! directory any more.
 
 use std::io;
 use std::sync::Arc;
@@ -19,7 +20,8 @@ use parking_lot::Mutex;
 use crate::stream::member::ShardMember;
 use crate::stream::role::{ROLE_AGAIN_MS, RoleError, begin_to_lead};
 
-/// A member's directory that was detached from its cluster has epochs from this one on. All others are lower.
+/// A member's directory that was detached from its cluster uses epochs from this one upward. All other
+/// directories use lower epochs.
 pub(crate) const FIRST_DETACHED_EPOCH: Epoch = Epoch(1 << 32);
 /// A node with psync replicas skips a random number of epochs at each start, fewer than this.
 const LEAP_MAX: u32 = 1 << 11;
@@ -70,7 +72,8 @@ impl Standalone {
         self.is_read_only.load(Ordering::Acquire)
     }
 
-    /// Refuses writes. No checkpoint is completed either: the shard may have given up the end of this log.
+    /// Refuses writes. No checkpoint is completed either: the shard may have discarded the records at the end
+    /// of this log.
     pub fn only_read(&self) {
         self.is_read_only.store(true, Ordering::Release);
         self.member.store.slots().close_to_commands();
@@ -97,7 +100,8 @@ impl Standalone {
         Ok(match () {
             () if self.member.is_trusted() && !is_followed => last,
             () if last >= FIRST_DETACHED_EPOCH => detached_epoch(last, chance()?),
-            // Skip ahead: the backup's original may have begun the next epoch too, and sent records of it.
+            // Skip ahead: if this is a restored backup, the original node may have used the next epoch
+            // already, and sent its records to a psync replica.
             () if is_followed => Epoch(last.next().0 + u64::from(chance()? % LEAP_MAX)),
             () => last.next(),
         })

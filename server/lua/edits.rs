@@ -1,8 +1,9 @@
-//! Our changes to Lua's C sources. Each one names a place by a few characters that occur exactly once in the
-//! file; otherwise the build fails. `src/lib.rs` describes the entries of the registry that they use.
+//! Our changes to Lua's C sources. Each edit is located by an anchor, a short text that must occur exactly
+//! once in the file, or the build fails. `src/lib.rs` describes the entries of Lua's registry that the edits
+//! use.
 //!
-//! A check of an argument belongs here and not in the prelude, because here it sees the very integer that
-//! Lua goes on to use.
+//! Argument checks belong here and not in `prelude.lua`, because the C code sees the exact integer that Lua
+//! goes on to use.
 
 use Change::{After, Before, Replace};
 
@@ -26,18 +27,18 @@ const fn edit(file: &'static str, anchor: &'static str, change: Change) -> Edit 
     Edit { file, anchor, change }
 }
 
-/// All edits, in groups that each have one reason.
+/// All edits, grouped by purpose.
 #[rustfmt::skip]
 pub const EDITS: &[Edit] = &[
     edit("lauxlib.h", "#include \"lua.h\"", After(FOR_LIBRARIES)),
 
-    // An argument that is too large for an `int` becomes the nearest one. Lua would keep its low 32 bits, so
-    // that 2^31 became negative. Every library function that takes an `int` uses these two macros.
+    // Clamp arguments to the range of `int`. Stock Lua keeps the low 32 bits, which makes 2^31 negative.
+    // Every library function that takes an `int` uses these two macros.
     edit("lauxlib.h", "(int)luaL_checkinteger", Replace("holdfast_check_int")),
     edit("lauxlib.h", "(int)luaL_optinteger", Replace("holdfast_optional_int")),
 
-    // `unpack` counts its results without an overflow (CVE-2025-46817). It refuses an index that is no `int`,
-    // because the nearest one would name another element.
+    // `unpack` counts its results without an overflow (CVE-2025-46817). It refuses an index outside the range
+    // of `int`, because a clamped index would name a different element.
     edit("lbaselib.c", "if (i > e)", Before(r#"
         if (!holdfast_is_int(lua_tonumber(L, 2)) || !holdfast_is_int(lua_tonumber(L, 3))
                 || (double)e - i >= LUAI_MAXCSTACK)
@@ -49,8 +50,9 @@ pub const EDITS: &[Edit] = &[
         if ((double)l * n > 5e8) return luaL_error(L, "resulting string too large");
         holdfast_count_steps(L, l * n);"#)),
 
-    // A table with 30 elements can have the length 2^29. `table.insert` and `table.remove` move that many.
-    // Inserting far below 1 would move as many, and is refused.
+    // A sparse table with 30 elements can have the length 2^29, and `table.insert` and `table.remove` then
+    // shift that many elements, so their loops count steps. Inserting at an index far below 1 would be as
+    // slow, and is refused.
     edit("ltablib.c", "if (pos > e)", Before(r#"luaL_argcheck(L, pos >= -1000000, 2, "position out of bounds");"#)),
     edit("ltablib.c", "i > pos; i--) {", After("holdfast_count_steps(L, 1);")),
     edit("ltablib.c", "pos<e; pos++) {", After("holdfast_count_steps(L, 1);")),
@@ -69,7 +71,8 @@ pub const EDITS: &[Edit] = &[
     // Lua's plain search takes O(n * m) time. The C library's `memmem` takes O(n + m).
     edit("lstrlib.c", "= lmemfind(", Replace("= memmem(")),
 
-    // The server has to know which coroutine runs, in order to interrupt it. It also converts their errors.
+    // The server has to know which coroutine runs, in order to interrupt it. It also converts the errors of
+    // coroutines.
     edit("lbaselib.c", "= lua_resume(", Replace("= holdfast_resume(L, ")),
     edit("lbaselib.c", "lua_xmove(co, L, 1);", After("holdfast_convert_error(L);")),
 
@@ -81,8 +84,8 @@ pub const EDITS: &[Edit] = &[
     edit("lparser.c", "lexstate.buff =", Before("setsvalue2s(L, L->top, luaS_new(L, name)); incr_top(L);")),
     edit("lparser.c", "close_func(&lexstate);", After("L->top--;")),
 
-    // The compiler gives up after a second of processor time. No hook interrupts it. For long conditions, and
-    // for constants with the same hash, its time grows with the square of their number.
+    // The compiler gives up after a second of processor time. No hook can interrupt it, and its time is
+    // quadratic in the length of a condition and in the number of constants with the same hash.
     edit("llex.h", "} LexState;", Before("unsigned int tokens; double deadline_seconds;")),
     edit("llex.c", "#include <string.h>", After("#include <time.h>")),
     edit("llex.c", "ls->L = L;", After("ls->tokens = 0; ls->deadline_seconds = 0;")),

@@ -7,12 +7,12 @@ use holdfast_harness::cluster::text_of;
 
 use crate::BINARY;
 
-/// Runs it with these arguments.
+/// Runs `holdfast` with these arguments.
 pub fn holdfast(args: &[&str]) -> Output {
     Command::new(BINARY).args(args).output().expect("the tool can be started")
 }
 
-/// Runs it with these arguments, and with this answer to its question.
+/// Runs `holdfast` with these arguments, and with this answer to its question.
 pub fn holdfast_answering(args: &[&str], answer: &str) -> Output {
     let mut command = Command::new(BINARY);
     command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -22,7 +22,8 @@ pub fn holdfast_answering(args: &[&str], answer: &str) -> Output {
     tool.wait_with_output().expect("the tool ends")
 }
 
-/// What it prints for this command line, whose arguments are separated by spaces; an error if it fails.
+/// What `holdfast` prints for this command line, whose arguments are separated by spaces; an error if it
+/// fails.
 pub fn tool(line: &str) -> Result<String, String> {
     let output = holdfast(&Vec::from_iter(line.split(' ')));
     if output.status.success() { Ok(text_of(&output)) } else { Err(text_of(&output)) }

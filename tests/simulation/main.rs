@@ -26,8 +26,8 @@ const REPLICA_SET_FAULTS: &str = "replica-set-faults";
 /// The first seed of an ordinary run, and its number of seeds.
 const FIRST_SEED: u64 = 1;
 const SEEDS: u64 = 40;
-/// Each change of the code changes what a seed does. So an ordinary run goes on until all that it counts has
-/// happened, with at most this many seeds.
+/// Each change of the code changes what a seed does. So an ordinary run goes on until every event that
+/// `Coverage` requires has happened, with at most this many seeds.
 const SEEDS_MAX: u64 = 80;
 /// The number of seeds for a replica set.
 const REPLICA_SET_SEEDS: u64 = 8;
@@ -189,7 +189,7 @@ fn the_same_seed_gives_the_same_trace() {
 /// The result of a scenario with a broken rule.
 struct Tried {
     broken: Sabotage,
-    /// The number of seeds until the right finding noticed the broken rule; `None` when it never did.
+    /// The number of seeds until the expected check caught the broken rule; `None` when it never did.
     noticed: Option<u64>,
     /// Other failures of the runs before that.
     others: Vec<String>,

@@ -86,7 +86,7 @@ fn carry_out(
     let shards = cluster.shards(0);
     let (master, replica) = shards[rng.usize(..shards.len())];
     let away = Duration::from_millis(rng.u64(10..2 * NODE_TIMEOUT.as_millis() as u64));
-    // Returns when the last of these nodes was dead.
+    // Returns the time at which the last of these nodes was dead.
     let mut cut_power = |cluster: &mut ClusterUnderTest, nodes: &[usize]| {
         nodes.iter().for_each(|node| cluster.nodes[*node].signal(libc::SIGKILL));
         nodes.iter().for_each(|node| cluster.kill9(*node));

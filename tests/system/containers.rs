@@ -18,7 +18,7 @@ use crate::BINARY;
 const IMAGE: &str = concat!("localhost/holdfast:", env!("CARGO_PKG_VERSION"));
 const PASSWORD: &str = r#"a 'pass"word \n for tests\"#;
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
-/// In all shards.
+/// Enough keys that every shard gets some.
 const KEYS: usize = 20;
 
 /// A podman with a store of its own, and the image in it. Its containers and networks end with it.
@@ -31,7 +31,7 @@ impl Podman {
     fn with_image(folder: PathBuf) -> Self {
         let podman = Self { folder, page_port: ports::free_port() };
         let path = podman.folder.display().to_string();
-        // What a test has left that was killed.
+        // Remove the leftovers of a test that was killed.
         if podman.folder.exists() {
             podman.remove_all();
             std::fs::remove_dir_all(&podman.folder).expect("it can be removed");
@@ -167,8 +167,8 @@ fn compose(podman: &Podman) {
     });
 }
 
-/// The compose file of a replica set: a member that is not the master leads to it, and names it as a
-/// Sentinel.
+/// The compose file of a replica set: any member forwards clients to the master, and names the master on its
+/// Sentinel port.
 fn compose_replica_set(podman: &Podman) {
     let port = ports::free_port();
     let up = format!(
@@ -226,7 +226,7 @@ fn chart(podman: &Podman, helm: &str, option: &str, values: &str) -> Vec<Value> 
         option,
         &values,
     ]);
-    // podman-compose has brought the reader of YAML.
+    // Python's YAML module is installed as a dependency of podman-compose.
     let to_json = "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(sys.argv[1]))))";
     serde_json::from_str(&podman.run(&["/usr/bin/python3", "-c", to_json, &text])).expect("it is JSON")
 }
@@ -324,7 +324,7 @@ fn pods(podman: &Podman, helm: &str) {
             other => Some(format!("{other:?}")),
         }
     });
-    // First no node is where one was, then each is where another one was.
+    // First all nodes get unused addresses. Then each gets the previous address of another node.
     for hosts in [[111, 112, 113, 114, 115, 116], [112, 113, 114, 115, 116, 111]] {
         replace_all(podman, &names, &["--tls", "--insecure"], || {
             podman.run(&["podman", "rm", "--all", "--force", "--time", "0"]);

@@ -26,7 +26,7 @@ fn a_master_whose_disk_hangs_is_replaced_and_no_acknowledged_write_is_lost() {
     let data = disk.path().join("data");
     std::fs::create_dir(&data).expect("the disk is empty");
     let mut cluster = ClusterUnderTest::lone_nodes(SUITE, "hangs", 0, &OPTIONS);
-    // Only its data are on that disk. Its output goes elsewhere, as systemd's journal does.
+    // Only the node's data are on that disk. Its output goes elsewhere, as systemd's journal does.
     cluster.add_node(SUITE, &[&OPTIONS[..], &["--dir", &data.to_string_lossy()]].concat());
     (1..6).for_each(|_| cluster.add_node(SUITE, &OPTIONS));
     cluster.nodes.iter_mut().for_each(Node::wait_until_serves);

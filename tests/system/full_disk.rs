@@ -120,7 +120,7 @@ fn overwriting_never_fills_a_disk_of_the_recommended_size() {
         let mut client = node.client();
         client.set_timeout(LONG);
         let mut rng = fastrand::Rng::with_seed(seed);
-        // What does not shrink when it is compressed.
+        // A random value, so that it compresses badly.
         let value: String = std::iter::repeat_with(|| rng.alphanumeric()).take(50_000).collect();
         for number in 0..20 * KEYS {
             let reply = client.call(&["SET", &format!("key:{}", number % KEYS), &value]);
@@ -138,8 +138,8 @@ fn overwriting_never_fills_a_disk_of_the_recommended_size() {
     );
 }
 
-/// What a start needs must still be there when the disk is full to the last byte, whatever the last run left
-/// behind.
+/// The space that a start needs must be available even when the disk is full to the last byte, whatever the
+/// last run left behind.
 #[test]
 fn a_node_that_was_killed_on_a_full_disk_starts_again_and_refuses_writes() {
     let directory = tempfile::tempdir().expect("a temporary directory");
@@ -155,7 +155,7 @@ fn a_node_that_was_killed_on_a_full_disk_starts_again_and_refuses_writes() {
     let value = "x".repeat(1_000_000);
     let ballast = disk.path.join("ballast");
     fill(&ballast, 0);
-    // They use up the reserve, until one waits for space.
+    // These writes use up the reserve, until one waits for space.
     let is_accepted = |number: i32| client.try_call(&["SET", &format!("large:{number}"), &value]);
     let refused = (0..100).map(is_accepted).find(|reply| !reply.as_ref().is_ok_and(Reply::is_ok));
     assert!(refused.is_some(), "the disk never fills");
@@ -240,9 +240,9 @@ fn a_result_that_the_disk_has_no_space_for_is_refused_and_changes_nothing() {
     assert_eq!(client.call(&["EXISTS", "a", "another", "b"]).integer(), 0);
     assert_eq!(client.call(&["STRLEN", "value"]).integer(), 20 << 20);
     assert_eq!(client.call(&["LLEN", "list"]).integer(), 1);
-    // The log needs only the names for this.
+    // RENAME logs only the key names, not the value.
     assert!(client.call(&["RENAME", "value", "{value}:new"]).is_ok());
-    // Each of these fits alone. In one packet they all run before the first is written.
+    // Each of the three copies below would fit alone. In one packet they all run before the first is written.
     std::fs::remove_file(disk.path.join("ballast")).unwrap();
     fill(&disk.path.join("ballast"), 30 << 20);
     let copies =

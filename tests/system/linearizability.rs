@@ -31,7 +31,8 @@ const CLIENTS: u32 = 10;
 const ANSWERED_PER_SECOND_MIN: u64 = 100;
 /// The seconds and the seed of `.ci/long`'s run, which guards the main branch.
 const LONG_RUN: (u64, u64) = (60, 1);
-/// Those of an ordinary run. Its faults are a master that is killed and one that is cut off.
+/// The seconds and the seed of an ordinary run. Its faults are a master that is killed and one that is cut
+/// off.
 const SHORT_RUN: (u64, u64) = (20, 466);
 
 /// One run: its faults, and what the clients saw.

@@ -19,8 +19,8 @@ use holdfast_harness::router::Router;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 const SUITE: Suite = crate::suite("older_versions");
-/// Small files, and a log that has everything although its machine was switched off: the kept directories
-/// were copied from nodes that were killed.
+/// Small segments, and `appendfsync always`, so that a log is trusted after a reboot. The kept directories
+/// need that: they were copied from nodes that were killed.
 const OPTIONS: &[&str] =
     &["--wal-segment-size", "1mb", "--appendfsync", "always", "--cluster-secret", "a secret"];
 /// The kept clusters know their nodes by these addresses.
@@ -98,7 +98,7 @@ fn clusters_of_older_versions_go_on_with_all_their_data() {
         cluster.restart_all();
         cluster.wait_until_whole();
         assert_cluster_has(&cluster, &replies);
-        // All of it again, with what today's version has written.
+        // Repeat the check after today's version has written, too.
         let mut router = router_of(&cluster);
         for number in 0..100 {
             assert!(ask_cluster(&mut router, &format!("SET new:{number} {number}")).is_ok());

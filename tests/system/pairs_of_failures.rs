@@ -97,8 +97,8 @@ fn all_pairs() -> Vec<[Failure; 2]> {
     pairs
 }
 
-/// The rule of the table: a shard goes on if one of its members reaches a majority of the voters, and so does
-/// a voter.
+/// The rule of the table: a shard goes on if one of its members and at least one voter each reach a majority
+/// of the voters.
 fn goes_on(pair: [Failure; 2], voters: &[usize], members: [usize; 2]) -> bool {
     let reaches = |one: usize, other: usize| {
         pair.iter()

@@ -74,7 +74,7 @@ fn a_node_that_gets_no_processor_for_seconds_is_met() {
     cluster.pause(1);
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            // The length of the fault: longer than a node is tried that cannot be reached.
+            // The fault lasts longer than MEET keeps trying an unreachable node.
             std::thread::sleep(Duration::from_secs(6));
             cluster.resume(1);
         });

@@ -25,7 +25,7 @@ const OPTIONS: &[&str] = &[
 /// What a node logs when it begins to use registry sync.
 const USES_SYNC: &str = "another node tells this one what the metadata group decides";
 
-/// Waits until every running node knows as many nodes.
+/// Waits until every running node knows `count` nodes.
 fn wait_until_all_know(cluster: &ClusterUnderTest, count: usize) {
     cluster.wait_until(&format!("all to know {count} nodes"), TIMEOUT, || {
         cluster.running().into_iter().find_map(|index| {

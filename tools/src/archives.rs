@@ -178,7 +178,7 @@ pub struct Archive {
     pub url: String,
     /// The catalog of each cluster in the archive that matches `--cluster`.
     pub catalogs: Vec<Catalog>,
-    /// The cluster of the node that was asked, if that uploads to this archive.
+    /// The cluster of the node that was asked, if that node uploads to this archive.
     pub running: Option<ClusterId>,
     /// The operator has named the cluster.
     is_chosen: bool,

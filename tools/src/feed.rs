@@ -67,7 +67,7 @@ struct ShardReader {
     changes: ChangeReader,
     /// The shard has no more records up to this time.
     complete_ms: u64,
-    /// The gap for a shard that left before uploading everything has been printed.
+    /// Whether the feed has printed the gap for a shard that left without uploading everything.
     has_ended: bool,
 }
 

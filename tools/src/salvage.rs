@@ -57,8 +57,8 @@ struct OtherMember {
 /// Prints what is lost. With `--accept-loss`, makes the rest the node's data.
 ///
 /// # Errors
-/// When the directory is in use or its log is not damaged, when another member answers that has the
-/// data, or when the disk fails.
+/// When the directory is in use or its log is not damaged, when another member that has the data is
+/// reachable, or when the disk fails.
 pub fn salvage(arguments: &SalvageArguments, out: &mut dyn Write) -> Result<()> {
     let dir = &arguments.dir;
     if arguments.accept_loss || arguments.with.is_some() {
@@ -184,7 +184,7 @@ fn accept_outdated(dir: &Path, others: &[OtherMember], accept_loss: bool, out: &
     Ok(())
 }
 
-/// Repairs the log with the records that the other member's log has at the same places.
+/// Repairs the log with the records that the other member's log has at the same LSNs.
 fn repair_from_member(dir: &Path, other: &Path, out: &mut dyn Write) -> Result<()> {
     let (own, its) = (DataDir::open_read_only(dir)?, DataDir::open_read_only(other)?);
     let (shard, others_shard) = (own.identity().shard, its.identity().shard);

@@ -37,9 +37,9 @@
 //! | question | module |
 //! |---|---|
 //! | Who may win an election? | [`election::promotion`] |
-//! | May a master begin to lead after a start? | [`election::may_begin`]; after an older directory `machine/older_directories.rs` |
+//! | May a master begin to lead after a start? | [`election::may_begin`]; for a restored older directory: `machine/older_directories.rs` |
 //! | May this node serve now? | [`election::lease`] |
-//! | May this node rely on its users? When is a change of them answered? | [`machine::users_lease`] |
+//! | Are this node's ACL users current? When is an ACL change answered? | [`machine::users_lease`] |
 //! | Who is in sync? | [`in_sync::steadiness`], [`in_sync`], [`in_sync::keeper`]; when it is proposed: `machine/in_sync_set.rs` |
 //! | Who may leave, or be forgotten? | [`membership::departure`], step by step in `machine/departures.rs` |
 //! | Who may join? | [`membership::join`] |
@@ -52,7 +52,8 @@
 //! [`Registry::standbys`], and only voters and standbys are in the group. Raft's own membership follows:
 //! whenever an applied registry differs from it, the leader's adapter makes every node of
 //! [`Registry::is_in_group`] at least a learner. It changes Raft's voters to those of the registry as soon as
-//! [`Registry::group_may_follow`]. Nothing in this crate looks at Raft's membership.
+//! [`Registry::group_may_follow`]. The core learns Raft's voters through `Input::Voting`, and waits for them
+//! to follow before it retires former voters or lets a voter leave.
 //!
 //! # A failover, step by step
 //!
@@ -89,7 +90,7 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
-/// How far replicas are, and which of them should be in the in-sync set.
+/// How far replicas have acknowledged the log, and which of them should be in the in-sync set.
 pub mod in_sync;
 /// The metadata state machine: members, slots, shard configs and voters; `apply(Change) → Outcome`.
 pub mod registry;

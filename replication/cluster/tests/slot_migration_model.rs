@@ -1,9 +1,10 @@
 //! A model of who owns a slot, checked exhaustively: two shards, one slot that moves between them, and every
 //! order of events within limits. The registry is the real one, and so are the rules by which masters learn
 //! the outcome of a migration. The two shards must never serve the slot at once, and every acknowledged write
-//! must be at the shard that owns it. When any protection is switched off, one of the two must fail.
+//! must be at the shard that owns it. When any protection is switched off, one of these two properties must
+//! fail.
 //!
-//! How a shard keeps its writes through failovers is not the subject: `in_sync_model` has that. Here a
+//! This model does not check how a shard keeps its writes through failovers; `in_sync_model` does. Here a
 //! shard's next master has what was committed, and nothing else. It leads only when the lease of the old one
 //! has run out.
 //!
@@ -28,7 +29,7 @@ enum Protection {
     SourceConfig,
     /// The change is void when the target's shard config is not as it was when the target had everything.
     TargetConfig,
-    /// The target has everything only when it is committed there.
+    /// The target reports that it has everything only after it has committed the data.
     CommittedFirst,
     /// The source serves the slot again only when the change can no longer take effect.
     SourceKnowsOutcome,
@@ -47,7 +48,7 @@ impl Protection {
     ];
 }
 
-/// How often each of these may happen: writes, proposals to change the owner, and ends of a master.
+/// How often each of these may happen: writes, proposals to change the owner, and crashes of a master.
 #[derive(Clone, Copy, Debug)]
 struct Budget {
     writes: u8,
@@ -68,13 +69,13 @@ enum Part {
     Nothing,
     /// Source: the slot is copied while clients use it.
     Copying,
-    /// Source: the slot is closed. The shard config of its shard was like this.
+    /// Source: the slot is closed. Holds the source's shard config at that time.
     Closed(Expected),
     /// Source: it has asked for the change of owner.
     Proposed(Expected),
     /// Target: the slot's keys arrive, and are hidden.
     Receiving,
-    /// Target: it has told the source that it has everything. The shard config of its shard was like this.
+    /// Target: it has told the source that it has everything. Holds the target's shard config at that time.
     Agreed(Expected),
 }
 
@@ -102,14 +103,14 @@ struct State {
     masters: [Option<Master>; 2],
     /// The slot's writes in the log of each shard's master.
     logs: [u8; 2],
-    /// Those of them that a failover keeps.
+    /// The writes in `logs` that survive a failover.
     committed: [u8; 2],
     acknowledged: u8,
     proposals: Vec<Proposal>,
     left: Budget,
 }
 
-/// What can happen to a shard; the last two happen to a proposal.
+/// The events of the model. `Apply` and `Refuse` concern a proposal, all others a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Event {
     /// A client writes to the slot and is answered.
@@ -125,7 +126,7 @@ enum Event {
     Reopen,
     /// The target says that it has everything, and the source asks for the change of owner.
     Propose,
-    /// A master leaves a migration that is not decided by the registry.
+    /// A master abandons a migration while the slot is still being copied.
     GiveUp,
     /// A master drops keys of the slot, which another shard owns.
     DropLeftovers,
@@ -360,7 +361,7 @@ impl Model {
         let (shard, expected, is_electing) =
             (shard(n), shard_config.expected(), shard_config.pending.is_some());
         if event == Event::BeginElection {
-            // It can end only when the master has ended.
+            // An election can end only once the master is gone, so it must have crashed or still be able to.
             need(!is_electing && (s.masters[n].is_none() || s.left.crashes > 0))?;
             return need(s.apply(&Change::BeginElection { shard, expected, candidate: None }));
         }
@@ -385,7 +386,7 @@ impl Model {
         Some(())
     }
 
-    /// A master that waits for the outcome of a migration does something about it.
+    /// A master that waits for a migration's outcome either voids the proposal or acts on the outcome.
     fn end_migration(&self, s: &mut State, event: Event, n: usize) -> Option<()> {
         let (is_source, seen) = match s.masters[n]?.part {
             Part::Proposed(seen) => (true, seen),
@@ -436,8 +437,8 @@ impl Model {
             }
             Event::Copy => {
                 need(matches!(part, Part::Copying | Part::Closed(_)))?;
-                // A target that gets more knows that the source serves the slot again, so no proposal is
-                // under way.
+                // If a target that has agreed receives more data, it knows that the source has reopened the
+                // slot, so no proposal is under way.
                 let target =
                     target.filter(|target| matches!(target.part, Part::Receiving | Part::Agreed(_)))?;
                 need(s.logs[other] != s.logs[n] || target.part != Part::Receiving)?;
@@ -500,7 +501,7 @@ impl Model {
 
 /// The result of a search.
 struct Found {
-    /// What must not happen, if it can.
+    /// The fault that was found, if any.
     fault: Option<&'static str>,
     /// The slot was served by the shard that did not own it at first.
     has_moved: bool,
@@ -512,7 +513,7 @@ fn search_and_print(model: &Model) -> Found {
     let began = Instant::now();
     let start = State::new(model.budget);
     let mut seen = HashSet::from([start.key()]);
-    // Each state with the place of the one before it, and the step between them.
+    // Each state with the index of its predecessor, and the step between them.
     let mut states: Vec<(State, usize, Option<Step>)> = vec![(start, 0, None)];
     let mut found = Found { fault: None, has_moved: false };
     let mut at = 0;

@@ -4,8 +4,8 @@
 //! half of the nodes live, the group must be able to decide, and every election must come to an end. When a
 //! protection is switched off, that must fail.
 //!
-//! There are two sets of voters. The registry's decide whether a node has failed and grant leases. Raft's
-//! commit changes, and follow the registry's by joint consensus.
+//! There are two sets of voters. The registry's voters decide whether a node has failed and grant leases.
+//! Raft's voters commit changes, and follow the registry's voters by joint consensus.
 //!
 //! `cargo test -p holdfast-cluster --test voters_model -- --nocapture` prints the number of states.
 
@@ -20,7 +20,7 @@ use holdfast_cluster::registry::voters::desired_voters;
 use holdfast_cluster::{Change, Header, NodeAddress, NodeRecord, Outcome, Registry};
 use holdfast_ids::{ClusterId, Epoch, Incarnation, NodeId, ShardId, Zone};
 
-/// Nodes, as bits. Node `n + SIX` is an empty one in place of node `n`.
+/// Nodes, as bits. Node `n + SIX` is the new, empty node that replaces node `n`.
 type Nodes = u16;
 const SIX: u32 = 6;
 /// The registry's version after the last change of voters.
@@ -47,7 +47,7 @@ fn most(of: Nodes, nodes: Nodes) -> bool {
     (of & nodes).count_ones() * 2 > of.count_ones()
 }
 
-/// What makes the rules work. Each can be switched off.
+/// The protections that keep the group available. Each can be switched off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Protection {
     /// There are more voters than zones.
@@ -56,9 +56,9 @@ enum Protection {
     VotesMove,
     /// Raft's voters follow the registry's only when enough members know of the change.
     ConfirmedFirst,
-    /// The former voters count until Raft's voters have followed.
+    /// The former voters are retired only after Raft's voters have followed the registry's.
     FollowedFirst,
-    /// Votes are spread better only while all voters are well.
+    /// Votes are spread better only while all voters are healthy.
     SpreadWhenWell,
 }
 
@@ -80,7 +80,7 @@ struct State {
     next_group: Nodes,
     /// Nodes that were killed since the votes have last moved on.
     killed: u8,
-    /// Nodes that came since the votes have last moved on.
+    /// Nodes that returned or were added since the votes last moved on.
     come: Nodes,
 }
 
@@ -160,7 +160,8 @@ impl Model {
     fn desired(&self, state: &State, silent: Nodes) -> Nodes {
         let State { members, voters, alive, stopping, .. } = *state;
         let is_well = voters & !alive == 0 && voters & stopping == 0;
-        // Then the leader has heard from every node that gets a vote.
+        // While all voters are healthy, the leader gives votes only to nodes that it has heard lately, so
+        // never to dead ones.
         let silent = if is_well { silent | members & !alive } else { silent };
         let may_spread = is_well || self.without == Some(Protection::SpreadWhenWell);
         let decide = || {
@@ -179,7 +180,8 @@ impl Model {
         *self.desired.borrow_mut().entry(([members, voters, silent], may_spread)).or_insert_with(decide)
     }
 
-    /// How a change of voters goes on when the leader has heard that `told` know of it.
+    /// The leader's next step in a change of voters, when it has heard that the nodes in `told` know of the
+    /// change.
     fn finish(&self, state: &State, told: Nodes) -> Option<Change> {
         let has_followed = (state.next_group == 0 && state.group == state.voters)
             || self.without == Some(Protection::FollowedFirst);
@@ -232,7 +234,7 @@ impl Model {
         let mut next = *state;
         let bit = |n: u32| 1 << n;
         match step {
-            // Where nodes are replaced, the first three are.
+            // In a model that replaces nodes, only the first three are killed.
             Step::Kill(n) if state.alive & bit(n) != 0 && state.killed < 2 && !(self.replaces && n >= 3) => {
                 next.alive &= !bit(n);
                 next.stopping &= !bit(n);
@@ -289,7 +291,7 @@ impl Model {
                 next.knowing |= state.alive;
             }
             Step::Finish if state.former != 0 && self.can_commit(state) => {
-                // What dead nodes have said may be forgotten, because the leader may be a new one.
+                // Ignore what dead nodes have reported: a new leader would not have heard it.
                 let told = if state.confirmed { state.alive } else { state.knowing & state.alive };
                 match self.finish(state, told)? {
                     Change::ConfirmVoters { .. } => (next.confirmed, next.knowing) = (true, 0),
@@ -315,7 +317,8 @@ impl Model {
         if self.has_moved_on(&next) {
             (next.killed, next.come) = (0, 0);
         }
-        // Half of the nodes live, without those that come or go at this moment.
+        // At least half of the nodes must be alive, not counting those that have just returned or are
+        // stopping.
         let is_enough = (next.alive & !next.come & !next.stopping).count_ones() * 2 >= SIX;
         (next != *state && is_enough).then_some(next)
     }

@@ -95,7 +95,7 @@ async fn answer_in(run: &Run, question: Question) -> Answer {
     }
 }
 
-/// Long poll of registry sync: answers when there is news for a node that has `having`, or after a pause.
+/// Long poll of registry sync: answers when this node's state is newer than `having`, or after a timeout.
 async fn news(run: &Run, having: &Having) -> Answer {
     let mut state = run.watch();
     let until_ms = platform::now_ms() + run.settings.sync_pause_ms();

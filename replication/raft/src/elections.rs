@@ -29,10 +29,10 @@ const LOOK_MS_MAX: u64 = 100;
 const TURN_MS: u64 = 150;
 /// Pause between two checks whether it is this node's turn.
 const TURN_LOOK_MS: u64 = 20;
-/// A leader's last messages may be read up to this much later than its process is known to have ended.
+/// A leader's last messages may still be read for this long after its process is known to have ended.
 const LATE_MESSAGES_MS: u64 = 500;
-/// Time that a candidate gets to win, since votes are synced to disks. It doubles after each failure, up to
-/// the longest.
+/// Time that a candidate gets to win, since votes are synced to disks. It doubles after each failure, up to a
+/// limit.
 const CANDIDATE_MS: u64 = 300;
 const CANDIDATE_MS_MAX: u64 = 3000;
 /// A candidate gets extra time for this many syncs: the voter's vote, its own first entry, and one to spare.
@@ -68,7 +68,7 @@ impl LeaderWatch {
         leader_watch
     }
 
-    /// Notes a message from this leader.
+    /// Notes a message from `leader`.
     pub fn note_message(&self, leader: Option<u64>) {
         let (mut last, now_ms) = (self.last.lock(), platform::now_ms());
         if last.has_ended && last.id == leader && now_ms < last.ended_ms + LATE_MESSAGES_MS {
@@ -77,7 +77,7 @@ impl LeaderWatch {
         *last = LastLeader { heard_ms: now_ms, id: leader, ..LastLeader::default() };
     }
 
-    /// Notes that the host of this member refuses connections.
+    /// Notes that the host of `member` refuses connections.
     pub fn note_ended(&self, member: u64) {
         let mut last = self.last.lock();
         if last.id == Some(member) && !last.has_ended {
@@ -127,7 +127,8 @@ impl LeaderWatch {
         last.id.filter(|_| last.has_ended)
     }
 
-    /// Whether the last leader has been silent for `silent_ms`, and no other candidate has this node's vote.
+    /// Whether the last leader has been silent for `silent_ms`, and this node is not waiting for a candidate
+    /// that it voted for.
     fn is_vacant_since(&self, silent_ms: u64) -> bool {
         let (last, now_ms) = (self.last.lock(), platform::now_ms());
         now_ms >= last.voted_until_ms && now_ms.saturating_sub(last.heard_ms) >= silent_ms

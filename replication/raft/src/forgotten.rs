@@ -20,7 +20,7 @@ pub fn has_forgotten(registry: &Registry, node: NodeId, version: u64) -> bool {
     registry.is_founded() && registry.version >= version && !registry.nodes.contains_key(&node)
 }
 
-/// Asks other members in `registry`, voters first, whether this node was forgotten since. One that says so is
+/// Asks other members in `registry`, voters first, whether this node was forgotten since. A single "yes" is
 /// enough, because a registry contains only committed changes.
 pub async fn ask_members(run: &Run, registry: &Registry) -> bool {
     let me = run.identity.node;

@@ -38,11 +38,11 @@ struct Shared {
 pub struct MetadataGroup(Arc<Shared>);
 
 impl MetadataGroup {
-    /// Opens the group's log in `directory` and continues as the member it was. With a fresh directory, call
+    /// Opens the group's log in `directory` and resumes this node's membership. With a fresh directory, call
     /// [`Self::found_cluster`] or [`Self::join`] next. Must be called within the bus's runtime.
     ///
     /// # Errors
-    /// When the log is damaged or cannot be read. The error names the place.
+    /// When the log is damaged or cannot be read. The error says where.
     pub async fn open(
         directory: &Path,
         boot: BootId,
@@ -173,7 +173,7 @@ impl MetadataGroup {
         self.begin(&mut store, Group { cluster, founder: false }, seeds, identity).await.map(drop)
     }
 
-    /// Receives the group's decisions, now and later.
+    /// Subscribes to the group's decisions.
     pub fn watch(&self) -> watch::Receiver<GroupState> {
         self.0.group_state.subscribe()
     }
@@ -197,8 +197,8 @@ impl MetadataGroup {
         self.run().is_some_and(|run| run.has_leader())
     }
 
-    /// Whether a write of the group's log is overdue by a node timeout. A disk that is merely slow does not
-    /// count, because passing its vote on takes several more syncs.
+    /// Whether a write of the group's log is overdue by a node timeout. A merely slow disk is not reported,
+    /// because handing this node's vote to another node would cost several more syncs.
     pub fn has_hanging_disk(&self) -> bool {
         self.run().is_some_and(|run| run.is_disk_late_by(run.settings.node_timeout_ms))
     }

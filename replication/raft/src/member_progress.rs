@@ -1,6 +1,6 @@
-//! Remembers which entries each member has, as it told the leader. A member that later does not have them any
-//! more has lost its log. Raft does not expect that and must not see such an answer. The member has to leave
-//! the group and join it again.
+//! Remembers which entries each member has acknowledged to the leader. A member that later lacks them has
+//! lost its log. Raft does not expect that and must not see such an answer. The member has to leave the group
+//! and join it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -50,7 +50,7 @@ impl MemberProgress {
         }
     }
 
-    /// For each member that has reported, the index of the newest one that it knows to be committed.
+    /// For each member that has reported, the index of the newest entry that it knows to be committed.
     pub fn known_committed(&self) -> BTreeMap<u64, u64> {
         let inner = self.0.lock();
         inner.reported.iter().filter_map(|(&id, reported)| Some((id, reported.committed?.index))).collect()

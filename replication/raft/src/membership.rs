@@ -31,7 +31,7 @@ enum Step {
 
 /// Raft members that must leave the group, each with the time at which that was noticed and the last applied
 /// entry then. They should first learn that they were forgotten, or that they must use registry sync. So each
-/// is removed when it knows that entry to be committed, or after [`LEAVING_MS`].
+/// member is removed only when it knows that this entry is committed, or after [`LEAVING_MS`].
 type LeavingMembers = BTreeMap<u64, (u64, u64)>;
 
 /// The next step that brings Raft's membership closer to the registry, if one is needed.
@@ -102,8 +102,8 @@ fn next_step(
 
 /// Before Raft starts: drops the entry by which this node, as leader, gave up its own vote, unless that is
 /// known to be committed. If no other member has it, this node would neither stand for election nor vote for
-/// a shorter log, while the others may still need its vote. Nothing is lost: from that entry on, this node's
-/// copy has counted for no commit.
+/// a shorter log, while the others may still need its vote. Nothing is lost: from that entry on, this node
+/// was not part of any commit quorum.
 ///
 /// # Errors
 /// When the log cannot be written.
@@ -123,7 +123,7 @@ pub async fn take_back_own_removal(store: &mut LogStore, me: u64) -> Result<(), 
     store.truncate(removal).await
 }
 
-/// Keeps Raft's membership as the registry has it, while this node leads.
+/// While this node leads, keeps Raft's membership in line with the registry.
 pub async fn follow(
     raft: Raft<TypeConfig>,
     publisher: Publisher,
@@ -152,8 +152,7 @@ pub async fn follow(
                 Err(error) => tracing::debug!(%error, "Raft's membership does not follow yet"),
             }
         }
-        // Raft's metrics change all the time, with leadership, the progress of other members and the time. So
-        // they are read at this interval.
+        // Poll Raft's metrics at this interval instead of watching them, because they change all the time.
         let pause_ms = settings.heartbeat_ms();
         if let Some(Err(_)) = platform::within_ms(pause_ms, group_state.changed()).await {
             return;

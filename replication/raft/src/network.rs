@@ -1,5 +1,6 @@
-//! Sends Raft's requests to other members, over connections of kind Metadata. Each task has one connection to
-//! each member. A connection answers in order; if an answer did not arrive, the connection is dropped.
+//! Sends Raft's requests to other members, over connections of kind Metadata. Each `MemberClient` has its own
+//! connection to one member. Answers arrive in request order, so the connection is dropped if an answer is
+//! missed.
 
 use std::time::Duration;
 
@@ -43,7 +44,7 @@ pub enum RequestError {
     /// No answer in time. The request may have arrived.
     #[error("no answer in time")]
     Slow,
-    /// The node is not in this cluster, or no longer. It has done nothing.
+    /// The asked node is not in this cluster, or no longer. It did not process the request.
     #[error("it belongs to another cluster")]
     OtherCluster,
     /// The answer belongs to another request, or says that the request failed.
@@ -192,14 +193,14 @@ pub struct MemberClients {
     pub cluster: ClusterId,
     /// The time limits.
     pub settings: Settings,
-    /// The times of this node's disk. Those of the other members are assumed to be similar.
+    /// The measured sync times of this node's disk. Those of the other members are assumed to be similar.
     pub disk: DiskTime,
     /// Which entries the members have.
     pub progress: MemberProgress,
 }
 
 impl MemberClients {
-    /// A [`MemberClient`] for this member.
+    /// A [`MemberClient`] for `member`.
     pub fn client_for(&self, member: &RaftMember) -> MemberClient {
         MemberClient { common: self.clone(), target: member.node(), connection: None }
     }

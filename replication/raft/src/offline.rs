@@ -1,13 +1,13 @@
-//! Works on the metadata group's log while its node does not run: reads what it knows, and begins a new group
-//! from it when a majority of the voters is lost for good. The new registry is made by
+//! Works on the metadata group's log while its node does not run: reads the log's state, and begins a new
+//! group from that state when a majority of the voters is lost for good. The new registry is made by
 //! [`holdfast_cluster::registry::recover`].
 //!
 //! Only the directory `metadata/` changes, by records appended to its log. The node that begins the new group
 //! gets one batch of four records, all or nothing: Begin (the new cluster's id, founder), Snapshot (the new
-//! registry; this node is Raft's only member), Purge (up to the entry that the snapshot claims to be of, one
-//! after the last entry that existed) and Vote (the next term, for this node). Every other survivor gets two:
-//! Begin (the new cluster's id, not founder) and Fed (the nodes that it can ask). Readers treat everything
-//! before a Begin as void.
+//! registry; this node is Raft's only member), Purge (up to the snapshot's index, which is one above the last
+//! existing entry) and Vote (the next term, for this node). Every other survivor gets two: Begin (the new
+//! cluster's id, not founder) and Fed (the nodes that it can ask). Readers treat everything before a Begin as
+//! void.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -41,8 +41,8 @@ pub struct KnownMetadata {
 }
 
 impl KnownMetadata {
-    /// Whether these nodes are a majority and can continue without recovery. Raft's voters follow the
-    /// registry's a moment later, so majorities of both are needed.
+    /// Whether `nodes` are a majority and can continue without recovery. Raft's voters follow the registry's
+    /// a moment later, so majorities of both are needed.
     pub fn can_go_on_with(&self, nodes: &BTreeSet<NodeId>) -> bool {
         let is_majority = |of: &BTreeSet<NodeId>| of.intersection(nodes).count() * 2 > of.len();
         is_majority(&self.registry.voters) && self.voting.iter().all(is_majority)
@@ -60,7 +60,7 @@ impl OfflineGroup {
     /// Opens the log in `directory`. The caller has to hold the lock of the data directory.
     ///
     /// # Errors
-    /// When the log is damaged or cannot be read. The error names the place.
+    /// When the log is damaged or cannot be read. The error says where.
     pub fn open(directory: &Path, boot: BootId) -> Result<Self, GroupError> {
         let runtime = platform::runtime().map_err(GroupError::raft)?;
         let store = LogStore::open(directory, boot)?;
@@ -73,7 +73,7 @@ impl OfflineGroup {
         &self.known
     }
 
-    /// Begins the group of another cluster with this registry and `me` as its only voter, durably.
+    /// Begins the group of another cluster with `registry`, and with `me` as its only voter, durably.
     ///
     /// # Errors
     /// When the log cannot be written. Then it is either unchanged, or holds the whole new group.

@@ -65,8 +65,8 @@ pub async fn propose(run: &Run, change: Change) -> Result<Outcome, ProposalError
     }
 }
 
-/// Returns a moment after another node has become leader. A leader that hangs, for example because of its
-/// disk, never answers.
+/// Returns shortly after another node has replaced `leader`. This ends the wait for a leader that hangs, for
+/// example on its disk, and would never answer.
 async fn wait_until_replaced(run: &Run, leader: NodeId) {
     let is_another = |state: &GroupState| state.leader.is_some_and(|now| now != leader);
     if run.watch().wait_for(is_another).await.is_err() {
@@ -109,15 +109,15 @@ async fn attempt(run: &Run, change: &LoggedChange) -> Attempt {
     }
 }
 
-/// Asks each voter in turn, except for one that cannot be reached. Voters that do not lead pass the change
-/// on. So a master can hand over although its disk hangs and its Raft does not know which node leads, and it
-/// can drop a replica although the path to the leader is cut.
+/// Asks each voter in turn, except `unreached`. Voters that do not lead pass the change on. So a master can
+/// hand over although its disk hangs and its Raft does not know which node leads, and it can drop a replica
+/// although the path to the leader is cut.
 async fn ask_voters(run: &Run, change: &LoggedChange, unreached: Option<NodeId>) -> Attempt {
     let registry = run.registry();
     let is_other = |voter: &&NodeId| **voter != run.identity.node && Some(**voter) != unreached;
     let mut others: Vec<_> = registry.voters.iter().filter(is_other).collect();
-    // A voter that does not answer may have the change, so no further one is asked then. The order is random,
-    // so that the next attempt may start with another voter.
+    // A voter that does not answer may still have received the change, so the attempt stops at that voter.
+    // The order is random, so that the next attempt may start with another voter.
     fastrand::shuffle(&mut others);
     // Voters that have fallen silent come last.
     others.sort_by_key(|voter| run.has_fallen_silent(**voter));
@@ -132,7 +132,7 @@ async fn ask_voters(run: &Run, change: &LoggedChange, unreached: Option<NodeId>)
 
 /// Asks another member to propose the change if it leads.
 async fn ask(run: &Run, member: NodeId, change: &LoggedChange) -> Attempt {
-    // On a new connection each time: on an old one it would not be known whether the member still reads it.
+    // Use a new connection each time: an old one may be dead without this node knowing it.
     let mut client = run.clients.client_for(&RaftMember::new(member));
     // The host of a paused process accepts connections, but no hello follows.
     let falls_silent = async {

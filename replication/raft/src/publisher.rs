@@ -1,5 +1,5 @@
 //! Publishes the metadata group's decisions to the rest of this node. They come from Raft, or, on a node
-//! outside the group, from registry sync (`registry_sync/client.rs`). The newer of the two counts.
+//! outside the group, from registry sync (`registry_sync/client.rs`). The newer of the two is published.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,13 +19,13 @@ pub struct GroupState {
     pub registry: Arc<Registry>,
     /// The node that leads the group.
     pub leader: Option<NodeId>,
-    /// The nodes whose votes count now. They follow the registry's voters a moment later.
+    /// Raft's current voters. They lag a moment behind the registry's voters.
     pub voting: Arc<BTreeSet<NodeId>>,
     /// This node's Raft has stopped by itself, for example because its log cannot be written.
     pub has_stopped: bool,
 }
 
-/// The decisions as one source has them.
+/// The group's decisions according to one source: Raft or registry sync.
 #[derive(Clone, Default, Debug)]
 pub struct Decided {
     /// The published part.
@@ -44,7 +44,7 @@ struct Sources {
 }
 
 impl Sources {
-    /// Whether the decisions from registry sync are the ones that count.
+    /// Whether the decisions from registry sync are published instead of Raft's.
     fn uses_sync(&self, me: NodeId) -> bool {
         let (raft, synced) = (&self.raft.state.registry, &self.synced.state.registry);
         synced.version > raft.version || (synced.version == raft.version && !synced.is_in_group(me))
@@ -94,8 +94,8 @@ impl Publisher {
         });
     }
 
-    /// Publishes no registry from Raft before the committed entry with this index. An earlier target index
-    /// stays, so that it is reached however fast the log grows.
+    /// Skips Raft's registries until the committed entry `index` is reached. A target that is already set is
+    /// kept, so that skipping ends however fast the log grows.
     pub fn skip_until(&self, index: u64) {
         self.sources.lock().skips_until.get_or_insert(index);
     }
@@ -118,7 +118,7 @@ impl Publisher {
         });
     }
 
-    /// Publishes the nodes whose votes count, as Raft knows them.
+    /// Publishes Raft's current voters.
     pub fn set_voting(&self, voters: BTreeSet<NodeId>) {
         self.change(|sources| {
             if *sources.raft.state.voting != voters {
@@ -132,7 +132,7 @@ impl Publisher {
         self.change(|sources| sources.synced = decided);
     }
 
-    /// Receives what is published.
+    /// Subscribes to the published state.
     pub fn watch(&self) -> watch::Receiver<GroupState> {
         self.group_state.subscribe()
     }

@@ -16,7 +16,7 @@ pub fn leader_of(metrics: &Metrics) -> Option<NodeId> {
     Some(metrics.membership_config.membership().get_node(&leader)?.node())
 }
 
-/// The nodes whose votes count. While the voters change, these are the ones before the change.
+/// Raft's current voters. During a membership change, these are the old voters.
 pub fn voting(metrics: &Metrics) -> BTreeSet<NodeId> {
     let membership = metrics.membership_config.membership();
     let voters = membership.get_joint_config().first().into_iter().flatten();

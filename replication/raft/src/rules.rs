@@ -57,8 +57,8 @@ pub async fn follow(
 }
 
 /// Whether every other member says that it knows the newest rules. A member that does not answer counts as
-/// not knowing them. Some are asked at a time, so that a large cluster in the middle of an upgrade costs few
-/// questions.
+/// not knowing them. Members are asked in batches, so that a large cluster in the middle of an upgrade costs
+/// few questions.
 async fn all_know(registry: &Registry, me: NodeId, clients: &MemberClients, settings: Settings) -> bool {
     let within = Duration::from_millis(settings.lease_ms());
     let others: Vec<NodeId> = registry.nodes.keys().copied().filter(|node| *node != me).collect();

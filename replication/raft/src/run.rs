@@ -145,7 +145,7 @@ impl Run {
         self.is_disk_late_by(self.settings.timeout_ms())
     }
 
-    /// Whether the write that is under way has taken this much longer than two syncs usually do.
+    /// Whether the write that is under way has taken `ms` longer than two syncs usually do.
     pub fn is_disk_late_by(&self, ms: u64) -> bool {
         let disk = self.store.disk();
         disk.busy_ms() > ms + 2 * disk.sync_ms()
@@ -185,7 +185,7 @@ impl Run {
         self.publisher.watch().borrow().registry.clone()
     }
 
-    /// Receives the group's decisions.
+    /// Subscribes to the group's decisions.
     pub fn watch(&self) -> watch::Receiver<GroupState> {
         self.publisher.watch()
     }
@@ -203,8 +203,8 @@ impl Run {
         }
     }
 
-    /// Waits until this node's registry has the entry at this index, for at most this time. A node outside
-    /// the group is not told of an entry that had no effect.
+    /// Waits at most `within` until this node's registry includes entry `index`. A node outside the group
+    /// never learns of an entry that had no effect, so it does not wait for one.
     pub async fn wait_for_entry(&self, index: u64, has_effect: bool, within: Duration) {
         if !self.publisher.uses_sync() {
             self.wait(within, |metrics| metrics.last_applied.is_some_and(|last| last.index >= index)).await;
@@ -228,7 +228,8 @@ impl Run {
             && *node != self.identity.node
             && self.leader() == Some(self.identity.node)
         {
-            // A member that does not hear the real node may have forwarded this change for a copy of it.
+            // The change may come from a copy of the node, forwarded by a member that cannot reach the
+            // original.
             let claim = StartClaim { incarnation: *incarnation, follows: follows.clone() };
             let place = Target { ip: address.ip.clone(), bus_port: address.bus_port };
             if matches!(
@@ -264,9 +265,9 @@ impl Run {
                 WriteOutcome::Done(done.data, done.log_id.index)
             }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
-                // Raft also answers this when this node had the change in its log, and the log of a newer
-                // leader has replaced it here. Another member may still have it, and commit it when it leads.
-                // No newer leader replaces anything without a new vote.
+                // Raft also returns this error when the change was in this node's log and a newer leader
+                // overwrote it. Another member may still have the change, and commit it when it leads. An
+                // unchanged vote rules this out, because a newer leader implies a new vote.
                 match self.has_vote(vote_before).await {
                     true => WriteOutcome::NotLeader,
                     false => WriteOutcome::Unknown("another node was elected leader meanwhile".into()),

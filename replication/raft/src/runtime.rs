@@ -7,8 +7,8 @@ use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 use tokio::task::JoinHandle;
 
 /// openraft 0.9 gives each request about one heartbeat, and has no setting for that. The other member has to
-/// sync its disk in that time. So its timeouts are raised to this, and the requests have limits of their own
-/// (`raft/src/network.rs`).
+/// sync its disk in that time. So openraft's timeouts are raised to at least this value, and the requests
+/// have limits of their own (`raft/src/network.rs`).
 const TIMEOUT_MIN: Duration = Duration::from_secs(30);
 
 /// openraft's runtime.

@@ -9,7 +9,8 @@ use crate::messages::SNAPSHOT_CHUNK_BYTES;
 
 /// Time limit for a vote, and for a chunk of a snapshot, ms. It is long, because neither is sent again.
 pub const LONG_REQUEST_MS: u64 = 20_000;
-/// On a slow disk the leader gives Raft this many changes at a time: it syncs one while the others sync one.
+/// On a slow disk the leader gives Raft this many changes at a time: the leader syncs one change while the
+/// other members sync the previous one.
 pub const CHANGES_AT_ONCE: usize = 2;
 /// The leader may send nothing for this many syncs: `CHANGES_AT_ONCE` changes, one change of membership, and
 /// one sync that the member makes before it answers.
@@ -50,9 +51,10 @@ impl Settings {
         (self.node_timeout_ms / 5).clamp(200, 2500)
     }
 
-    /// How long a member stays with a leader after its last message, ms, unless the leader's process is known
-    /// to have ended. A member stands for election only when a majority has not heard from a leader for that
-    /// long either (`elections.rs`). In all, a new leader is elected within about half the node timeout.
+    /// How long a member waits after the leader's last message before it considers the leader gone, ms,
+    /// unless the leader's process is known to have ended. A member stands for election only when a majority
+    /// has not heard from a leader for that long either (`elections.rs`). In all, a new leader is elected
+    /// within about half the node timeout.
     pub fn timeout_ms(&self) -> u64 {
         self.lease_ms() * 3 / 2
     }
@@ -65,7 +67,7 @@ impl Settings {
 
     /// How long after a leader's last message Raft's members refuse to vote for another one, ms: a little
     /// more than a heartbeat, the shortest time that openraft accepts. [`Self::timeout_ms`] decides how long
-    /// members really stay with a leader.
+    /// members really wait for a silent leader.
     pub fn raft_lease_ms(&self) -> u64 {
         self.heartbeat_ms() + RAFT_LEASE_MORE_MS
     }
@@ -137,8 +139,8 @@ mod tests {
             let config = settings.raft_config(ClusterId::default()).unwrap();
             let earliest = settings.timeout_ms();
             assert!(config.heartbeat_interval * 3 <= earliest, "{node_timeout_ms}: {earliest}");
-            // A silent leader is noticed at least twice per heartbeat. Raft acts at its ticks, which are one
-            // and a half heartbeats apart.
+            // Members check for a silent leader at least twice per heartbeat. Raft acts at its ticks, which
+            // are one and a half heartbeats apart.
             let latest = earliest + config.heartbeat_interval * 2;
             assert!(
                 config.election_timeout_max * 2 <= latest,

@@ -56,8 +56,8 @@ impl StateMachine {
     }
 }
 
-/// Returns the change as it is. Only [`Switch::ShardConfigsNotCompared`] makes a late request to move slots
-/// look like a new one.
+/// Normally returns `change` unmodified. Under the sabotage [`Switch::ShardConfigsNotCompared`], puts the
+/// current shard configs into a `MoveSlots`, so that a stale request looks like a new one.
 fn with_present_shard_configs(change: Change, registry: &Registry) -> Change {
     match change {
         Change::MoveSlots { slots, from, source, to, target }

@@ -1,4 +1,4 @@
-//! Keeps the leader's queue of changes short. Raft syncs each change by itself, and sends nothing before its
+//! Keeps the leader's queue of changes short. Raft syncs each change separately, and sends nothing before its
 //! queue is empty. Nodes propose a change again every second until they see it. On a slow disk the queue
 //! would therefore grow faster than it drains.
 
@@ -20,7 +20,7 @@ pub struct WriteQueue {
 pub struct Place(watch::Sender<Option<u64>>);
 
 impl Place {
-    /// Notes that the change is committed at this index.
+    /// Notes that the change is committed at `index`.
     pub fn set_committed(&self, index: u64) {
         self.0.send_replace(Some(index));
     }
@@ -59,7 +59,8 @@ impl WriteQueue {
             .any(|(change, committed)| committed.has_changed().is_ok() && is_such(change))
     }
 
-    /// On a slow disk, waits until Raft may get one more change. The turn lasts until the result is dropped.
+    /// On a slow disk, waits until Raft may get one more change. The caller holds its turn until it drops the
+    /// returned permit.
     pub async fn wait_for_turn(&self, disk: &DiskTime) -> Option<SemaphorePermit<'_>> {
         if disk.is_slow() || disk.is_busy() { self.turns.acquire().await.ok() } else { None }
     }

@@ -29,7 +29,7 @@ pub struct BusConfig {
     pub announced: Announced,
     /// `cluster-zone`; if empty, the node's address.
     pub zone: Zone,
-    /// `cluster-secret`, or what takes its place.
+    /// `cluster-secret`, or the join password that is used without it.
     pub secrets: Secrets,
     /// The certificate that this node shows, and those that it accepts.
     pub certificates: Certificates,
@@ -45,8 +45,8 @@ pub type AcceptServer = Arc<dyn Fn(BusConnection) + Send + Sync>;
 /// Called with the users of each registry that this node publishes. They are in force when the call returns.
 pub type FollowUsers = Arc<dyn Fn(&StoredUsers) + Send + Sync>;
 
-/// What the bus calls in this node's server. The calls come from threads of the bus, so they must return at
-/// once.
+/// The bus's callbacks into this node's server. The calls come from threads of the bus, so they must return
+/// at once.
 pub struct ServerCallbacks {
     /// Pauses clients' writes during a handover, and resumes them.
     pub hold_writes: HoldWrites,
@@ -73,7 +73,7 @@ pub enum StartError {
         path = path.display()
     )]
     MetadataLost {
-        /// The directory that should hold it.
+        /// The directory that should hold the log.
         path: std::path::PathBuf,
     },
     /// The data directory was detached from its cluster.
@@ -85,7 +85,7 @@ pub enum StartError {
     /// A lone node founded a cluster, but could not record its epoch or its slots in the registry.
     #[error("this lone node could not become a member ({0}); its data are unchanged. Start it again")]
     NotGrown(ProposalError),
-    /// The node's `replica-set` is not the one with which its directory was used.
+    /// The configured `replica-set` differs from the one that this data directory was used with.
     #[error(
         "this directory belongs to a node with {before}, and the node is started with {now}. Set it back. To change it, start new \
          nodes with empty directories, and copy the keys with `holdfast import`; docs/replica-set.md says when that is not needed",
@@ -98,7 +98,7 @@ pub enum StartError {
         /// The name in the configuration.
         now: Option<String>,
     },
-    /// `witness yes` on a directory that has data, or is meant to have some.
+    /// `witness yes` on a directory that has keys, or belongs to a member that holds data.
     #[error(
         "this node has `witness yes`, but its directory has keys or belongs to a member with data. Remove `witness yes`; or remove \
          the member with `holdfast cluster remove`, start the witness with an empty directory, and add it with `holdfast cluster add`"

@@ -90,7 +90,7 @@ impl Services {
         self.thread.enter(|| platform::spawn(serving));
     }
 
-    /// Deletes this master's queued migrations of these slots.
+    /// Deletes this master's queued migrations of `slots`.
     pub fn withdraw_queued(&self, slots: Vec<SlotId>, answer: Answer) {
         let queue = self.queue.clone();
         self.answer_with(Some(answer), async move { queue.withdraw(slots).await });

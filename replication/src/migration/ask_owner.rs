@@ -74,7 +74,7 @@ impl OwnerLine {
     /// As [`QueueKeeper::serve`](crate::migration::queue::QueueKeeper::serve), for a slot of another master.
     ///
     /// # Errors
-    /// The same, and when that master does not answer.
+    /// As for `serve`, and when that master does not answer.
     pub async fn forward(
         &self,
         context: &MigrationContext,

@@ -31,12 +31,13 @@ const GATHERING_MS_MAX: u64 = 500;
 const RETRY_MS_MIN: u64 = 250;
 const RETRY_MS_MAX: u64 = 4000;
 
-/// Keeps the notes in the slots and [`Status::queue`](crate::status::Status::queue) equal, and runs the
+/// Keeps [`Status::queue`](crate::status::Status::queue) consistent with the notes in the slots, and runs the
 /// queued migrations.
 pub struct QueueKeeper {
     context: Arc<MigrationContext>,
     queue: MigrationRunner,
-    /// The mastership in which the notes were read. Locked while the queue is changed.
+    /// The mastership under which the queue was loaded from the slots' notes. Locked while the queue is
+    /// changed.
     read_in: Mutex<Option<Mastership>>,
 }
 
@@ -111,7 +112,8 @@ impl QueueKeeper {
         Ok(())
     }
 
-    /// Moves one slot, after the slots that were queued before it: it may be the shard's last one.
+    /// Moves one slot without queuing it. First waits for the slots that are already queued, because this
+    /// slot may be the shard's last one.
     async fn move_first(&self, mastership: Mastership, request: SlotRequest) -> Result<(), RequestFailure> {
         let earlier: Vec<SlotId> = self.queue().borrow().all().keys().copied().collect();
         let are_over = |queue: &MigrationQueue| {
@@ -122,7 +124,7 @@ impl QueueKeeper {
         self.queue.add(MigrationRequest { name: new_migration_name(), slots, to: request.to }).await
     }
 
-    /// Deletes the queued migrations of these slots, and returns when that is committed. A migration that has
+    /// Deletes the queued migrations of `slots`, and returns when that is committed. A migration that has
     /// begun goes on.
     ///
     /// # Errors
@@ -261,7 +263,7 @@ impl QueueKeeper {
         if is_committed && leads { Ok(()) } else { Err(no_longer_master()) }
     }
 
-    /// Runs work that locks slots, on a thread that may wait.
+    /// Runs work that locks slots, on a thread that may block.
     async fn with_store<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Store) -> Result<T, MigrationError> + Send + 'static,

@@ -1,5 +1,5 @@
 //! Answers another member that asks for log bytes: reads them from this node's log, verifies them, and sends
-//! none from beyond the point where the two logs part.
+//! none from beyond the point where the two logs diverge.
 
 use holdfast_ids::{Epoch, Lsn, ShardId};
 use holdfast_net::wire::log_stream::Message;
@@ -57,8 +57,8 @@ pub fn answer(
     let common = common_point(&mine.span, &description.span);
     let same = common.unwrap_or(Lsn::ZERO);
     if from >= same {
-        // A master has everything that was acknowledged under older epochs. A mere replica may only be
-        // behind.
+        // Only a master of a later epoch can declare the records void, because it has everything that was
+        // acknowledged under older epochs. A replica may just be lagging.
         return match leads.filter(|epoch| common.is_some() && *epoch > description.span.end.epoch) {
             Some(epoch) => Ok(Message::OtherHistory { epoch: epoch.0, same: same.0 }),
             None => Err(AnswerError::Diverged { same, from }),

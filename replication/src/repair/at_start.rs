@@ -1,7 +1,7 @@
 //! Repairs damage found at a start. Before the data are opened, this node asks the other members of its shard
-//! for the damaged bytes; its own metadata names them. The bus does not run yet, so the others see this node
-//! as down and replace it if it was the master. The node serves nothing until the damage is repaired, and
-//! tries again until then.
+//! for the damaged bytes. It finds those members in its stored registry. The bus does not run yet, so the
+//! others see this node as down and replace it if it was the master. The node serves nothing until the damage
+//! is repaired, and tries again until then.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -43,7 +43,7 @@ const WAITING_STATUS: &str = "waiting for another member of its shard: its log i
 struct KnownShard {
     /// This node's identity for hellos.
     me: Identity,
-    /// The shard's newest epoch. The log has no newer one, even where it cannot be read.
+    /// The shard's newest epoch. The log contains no newer epoch, not even in its unreadable parts.
     epoch: Epoch,
     others: Vec<OtherMember>,
 }
@@ -55,8 +55,8 @@ struct OtherMember {
     bus: Option<SocketAddr>,
 }
 
-/// Opens the store of a node in cluster mode. Data that are older than the node's last start count as damaged
-/// at every start, until they were copied anew.
+/// Opens the store of a node in cluster mode. Outdated data (from before the node's last start) are treated
+/// as damaged at every start, until a full copy has replaced them.
 ///
 /// # Errors
 /// As [`Store::open`].
@@ -180,8 +180,8 @@ fn known_shard(
     Ok(Some(KnownShard { me, epoch: shard_config.epoch, others: others.collect() }))
 }
 
-/// Repairs the log, and returns the damaged places, which have the right bytes again. Waits for as long as no
-/// member has the bytes, unless the shard's master says that they are not part of the shard's history.
+/// Repairs the log, and returns the repaired locations. Waits for as long as no member has the bytes, unless
+/// the shard's master says that they are not part of the shard's history.
 fn repair_with_members(
     root: &Path,
     extent: Extent,
@@ -287,8 +287,8 @@ impl RecordSource for MemberRecordSource<'_> {
                     return Ok(records);
                 }
                 Err(error) => {
-                    // A master of an older epoch than the shard's may have been replaced itself, by this node
-                    // for example.
+                    // Ignore this answer from a master whose epoch is older than the shard's: that master may
+                    // have been replaced, for example by this node.
                     if let LogByteError::OtherHistory { epoch, same } = error
                         && epoch >= self.shard.epoch
                     {

@@ -22,7 +22,7 @@ impl LogDescription {
         Self { shard: store.shard_id(), span: LogSpan::of(store.log()) }
     }
 
-    /// The question for the records from this LSN on.
+    /// The request for the records that start at `from`.
     pub fn question(&self, from: Lsn) -> Message<'static> {
         let LogSpan { history, first_lsn, end } = &self.span;
         Message::AskLog {

@@ -145,8 +145,9 @@ impl MigrationList {
         migrations.push(begun);
     }
 
-    /// Notes that a migration has reached a stage. A migration that is over stays as it ended: the task that
-    /// notices the end first knows the reason, and others only see that the migration does not go on.
+    /// Notes that a migration has reached a stage. A finished migration keeps its final stage and error: the
+    /// task that notices the end first knows the reason, and others only see that the migration does not go
+    /// on.
     pub fn set_stage(&self, name: MigrationName, stage: MigrationStage, last_error: &str) {
         let mut migrations = self.0.lock();
         if let Some(known) = migrations.iter_mut().rev().find(|known| known.name == name)

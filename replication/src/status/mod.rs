@@ -37,7 +37,7 @@ pub struct Status {
     routes: Arc<ArcSwap<Routes>>,
     is_replica: AtomicBool,
     lease_until_ms: AtomicU64,
-    /// Until when this node may rely on its users, on the same clock as its lease.
+    /// Until when this node's ACL users are known to be current, on the same clock as its lease.
     pub(crate) users_known_until_ms: AtomicU64,
     hangs: AtomicBool,
     memory_left: AtomicU64,
@@ -46,7 +46,7 @@ pub struct Status {
     /// Bytes of the messages that this node has sent to its replicas, and received from its master.
     pub(crate) stream_sent_bytes: AtomicU64,
     pub(crate) stream_received_bytes: AtomicU64,
-    /// When its master was last heard (`platform::now_ms`).
+    /// When this node last heard from its master (`platform::now_ms`).
     pub(crate) master_heard_ms: AtomicU64,
     master_link: Mutex<Option<MasterLink>>,
     links: Mutex<Vec<Link>>,
@@ -171,7 +171,7 @@ impl Status {
         self.hangs.store(hangs, Ordering::Relaxed);
     }
 
-    /// Whether a node's log takes records, as the node last reported. True if it has never reported.
+    /// Whether a node's log is writable, as the node last reported. True if it has never reported.
     pub fn can_write(&self, node: NodeId) -> bool {
         let view = self.view.load();
         let reported = view.node(node).and_then(|node| node.liveness.positions);
@@ -191,7 +191,7 @@ impl Status {
         self.voting.lock().clone()
     }
 
-    /// Sets the nodes whose votes count in the metadata group.
+    /// Sets the metadata group's current voters.
     pub fn set_voting(&self, voting: Arc<BTreeSet<NodeId>>) {
         *self.voting.lock() = voting;
     }
@@ -243,7 +243,7 @@ impl Status {
         self.replicas_changed.notify_waiters();
     }
 
-    /// Returns when the replicas' positions were updated.
+    /// Waits for the next update of the replicas' positions.
     pub async fn replicas_changed(&self) {
         self.replicas_changed.notified().await;
     }

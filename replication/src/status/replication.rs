@@ -14,11 +14,11 @@ pub struct ReplicaInfo {
     pub address: SocketAddr,
     /// Whether the replica receives the log: it is connected and not getting a full copy.
     pub online: bool,
-    /// End of what was handed to its kernel.
+    /// The LSN up to which the replica has written its log to the kernel.
     pub written_lsn: Lsn,
-    /// End of what is on its disk.
+    /// The LSN up to which the replica's log is on disk.
     pub durable_lsn: Lsn,
-    /// End of what is applied to its slots.
+    /// The LSN up to which the replica has applied its log.
     pub applied_lsn: Lsn,
     /// Milliseconds since its last message.
     pub lag_ms: u64,
@@ -101,7 +101,7 @@ pub struct MasterLink {
     pub address: SocketAddr,
     /// The state of the connection.
     pub state: LinkState,
-    /// End of what is applied to this node's slots.
+    /// The LSN up to which this node has applied its log.
     pub applied_lsn: Lsn,
     /// Milliseconds since the master's last message.
     pub last_io_ms: u64,
@@ -111,9 +111,9 @@ pub struct MasterLink {
 /// INFO).
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct CatchUps {
-    /// By a full copy. An interrupted copy that continues counts once.
+    /// Catch-ups by a full copy. An interrupted copy that continues counts once.
     pub full: u64,
-    /// By the part of the log that they lacked.
+    /// Catch-ups by streaming only the missing part of the log.
     pub partial: u64,
     /// Full copies for replicas that had a log of their own from which they could not continue.
     pub partial_refused: u64,

@@ -1,6 +1,6 @@
 //! At the replica: receives a full copy. Images are loaded into the slots, and their bytes are written
-//! unchanged to image files. The log begins at the LSN at which the copy began. The images are of different
-//! moments, so the data are whole only when the log has reached the newest image.
+//! unchanged to image files. The log begins at the LSN at which the copy began. The images are taken at
+//! different times, so the data are consistent only when the log has reached the newest image.
 
 use holdfast_ids::{Epoch, Lsn, SLOT_COUNT, ShardId};
 use holdfast_net::wire::log_stream::CopyProgress;
@@ -27,7 +27,7 @@ pub enum CopyInError {
 }
 
 /// Whether the images go beyond the point where this log diverges from the master's. Images hold only
-/// committed records, so the shard has then given up acknowledged writes.
+/// committed records, so in that case the shard has lost acknowledged writes.
 fn has_given_up_changes(store: &Store, history: &EpochHistory) -> bool {
     let own_epoch = store.log().epoch();
     let next_epoch = history.iter().find(|(epoch, _)| *epoch > own_epoch);
@@ -90,7 +90,7 @@ impl CopyIn {
         (self.received_bytes, self.received_bytes / received * missing)
     }
 
-    /// Whether a master began this copy in this epoch.
+    /// Whether this copy was begun in `epoch`.
     pub fn is_of(&self, epoch: Epoch) -> bool {
         self.epoch == epoch
     }
@@ -141,7 +141,7 @@ impl CopyIn {
         self.has_all_images && written >= self.newest
     }
 
-    /// Marks the data as whole, durably, after the log is durable up to its end. May wait for the disk.
+    /// Syncs the log, and then durably marks the data as complete. May wait for the disk.
     ///
     /// # Errors
     /// When that cannot be made durable.

@@ -47,8 +47,8 @@ pub struct ShardMember {
 }
 
 impl ShardMember {
-    /// The member as it is after a start: its fence is the epoch of its log. If one write or sync takes
-    /// longer than `disk_timeout_ms`, this node reports that its log cannot be written.
+    /// Creates the member at startup. Its fence is the epoch of its log. If one write or sync takes longer
+    /// than `disk_timeout_ms`, this node reports that its log cannot be written.
     pub fn new(store: Arc<Store>, now_ms: u64, disk_timeout_ms: u64) -> Arc<Self> {
         let fence = Mutex::new((store.shard_id(), store.log().epoch()));
         Arc::new(Self {
@@ -75,7 +75,7 @@ impl ShardMember {
         self.fence.lock().1
     }
 
-    /// Checks that messages of this epoch are accepted. Does not wait for work that is under way.
+    /// Checks that messages of `epoch` are accepted. Does not wait for work that is under way.
     ///
     /// # Errors
     /// When the epoch is over.
@@ -95,8 +95,8 @@ impl ShardMember {
         Ok(work(&self.store))
     }
 
-    /// Whether the log is sure to have everything that this node ever acknowledged. A log that was thrown
-    /// away for a full copy is not, however much of it has been copied again.
+    /// Whether the log is sure to have everything that this node ever acknowledged. A log that was discarded
+    /// for a full copy is not trusted, however much of it has been copied again.
     pub fn is_trusted(&self) -> bool {
         self.store.directory().is_log_complete()
     }
@@ -158,7 +158,7 @@ impl ShardMember {
         log.busy_ms() >= self.disk_timeout_ms.saturating_add(3 * log.slow_sync_ms())
     }
 
-    /// The end of what was handed to the kernel.
+    /// The point up to which the log is written to the kernel.
     pub fn written(&self) -> LogPoint {
         let log = self.store.log();
         LogPoint { epoch: log.epoch(), lsn: log.positions().written_lsn() }
@@ -206,7 +206,7 @@ mod tests {
             let while_it_works = reports.recv_timeout(Duration::from_secs(120));
             let shard = member.store.shard_id();
             let fencing = scope.spawn(move || working.raise_fence(shard, Epoch(2)));
-            // Time in which the fence must not rise.
+            // During this time the fence must not rise.
             std::thread::sleep(Duration::from_millis(50));
             let (is_raised, fence) = (fencing.is_finished(), member.fence.try_lock().map(|fence| fence.1));
             // Released before the assertions: if one failed first, the threads would never end.

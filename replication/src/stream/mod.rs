@@ -4,7 +4,7 @@
 pub mod rejoin;
 /// This node as a member of its shard: its log positions and its fence.
 pub mod member;
-/// What a master knows of its replicas, and what follows for its writes and its log.
+/// A master's state of its replicas, which determines the commit limit and log retention.
 pub mod replicas;
 /// At the master: sends the log and full copies to one replica.
 pub mod sender;

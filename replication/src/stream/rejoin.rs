@@ -8,10 +8,10 @@ use crate::log_span::{LogSpan, common_point};
 /// How a replica continues.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rejoin {
-    /// Its log is the beginning of the master's log. The master sends the log from here.
+    /// The replica's log is a prefix of the master's log. The master sends the log from this LSN.
     Continue(Lsn),
-    /// Its log is the same as the master's up to here. It quarantines the rest; then the master sends the log
-    /// from here.
+    /// The logs agree up to this LSN. The replica quarantines the rest of its log; then the master sends the
+    /// log from this LSN.
     TruncateTo(Lsn),
     /// The master does not have the bytes that the replica lacks, or the logs have nothing in common.
     /// Everything is copied.
@@ -91,7 +91,8 @@ mod tests {
         let master = span(&[(1, 0), (2, 500)], 450, 900);
         assert_eq!(rejoin(&master, &span(&[(1, 0)], 0, 449)), Rejoin::FullCopy);
         assert_eq!(rejoin(&master, &span(&[(1, 0)], 0, 450)), Rejoin::Continue(Lsn(450)));
-        // The logs part below the first byte that the replica still has, so it cannot truncate its log there.
+        // The logs diverge below the first byte that the replica still has, so it cannot truncate its log
+        // there.
         assert_eq!(rejoin(&span(&[(1, 0), (3, 500)], 0, 900), &span(&[(1, 0)], 600, 800)), Rejoin::FullCopy);
     }
 

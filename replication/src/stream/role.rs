@@ -44,10 +44,10 @@ pub enum RoleAction {
     },
     /// The handover is over: let writes go on.
     Resume,
-    /// Close the slots until [`Self::Reset`] or [`Self::Reopen`], whatever actions come in between: this node
-    /// is about to give up its data.
+    /// Keep the slots closed until [`Self::Reset`] or [`Self::Reopen`], whatever actions come in between:
+    /// this node is about to give up its data.
     CloseSlots {
-        /// Notified when they are closed.
+        /// Notified when the slots are closed.
         done: oneshot::Sender<()>,
     },
     /// This node keeps its data after all. If this node leads, its slots open again, but not during a
@@ -86,7 +86,7 @@ pub enum RoleDone {
 /// Why an action was not carried out.
 #[derive(Debug, thiserror::Error)]
 pub enum RoleError {
-    /// The log takes no records.
+    /// The log cannot be written.
     #[error(transparent)]
     Append(#[from] AppendError),
     /// The data cannot be loaded.
@@ -347,8 +347,8 @@ impl RoleKeeper {
         }
         self.run_blocking(move |member| {
             member.write_appended()?;
-            // Data of another shard are thrown away only when the master has sent something in their place
-            // (receiver/mod.rs).
+            // Data of another shard are not discarded here, but only after the new master has accepted this
+            // replica (receiver/mod.rs).
             member.raise_fence(target.shard, target.epoch);
             Ok(())
         })
@@ -369,8 +369,8 @@ impl RoleKeeper {
                 let end = member.write_appended()?;
                 let log = member.store.log();
                 if log.fsync_policy() == FsyncPolicy::Always {
-                    // The successor may not have synced these records, yet they are acknowledged once it
-                    // leads.
+                    // Sync here: these records are acknowledged as soon as the successor leads, and it may
+                    // not have synced them yet.
                     log.sync()?;
                 }
                 Ok(end)
@@ -399,8 +399,8 @@ impl RoleKeeper {
     }
 }
 
-/// Makes data and log ready for this node to lead the shard in this epoch. The slots must be closed. May wait
-/// for the disk.
+/// Makes data and log ready for this node to lead `shard` in `epoch`. The slots must be closed. May wait for
+/// the disk.
 pub(crate) fn begin_to_lead(
     member: &ShardMember,
     me: NodeId,
@@ -427,7 +427,7 @@ pub(crate) fn begin_to_lead(
         store.mark_complete()?;
     }
     member.raise_fence(shard, epoch);
-    // Only after raising the fence: work for the old master may outlive its connection.
+    // Apply only after raising the fence: work for the old master may outlive its connection.
     store.apply_all()?;
     member.write_appended()?;
     if store.log().epoch() < epoch {

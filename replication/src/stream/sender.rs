@@ -283,7 +283,7 @@ struct Stream<'a> {
     era: u64,
 }
 
-/// While this exists, the log is written as soon as there is something to write.
+/// While this guard exists, appended records are written to the log's file without delay.
 struct StreamingGuard<'a>(&'a Log);
 
 impl<'a> StreamingGuard<'a> {
@@ -311,8 +311,8 @@ impl Stream<'_> {
         self.sender.member.store.log()
     }
 
-    /// A message belongs to the epoch in which it is sent. Checks that this node still leads at that epoch,
-    /// with the same log.
+    /// Checks that this node still leads in the stream's epoch, with the same log. Every message is sent
+    /// under that epoch.
     fn check_still_master(&self) -> Result<(), SendError> {
         if *self.sender.mastership.borrow() != Some(self.mastership) {
             Err(SendError::NotMaster)
@@ -483,8 +483,8 @@ impl Stream<'_> {
         Ok(done.map_err(|error| SendError::Image(error.to_string()))??)
     }
 
-    /// Sends an image of each slot, each as of its own moment. The log since before the first image then
-    /// brings all slots to one state.
+    /// Sends an image of each slot. The images are taken at different times; replaying the log from before
+    /// the first image then makes all slots consistent.
     async fn send_images(&self, first_slot: u16, writer: &mut BusWriter) -> Result<(), SendError> {
         let epoch = self.mastership.epoch.0;
         let mut builder = ImageBuilder::new(Compression::Lz4);

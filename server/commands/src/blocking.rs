@@ -1,5 +1,5 @@
-//! What the blocking commands share: BLPOP BRPOP BLMOVE BRPOPLPUSH BLMPOP BZPOPMIN BZPOPMAX BZMPOP XREAD
-//! XREADGROUP. Each command itself is implemented with its data type.
+//! Types and helpers that the blocking commands share: BLPOP BRPOP BLMOVE BRPOPLPUSH BLMPOP BZPOPMIN BZPOPMAX
+//! BZMPOP XREAD XREADGROUP. Each command itself is implemented with its data type.
 
 use holdfast_protocol::command_table::arguments::float_or;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
@@ -21,7 +21,7 @@ pub type ReadyAt = fn(&LockedSlots<'_>, Arguments<'_>, Option<&[u8]>) -> Option<
 /// A blocking command.
 #[derive(Debug)]
 pub struct BlockingCommand {
-    /// Takes what the command waits for, if it is there.
+    /// Tries to serve the command without waiting.
     pub take: Take,
     /// The type of value that the command waits for.
     pub awaited: AwaitedValue,
@@ -72,7 +72,8 @@ impl BlockingCommand {
         if self.replies_with_element { reply.null() } else { reply.null_array() }
     }
 
-    /// Whether the command may be able to take something from this value, or must be told about it.
+    /// Whether a blocked command should be retried for `value`. Always true for a consumer group, whose
+    /// client must also learn that the group is gone.
     pub fn can_take(&self, value: Option<ValueRef<'_>>) -> bool {
         match self.awaited {
             AwaitedValue::List => matches!(value, Some(ValueRef::List(_))),

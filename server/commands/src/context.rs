@@ -10,8 +10,8 @@ use holdfast_storage::types::{List, LiveHash, Set, SortedSet, Stream, StringRef,
 use crate::databases::Databases;
 use crate::partitioned_set::{is_directory, is_partitioned};
 
-/// A data command's handler. When it returns an error, it has changed nothing. The caller removes what it
-/// wrote to the reply before it writes the error.
+/// A data command's handler. When it returns an error, it has changed nothing. The caller then discards the
+/// handler's partial reply and writes the error.
 pub type DataHandler = fn(&mut DataContext<'_, '_>) -> CommandResult;
 
 /// Everything that a data command works with.
@@ -101,11 +101,11 @@ impl TypedValues for LockedSlots<'_> {
     }
 }
 
-/// The value, for a command that takes values of any type as a whole: it copies, dumps, sorts or watches
-/// them.
+/// Returns `value` unless it is a partitioned sorted set. For commands that use a whole value of any type,
+/// such as COPY, DUMP and SORT.
 ///
 /// # Errors
-/// [`CommandError::Partitioned`]: the value would only be the directory of the members.
+/// [`CommandError::Partitioned`]: the key holds only the set's directory, not its members.
 pub fn whole(value: Option<ValueRef<'_>>) -> CommandResult<Option<ValueRef<'_>>> {
     if is_partitioned(value) { Err(CommandError::Partitioned) } else { Ok(value) }
 }

@@ -3,7 +3,8 @@
 
 use foldhash::{HashSet, HashSetExt};
 
-/// Up to this many keys are not deduplicated, because that would take longer than most of these commands.
+/// Lists of at most this many keys are not deduplicated, because that would take longer than most such
+/// commands do.
 const FEW: usize = 4;
 
 /// The keys in their original order, without duplicates. Up to `FEW` keys are returned unchanged.
@@ -15,8 +16,8 @@ pub fn distinct<'a>(keys: &[&'a [u8]]) -> Vec<&'a [u8]> {
     keys.iter().copied().filter(|key| seen.insert(*key)).collect()
 }
 
-/// The first key, and then the others, each once. The first one can be among the others, too: a set minus
-/// itself is empty.
+/// The first key, followed by the other keys without duplicates. A repetition of the first key is kept,
+/// because it matters: a set minus itself is empty.
 pub fn first_and_distinct<'a>(keys: &[&'a [u8]]) -> Vec<&'a [u8]> {
     let (first, others) = keys.split_at(keys.len().min(1));
     [first, &distinct(others)].concat()

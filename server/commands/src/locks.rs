@@ -34,7 +34,7 @@ pub fn is_lock(value: ValueRef<'_>, expiry_ms: Option<u64>) -> bool {
         && hash.get(TOKEN).and_then(parse_i64).is_some()
 }
 
-/// Whether the lock at `name` is held with this token.
+/// Whether the lock at `name` is held with `token`.
 ///
 /// # Errors
 /// When the key holds a value that is not a lock.

@@ -17,8 +17,8 @@
 //! tag     the lowest decimal number that hashes to the slot
 //! ```
 //!
-//! A command for a part is refused if the part is not open. So a directory that a node remembers has no
-//! effect after the set was deleted.
+//! A command for a part is refused if the part is not open. So a node's stale cached directory is harmless
+//! after the set was deleted.
 //!
 //! Clients cannot store the score -0: it becomes 0 (`stored` in `commands/src/sorted_sets/range.rs`, and
 //! RESTORE). So no member of a client's set is taken for a directory.
@@ -74,12 +74,12 @@ impl fmt::Display for SetId {
     }
 }
 
-/// Whether these are the digits of an id.
+/// Whether `text` is a well-formed set id.
 fn is_id(text: &[u8]) -> bool {
     text.len() == 32 && text.iter().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// A key of a set in a slot.
+/// Builds the key `{tag}kind:id`, with a tag that hashes to `slot`.
 fn key_in(slot: SlotId, kind: &str, id: &str) -> Vec<u8> {
     let mut tag = itoa::Buffer::new();
     ["{", tag.format(tag_of(slot)), "}", kind, ":", id].concat().into_bytes()
@@ -107,8 +107,8 @@ impl SetId {
     }
 }
 
-/// Calls `show` for each key in `keys` that holds a set's directory, except aliases. An expired key counts
-/// until it is deleted.
+/// Calls `show` for each key in `keys` that holds a set's directory, except aliases. An expired key is
+/// included until it is deleted.
 pub fn for_each_name(keys: &Keyspace, mut show: impl FnMut(SetId, &[u8])) {
     keys.for_each(|key, value, _| {
         if let Some(Directory { id, is_alias: false, .. }) = Directory::from_value(Some(value)) {
@@ -161,9 +161,9 @@ impl Directory {
         }
     }
 
-    /// The slot of a part. The parts are at equal distances, so that masters with equally many slots have
-    /// equally many parts. The first one is not near the borders between such masters. Its exact slot depends
-    /// on the id, so that different sets use different slots.
+    /// The slot of a part. The parts are evenly spaced over all slots, so that masters with equal slot ranges
+    /// get equally many parts. An offset keeps the parts away from the borders between such ranges. The
+    /// offset depends on the id, so that different sets use different slots.
     pub fn slot(self, part: usize) -> SlotId {
         /// The distance between two parts, in fixed point.
         const WHOLE: u64 = 1 << 16;
@@ -172,8 +172,8 @@ impl Directory {
         SlotId::new(slot as u16).expect("the offset is below one distance")
     }
 
-    /// The part that has this member. The id is part of the hash, so that clients cannot choose members for a
-    /// single part.
+    /// The part to which `member` belongs. The set's id goes into the hash, so that clients cannot craft
+    /// members that all land in one part.
     pub fn part_of(self, member: &[u8]) -> usize {
         let hash = xxh3_64_with_seed(member, self.id.0 as u64);
         ((u128::from(hash) * self.parts as u128) >> u64::BITS) as usize

@@ -14,7 +14,7 @@ pub struct MultiPop<End> {
     pub keys: Range<usize>,
     /// The end from which elements are popped.
     pub end: End,
-    /// Most elements to pop; at least 1.
+    /// Maximum number of elements to pop; at least 1.
     pub count: u64,
 }
 

@@ -7,8 +7,9 @@ use holdfast_protocol::command_table::errors::CommandError;
 
 use crate::context::CommandResult;
 
-/// Most members in a reply with repetitions. A client may ask for more members than exist, and the reply is
-/// built in memory while the slot is locked. Redis has no such limit and would run out of memory.
+/// Maximum number of members in a reply with repetitions. A client may ask for more members than exist, and
+/// the reply is built in memory while the slot is locked. Redis has no such limit and would run out of
+/// memory.
 const REPEATED_MEMBERS_MAX: u64 = 1 << 24;
 
 /// How many members a client wants.

@@ -54,7 +54,7 @@ impl<'a> ScanOptions<'a> {
         Ok(this)
     }
 
-    /// Parses the current option. Returns `false` when no scan has it.
+    /// Parses the current option. Returns `false` when it is not a scan option.
     ///
     /// # Errors
     /// Redis's error texts, when the option's value is not valid.

@@ -48,10 +48,10 @@ impl Steps {
     }
 }
 
-/// Whether the script of this thread may go on.
+/// Checks whether this thread's script may continue.
 ///
 /// # Errors
-/// When it must end. A `pcall` in the script cannot keep this error: see `host` in `vm.rs`.
+/// When the script must end. A `pcall` in the script cannot suppress this error: see `host` in `vm.rs`.
 pub fn check() -> mlua::Result<()> {
     let why = RUNNING.with_borrow(|running| running.as_ref().and_then(|running| running.must_end()));
     why.map_or(Ok(()), |why| Err(Error::external(Refused(why))))

@@ -10,7 +10,7 @@ pub const SCRIPT: &str = "@user_script";
 /// The name of libraries in their error messages.
 pub const FUNCTION: &str = "@user_function";
 
-/// Marks the errors of Lua's libraries for input that Redis would have accepted.
+/// Text that a Lua library includes in its error when it refuses input that Redis would have accepted.
 pub const OWN_LIMIT: &str = "a limit of holdfast";
 
 /// Whether an error in a script comes from a limit of Lua that Redis does not have. Lua's errors are only
@@ -82,8 +82,8 @@ fn is_refusal(error: &Error) -> bool {
     }
 }
 
-/// The line of the script that is running. While a function outside the script runs, it is the line that
-/// called it.
+/// The script's current line number. While a function from outside the script runs, returns the line of the
+/// call.
 fn line(lua: &Lua) -> Option<usize> {
     // Each tail call counts as a level, and a script can make hundreds of millions of them.
     const LEVELS_MAX: usize = 1000;
@@ -97,8 +97,8 @@ fn line(lua: &Lua) -> Option<usize> {
         .next()
 }
 
-/// An error as Redis raises it: a table with a text if it comes from one of Redis's functions, and otherwise
-/// a text.
+/// Converts a Rust error to the Lua value that Redis would raise: a table with an `err` field for a `Refused`
+/// error, otherwise a string.
 pub fn as_raised(lua: &Lua, error: Value) -> mlua::Result<Value> {
     let Value::Error(error) = error else { return Ok(error) };
     let text = lua.create_string(message(&error))?;
@@ -110,8 +110,8 @@ pub fn as_raised(lua: &Lua, error: Value) -> mlua::Result<Value> {
     Ok(Value::Table(table))
 }
 
-/// Converts an error to what a script's `pcall` gets in Redis: its text, even if it was raised as a table
-/// with a text. With `as_table`: a table with the text and the line.
+/// Converts an error to what a script's `pcall` gets in Redis: a string, even if the error was raised as a
+/// table with an `err` field. With `as_table`, returns a table with `err` and `line` instead.
 pub fn error_for_script(lua: &Lua, error: Value, as_table: bool) -> mlua::Result<Value> {
     let (text, has_code) = match as_raised(lua, error)? {
         Value::Table(table) if as_table && table.raw_get::<Value>("line")?.is_integer() => {

@@ -1,6 +1,6 @@
-//! Libraries of functions (FUNCTION LOAD), and the first line in which a script or library describes itself.
-//! Libraries are stored in the slots, in the system's database. So a library that was loaded on a master is
-//! also on its replicas, and survives restarts and failovers.
+//! Libraries of functions (FUNCTION LOAD), and the `#!` line at the top of a script or library. Libraries are
+//! stored in the slots, in the system database. So a library that was loaded on a master is also on its
+//! replicas, and survives restarts and failovers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -77,7 +77,7 @@ impl ScriptFlags {
     }
 }
 
-/// A script without its `#!` line. The end of that line stays, so that the other lines keep their numbers.
+/// A script without its `#!` line. The line break is kept, so that the other lines keep their numbers.
 pub fn without_shebang(script: &[u8]) -> &[u8] {
     match script.iter().position(|&byte| byte == b'\n') {
         Some(end) if script.starts_with(b"#!") => &script[end..],
@@ -145,7 +145,7 @@ impl Library {
         encode(&self.functions, &self.code)
     }
 
-    /// Reads the stored form, which was found in this slot; `None`: this version does not know the format.
+    /// Decodes a library that is stored in `slot`; `None`: this version does not know the format.
     pub fn from_bytes(bytes: &[u8], slot: SlotId) -> Option<Self> {
         let (functions, code) = decode(bytes)?;
         Some(Self { sha: Sha::of(&code), code: code.into(), functions, slot })
@@ -157,14 +157,14 @@ impl Library {
 pub struct LibrarySet {
     /// The version of the slots' system database ([`holdfast_storage::slots::Slots::system_version`]).
     pub version: u64,
-    /// A reply that shows the libraries must wait until the log is safe up to here.
+    /// A reply that shows the libraries must wait until the log is committed up to this LSN.
     pub lsn: Lsn,
     /// The libraries by name.
     pub libraries: BTreeMap<String, Library>,
 }
 
 impl LibrarySet {
-    /// The function of this name, in upper or lower case, and its library.
+    /// Looks up a function by `name`, ignoring case, and returns it with its library.
     pub fn function(&self, name: &str) -> Option<(&FunctionInfo, &Library)> {
         let all = self.libraries.values();
         let mut functions = all.flat_map(|library| library.functions.iter().map(move |one| (one, library)));

@@ -42,7 +42,7 @@ pub fn check_scripts(lua: &Lua) -> mlua::Result<()> {
     })
 }
 
-/// Runs `work` as [`Lua::exec_raw`] does. What it calls can be interrupted.
+/// Runs `work` as [`Lua::exec_raw`] does. The Lua code that `work` calls can be interrupted.
 ///
 /// # Safety
 /// As for [`Lua::exec_raw`].
@@ -76,7 +76,8 @@ pub unsafe fn run_coroutine(coroutine: *mut lua_State, resume: impl FnOnce() -> 
 /// The signal handler. It is async-signal-safe: it allocates nothing, takes no lock, and calls only the Lua
 /// functions that are allowed in a handler.
 extern "C" fn on_interrupt(_: c_int) {
-    // Hook calls too: no instruction runs while a C loop, such as `gsub`, calls a metamethod written in C.
+    // Also run the hook on function calls: no instruction runs while a C loop, such as `gsub`, calls a
+    // metamethod written in C.
     set_checks(ffi::LUA_MASKCOUNT | ffi::LUA_MASKCALL, 1);
 }
 

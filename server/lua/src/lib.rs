@@ -5,7 +5,7 @@
 
 /// Interrupts a thread with a signal.
 pub mod platform;
-/// The known Lua scripts, and those that run.
+/// The script cache, and the running scripts.
 pub mod scripts;
 /// FORMAT: libraries of functions, stored and dumped.
 pub mod library_format;

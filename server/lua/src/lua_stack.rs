@@ -15,7 +15,7 @@ pub unsafe fn push_string(state: *mut lua_State, text: &[u8]) {
     unsafe { ffi::lua_pushlstring(state, text.as_ptr().cast::<c_char>(), text.len()) };
 }
 
-/// The bytes of the string at `index`, which must be one.
+/// The bytes of the string at stack position `index`.
 ///
 /// # Safety
 /// The value at `index` is a string, and stays on the stack for as long as the slice is used.

@@ -3,8 +3,7 @@
 use holdfast_storage::number::format_f64;
 use smallvec::SmallVec;
 
-/// The text that a number becomes as an argument of a command: the shortest one that is read as the same
-/// number.
+/// Formats a number as a command argument: the shortest text that parses back to the same number.
 pub fn argument(number: f64) -> SmallVec<[u8; 32]> {
     // Unlike in a reply, zero has no sign here, and NaN has one.
     if number.is_nan() && number.is_sign_negative() {

@@ -34,7 +34,7 @@ impl ThreadId {
 
     /// The processor time that the thread has used, ms; 0 if it has ended.
     pub fn processor_ms(self) -> u64 {
-        // How Linux names a thread's clock; `pthread_getcpuclockid` computes the same.
+        // Linux's id of the thread's CPU-time clock, as `pthread_getcpuclockid` computes it.
         let clock = !self.0 << 3 | 6;
         let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
         // SAFETY: the call writes only to `time`, and refuses a clock that does not exist.

@@ -1,5 +1,5 @@
-//! The scripts that this node knows, by the SHA1 of their text, and those that run. They are in this node's
-//! memory only, as in Redis. A client that gets NOSCRIPT loads its script again.
+//! The script cache, keyed by the SHA1 of each script's text, and the list of running scripts. The cache is
+//! in this node's memory only, as in Redis. A client that gets NOSCRIPT loads its script again.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::fmt;
@@ -19,7 +19,7 @@ const SLOT_USES_MAX: usize = 10_000;
 
 /// The error for a client whose script another client has killed.
 const BY_USER: &str = "ERR Script killed by user with SCRIPT KILL.";
-/// How many scripts from EVAL are kept for EVALSHA. Those from SCRIPT LOAD are all kept.
+/// How many scripts from EVAL are kept for EVALSHA. Scripts from SCRIPT LOAD are never evicted.
 const EVALUATED_KEPT: usize = 500;
 /// Maximum total size of the scripts kept from EVAL, in bytes. The newest is kept even if it is larger.
 const EVALUATED_BYTES_KEPT: usize = 32 << 20;
@@ -110,13 +110,13 @@ pub enum CodeKind {
 }
 
 impl CodeKind {
-    /// A function that this request has called.
+    /// The kind for a function that `request` calls.
     pub fn function(request: Arguments<'_>) -> Self {
         Self::Function(request.iter().map(|&word| word.into()).collect())
     }
 }
 
-/// Which scripts a command kills: SCRIPT KILL the first kind, FUNCTION KILL the second.
+/// The kind of code that SCRIPT KILL or FUNCTION KILL ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KillTarget {
     /// [`CodeKind::Script`], for SCRIPT KILL.
@@ -147,7 +147,7 @@ pub struct RunningScript {
     kind: CodeKind,
     /// Whether a command that the script called is still running.
     is_in_command: AtomicBool,
-    /// Its processor time when [`Scripts::is_stuck`] last found it in a command, ms; 0: never.
+    /// The script's processor time when [`Scripts::is_stuck`] last found it running a command, ms; 0: never.
     seen_in_command_ms: AtomicU64,
     /// The thread's processor time when the script was first counted in `long_running`, ms. That clock costs
     /// a system call, so short scripts do not read it.
@@ -155,8 +155,8 @@ pub struct RunningScript {
     long_running: Arc<AtomicUsize>,
 }
 
-/// A script that has run for longer than this, ms, counts as long-running. From then on a request that needs
-/// what the script holds is tried again later instead of blocking its worker.
+/// A script is long-running after this many ms. From then on a request that needs the script's locks is
+/// retried later instead of blocking its worker.
 const LONG_MS: u64 = 20;
 
 /// The script has changed nothing yet.
@@ -171,7 +171,7 @@ impl RunningScript {
     /// Called before the script changes something.
     ///
     /// # Errors
-    /// The script was killed and may change nothing: the error for its client.
+    /// The error for the client, if the script was killed and so must not write.
     pub fn begin_to_write(&self) -> Result<(), String> {
         match self.stage.compare_exchange(READS, WRITES, Ordering::Relaxed, Ordering::Relaxed) {
             Err(KILLED) => Err(BY_USER.to_owned()),
@@ -275,7 +275,7 @@ impl Drop for RunningScript {
 /// Memory of the Lua states of all workers of this process, bytes.
 static LUA_BYTES: AtomicUsize = AtomicUsize::new(0);
 
-/// The memory of one Lua state, as it is counted in the total of all.
+/// One Lua state's contribution to `LUA_BYTES`.
 #[derive(Default)]
 pub struct LuaMemory(usize);
 
@@ -376,7 +376,8 @@ impl Scripts {
         }
     }
 
-    /// All scripts: those from SCRIPT LOAD (`true`), then those from EVAL, oldest first.
+    /// All cached scripts: first the ones from SCRIPT LOAD, whose flag is `true`, then the ones from EVAL,
+    /// oldest first.
     pub fn all(&self) -> Vec<(Sha, Arc<[u8]>, bool)> {
         let known = self.known.lock();
         let evaluated: BTreeSet<&Sha> = known.evaluated.iter().collect();
@@ -399,14 +400,14 @@ impl Scripts {
         (known.texts.len(), known.texts.values().map(|text| text.len()).sum())
     }
 
-    /// Whether the script of this request may use keys of several slots, in a cluster. It may when it names
-    /// no key, when it has done so before, and when it runs for the first time.
+    /// Whether the script of this request may use keys of several slots, in a cluster. True if the request
+    /// declares no key, if the script has used several slots before, or if it runs for the first time.
     pub fn may_use_several_slots(&self, request: Arguments<'_>) -> bool {
         let is_known = || self.use_several_slots.lock().get(&xxh3_64(request[1])).copied();
         request[2] == b"0" || is_known().unwrap_or(true)
     }
 
-    /// Notes whether a script uses keys of several slots. `name` is what requests say to run it: its text,
+    /// Notes whether a script uses keys of several slots. `name` identifies the script in requests: its text,
     /// its SHA1, or the name of a function.
     pub fn note_slots(&self, name: &[u8], are_several: bool) {
         let mut known = self.use_several_slots.lock();
@@ -484,7 +485,7 @@ impl Scripts {
         self.running.lock().iter().any(is_stuck)
     }
 
-    /// For how long the oldest running script has run at this time (monotonic, ms); 0 without one.
+    /// How long the oldest running script has run at `now_ms` (monotonic clock), in ms; 0 if no script runs.
     pub fn longest_running_ms(&self, now_ms: u64) -> u64 {
         self.running.lock().iter().map(|running| now_ms.saturating_sub(running.began_ms)).max().unwrap_or(0)
     }
@@ -585,7 +586,7 @@ mod tests {
         let from_ms = running.count_as_long_running();
         let after = |seconds: u64| move |_| from_ms + 1000 * seconds;
         running.run_command(|| assert!(!scripts.is_stuck(after(100))));
-        // It still has to notice that its time is over.
+        // After the command the script gets a grace period to notice its timeout.
         assert!(!scripts.is_stuck(after(101)));
         assert!(scripts.is_stuck(after(200)));
     }

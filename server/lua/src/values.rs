@@ -35,7 +35,7 @@ pub fn reply(
     if let Value::Table(table) = value
         && let Ok(Value::String(text)) = table.raw_get("err")
     {
-        // It is returned like any other error, so that it is counted and the command counts as failed.
+        // Return it as an `Err`, so that the statistics record an error and a failed command.
         return Err(CommandError::Text(one_line(&text.as_bytes()).into()));
     }
     let end = reply.position() + BYTES_MAX;

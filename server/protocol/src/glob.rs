@@ -37,8 +37,8 @@ pub fn matches_ignoring_case(pattern: &[u8], text: &[u8]) -> bool {
     matches(&pattern.to_ascii_lowercase(), &text.to_ascii_lowercase())
 }
 
-/// The slot of all keys that match the pattern, if it has a hash tag before its first wildcard, or no
-/// wildcard.
+/// The one slot that all matching keys hash to. `Some` if the pattern has no wildcard, or a hash tag before
+/// its first wildcard.
 pub fn only_slot(pattern: &[u8]) -> Option<SlotId> {
     let literal = pattern.split(|byte| b"*?[\\".contains(byte)).next()?;
     let is_decided = literal.len() == pattern.len() || hash_tag(literal).len() < literal.len();
@@ -55,8 +55,8 @@ fn match_byte(pattern: &[u8], at: usize, byte: u8) -> Option<usize> {
     }
 }
 
-/// Matches a byte with a class. `at` is behind its opening bracket. A class that is never closed ends with
-/// the pattern.
+/// Matches a byte with a class. `at` is the index just after the opening bracket. A class that is never
+/// closed ends with the pattern.
 fn match_class(pattern: &[u8], mut at: usize, byte: u8) -> Option<usize> {
     let negated = pattern.get(at) == Some(&b'^');
     at += usize::from(negated);

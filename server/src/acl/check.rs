@@ -25,8 +25,8 @@ pub struct Subject<'c> {
     pub database: DatabaseId,
 }
 
-/// The permission that a user lacks. If several selectors refuse a command, the greatest reason is reported,
-/// because that selector came nearest to allowing it.
+/// The permission that a user lacks. If several selectors refuse a command, the denial that sorts last is
+/// reported, because its selector came closest to allowing the command.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Denial {
     /// The database with this number; `None`: all of them.
@@ -45,7 +45,7 @@ impl User {
     /// Checks a command.
     ///
     /// # Errors
-    /// What the user lacks.
+    /// The permission that the user lacks.
     #[inline]
     pub fn check(&self, subject: &Subject<'_>) -> Result<(), Denial> {
         let mut nearest = Denial::Database(None);
@@ -58,8 +58,8 @@ impl User {
         Err(nearest)
     }
 
-    /// Fast path of [`Self::check`], which covers nearly all requests. It requires the widest access that a
-    /// single-key command can need.
+    /// Fast path of [`Self::check`], which covers nearly all requests. It is conservative: it always requires
+    /// read access to the key, and write access too unless the command is read-only.
     #[inline(always)]
     pub fn allows_at_once(&self, id: CommandId, spec: &CommandSpec, args: Arguments<'_>) -> bool {
         let ([selector, ..], [_, key, ..]) = (&self.selectors[..], args) else { return false };
@@ -72,7 +72,7 @@ impl User {
             && selector.allows_key(key, Access { reads: true, writes: !is_read })
     }
 
-    /// Whether the user may run the command with any arguments at all.
+    /// Whether some selector allows the command itself. Keys and channels are not checked.
     pub fn has_command(&self, subject: &Subject<'_>) -> bool {
         self.selectors.iter().any(|selector| selector.allows_command(subject.id, subject.spec, None))
     }
@@ -150,11 +150,11 @@ fn check_operands(selector: &Selector, subject: &Subject<'_>) -> Result<(), Deni
         CommandId::Sort | CommandId::SortRo if !selector.has_all_keys(Access::READ) => {
             return check_sort(args);
         }
-        // It reads the members of any partitioned sorted set.
+        // HF.ZPARTS can read the members of any partitioned sorted set.
         CommandId::HfZparts if !selector.has_all_keys(Access::READ) => {
             return Err(Denial::Command(spec.name));
         }
-        // A backup has all keys, and the tokens are those of all locks.
+        // BACKUP reads all keys, and TOKENS changes the fencing tokens of all locks.
         CommandId::HfArchive
             if args.iter().any(|word| {
                 word.eq_ignore_ascii_case(b"BACKUP") && !selector.has_all_keys(Access::READ)
@@ -163,7 +163,8 @@ fn check_operands(selector: &Selector, subject: &Subject<'_>) -> Result<(), Deni
         {
             return Err(Denial::Command(spec.name));
         }
-        // It can attach a key to any such set, and so can ALIAS to the one that it names.
+        // HF.ZRESTORE can attach a key to any partitioned sorted set. HF.ZPARTITION ALIAS (next arm) attaches
+        // it to the set that it names.
         CommandId::HfZrestore if !selector.has_all_keys(Access::BOTH) => {
             return Err(Denial::Command(spec.name));
         }
@@ -179,7 +180,7 @@ fn check_operands(selector: &Selector, subject: &Subject<'_>) -> Result<(), Deni
     channels.into_iter().find(is_refused).map_or(Ok(()), |index| Err(Denial::Channel(index)))
 }
 
-/// The patterns of BY and GET can name any key.
+/// Refuses SORT with a BY or GET pattern, because such a pattern can name any key.
 fn check_sort(args: Arguments<'_>) -> Result<(), Denial> {
     let is_pattern = |pair: &[&[u8]], option| is(pair[0], option) && pair[1].contains(&b'*');
     let option = |pair: &[&[u8]]| ["BY", "GET"].into_iter().find(|option| is_pattern(pair, option));

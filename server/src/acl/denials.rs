@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 
 use parking_lot::Mutex;
 
-/// The same refusal within this time is counted in one entry, if that is among the newest few.
+/// A refusal that repeats within this time is merged into its earlier entry, if that entry is among the
+/// newest `SAME_AMONG`.
 const SAME_WITHIN_MS: u64 = 60_000;
 const SAME_AMONG: usize = 10;
 /// Most bytes kept of a key, a channel or a name. Untrusted clients choose these.
@@ -17,7 +18,7 @@ pub struct Refused {
     pub reason: &'static str,
     /// `toplevel`, `multi` or `lua`.
     pub context: &'static str,
-    /// The name of what the user lacks.
+    /// The name of the refused command, key, channel or database; `AUTH`, for example, for a refused login.
     pub object: Vec<u8>,
     /// The user's name.
     pub user: Vec<u8>,
@@ -33,7 +34,7 @@ pub fn cut(text: &[u8]) -> Vec<u8> {
 pub struct Entry {
     /// What was refused.
     pub refused: Refused,
-    /// Counted from 0 since the start.
+    /// Sequence number, counted from 0 since the process started.
     pub id: u64,
     /// Number of refusals.
     pub count: u64,

@@ -1,5 +1,5 @@
-//! FORMAT: users as lines of text, as ACL LIST shows them: `user NAME RULE …`. They stand in the
-//! configuration, or in `aclfile`. A node without a cluster also has them in its log, as one string:
+//! FORMAT: users as lines of text, as ACL LIST shows them: `user NAME RULE …`. The lines are in the
+//! configuration, or in `aclfile`. A lone node also stores them in its log, as one string:
 //!
 //! ```text
 //! slot 0, database SYSTEM, key "#users":   user NAME RULE …\n   for each user
@@ -40,7 +40,7 @@ pub fn aclfile(config: &Config) -> Option<PathBuf> {
 /// The users in `aclfile`, or else in the configuration's `user` lines.
 ///
 /// # Errors
-/// All lines that are wrong, each with its place.
+/// The errors of all invalid lines, each with its origin.
 pub fn read_configured(config: &Config, user_lines: &[Line]) -> Result<UserRules, String> {
     let Some(path) = aclfile(config) else { return read(user_lines, config) };
     if let Some(line) = user_lines.first() {
@@ -87,7 +87,8 @@ fn read(lines: &[Line], config: &Config) -> Result<UserRules, String> {
             let has_all_channels = config.new_users_have_all_channels();
             let user = User::new(name, has_all_channels).with(&words, has_all_channels);
             let why = |why: String| {
-                // A rule that is not about commands may be a password without its `>`.
+                // Quote the bad rule only if it is a command rule. Any other may be a password that lacks its
+                // `>`.
                 let is_shown = why.contains("Unknown command");
                 let why = if is_shown {
                     why.replace("Error in ACL SETUSER modifier ", "")

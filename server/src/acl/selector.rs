@@ -16,8 +16,8 @@ const AFTER_ALL_KEYS: RuleError = "Adding a pattern after the * pattern changes 
 const AFTER_ALL_CHANNELS: RuleError = "Adding a pattern after the * pattern changes nothing, because all channels are allowed. Put \
     'resetchannels' before it";
 
-/// The access to a key that a rule grants or a command needs. With neither flag, a command only learns a type
-/// or a length.
+/// The access to a key that a rule grants or a command needs. A command that needs neither flag sees only
+/// metadata, such as a type or a length.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Access {
     pub reads: bool,
@@ -42,12 +42,12 @@ struct KeyPattern {
     /// Every key that matches has these bits in its [`head`], under this mask.
     head: u64,
     mask: u64,
-    /// The head alone decides a match. No pattern contains a zero byte, so the padded head of a shorter key
-    /// differs.
+    /// Comparing the head is enough to decide a match. A key that is too short cannot match by its zero
+    /// padding, because no pattern contains a zero byte.
     is_all_head: bool,
 }
 
-/// The first eight bytes, or fewer with zeros behind them.
+/// The key's first eight bytes, padded with zeros.
 #[inline]
 fn head(key: &[u8]) -> u64 {
     let short = || key.iter().rev().fold(0, |head, byte| head << 8 | u64::from(*byte));
@@ -64,7 +64,7 @@ impl KeyPattern {
     }
 }
 
-/// One set of permissions. A command needs all of its permissions from the same one.
+/// One set of permissions. A single selector must grant all the permissions that a command needs.
 #[derive(Clone, Debug)]
 pub struct Selector {
     /// For each row of the command table, whether it is allowed.
@@ -75,12 +75,12 @@ pub struct Selector {
     command_rules: Vec<String>,
     keys: Vec<KeyPattern>,
     channels: Vec<String>,
-    /// `None`: all.
+    /// The allowed databases; `None`: all.
     databases: Option<BTreeSet<i64>>,
 }
 
 impl Selector {
-    /// It allows nothing, except all channels if `acl-pubsub-default` says so.
+    /// A selector that allows nothing, except all channels if `acl-pubsub-default` says so.
     pub fn new(has_all_channels: bool) -> Self {
         Self {
             rows: vec![false; RowNumber::count()],
@@ -232,8 +232,8 @@ impl Selector {
         self.channels.iter().map(|pattern| format!("&{pattern}")).collect::<Vec<_>>().join(" ")
     }
 
-    /// The rule about databases. `None`: all are allowed. Nothing is said then, so that Redis reads the
-    /// rules, too.
+    /// The rule about databases. `None`: all are allowed. The rule is then omitted, so that Redis can parse
+    /// the rules, too.
     pub fn databases_text(&self) -> Option<String> {
         let numbers: Vec<String> = self.databases.as_ref()?.iter().map(i64::to_string).collect();
         Some(if numbers.is_empty() { "resetdbs".to_owned() } else { format!("db={}", numbers.join(",")) })
@@ -270,7 +270,8 @@ impl Selector {
         self.rows[RowNumber::of(id, spec).number()] || self.first_arguments.iter().any(is_this)
     }
 
-    /// For a command without subcommands. Rules about its first argument do not count.
+    /// Whether a command without subcommands is allowed. Ignores rules that allow only a certain first
+    /// argument.
     #[inline]
     pub(super) fn has_whole_command(&self, id: CommandId) -> bool {
         self.rows[RowNumber::for_command(id).number()]
@@ -299,7 +300,8 @@ impl Selector {
         self.channels.first().is_some_and(|pattern| pattern == "*")
     }
 
-    /// A pattern to subscribe to must be one of the allowed ones, letter by letter.
+    /// Whether the channel `name` is allowed. With `is_pattern`, `name` must equal an allowed pattern
+    /// exactly.
     pub(super) fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         let fits = |allowed: &String| match is_pattern {
             true => allowed.as_bytes() == name,

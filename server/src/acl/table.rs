@@ -1,5 +1,6 @@
-//! The users in effect on this node. They come from its own files until users are stored: in the registry in
-//! a cluster, otherwise in the log. If they do not include `default`, that user is made from `requirepass`.
+//! The users in effect on this node. They come from the node's own files until there are stored users. A
+//! cluster stores users in the registry, a lone node in its log. If the users do not include `default`, that
+//! user is made from `requirepass`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::config::SharedConfig;
 
 struct Entry {
     user: Arc<User>,
-    /// The rules that it was made from.
+    /// The rules that `user` was built from.
     text: String,
     /// The table version in which this user was created.
     since: u64,
@@ -28,9 +29,9 @@ struct Entry {
 /// All users at one moment.
 #[derive(Default)]
 pub struct UserTable {
-    /// Counts this process's tables, from 1.
+    /// Starts at 1 and grows with each new table in this process.
     pub version: u64,
-    /// The version that came with the newest stored users; 0: none are known.
+    /// The table version in which the newest stored users arrived; 0: no stored users are known.
     pub stored_since: u64,
     users: BTreeMap<String, Entry>,
     /// The rules of all users, except of a `default` that is made from `requirepass`.
@@ -64,7 +65,7 @@ struct Sources {
     files: Arc<UserRules>,
     stored: Option<Arc<UserRules>>,
     stored_since: u64,
-    /// `users-from-file`, until the users are changed.
+    /// Ignore the stored users. Set by `users-from-file`, and cleared when the users are changed.
     prefers_files: bool,
     requirepass: String,
 }
@@ -115,7 +116,8 @@ impl Users {
         if sources.stored.as_ref().is_some_and(|known| Arc::ptr_eq(known, stored) || known == stored) {
             return;
         }
-        // All nodes may have been started with `users-from-file`, and one of them has stored its users.
+        // A change of the stored users ends `users-from-file`: all nodes may have been started with it, and
+        // another node may now have stored its users.
         sources.prefers_files &= sources.stored.is_none();
         let differs = |(name, text): &(&String, &String)| stored.get(*name) != Some(text);
         let ignored: Vec<&String> = sources.files.iter().filter(differs).map(|(name, _)| name).collect();
@@ -144,13 +146,14 @@ impl Users {
         });
     }
 
-    /// The users among the system's keys of the first slot.
+    /// Reads the stored users from `keys`, the system database of slot 0.
     pub fn in_log(keys: &Keyspace) -> Option<UserRules> {
         let Some(ValueRef::String(text)) = keys.peek(STORED_KEY, 0) else { return None };
         Some(lines::rules_of(text.bytes(&mut itoa::Buffer::new())))
     }
 
-    /// The users to which a change through this node applies, given the stored ones.
+    /// The users that a change made on this node starts from: `stored`, unless there are none or the node
+    /// prefers its files.
     pub fn base_of_change(&self, stored: Option<&UserRules>) -> UserRules {
         match stored {
             Some(stored) if !self.sources.lock().prefers_files => stored.clone(),
@@ -163,7 +166,7 @@ impl Users {
         self.sources.lock().stored.clone()
     }
 
-    /// Called when a change through this node has been stored and applied.
+    /// Stops preferring the node's files. Called when a change made on this node has been stored and applied.
     pub fn prefer_stored(&self) {
         let mut sources = self.sources.lock();
         if std::mem::take(&mut sources.prefers_files) {

@@ -7,10 +7,11 @@ use subtle::ConstantTimeEq;
 
 use super::selector::{RuleError, SYNTAX, Selector};
 
-/// The user that a client is until it logs in as another one.
+/// A client runs as this user until it logs in as a different one.
 pub const DEFAULT: &str = "default";
 
-/// Most rules per call, and most bytes of them. The cost of each rule grows with the rules already present.
+/// Limits on the number and the total size of the rules in one call. The cost of each rule grows with the
+/// rules already present.
 const RULES_MAX: usize = 4096;
 const RULES_BYTES_MAX: usize = 128 << 10;
 
@@ -26,7 +27,7 @@ pub struct User {
     pub name: Arc<str>,
     is_on: bool,
     needs_no_password: bool,
-    /// It has no effect, because payloads are always checked.
+    /// The flag `skip-sanitize-payload`. It has no effect, because payloads are always checked.
     skips_sanitizing: bool,
     /// The hashes of its passwords.
     pub passwords: Vec<String>,
@@ -92,13 +93,15 @@ impl User {
         })
     }
 
-    /// This user after some rules. `has_all_channels` is what new selectors, and `reset`, begin with.
+    /// Returns this user with `rules` applied. `has_all_channels` is the channel default for new selectors
+    /// and for `reset`.
     ///
     /// # Errors
     /// The first rule that is refused, and why, in Redis's words.
     pub fn with(self, rules: &[&[u8]], has_all_channels: bool) -> Result<Self, String> {
         let user = self.applied(rules, has_all_channels)?;
-        // The text is what is stored. It must not mean something else, as after `(~a) +get)`.
+        // Users are stored as text, so the text must parse back to the same user. With a rule such as `(~a)
+        // +get)` it would not.
         let text = user.text();
         match Self::from_text(&user.name, &text) {
             Ok(again) if again.text() == text && again.selectors.len() == user.selectors.len() => Ok(user),
@@ -186,12 +189,12 @@ impl User {
         words.join(" ")
     }
 
-    /// Whether nothing needs to be checked for it.
+    /// Whether the user may do everything, so that permission checks can be skipped.
     pub fn has_all_permissions(&self) -> bool {
         self.has_all_permissions
     }
 
-    /// Whether any password is right, or would be if the user were on.
+    /// Whether the user has `nopass`, regardless of whether it is enabled.
     pub fn needs_no_password(&self) -> bool {
         self.needs_no_password
     }
@@ -201,7 +204,7 @@ impl User {
         self.is_on
     }
 
-    /// Whether a client is this user without logging in.
+    /// Whether the user is enabled and needs no password.
     pub fn is_open(&self) -> bool {
         self.is_on && self.needs_no_password
     }

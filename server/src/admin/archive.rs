@@ -40,7 +40,8 @@ pub fn archive(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 /// The end of the log, and the archive's progress.
 fn position(context: &mut NodeContext<'_, '_, '_>) {
     let (node, log) = (context.node, context.node.store.log());
-    // Read the role afterwards: if the node leads then, the log was its shard's.
+    // Read the log's end before the role: if the node is master afterwards, that position belongs to its
+    // shard's log.
     let (end, now_ms) = (log.end().lsn, platform::wall_clock_ms());
     let (role, config) = (upload::role(&**node), node.config.snapshot());
     let report = node.archive.report(&config);
@@ -74,7 +75,7 @@ fn position(context: &mut NodeContext<'_, '_, '_>) {
     }
 }
 
-/// The name and the bytes of the next object of this connection's backup; nil when there is none just now.
+/// The name and the bytes of the next object of this connection's backup; nil when no object is ready yet.
 fn backup(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let objects = match &mut context.session.backup {
         Some(objects) => objects.clone(),
@@ -106,9 +107,10 @@ fn backup(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     })))
 }
 
-/// Makes the next fencing tokens of this master's slots greater than those of the cluster that it replaces.
+/// Makes the next fencing tokens of this master's slots greater than `given`, the highest token of the
+/// cluster that this one replaces.
 fn raise_tokens(context: &mut NodeContext<'_, '_, '_>, given: i64) -> CommandResult {
-    /// Tokens must be able to grow for ever.
+    /// Upper bound for `given`, which leaves tokens room to grow without overflow.
     const GIVEN_MAX: i64 = 1 << 62;
     let (node, mut scratch) = (context.node, Node::scratch());
     if !(0..=GIVEN_MAX).contains(&given) {

@@ -38,7 +38,7 @@ pub fn client(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         }
         (b"setinfo", [attribute, value]) => set_info(context, attribute, value)?,
         (b"capa", capabilities) => {
-            // Unknown ones are ignored, so that a newer client can name all that it has.
+            // Unknown capabilities are ignored, so that a newer client can announce all of its own.
             if capabilities.iter().any(|word| word.eq_ignore_ascii_case(b"redirect")) {
                 context.session.info.follows_redirects.store(true, Relaxed);
             }

@@ -12,7 +12,7 @@ use super::context::NodeContext;
 use crate::client::clients::ClientInfo;
 use crate::node::Node;
 
-/// The flags that a filter may name. [`ClientInfo::flags`] has those that a client can have here.
+/// The flags that a filter may name. holdfast only ever sets the subset in [`ClientInfo::flags`].
 const FLAGS: &str = "ABEIMNOPRSTUbcdeirtux";
 /// The capabilities that a filter may name; see [`ClientInfo::capabilities`].
 const CAPABILITIES: &str = "r";
@@ -23,7 +23,7 @@ type Condition<'a> = Box<dyn Fn(&ClientInfo, u64) -> bool + 'a>;
 /// Selects the clients that meet all conditions.
 #[derive(Default)]
 pub struct ClientFilter<'a> {
-    /// By the name of the option, in upper case. If an option is repeated, the last one counts.
+    /// Keyed by the option's name in upper case. If an option is repeated, the last one wins.
     conditions: BTreeMap<String, Condition<'a>>,
     /// Empty: any id.
     ids: BTreeSet<u64>,
@@ -35,7 +35,7 @@ impl<'a> ClientFilter<'a> {
     /// Reads options and their values.
     ///
     /// # Errors
-    /// What is wrong with the first bad one.
+    /// The error for the first invalid option.
     pub fn parse(mut args: &[&'a [u8]], node: &Node) -> CommandResult<Self> {
         let mut filter = Self::default();
         while let [option, value, rest @ ..] = args {
@@ -105,7 +105,7 @@ fn condition<'a>(option: &str, value: &'a [u8], node: &Node) -> CommandResult<Co
         "TYPE" => match value.to_ascii_lowercase().as_slice() {
             b"normal" => Box::new(|client, _| !client.is_subscriber()),
             b"pubsub" => Box::new(|client, _| client.is_subscriber()),
-            // Masters and replicas connect through the bus, so no client is one.
+            // Masters and replicas connect through the bus, so no client has these types.
             b"master" | b"primary" | b"replica" | b"slave" => Box::new(|_, _| false),
             _ => return Err(error(&format!("Unknown client type '{}'", shown()))),
         },
@@ -159,7 +159,8 @@ mod tests {
     use crate::node::testing::{TestClient, TestNode};
     use crate::request::Outcome;
 
-    /// Client 1 is plain, 2 has set all that it can, and 3 has been silent since 1970.
+    /// Client 1 has default settings, client 2 has set every attribute it can, and client 3 has been idle
+    /// since 1970.
     fn clients(test: &TestNode) -> [TestClient; 2] {
         let (plain, mut other) = (test.client(), test.client());
         for command in [

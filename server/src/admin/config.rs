@@ -22,8 +22,8 @@ fn caller(node: &Node, session: &Session) -> Caller {
     let set_user = Subject { id, spec: id.spec_for(args), args, database: session.database() };
     Caller {
         manages_users: session.login.user.check(&set_user).is_ok(),
-        // A node that is cut off may have missed this user's deletion. An archive set up now would stay in
-        // effect afterwards.
+        // A node that is cut off may have missed this user's deletion. The deleted user could then configure
+        // an archive, which would stay in effect after the node catches up.
         may_set_protected: !session.login.is_in_doubt
             && node.config.snapshot().enable_protected_configs.allows(session.info.address.ip()),
     }
@@ -80,7 +80,8 @@ fn get(node: &Node, patterns: &[&[u8]], caller: Caller, reply: &mut ReplyWriter<
     let found = node.config.get(patterns, caller);
     reply.map(found.len());
     for (name, value) in found {
-        // The setting is kept, also by CONFIG REWRITE: it counts when the node has become a member.
+        // A lone node reports `write-ack` as `local`. The configured value is kept, also by CONFIG REWRITE,
+        // and takes effect once the node joins a cluster or replica set.
         let is_without_effect = name == "write-ack" && node.cluster.is_none();
         reply.bulk(name.as_bytes());
         reply.bulk(if is_without_effect { b"local" } else { value.as_bytes() });

@@ -52,7 +52,7 @@ pub struct Hello<'a> {
 }
 
 impl<'a> Hello<'a> {
-    /// Reads the request of a client that has spoken `protocol` so far.
+    /// Parses HELLO's arguments. `protocol` is the client's current protocol.
     ///
     /// # Errors
     /// When the version or an option is unknown, or the name is not allowed.
@@ -222,7 +222,7 @@ mod tests {
             assert!(!reply.starts_with("ERR"), "{command}: {reply}");
         }
         assert_eq!(used.call("RESET"), "RESET");
-        // What differs between any two clients.
+        // Fields that differ between any two clients.
         let own = ["id=", "age=", "idle="];
         let shown = |client: &mut TestClient| {
             let line = client.call("CLIENT INFO");

@@ -47,11 +47,11 @@ impl Next {
     }
 }
 
-/// Writes the audit line of a command whose handler has returned this. If its reply comes later, so does a
-/// second line.
+/// Writes the audit line for `command`, whose handler has returned `result`. For a deferred reply it logs the
+/// start now, and the outcome when the reply is ready.
 ///
 /// # Errors
-/// That of `result`.
+/// Passes on the error in `result`.
 #[cold]
 pub fn log_outcome(command: Box<AuditedCommand>, result: CommandResult<Next>) -> CommandResult<Next> {
     fn later<T: 'static>(
@@ -75,7 +75,7 @@ pub fn log_outcome(command: Box<AuditedCommand>, result: CommandResult<Next>) ->
             return Ok(Next::AnswerLater(later(command, reply, |answer| &answer.bytes)));
         }
         Ok(Next::Reply | Next::Blocked | Next::Close) => command.log_done(),
-        // It is run again.
+        // The command will be retried, and is logged then.
         Err(CommandError::SlotClosed) => {}
         Err(ref error) => command.log_error(&error.to_string()),
     }

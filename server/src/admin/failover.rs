@@ -1,4 +1,4 @@
-//! FAILOVER: the master of a replica set and one of its replicas change places.
+//! FAILOVER: the master of a replica set and one of its replicas swap roles.
 
 use holdfast_commands::context::CommandResult;
 use holdfast_protocol::command_table::arguments::{integer, is};

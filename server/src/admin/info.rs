@@ -22,7 +22,7 @@ use crate::node::service_state::ServiceTarget;
 use crate::platform;
 use crate::stats::counters::{DurationBucket, Rate};
 
-/// A survey of all slots. One INFO makes at most one, and none if its sections have nothing to look for.
+/// A survey of all slots. It is computed at most once per INFO, and only if a requested section needs it.
 type LazySurvey<'s> = LazyCell<Survey, &'s dyn Fn() -> Survey>;
 
 /// The function that writes a section.
@@ -66,7 +66,7 @@ fn describe(node: &Node, wanted: &[String]) -> String {
     describe_with(node, wanted, &|| node.store.slots().survey(platform::wall_clock_ms()))
 }
 
-/// Plain INFO, without locking a slot: the fields that need a look at the keys are 0.
+/// Plain INFO, without locking a slot: fields that require access to the keys are 0.
 pub fn without_locks(node: &Node) -> String {
     describe_with(node, &[], &Survey::default)
 }
@@ -238,7 +238,7 @@ fn memory(node: &Node, text: &mut String) {
     );
 }
 
-/// Writes fields of Redis that count what holdfast never does.
+/// Writes 0 for each of `names`: Redis's counters for features that holdfast does not have.
 fn zeros(text: &mut String, names: &[&str]) {
     names.iter().for_each(|name| line(text, format_args!("{name}:0")));
 }
@@ -390,7 +390,7 @@ fn stats(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
         "sync_partial_ok": catch_ups.partial,
         "sync_partial_err": catch_ups.partial_refused,
         "expired_keys": stats.expired_keys.get(),
-        // Redis's name, and Valkey's.
+        // The same counter under Redis's name and under Valkey's.
         "expired_subkeys": slots.expired_fields(),
         "expired_fields": slots.expired_fields(),
         "expired_stale_perc": format_args!("{expired_percent:.2}"),

@@ -1,5 +1,5 @@
-//! The fields of INFO replication: Redis's, and holdfast's own. These say what an acknowledgement waits for,
-//! which replicas are in the in-sync set, and why the others are not.
+//! The fields of INFO replication: Redis's, and holdfast's own. The latter say what an acknowledgement waits
+//! for, which replicas are in the in-sync set, and why the others are not.
 
 use std::fmt::Arguments;
 
@@ -30,7 +30,8 @@ pub fn write(node: &Node, mut field: impl FnMut(&str, Arguments<'_>)) {
             field("slave_read_only", format_args!("1"));
             field("replica_announced", format_args!("1"));
         }
-        // The node only reads a cluster node's directory, or may not serve as master.
+        // The node has opened a member's directory read-only, without its cluster, or is a member that may
+        // not serve as master.
         None if node.standalone.is_some() && node.is_replica() || node.is_member_out_of_service() => {
             field("role", format_args!("slave"));
             field("master_link_status", format_args!("down"));

@@ -20,9 +20,9 @@ const DOCTOR: &[u8] =
 pub struct MemoryStats {
     /// What counts for `maxmemory`: the sum of `startup`, `clients` and `dataset`.
     pub used: u64,
-    /// The most that `used` has been.
+    /// The highest value of `used` so far.
     pub peak: u64,
-    /// The slots without any keys.
+    /// The fixed overhead of the slots, excluding their keys.
     pub startup: u64,
     /// Requests, replies and subscriptions of clients.
     pub clients: u64,
@@ -36,11 +36,11 @@ pub struct MemoryStats {
     pub scripts: u64,
     /// Texts of libraries.
     pub functions: u64,
-    /// The part of `resident` that no file backs. Nearly all of it is the allocator's. It stands for
-    /// `allocator_active`, too, as in Redis without jemalloc: mimalloc's own count does not fall when it
-    /// returns memory.
+    /// The anonymous part of `resident`, nearly all of which belongs to the allocator. It is also reported as
+    /// `allocator_active`, as in Redis without jemalloc, because mimalloc's own counter does not fall when
+    /// memory is returned.
     pub allocator_resident: u64,
-    /// All of the process that is in RAM.
+    /// The process's resident set size.
     pub resident: u64,
 }
 
@@ -91,7 +91,7 @@ impl MemoryStats {
         100.0 * Excess::of(self.used, self.peak).ratio
     }
 
-    /// The data as a percentage of what was added since the start.
+    /// `dataset` as a percentage of `used - startup`.
     pub fn dataset_percent(&self) -> f64 {
         100.0 * Excess::of(self.dataset, self.used - self.startup).ratio
     }

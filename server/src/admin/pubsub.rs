@@ -106,8 +106,8 @@ fn unsubscribe_from(
     Ok(Next::Reply)
 }
 
-/// PUBLISH channel message. The message is sent when everything that this client has seen and changed before
-/// is safe. So subscribers do not learn about a write that a failover undoes.
+/// PUBLISH channel message. The message is sent once everything that this client has read or written before
+/// is committed. So subscribers do not learn about a write that a failover undoes.
 pub fn publish(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     publish_to(context, false)
 }

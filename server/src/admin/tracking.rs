@@ -101,10 +101,10 @@ pub fn tracking(context: &mut NodeContext<'_, '_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Refuses prefixes that overlap, so that a client is told only once about a change. `known` are those of
-/// earlier calls.
+/// Refuses prefixes that overlap, so that a client is told only once about a change. `known` holds the
+/// prefixes from earlier calls.
 fn check_overlaps(known: &[Box<[u8]>], new: &[Box<[u8]>]) -> CommandResult {
-    // Each prefix with its number among the new ones.
+    // Pair each prefix with its index in `new`; `None` for a known prefix.
     let known = known.iter().map(|prefix| (&**prefix, None));
     let new = new.iter().zip(0..).map(|(prefix, number)| (&**prefix, Some(number)));
     let mut all: Vec<(&[u8], Option<usize>)> = known.chain(new).collect();

@@ -17,7 +17,7 @@ use crate::platform;
 /// the log now, so that their clients see it. Replies with the number of these replicas.
 pub fn wait(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let arguments = context.call.arguments;
-    // As in Redis, a negative number of replicas is reached at once.
+    // As in Redis, a negative `numreplicas` is satisfied at once.
     let replicas = integer(arguments[1])?.max(0) as u64;
     let timeout_ms = timeout(arguments[2])?;
     if context.node.is_replica() {
@@ -89,8 +89,8 @@ pub fn waitaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 }
 
 /// Returns `reply` once the log is on this node's disk up to `point`, or an error reply if the log has
-/// failed. If the point's era ends meanwhile, this returns at once, and the connection does not send the
-/// reply.
+/// failed. If the log's era of `point` ends meanwhile, this returns at once, and the connection does not send
+/// the reply.
 pub async fn when_durable(
     node: Arc<Node>,
     point: holdfast_storage::log::ReplyPoint,
@@ -117,12 +117,12 @@ pub async fn when_durable(
 const ROLE_CHANGED: &str =
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
 
-/// Waits until enough nodes have the log as far as `look` asks, or until the time is up. `look` returns what
-/// is reached, and whether that is enough. Returns what was reached last.
+/// Polls `look` until enough nodes have the log, or until the timeout. `look` returns the current progress
+/// and whether it is enough. Returns the last progress.
 ///
 /// # Errors
 /// CLIENT UNBLOCK has ended the wait with an error. Or this node's log may never get that far: the node has
-/// ceased to be the master whose log is meant, or the log has failed.
+/// lost the master role since the wait began, or the log has failed.
 async fn wait_until_enough<R>(
     node: &Node,
     client: &ClientInfo,
@@ -220,8 +220,8 @@ mod tests {
     use crate::platform::within_ms;
     use crate::request::Outcome;
 
-    /// Sends a request that waits for a replica, then this one from another client. Without one the node
-    /// becomes a replica. Returns how the wait has ended.
+    /// Sends `waiting`, which waits for a replica, then `other` from a second client. If `other` is `None`,
+    /// turns the node into a replica instead. Returns the reply to `waiting`.
     fn ended_by(waiting: &str, other: Option<&str>) -> String {
         let node = TestNode::standalone();
         let mut client = node.client();
@@ -267,7 +267,7 @@ mod tests {
         set("old");
         let replica = master.add_replica();
         assert_eq!(master.client().call("WAIT 1 20000"), "1");
-        // A client of the replica reads for long.
+        // Simulate a long read on the replica, which keeps the slot locked.
         let mut scratch = Scratch::default();
         let read = replica.node.store.lock(&[SlotId::from_key(b"key")], 1, &mut scratch);
         set("new");

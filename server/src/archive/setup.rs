@@ -8,8 +8,8 @@ use super::host::Host;
 use crate::acl::lines::text_of;
 use crate::config::Config;
 
-/// Caches the setup of one archive or backup, with the users' version and the configuration that it was built
-/// from.
+/// Caches the `Setup` (users and configuration) of one archive or backup, with the users' version and the
+/// configuration that it was built from.
 #[derive(Default)]
 pub struct ArchivedSetup(Option<(u64, Arc<Config>, Arc<Setup>)>);
 

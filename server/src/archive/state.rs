@@ -27,7 +27,7 @@ pub struct Report {
     pub progress: Progress,
     /// The result of the archive's checks.
     pub verdict: Verdict,
-    /// The last repair that was begun; see [`ArchiveState::repairs`].
+    /// The number of the last repair request that was begun; see [`ArchiveState::repairs`].
     pub repair: u64,
     /// The thread has run an uploader step on this archive.
     pub has_begun: bool,
@@ -35,7 +35,8 @@ pub struct Report {
     pub is_replica: bool,
     /// The error of the last step or check; empty if there was none.
     pub error: String,
-    /// The last step or check failed because a key is missing. Waiting for the storage does not help then.
+    /// The last step or check failed because an encryption key is missing. Waiting for the storage does not
+    /// help then.
     pub lacks_key: bool,
     /// Since when this node has been responsible for uploading, wall clock, ms; `None` if it is not.
     pub due_since_ms: Option<u64>,
@@ -52,7 +53,8 @@ pub enum Health {
     Starting,
     /// The storage fails or is slow, but this node still has everything that the archive lacks.
     Behind,
-    /// An object needed to restore the present is missing until the master repairs it, or a key is missing.
+    /// An object needed to restore the latest state is missing until the master repairs it, or an encryption
+    /// key is missing.
     Damaged,
     /// The archive has more than one branch of this shard's log.
     Forked,
@@ -86,7 +88,7 @@ impl Report {
         self.is_replica = is_replica;
     }
 
-    /// Notes how a step has gone. There is no uploader while the storage cannot be opened.
+    /// Records the outcome of an uploader step. `uploader` is `None` while the storage cannot be opened.
     pub fn note_step(&mut self, uploader: Option<&Uploader>, error: Option<&ArchiveError>) {
         self.progress = uploader.map(|uploader| uploader.progress).unwrap_or_default();
         self.verdict = uploader.map(|uploader| uploader.verdict().clone()).unwrap_or_default();

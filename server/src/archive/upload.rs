@@ -27,7 +27,8 @@ pub const PERIOD_MS: u64 = 50;
 const RETRY_MS: u64 = 1000;
 /// How often the node looks for deleted values on its own disk.
 const ERASE_PERIOD_MS: u64 = 600_000;
-/// Requests to a folder are free, so checks re-read this many times more there than in a bucket.
+/// Checks re-read this many times more data from a folder than from a bucket, because folder reads cost
+/// nothing.
 const FOLDER_READING: u64 = 16;
 /// A backup ends when its client has fetched no object for this long.
 const BACKUP_TIMEOUT_MS: u64 = 120_000;
@@ -83,7 +84,7 @@ fn keep_ms(config: &Config) -> Option<u64> {
 }
 
 /// Starts erasing data that `archive-keep` no longer allows on the node's own disk, if that is due. `last` is
-/// the previous run's thread, with its time and its setting.
+/// the previous run's thread, with its start time and the retention, in ms, that it used.
 fn erase_if_due(node: &dyn Host, config: &Config, last: &mut Option<(JoinHandle<()>, u64, u64)>) {
     let (Some(keep_ms), now_ms) = (keep_ms(config), platform::wall_clock_ms()) else { return };
     let is_due = last.as_ref().is_none_or(|(thread, at_ms, with_ms)| {
@@ -266,7 +267,7 @@ pub async fn upload_the_rest(node: &dyn Host) {
     }
 }
 
-/// An empty storage that hands each object to the client that makes a backup.
+/// A storage backend that keeps nothing: it passes each object to the client that is taking a backup.
 struct ToClient(mpsc::Sender<BackupObject>);
 
 impl ToClient {

@@ -3,9 +3,9 @@
 //! 1. The command finds nothing ([`BlockingCommand::take`]). Its request queues the client under its keys,
 //!    while it still holds their slots ([`BlockedRequest::begin`]). In a transaction or a script no command
 //!    waits.
-//! 2. A later command changes one of the keys. Before it commits, it takes the element for the client
-//!    ([`serve`]): either both the adding and the taking are logged, or neither. To wake the client so that
-//!    it runs its command again would not do, because another client's LPOP could come first.
+//! 2. A later command changes one of the keys. Before it commits, it pops the element for the client
+//!    ([`serve`]), so the push and the pop are logged atomically. Waking the client to rerun its command
+//!    would not be enough, because another client's LPOP could come first.
 //! 3. After the commit the client gets its answer ([`Served::finish`]), which waits for the log like any
 //!    other.
 //!

@@ -48,7 +48,7 @@ impl QueueEntry {
         self.arguments.iter().map(|word| &**word).collect()
     }
 
-    /// Whether a change of the users has revoked the permission to run the request.
+    /// Whether an ACL change has revoked the permission to run the request.
     fn has_lost_right(&self, database: DatabaseId) -> bool {
         if self.node.users.version() == self.login.version {
             return false;
@@ -101,14 +101,16 @@ impl QueuedClient for QueueEntry {
         let mut reply = ReplyWriter::new(&mut bytes, self.protocol);
         data.begin(&args);
         let taken = (self.command.take)(data, &mut reply, &args, Some(key));
-        // An element that the log's disk has no space for stays where it is.
+        // If the log refuses the change, as when its disk is full, the element stays in the key and the
+        // client gets the error.
         match data.take_refusal().map_or(taken, |why| Err(CommandError::refused(why))) {
             Ok(true) => {}
             Ok(false) => {
                 self.blocked.not_served();
                 let ready_at_ms = self.command.ready_at_ms.and_then(|ready| ready(data, &args, Some(key)));
                 if ready_at_ms.is_some_and(|at_ms| self.ready_at_ms.is_none_or(|known_ms| at_ms < known_ms)) {
-                    // The client would wake too late. It finds the new time when it runs its request again.
+                    // An entry now becomes ready before the client's timer fires. Rerunning the request sets
+                    // the earlier timer.
                     self.blocked.recheck();
                 }
                 return Serving::Nothing;
@@ -124,7 +126,8 @@ impl QueuedClient for QueueEntry {
 
     fn finish(&self, committed: &Result<Lsn, AppendError>, era: u64) {
         let (mut bytes, nanoseconds) = std::mem::take(&mut *self.taken.lock());
-        // Before the answer, so that a client that has it finds its command in the slow log.
+        // Record the cost before answering, so that the command is in the slow log by the time the client has
+        // its reply.
         let args = self.args();
         self.node.note_cost(
             self.id,
@@ -157,15 +160,15 @@ pub struct BlockedRequest {
 }
 
 impl BlockedRequest {
-    /// Counts the error with which the wait has ended, if it is one, as for a command that fails at once.
+    /// If `reply` is an error, counts it in the statistics, as for a command that fails without blocking.
     pub fn count_error(&self, reply: &[u8]) {
         self.node.stats.count_late_reply(RowNumber::of(self.command, self.command.spec()), reply);
     }
 
-    /// Puts the client into the queues of the arguments at `keys`, whose slots are held; at its old position
-    /// if it was blocked before. Once the slots are unlocked, another worker may take an element for it,
-    /// which is lost if the result is dropped. `roles` must have been created before the check whether this
-    /// node serves the slots.
+    /// Queues the client on the keys at the argument indexes `keys`, whose slots must be locked. A client
+    /// that was blocked before keeps its position. Once the slots are unlocked, another worker may pop an
+    /// element for the client; that element is lost if the returned value is dropped. `roles` must have been
+    /// created before the check whether this node serves the slots.
     ///
     /// # Errors
     /// When the timeout cannot be read.
@@ -195,7 +198,7 @@ impl BlockedRequest {
             fix_arguments(data, arguments);
         }
         queue_position.arguments = command.fix_arguments.map(|_| arguments.clone());
-        // It waits for the keys that it takes from, not for the one that it moves the element to.
+        // Wait only on the source keys, not on the destination key.
         let mut keys: Vec<Box<[u8]>> = keys
             .filter(|index| command.destination != Some(*index))
             .map(|index| arguments[index].clone())
@@ -237,7 +240,8 @@ impl BlockedRequest {
     }
 
     /// Waits for the client's answer. `None`: the request must be run again, because another node may serve
-    /// the slot by now, or this node has another role, or time alone has made something ready.
+    /// the slot by now, or this node has another role, or an entry has become ready by the passing of time
+    /// (XREADGROUP CLAIM).
     pub async fn wait(&mut self) -> Option<Answer> {
         let mut left_ms = self
             .queue_position

@@ -19,7 +19,7 @@ struct ServedClients {
     /// The log's era and the wall clock when they were served.
     era: u64,
     now_ms: u64,
-    /// Keys whose next client moves the element to a slot that is not held.
+    /// Keys still to be served, because their next client's destination key is in a slot that is not locked.
     left: Vec<DatabaseKey>,
 }
 
@@ -30,8 +30,8 @@ pub fn serve(data: &mut LockedSlots<'_>) -> Served {
     Served(data.take_changed_key().map(|first| serve_all(data, first)))
 }
 
-/// Commits changes that no client's request has made, such as an expiry. Blocked clients are served with
-/// them, and the messages of `events` are published when they are safe.
+/// Commits changes that no client's request has made, such as an expiry. Blocked clients are served in the
+/// same commit. The notifications in `events` are published once the log is committed that far.
 ///
 /// # Errors
 /// As [`LockedSlots::commit`].
@@ -99,7 +99,7 @@ fn serve_key(data: &mut LockedSlots<'_>, changed: DatabaseKey, served: &mut Serv
 
 impl Served {
     /// Gives the served clients their answers, after the records were committed or could not be. Then serves
-    /// the clients whose slots were not held.
+    /// the clients that were skipped because their destination slots were not locked.
     #[inline]
     pub fn finish(self, node: &Node, committed: &Result<Lsn, AppendError>) {
         if let Some(served) = self.0 {

@@ -33,7 +33,7 @@ enum WaitState {
     Over,
 }
 
-/// How a client goes on when a command has looked for something for it and found nothing.
+/// What happens to a client when an attempt to serve it finds nothing to take.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum IfNotServed {
     Waits,
@@ -48,7 +48,7 @@ pub struct BlockedClient {
     changed: Notify,
     /// The reply after a timeout.
     timeout_reply: Vec<u8>,
-    /// The LSN that this reply waits for, because it says that there was nothing to take.
+    /// The LSN that `timeout_reply` waits for, because that reply reveals that there was nothing to take.
     shown_lsn: AtomicU64,
     era: u64,
 }
@@ -76,8 +76,8 @@ impl BlockedClient {
         })
     }
 
-    /// Called when there was nothing for the client after all. It waits on, unless something else has ended
-    /// its wait meanwhile.
+    /// Called when there was nothing for the client after all. It keeps waiting, unless something else has
+    /// ended its wait meanwhile.
     pub fn not_served(&self) {
         let has_changed = self.change(|state| match state {
             WaitState::BeingServed(IfNotServed::Waits) => Some(WaitState::Waits),

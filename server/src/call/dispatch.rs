@@ -20,8 +20,8 @@ use Handler::{
     Plain, Script, SlotBySlot, Transaction,
 };
 
-/// Whether the command reaches other nodes although it is not flagged as a write. PFCOUNT does, because it
-/// stores the count with the value.
+/// Whether the command may affect other nodes although it is not flagged as a write. One example is PFCOUNT,
+/// which caches the count in the value.
 pub fn is_unflagged_write(id: CommandId) -> bool {
     id.spec().has(Flag::MayReplicate)
 }
@@ -35,8 +35,8 @@ pub enum Handler {
     Durable(DataHandler),
     /// As `Data`. The command may name more keys by patterns (SORT … GET), and locks their slots as it goes.
     Patterns(DataHandler),
-    /// A container command. Subcommands with a key run the first handler as `Data`, the others the second as
-    /// `Node`.
+    /// A container command. Subcommands with a key use the first handler, as for `Data`. The others use the
+    /// second, as for `Node`.
     KeyOrNode(DataHandler, NodeHandler),
     /// HF.FENCED: runs the command in its arguments under the locks of the slots of its keys, if the given
     /// token holds the lock.

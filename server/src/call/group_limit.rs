@@ -1,6 +1,6 @@
-//! Limits what the commands of one transaction or script may add together. Their changes reach the log all at
-//! once, so until the last command is done all records stay in memory, and no key can be evicted. One
-//! that exceeds the limit is rolled back.
+//! Limits the total memory that one transaction or script may add. Their changes reach the log all at once,
+//! so until the last command is done all records stay in memory, and no key can be evicted. A transaction or
+//! script that exceeds the limit is rolled back.
 
 use holdfast_ids::SlotId;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
@@ -13,8 +13,8 @@ use crate::node::Node;
 
 /// Most bytes of records, on top of the request's own size.
 const RECORD_BYTES_MAX: usize = 512 << 20;
-/// While the data exceed `maxmemory`, the commands may still add this fraction of it, plus a few times the
-/// request's size. So a transaction that began with enough memory is nearly never rolled back.
+/// Even above `maxmemory`, the commands may add `maxmemory / EXCESS_PART` bytes, plus `REQUEST_TIMES` times
+/// the request's size. So a transaction that began with enough memory is nearly never rolled back.
 const EXCESS_PART: u64 = 16;
 const REQUEST_TIMES: usize = 4;
 
@@ -26,7 +26,7 @@ pub struct GroupLimit {
 }
 
 impl GroupLimit {
-    /// Checks whether the next command may run after what the commands before it have changed.
+    /// Checks whether the next command may run, given the uncommitted changes of the earlier ones.
     ///
     /// # Errors
     /// OOM, and when the records take too much memory.
@@ -58,8 +58,8 @@ impl GroupLimit {
             return Err(CommandError::OwnLimit(text.into()));
         }
         let request_bytes = (REQUEST_TIMES * self.request_bytes) as u64;
-        // A value that is renamed is in the records once more, and makes the data no larger. So records alone
-        // may take as much as all data.
+        // Records can grow while the data do not: a rename may copy the whole value into a record. So the
+        // records have their own limit, the size of `maxmemory`.
         let has_long_records = config.maxmemory > 0 && record_bytes as u64 > config.maxmemory + request_bytes;
         // When they are appended to the log, the records are in memory twice.
         let has_grown_too_much = || {

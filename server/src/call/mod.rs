@@ -93,8 +93,8 @@ impl<'c> Call<'c> {
     }
 
     /// Runs the command while its slots are locked: deletes those of its keys that have expired, calls its
-    /// handler, and notes what clients with a cache must know. `elsewhere` runs what this layer cannot:
-    /// scripts, MIGRATE, HF.IMPORT, and commands whose handler has come to a partitioned sorted set.
+    /// handler, and records its reads for CLIENT TRACKING. `elsewhere` runs the commands that this layer
+    /// cannot: scripts, MIGRATE, HF.IMPORT, and commands whose handler has found a partitioned sorted set.
     ///
     /// # Errors
     /// The command's error. Nothing was changed then, except by a script.
@@ -167,8 +167,8 @@ impl<'c> Call<'c> {
         }
     }
 
-    /// Has the client notified when one of the keys changes. Of a script's keys only those count that its
-    /// commands read.
+    /// Registers the command's keys for CLIENT TRACKING, so that the client is notified when they change. For
+    /// a script, only the keys that its commands read are tracked.
     #[inline(never)]
     fn note_read(&self, node: &Node, session: &Session) {
         // The cursor of CLUSTERSCAN is routed like a key, but is not one. A script's own calls name the keys
@@ -221,7 +221,8 @@ fn call_any_handler(
         Handler::Script(_) | Handler::Migrate | Handler::Import => {
             unreachable!("`Call::run` passes these on")
         }
-        // Of these only UNWATCH can be queued. The keys are unwatched when the transaction ends.
+        // UNWATCH is the only transaction command that can be queued. The keys are unwatched when the
+        // transaction ends.
         Handler::Transaction => {
             context.reply.simple("OK");
             Ok(Next::Reply)
@@ -233,7 +234,7 @@ fn call_any_handler(
 #[cold]
 fn refused_change(context: &DataContext<'_, '_>, why: Refusal) -> CommandError {
     if why == Refusal::Closed {
-        // It is not flagged as a write. Otherwise it would have been refused before.
+        // The command cannot have the write flag, or it would have been refused earlier.
         let command = context.arguments[0].escape_ascii();
         tracing::error!(%command, "a reading command tried to change a replica; it was refused");
     }
@@ -302,13 +303,13 @@ pub fn check_writable(node: &Node, spec: &CommandSpec, config: &Config) -> Comma
     Ok(())
 }
 
-/// Whether a command in a cluster got its slots while this node was the master. If the node has become a
-/// replica since, it closes the slots only when the command has ended.
+/// Whether a command in a cluster locked its slots while this node was the master. If the node has become a
+/// replica since, it closes the slots to writes only after the command has ended.
 fn began_as_master(node: &Node, data: &LockedSlots<'_>) -> bool {
     node.cluster.is_some() && data.may_change()
 }
 
-/// As [`check_writable`], for a command that has its slots.
+/// As [`check_writable`], for a command that has locked its slots.
 ///
 /// # Errors
 /// The same, but not READONLY if the command began on a master: clients of a cluster do not expect that.
@@ -327,7 +328,7 @@ pub fn check_writable_with_slots(
 /// Checks whether a script with these flags may run now on `data`.
 ///
 /// # Errors
-/// Why not, in Redis's words.
+/// Redis's error for the reason why the script may not run.
 pub fn check_script(
     flags: ScriptFlags,
     node: &Node,

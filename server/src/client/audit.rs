@@ -35,7 +35,7 @@ pub struct AuditedCommand {
     user: String,
     name: String,
     command: String,
-    /// An error may quote a redacted argument.
+    /// An argument was redacted. The command's error text might quote that argument.
     has_password: bool,
 }
 
@@ -63,14 +63,14 @@ impl AuditedCommand {
             command: args.iter().map(shown).collect::<Vec<_>>().join(" "),
             has_password: args.iter().any(|word| word == secrets::REDACTED),
         });
-        // It may end the process, or stop its worker.
+        // Log DEBUG before it runs, because it may end the process or block its worker.
         if spec.name == "debug" {
             this.log_begun();
         }
         this
     }
 
-    /// For a command whose outcome is known only later, and perhaps never.
+    /// Logs that the command has begun. Used when its outcome is known only later, or never.
     pub fn log_begun(&self) {
         self.log("an administrative command has begun", None);
     }
@@ -114,7 +114,7 @@ fn is_logged(spec: &CommandSpec, arguments: Arguments<'_>) -> bool {
 
 fn logged_args(spec: &CommandSpec, arguments: Arguments<'_>) -> Vec<Vec<u8>> {
     if spec.name == "debug" {
-        // The rest may be keys.
+        // Log only the command and subcommand, because further arguments may be keys.
         return command_log::shorten(&arguments[..arguments.len().min(2)]);
     }
     let (args_max, arg_bytes_max) = match spec.name {
@@ -144,7 +144,8 @@ fn logged_args(spec: &CommandSpec, arguments: Arguments<'_>) -> Vec<Vec<u8>> {
     kept.iter().enumerate().map(shown).chain(rest.map(String::into_bytes)).collect()
 }
 
-/// Logs refusals of one kind: the first few of a minute each, and then how many more there were.
+/// Logs refusals of one kind: a line for each of the first few in a minute, then one line with the count of
+/// the rest.
 pub struct RefusalLog {
     kind: &'static str,
     period: Mutex<Option<Period>>,

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::clients::{ClientInfo, Clients};
 use crate::config::Config;
 
-/// Counts the memory of all clients again, bytes.
+/// Recounts the memory of all clients and returns the total, in bytes.
 pub fn of_all(clients: &Clients) -> u64 {
     let mut bytes = 0;
     for client in clients.all() {

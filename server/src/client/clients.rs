@@ -15,7 +15,7 @@ use super::mailbox::Mailbox;
 use crate::platform::{self, SocketObserver};
 use crate::stats::counters::Counter;
 
-/// The wait of a blocked client, as CLIENT UNBLOCK ends it.
+/// The interface through which CLIENT UNBLOCK ends a blocked client's wait.
 pub trait Unblock: Send + Sync + std::fmt::Debug {
     /// Ends it as its timeout would; `false`: the client no longer waits, or is being served.
     fn time_out(&self) -> bool;
@@ -42,7 +42,7 @@ pub struct ClientInfo {
     pub last_command_at_ms: AtomicU64,
     /// The name from CLIENT SETNAME; empty for none.
     pub name: Mutex<Vec<u8>>,
-    /// Whether it has finished its TLS handshake, and has logged in or need not.
+    /// Whether the client has finished its TLS handshake, and has logged in or needs no login.
     pub is_logged_in: AtomicBool,
     /// The name of its user.
     pub user: Mutex<Arc<str>>,
@@ -64,13 +64,13 @@ pub struct ClientInfo {
     pub query_buffer_bytes: AtomicUsize,
     /// Reply bytes not yet sent.
     pub output_buffer_bytes: AtomicUsize,
-    /// Messages that it has published and that may not be delivered yet.
+    /// Number of messages that the client has published and that still wait in the reply gate.
     pub unheard_messages: AtomicUsize,
     /// Memory of the names of channels and patterns that it is subscribed to, bytes.
     pub subscriptions_bytes: AtomicUsize,
     /// Memory of the prefixes that it tracks, bytes.
     pub prefixes_bytes: AtomicUsize,
-    /// The memory that was last added for this client to that of all clients, bytes.
+    /// This client's current contribution to `Clients::memory_bytes`.
     counted_bytes: AtomicUsize,
     /// Since when its unread output has been above the soft limit, wall clock, ms; 0 while it is not.
     pub over_soft_limit_since_ms: AtomicU64,
@@ -105,14 +105,14 @@ pub struct ClientInfo {
     pub is_over_output_limit: AtomicBool,
     /// It has connected to `service-port`, of this member or of another one.
     pub is_of_service_port: bool,
-    /// For such a client: which master has its session.
+    /// For a client of `service-port`: which master hosts its session.
     pub session_epoch: SessionEpoch,
     /// Another member has its session, and this one forwards its bytes.
     pub is_forwarded: AtomicBool,
-    /// The member that forwards it has said that it has closed its side.
+    /// The forwarding member has reported that the client closed its side of the connection.
     pub has_hung_up: AtomicBool,
-    /// The member that the client is connected to is stopping. Its blocking commands, including a current
-    /// one, take no more elements and wait until the connection is closed.
+    /// The member that the client is connected to is stopping. The client's blocking commands, including a
+    /// current one, take no more elements and wait until the connection is closed.
     pub gets_no_jobs: AtomicBool,
     /// It gets another client's invalidations (CLIENT TRACKING … REDIRECT).
     pub is_redirect_target: AtomicBool,
@@ -124,7 +124,7 @@ pub struct ClientInfo {
 }
 
 impl ClientInfo {
-    /// Notes that the client has sent or taken something, though no whole command has run.
+    /// Resets the idle time when the client has sent or received bytes without completing a command.
     pub fn note_activity(&self) {
         self.last_command_at_ms.store(platform::wall_clock_ms(), Ordering::Relaxed);
     }
@@ -193,16 +193,16 @@ impl ClientInfo {
         if self.follows_redirects.load(Ordering::Relaxed) { "r" } else { "" }
     }
 
-    /// Whether the client has disconnected, or is being disconnected. This asks the system, because the
-    /// client's own task notices it later.
+    /// Whether the client has disconnected, or is being disconnected. This checks the socket directly,
+    /// because the client's own task notices a disconnect only later.
     pub fn has_left(&self) -> bool {
         self.killed.load(Ordering::Acquire)
             || self.has_hung_up.load(Ordering::Acquire)
             || self.socket.get().is_some_and(SocketObserver::is_closed)
     }
 
-    /// Whether its session can move to another master. A cache or a monitor would miss notifications in the
-    /// move, and only a closed connection tells the client so.
+    /// Whether its session can move to another master. A client with CLIENT TRACKING or MONITOR cannot: it
+    /// would miss notifications during the move, and only a closed connection tells the client so.
     pub fn can_move(&self) -> bool {
         let ties = [&self.is_monitor, &self.is_tracking, &self.is_redirect_target];
         !ties.into_iter().any(|tie| tie.load(Ordering::Relaxed))
@@ -259,7 +259,7 @@ impl SessionEpoch {
         Self::epoch_of(self.0.load(Ordering::SeqCst))
     }
 
-    /// Whether the session is to leave.
+    /// Whether the session has been recalled from its master.
     #[inline]
     pub fn is_recalled(&self) -> bool {
         self.0.load(Ordering::Acquire) & 1 == 1
@@ -330,7 +330,7 @@ impl WakeSignal {
         }
     }
 
-    /// Ready after a signal was sent. The signal is used up by this.
+    /// Ready once a signal was sent. Consumes the signal.
     pub fn poll_received(&self, context: &mut Context<'_>) -> Poll<()> {
         if self.take() {
             return Poll::Ready(());
@@ -340,7 +340,7 @@ impl WakeSignal {
             *listener = Some(context.waker().clone());
         }
         drop(listener);
-        // A signal that was sent in between may have woken the previous listener only.
+        // Check again: a signal sent before the new waker was stored would have woken only the previous one.
         if self.take() { Poll::Ready(()) } else { Poll::Pending }
     }
 
@@ -371,8 +371,8 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// For a member of a replica set. Its ids begin at a random number, because they move to other members
-    /// with their clients. They stay below 2^53, which JavaScript can hold.
+    /// For a member of a replica set. Client ids begin at a random number to avoid collisions, because a
+    /// client keeps its id on other members. They stay below 2^53, which JavaScript can hold.
     pub fn for_member() -> Self {
         Self { next_id: AtomicU64::new(platform::rng().u64(1..900_000) * 10_000_000_000), ..Self::default() }
     }
@@ -497,8 +497,8 @@ impl Clients {
         }
     }
 
-    /// Counts a client's memory again, unless it has disconnected. Returns that of all clients, bytes, as
-    /// last counted for each.
+    /// Recounts a client's memory, unless it has disconnected. Returns the total of all clients' latest
+    /// counts, in bytes.
     pub fn count_memory(&self, client: &ClientInfo) -> usize {
         let bytes = client.memory_bytes();
         // Several tasks may count the same client at the same time. Each subtracts the value that it has

@@ -88,7 +88,7 @@ impl CommandLogs {
 /// The newest commands that have reached one threshold.
 #[derive(Default)]
 pub struct CommandLog {
-    /// The highest number stands for a negative threshold, which no command reaches.
+    /// `u64::MAX`, which no command reaches, stands for a negative setting (logging off).
     threshold: AtomicU64,
     length_max: AtomicU64,
     next_id: AtomicU64,

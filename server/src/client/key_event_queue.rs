@@ -1,5 +1,5 @@
 //! Messages that no client's request caused: a key has expired, or was evicted. They wait here for a worker,
-//! which sends them when the log is safe up to the change that they tell of.
+//! which sends them when the log is committed up to the change that they report.
 
 use std::sync::{Arc, OnceLock};
 
@@ -8,7 +8,7 @@ use holdfast_storage::log::ReplyPoint;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Further messages are dropped. Messages about keys may be lost, as in Redis.
+/// The queue's capacity; further messages are dropped. Keyspace notifications may be lost in Redis, too.
 const QUEUED_MAX: usize = 1 << 17;
 
 /// A message to publish.
@@ -27,7 +27,7 @@ impl Publication {
     }
 }
 
-/// A message, and the part of the log that it tells of.
+/// A message, and the log position of the change that it reports.
 pub type QueuedPublication = (ReplyPoint, Publication);
 
 /// The waiting messages of one node.
@@ -38,12 +38,13 @@ pub struct KeyEventQueue {
 }
 
 impl KeyEventQueue {
-    /// Makes the worker that `wake` wakes responsible for the messages; `false`: another worker is already.
+    /// Makes the worker that `wake` wakes responsible for the messages; `false`: another worker has already
+    /// claimed them.
     pub fn claim(&self, wake: &Arc<Notify>) -> bool {
         self.worker.set(wake.clone()).is_ok()
     }
 
-    /// Adds messages, which may be sent when the log is safe up to `point`.
+    /// Adds messages, which may be sent when the log is committed up to `point`.
     pub fn push(&self, point: ReplyPoint, publications: Vec<Publication>) {
         if publications.is_empty() {
             return;

@@ -9,12 +9,12 @@ use holdfast_protocol::resp::Protocol;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
-/// Messages that the same clients get, one after the other, encoded in RESP3.
+/// A run of consecutive messages for the same clients, encoded in RESP3.
 #[derive(Default, Debug)]
 pub struct Messages {
     /// All messages.
     pub bytes: Vec<u8>,
-    /// Where each message begins. In RESP2 only the byte there differs.
+    /// Where each message begins. The RESP2 encoding differs only in that first byte.
     pub starts: SmallVec<[usize; 1]>,
 }
 
@@ -48,7 +48,7 @@ impl Mailbox {
             let Messages { bytes, starts } = &*messages;
             taken += bytes.len();
             // A notification of a changed key (CLIENT TRACKING) cannot be sent in RESP2, where it would be
-            // taken for a reply. It was written before the client switched to RESP2.
+            // taken for a reply. This one was queued before the client switched to RESP2, so drop it.
             if protocol == Protocol::Resp2 && bytes.starts_with(b">2\r\n") {
                 continue;
             }
@@ -62,7 +62,7 @@ impl Mailbox {
         self.bytes.fetch_sub(taken, Ordering::AcqRel);
     }
 
-    /// Adds messages. Returns the bytes of all that wait now.
+    /// Adds messages. Returns the total size of the waiting messages, in bytes.
     pub fn put(&self, messages: Arc<Messages>) -> usize {
         let mut waiting = self.messages.lock();
         let length = messages.bytes.len();

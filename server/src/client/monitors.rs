@@ -21,7 +21,7 @@ pub struct Monitors {
 }
 
 impl Monitors {
-    /// Whether there is such a client.
+    /// Whether any client runs MONITOR.
     pub fn has_any(&self) -> bool {
         self.count.load(Ordering::Relaxed) > 0
     }
@@ -44,8 +44,8 @@ impl Monitors {
         }
     }
 
-    /// Shows a request, without passwords, to all of them. A client that has more than `hard_bytes` unread is
-    /// disconnected (0: no limit).
+    /// Shows a request, without passwords, to all monitoring clients. A client that has more than
+    /// `hard_bytes` unread is disconnected (0: no limit).
     pub fn show(&self, request: Arguments<'_>, session: &Session, by_script: bool, hard_bytes: usize) {
         let now_us = platform::wall_clock_us();
         let (database, hidden) = (session.database().0, secrets::password_positions(request));

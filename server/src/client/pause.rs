@@ -20,7 +20,7 @@ pub enum PauseMode {
 
 #[derive(Default)]
 struct Active {
-    /// CLIENT PAUSE: what, and until when (wall clock, ms).
+    /// The mode of CLIENT PAUSE, and its end time (wall clock, ms).
     client: Option<(PauseMode, u64)>,
     /// A handover holds writes until this time (wall clock, ms).
     handover: Option<u64>,

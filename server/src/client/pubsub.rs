@@ -14,10 +14,10 @@ use parking_lot::RwLock;
 use super::clients::ClientInfo;
 use super::mailbox::Messages;
 
-/// At most this many messages are put into mailboxes as one.
+/// At most this many messages are batched into one mailbox entry.
 const TOGETHER_MAX: usize = 64;
-/// Only messages of at most this size, with the channel's name, are put into mailboxes together. So a
-/// client's task can still take a little at a time.
+/// Only messages of at most this size, with the channel's name, are batched, so that a client's task can
+/// still drain its mailbox in small pieces.
 const TOGETHER_BYTES_MAX: usize = 1024;
 
 /// How a client subscribes: by name or by pattern.
@@ -105,8 +105,8 @@ impl Channels {
         state.names.get(channel).map_or(0, Vec::len) + by_pattern
     }
 
-    /// Delivers messages to all subscribers, in this order. One that has more than `hard_bytes` unread is
-    /// disconnected (0: no limit).
+    /// Delivers messages to all subscribers, in this order. A subscriber that has more than `hard_bytes`
+    /// unread is disconnected (0: no limit).
     pub fn deliver(&self, published: &[&Published], hard_bytes: usize) {
         self.deliver_to(|_| true, published, hard_bytes);
     }
@@ -130,8 +130,8 @@ impl Channels {
         for run in published.chunk_by(|one, next| may_go_together(one, next)) {
             let Published { channel, is_sharded, .. } = run[0];
             let patterns: Vec<_> = if *is_sharded { Vec::new() } else { state.matching(channel).collect() };
-            // A client that is subscribed by name and by pattern gets a message twice before it gets the next
-            // one.
+            // No batching with patterns: a client that is subscribed by name and by pattern must get both
+            // copies of a message before the next message.
             let together_max = if patterns.is_empty() { TOGETHER_MAX } else { 1 };
             for together in run.chunks(together_max) {
                 if let Some(clients) = state.by_name(*is_sharded).get(&**channel) {
@@ -189,8 +189,8 @@ fn push_messages(args: &[&[u8]], published: &[&Published]) -> Messages {
     messages
 }
 
-/// Gives messages to these clients, which share their memory. A client that has more than `hard_bytes` unread
-/// is disconnected (0: no limit).
+/// Puts one shared copy of the messages into the mailboxes of the clients. A client that has more than
+/// `hard_bytes` unread is disconnected (0: no limit).
 pub fn send_to_clients<'c>(
     clients: impl IntoIterator<Item = &'c Arc<ClientInfo>>,
     messages: impl Into<Messages>,

@@ -1,6 +1,6 @@
-//! Gives clients the numbers by which records name their writers (`storage/src/slots/writers.rs`).
-//! Connections with the same name, user and host share one. A number goes to another writer only when all its
-//! grants have ended.
+//! Assigns writer numbers, which identify the client behind each log record. A *note* in the log maps a
+//! number to its client (`storage/src/slots/writers.rs`). Connections with the same name, user and host share
+//! a number. A number goes to another writer only when all its grants have ended.
 
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::slots::writers::{NOTE_LASTS_MS, Writer, WriterNumber};
@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use super::clients::ClientInfo;
 
-/// The index of the number for writers that get none of their own. Each of their records has a note.
+/// The index of the number that writers share when no other number is free. Each of their records has a note.
 const SHARED: usize = WriterNumber::CLIENTS - 1;
 
 /// A connection's permission to use a number without logging a note.
@@ -17,7 +17,8 @@ pub struct Grant {
     number: WriterNumber,
     /// When its note was logged, wall clock, ms.
     noted_ms: u64,
-    /// The log's era then. In another one the note may be gone, and another master may have used the number.
+    /// The log's era when the note was logged. In a later era the note may be gone, and another master may
+    /// have used the number.
     era: u64,
 }
 
@@ -63,7 +64,8 @@ impl WriterNumbers {
             known.push((key, now_ms));
             return known.len() - 1;
         }
-        // Twice the time: a command that began just before the end of a grant may not have been logged yet.
+        // Wait twice `NOTE_LASTS_MS` before reusing a number: a command that began just before the end of a
+        // grant may not have been logged yet.
         let free = known
             .iter_mut()
             .enumerate()

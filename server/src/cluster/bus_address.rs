@@ -1,5 +1,5 @@
-//! The addresses that the bus listens on. It carries the values of all keys and the cluster's decisions, so
-//! it is closed by default: without a secret it listens on this machine only.
+//! The addresses that the bus listens on. The bus carries the values of all keys and the cluster's decisions,
+//! so it is closed by default: without a secret it listens on this machine only.
 
 use std::net::IpAddr;
 
@@ -34,7 +34,7 @@ pub fn of_cluster_node(config: &Config) -> Result<Vec<String>, String> {
     Ok(LOOPBACK.map(str::to_owned).to_vec())
 }
 
-/// Checks that other machines are not sent to a bus that listens on this machine only.
+/// Checks that the node does not announce an external address while its bus listens on loopback only.
 ///
 /// # Errors
 /// When `host`, which is to be announced, is for other machines, and there is no secret.

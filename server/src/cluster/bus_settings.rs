@@ -15,8 +15,8 @@ use crate::platform::sabotage::{self, Switch};
 /// The value of `cluster-secret-previous` that means there was no secret.
 const NO_SECRET: &str = "none";
 
-/// The address from which this node connects to others. They tell a node from its copy by that address, so a
-/// cluster node that listens on a single one uses it.
+/// The address from which this node connects to others. Peers use it to distinguish a node from a clone of
+/// it, so a cluster node that binds a single address also connects from that address.
 pub fn source_address(config: &Config) -> Option<IpAddr> {
     let listens_on = match &config.bind[..] {
         [only] if config.cluster_enabled => only.parse().ok().filter(|ip: &IpAddr| !ip.is_unspecified()),
@@ -106,9 +106,10 @@ fn configured_secrets(config: &Config) -> Secrets {
 }
 
 /// The password that lets a node join a cluster without `cluster-secret`. A node may do everything, so the
-/// password counts only while it gives a client all permissions, too.
+/// password is valid only while it also gives a client all permissions.
 fn join_password(config: &Config, users: &Users) -> Option<String> {
-    // Files from Redis have both. After `requirepass` was changed, the old password must not open the bus.
+    // Redis configurations set both directives. Prefer `requirepass`, so that an old password left in
+    // `masterauth` does not open the bus.
     let password = if config.requirepass.is_empty() { &config.masterauth } else { &config.requirepass };
     let user = users.table().default_user().clone();
     (user.has_all_permissions() && user.accepts(&hash_of(password.as_bytes()))).then(|| password.clone())

@@ -15,7 +15,7 @@ use crate::platform;
 
 /// The outcome is awaited for this long. The members give a handover up in half of that time.
 const TIMEOUT_MS: u64 = 2 * HANDOVER_MS_MAX;
-/// How long a refused proposal waits for the change that was in its way to reach this member.
+/// How long a refused proposal waits for the conflicting registry change to reach this member.
 const VIEW_MS_MAX: u64 = 1000;
 
 /// Why the master has not changed, as far as this member knows. Displays as the error reply of FAILOVER.
@@ -35,11 +35,11 @@ pub enum HandoverError {
     NotAReplica,
     /// No replica can take over, or the named one cannot.
     NoSuccessor,
-    /// It was aborted, or an election has replaced it.
+    /// The handover was aborted, or an election has replaced it.
     GivenUp,
-    /// It was aborted at the caller's timeout.
+    /// The handover was aborted at the caller's timeout.
     TimedOut,
-    /// Its outcome has not arrived in time.
+    /// The handover's outcome has not arrived in time.
     Undecided,
     /// The metadata group has not made the change; with the error reply.
     NotMade(String),
@@ -72,7 +72,7 @@ impl fmt::Display for HandoverError {
 }
 
 impl HandoverError {
-    /// The error reply of SENTINEL FAILOVER. Tools for Sentinels know two of them by their code.
+    /// The error reply of SENTINEL FAILOVER. Sentinel tools recognize two of these errors by their code.
     pub fn for_sentinel(&self) -> String {
         match self {
             Self::UnderWay | Self::Electing => "INPROG a handover or an election is under way".to_owned(),
@@ -89,7 +89,7 @@ fn shard_config_of_set(view: &View) -> Result<(ShardId, &ShardConfig), HandoverE
     Ok((shard, view.registry.shards.get(&shard).ok_or(HandoverError::NotFormed)?))
 }
 
-/// Whether the member announces this host, and this port as its own or as its service port.
+/// Whether `node` announces `host`, and `port` as either its client port or its service port.
 fn is_at(node: &NodeView, (host, port): &(String, u16)) -> bool {
     let address = &node.record.address;
     let service_port = address.replica_set.as_ref().map(|member| member.service_port);
@@ -143,8 +143,9 @@ pub async fn hand_over(
         .unwrap_or(Err(HandoverError::Undecided))
 }
 
-/// Returns the handover's epoch and its successor. A proposal is refused if the in-sync set has changed since
-/// this member's view. It is made once more then, unless another master leads.
+/// Proposes the handover, and returns its epoch and the successor. A proposal is refused if the in-sync set
+/// has changed since this member's view. In that case it is retried once with the newer view, unless the
+/// master has changed.
 async fn begin(cluster: &Handle, target: Option<&(String, u16)>) -> Result<(Epoch, NodeId), HandoverError> {
     let propose = async |view: &View| {
         let change = beginning(view, target)?;

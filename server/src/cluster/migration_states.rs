@@ -8,7 +8,7 @@ use holdfast_cluster::gossip::view::{Owner, View};
 use holdfast_ids::{NodeId, ShardId, SlotId};
 use parking_lot::Mutex;
 
-/// CLUSTER NODES waits for a migration until this long after it was answered.
+/// CLUSTER NODES waits for a migration for at most this long after the OK that started it.
 const EXPECTED_MS: u64 = 5000;
 
 /// The migration state of a slot.
@@ -104,9 +104,9 @@ impl MigrationStates {
         self.expected.lock().values().filter(|one| one.is_awaited(view, now_ms)).copied().collect()
     }
 
-    /// Removes the states of migrations that have completed or no longer can, so that a slot that comes back
-    /// later has none. A master that has become a replica loses all states: they would stop every reshard,
-    /// and a replica refuses SETSLOT.
+    /// Removes the states of migrations that have completed or no longer can, so that a slot that returns
+    /// later has no stale state. A master that has become a replica loses all states: they would stop every
+    /// reshard, and a replica refuses SETSLOT.
     pub fn remove_outdated(&self, view: &View, now_ms: u64) {
         let is_mine = |slot| matches!(view.owner(slot), Owner::Me(_));
         let is_replica = view.myself().is_some_and(|me| me.replica_of.is_some());

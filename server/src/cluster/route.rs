@@ -40,8 +40,8 @@ pub fn single_slot(slots: impl IntoIterator<Item = SlotId>) -> Result<Option<Slo
     if slots.all(|slot| Some(slot) == first) { Ok(first) } else { Err(CommandError::CrossSlot) }
 }
 
-/// How clients are told where a node is (`cluster-preferred-endpoint-type`). An empty text stands for the
-/// host that the client has reached this node by, and `?` for a missing host name.
+/// How clients are told where a node is (`cluster-preferred-endpoint-type`). An empty string tells the client
+/// to use the host that it is connected to. `?` stands for a missing host name.
 pub fn endpoint(address: &NodeAddress, preferred: EndpointType) -> &str {
     match preferred {
         EndpointType::Ip => &address.ip,
@@ -51,8 +51,8 @@ pub fn endpoint(address: &NodeAddress, preferred: EndpointType) -> &str {
     }
 }
 
-/// Whether a master goes on answering reads although the cluster is down. That is safe while only other
-/// masters' slots are not served.
+/// Whether a master goes on answering reads although the cluster is down. That is safe only if the cause is
+/// that other slots are unassigned or have failed.
 pub fn reads_go_on(down: DownReason, config: &Config) -> bool {
     config.cluster_allow_reads_when_down
         && matches!(down, DownReason::SlotUnassigned | DownReason::SlotFailed)
@@ -126,13 +126,14 @@ pub fn served_epoch(routes: &Routes) -> Option<Epoch> {
 pub enum OnOwnPort {
     /// It answers as a replica does.
     AsReplica,
-    /// The request waits, because this will pass.
+    /// The request waits, because this node owns the slots and the condition is temporary.
     Waits,
     /// The client gets this error.
     Refuses(&'static str),
 }
 
-/// Decides how such a request is handled. Clients of a replica set do not understand MOVED or CLUSTERDOWN.
+/// Decides how a member that is not serving as master handles a request on its own `port`. Clients of a
+/// replica set do not understand MOVED or CLUSTERDOWN.
 pub fn on_own_port(routes: &Routes) -> OnOwnPort {
     OnOwnPort::Refuses(match (owner_of_all(routes), routes.down) {
         (Owner::Unassigned, _) | (_, Some(DownReason::SlotUnassigned | DownReason::NotJoined)) => {

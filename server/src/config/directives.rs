@@ -51,8 +51,8 @@ pub struct Directive {
     pub changes_at_run_time: bool,
     /// Who may see it.
     pub secrecy: Secrecy,
-    /// It names a place for data, or can shorten how long they are kept. `enable-protected-configs` says who
-    /// may change it.
+    /// The directive says where data are stored, or can shorten their retention. `enable-protected-configs`
+    /// says who may change it.
     pub is_protected: bool,
     /// What holdfast does with it.
     pub status: Status,
@@ -107,8 +107,8 @@ pub fn find(name: &str) -> Option<usize> {
     DIRECTIVES.iter().position(|directive| directive.has_name(name))
 }
 
-/// Whether the directive of this name holds a password. An unknown name counts if it could be such a
-/// directive with a typing error, or a tool's option for a password.
+/// Whether the directive of this name holds a password. Also true for an unknown name that could be a
+/// misspelling of such a directive, or a tool's password option.
 pub fn is_secret(name: &str) -> bool {
     match find(name) {
         Some(index) => DIRECTIVES[index].secrecy != Secrecy::Public,
@@ -125,8 +125,8 @@ pub fn has_credentials(word: &str) -> bool {
     has_user || word.split_once("://").is_some_and(|(_, rest)| rest.contains(['?', '=']))
 }
 
-/// Whether a line that begins with this word describes a user. Like `include`, that is no directive with a
-/// value.
+/// Whether a line that begins with `name` defines a user. Like `include`, such a line is not a directive in
+/// the table.
 pub fn is_user(name: &str) -> bool {
     name.eq_ignore_ascii_case("user")
 }
@@ -199,7 +199,7 @@ const STAND_INS: [[&str; 3]; 4] = [
     ["maxmemory-policy", "volatile-lrm", "volatile-lru"],
 ];
 
-/// The value that is used instead of the one in this line, if holdfast lacks that.
+/// The substitute for the value in `line`, if holdfast does not support that value.
 pub fn stand_in(line: &[String]) -> Option<&'static str> {
     let [name, value] = line else { return None };
     let fits = |row: &&[&str; 3]| name.eq_ignore_ascii_case(row[0]) && value.eq_ignore_ascii_case(row[1]);

@@ -1,5 +1,5 @@
-//! Reads the lines of files, of the command line and of standard input, each with its place:
-//! `holdfast server [file|-] [--option value …]`. What the lines mean is in [`super::directives`].
+//! Reads the lines of files, of the command line and of standard input, each with its origin: `holdfast
+//! server [file|-] [--option value …]`. What the lines mean is in [`super::directives`].
 //!
 //! [`super::directives`]: crate::config::directives
 
@@ -228,7 +228,7 @@ fn option_line(text: &str) -> Result<Line, ConfigError> {
 }
 
 fn not_utf8(word: OsString) -> ConfigError {
-    // It may be a password.
+    // Report only the word's length, because it may be a password.
     let text = format!("a word of {} bytes", word.len());
     ConfigError { origin: Origin::CommandLine, text, problem: Problem::NotUtf8 }
 }
@@ -252,7 +252,8 @@ fn unreadable(origin: Origin, path: &str, error: &std::io::Error) -> ConfigError
     ConfigError { origin, text: path.to_owned(), problem: Problem::Unreadable(error.to_string()) }
 }
 
-/// `named` is the place of the file's name.
+/// Appends the lines of the file at `path` to `found`. `named` is where the file was named, for error
+/// messages.
 fn read_file(path: &Path, named: Origin, depth: usize, found: &mut Found) {
     let text = path.display().to_string();
     if depth > INCLUDE_DEPTH_MAX {

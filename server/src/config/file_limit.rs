@@ -3,12 +3,12 @@
 use crate::config::Config;
 use crate::platform;
 
-/// Files that are kept free for the node itself: for the next segment of its log, for images, and for the bus
-/// with all connections that may be in their handshake at once. A log that cannot open its next segment has
-/// failed for good.
+/// File descriptors reserved for the node itself: for the next segment of its log, for images, and for the
+/// bus with all connections that may be in their handshake at once. A log that cannot open its next segment
+/// has failed for good.
 pub const OWN_FILES: u64 = 512;
 
-/// `sentinel-port` has room for half as many connections as `maxclients`, in addition to them.
+/// File descriptors for `sentinel-port`: half of `maxclients`, on top of those for clients.
 fn sentinel_files(config: &Config) -> u64 {
     if config.sentinel_port == 0 { 0 } else { config.maxclients.div_ceil(2) }
 }
@@ -17,13 +17,14 @@ fn wanted(config: &Config) -> u64 {
     config.maxclients + sentinel_files(config) + 2 * OWN_FILES
 }
 
-/// The most connections to `sentinel-port`. Where the system allows too few files, they get a third of them.
+/// The most connections to `sentinel-port`. If the system's file limit is too low, these connections get a
+/// third of the available descriptors.
 pub fn sentinel_connections_max(config: &Config) -> u64 {
     sentinel_files(config).min(platform::raise_file_limit(wanted(config)).saturating_sub(OWN_FILES) / 3)
 }
 
-/// Raises the limit to what `maxclients` needs, as far as the system allows. With less, clients are turned
-/// away earlier.
+/// Raises the limit to what `maxclients` needs, as far as the system allows. With a lower limit, clients are
+/// turned away earlier.
 pub fn apply(config: &Config) {
     let wanted = wanted(config);
     let limit = platform::raise_file_limit(wanted);

@@ -29,7 +29,7 @@ impl KeyEvents {
         LETTERS.find(letter).map(|index| 1 << index)
     }
 
-    /// Whether this letter is among them.
+    /// Whether the class `letter` is enabled.
     pub fn has(self, letter: char) -> bool {
         Self::bit(letter).is_some_and(|bit| self.0 & bit != 0)
     }

@@ -6,7 +6,7 @@
 
 /// `notify-keyspace-events`.
 pub(crate) mod key_events;
-/// The kinds of values: checks a directive's text and puts it into one form.
+/// The kinds of values: validates and normalizes a directive's text.
 pub mod value_kind;
 /// The types of the configuration's fields.
 pub(crate) mod setting_types;
@@ -16,7 +16,7 @@ pub(crate) mod settings;
 mod replica_set;
 /// The table of all directives: what each may hold, and whether holdfast needs it.
 pub mod directives;
-/// Reads the lines of files, of the command line and of standard input, each with its place.
+/// Reads the lines of files, of the command line and of standard input, each with its origin.
 pub(crate) mod file;
 /// The checked texts of all directives.
 pub mod values;

@@ -13,7 +13,8 @@ use crate::config::file::Origin;
 use crate::config::{Line, has_credentials, is_secret};
 use crate::platform;
 
-/// Under this name the program is `holdfast server`. Units and scripts call it so, by a link.
+/// When invoked under this name, the program acts as `holdfast server`. systemd units and scripts use a link
+/// with this name.
 pub const SERVER_NAME: &str = "holdfast-server";
 
 /// What is shown in place of a password, as Redis does.
@@ -59,8 +60,8 @@ pub fn password_positions(arguments: Arguments<'_>) -> Vec<usize> {
     } else if is(0, "acl") && is(1, "dryrun")
         || is(0, "command") && (is(1, "getkeys") || is(1, "getkeysandflags"))
     {
-        // These have a command as their arguments. A command nested one level deeper is hidden without being
-        // parsed.
+        // These commands take another command as their arguments. A command nested one level deeper is hidden
+        // without being parsed.
         let start = arguments.len().min(if is(0, "acl") { 3 } else { 2 });
         match is(start, "command") || is(start + 1, "dryrun") {
             true => (start..arguments.len()).collect(),
@@ -71,7 +72,8 @@ pub fn password_positions(arguments: Arguments<'_>) -> Vec<usize> {
     }
 }
 
-/// A mistyped name, a missing value or a password with a space must not show a password either.
+/// The positions of passwords in CONFIG SET. They must be hidden even after a mistyped name or a missing
+/// value, and when a password contains a space.
 fn in_config_set(arguments: Arguments<'_>) -> Vec<usize> {
     let text = |index: usize| String::from_utf8_lossy(arguments[index]);
     let (mut found, mut follows_secret) = (Vec::new(), false);
@@ -91,11 +93,11 @@ fn in_config_set(arguments: Arguments<'_>) -> Vec<usize> {
     found
 }
 
-/// The program's name and arguments. If they have passwords, the program first starts again in the same
-/// process: with a command line that shows none, and with the true one in [`ARGUMENTS`].
+/// The program's name and arguments. If they contain passwords, the program first re-executes itself with a
+/// redacted command line, and passes the real one in [`ARGUMENTS`].
 pub fn command_line() -> Vec<OsString> {
     let given: Vec<OsString> = std::env::args_os().collect();
-    // A child inherits the variable, but not the id.
+    // Check the process id, because a child process inherits the variable and must ignore it.
     let own = format!("{} ", platform::process_id());
     let kept = std::env::var(ARGUMENTS).ok();
     if let Some(Ok(words)) =
@@ -148,7 +150,7 @@ fn without_passwords(arguments: &[OsString]) -> Vec<OsString> {
 /// container's secret needs no quoting.
 ///
 /// # Errors
-/// When a value is no text.
+/// When a value is not valid UTF-8.
 pub fn of_variables() -> io::Result<Vec<Line>> {
     let mut all = Vec::new();
     for (variable, name) in

@@ -81,7 +81,7 @@ pub struct OutputLimit {
     pub hard_bytes: usize,
     /// A client with more is disconnected after `soft_ms`.
     pub soft_bytes: usize,
-    /// How long more than `soft_bytes` are allowed.
+    /// How long a client may stay above `soft_bytes`.
     pub soft_ms: u64,
 }
 
@@ -110,7 +110,7 @@ pub enum MemoryShare {
 }
 
 impl MemoryShare {
-    /// The amount in bytes, if the whole has this many.
+    /// The amount in bytes. A percentage is taken of `whole` bytes.
     pub fn bytes(self, whole: u64) -> u64 {
         match self {
             Self::Bytes(bytes) => bytes,
@@ -226,7 +226,7 @@ choice! {
 }
 
 choice! {
-    /// Which servers read a file with fields that expire.
+    /// Which servers can read an RDB file that contains hash fields with expiry times.
     RdbFormat {
         /// Redis 7.4 and later.
         Redis "redis",
@@ -242,7 +242,7 @@ choice! {
         Ip "ip",
         /// The host name.
         Hostname "hostname",
-        /// The address that they know already.
+        /// No address: clients use the one that they are connected to.
         UnknownEndpoint "unknown-endpoint",
     }
 }
@@ -284,7 +284,7 @@ choice! {
 }
 
 impl AllowedFrom {
-    /// Whether a client with this address is among them.
+    /// Whether a client at the address `client` is allowed.
     pub fn allows(self, client: IpAddr) -> bool {
         self == Self::Yes || self == Self::Local && client.to_canonical().is_loopback()
     }

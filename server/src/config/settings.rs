@@ -330,7 +330,7 @@ impl Config {
     /// The port of the bus.
     ///
     /// # Errors
-    /// When there is no port left for it.
+    /// When the client port plus `BUS_PORT_OFFSET` exceeds 65535.
     pub fn bus_port(&self) -> Result<u16, String> {
         match self.cluster_port {
             0 => self.any_port().checked_add(BUS_PORT_OFFSET).ok_or_else(|| {
@@ -363,8 +363,8 @@ impl Config {
 }
 
 impl Config {
-    /// Tells the data types from which size on a collection leaves its compact form, and whether uses of keys
-    /// are counted. These settings are global in the process.
+    /// Sets the size limits of the collections' compact encodings, and whether key accesses are counted for
+    /// LFU. These settings are global in the process.
     pub fn apply_global_limits(&self) {
         let all = [
             (&limits::HASH_MAX_LISTPACK_ENTRIES, self.hash_max_listpack_entries),

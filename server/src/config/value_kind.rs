@@ -1,5 +1,5 @@
-//! The kinds of values that directives hold. Checks a value and puts it into the one form that CONFIG GET
-//! shows.
+//! The kinds of values that directives hold. Validates a value and converts it to the canonical form that
+//! CONFIG GET shows.
 
 use std::net::IpAddr;
 
@@ -20,7 +20,7 @@ pub enum ValueKind {
         /// The largest value.
         max: i64,
     },
-    /// A port, or how far it is above `port`: `+100`. So several nodes can read one file.
+    /// A port, or an offset from `port` such as `+100`, so that several nodes can share one file.
     PortOrDistance,
     /// Bytes, with units (`64mb`, `1gb`, `512k`).
     Memory {
@@ -227,7 +227,7 @@ fn percentiles(words: &[String]) -> Result<String, String> {
 }
 
 fn save_points(words: &[String]) -> Result<String, String> {
-    // Both `save ""` and `save` mean that there are none.
+    // Both `save ""` and `save` mean no save points.
     let words = match words {
         [word] if word.is_empty() => &words[1..],
         _ => words,

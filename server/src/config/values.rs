@@ -45,7 +45,7 @@ impl Values {
         config
     }
 
-    /// The lines of all directives whose value is another one than `before`, without passwords.
+    /// The lines of all directives whose value differs from `before`, with passwords redacted.
     pub fn lines_that_differ(&self, before: &Self) -> Vec<String> {
         let differs = |index: &usize| self.texts[*index] != before.texts[*index];
         let lines = |index: usize| {
@@ -74,7 +74,7 @@ impl Values {
         };
         let directive = &DIRECTIVES[index];
         let words = stand_in.as_ref().map_or(words, |value| value.as_slice());
-        // A word may hold several: --save "900 1".
+        // One argument may hold several words: --save "900 1".
         let words: Vec<String> = words.iter().flat_map(|word| directive.kind.split(word)).collect();
         let text = directive.kind.normalize(&words, &self.texts[index]).map_err(Problem::Value)?;
         if let Status::Unsupported(why) = directive.status

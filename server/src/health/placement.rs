@@ -33,8 +33,8 @@ fn shards(nodes: &[Node]) -> Vec<Members<'_>> {
         .collect()
 }
 
-/// The master that a new replica on this machine should follow: one without a copy there, and of these one
-/// with few copies.
+/// The master that a new replica on `machine` should follow. Prefers shards without a copy on that machine,
+/// then shards with few copies.
 pub fn master_for<'n>(nodes: &'n [Node], machine: &str) -> Option<&'n Node> {
     let shards = shards(nodes).into_iter();
     let best = shards.min_by_key(|shard| (shard.machines(None).contains(machine), shard.count()));
@@ -44,7 +44,7 @@ pub fn master_for<'n>(nodes: &'n [Node], machine: &str) -> Option<&'n Node> {
 /// The shards that have two copies on one machine although another machine has room, with the commands that
 /// separate them.
 pub fn doubled(nodes: &[Node]) -> Vec<Problem> {
-    // The machine of a node that does not answer with this password is not known.
+    // A node that refuses our password does not report its machine, so placement cannot be judged.
     if nodes.iter().any(|node| node.is_alive && node.state == OTHER_PASSWORD) {
         return Vec::new();
     }
@@ -86,8 +86,8 @@ fn separate(shard: &Members<'_>, shards: &[Members<'_>]) -> Option<Problem> {
     let command = |node: &Node, master: &Node| {
         format!("redis-cli -h {} -p {} cluster replicate {}", node.host, node.port, master.id)
     };
-    // A shard with fewer copies gets the replica. Else two shards exchange theirs, and the shard that is safe
-    // already has one more meanwhile.
+    // Move the replica to a shard with fewer copies, if there is one. Otherwise swap replicas with another
+    // shard in two steps; between them that shard has one extra copy.
     let remedy = match others().find(|other| other.count() + 1 < shard.count()) {
         Some(other) => vec![command(replica, other.master)],
         None => others().find_map(|other| {

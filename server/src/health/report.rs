@@ -13,13 +13,13 @@ pub const TOO_FEW_REPLICAS: &str = "TAKES NO WRITES: too few replicas";
 /// State of a node that runs and refuses the password.
 pub const OTHER_PASSWORD: &str = "other password";
 
-/// State of a master that its replica hears, and the asking node does not.
+/// State of a master that its replica can reach, but the asking node cannot.
 pub const CUT_OFF: &str = "CUT OFF from this node; its replica hears it";
 /// State of a node at whose address another one answers.
 pub const ANOTHER_NODE: &str = "GONE: another node has its address";
 /// State of a node that runs, but does not report its stats.
 pub const HANGS: &str = "HANGS: probably its disk";
-/// The field that such a node gives in place of its INFO.
+/// The field that a hanging node returns in place of its INFO.
 pub const HANGS_FIELD: &str = "info_hangs";
 
 /// One node.
@@ -37,7 +37,7 @@ pub struct Node {
     pub port: u16,
     /// The machine (`cluster-zone`) that it is on.
     pub machine: String,
-    /// `master` or `replica`; in a replica set also `witness`, or `idle` for a member that has no part yet.
+    /// `master` or `replica`; in a replica set also `witness`, or `idle` for a member that has no role yet.
     pub role: &'static str,
     /// It is a member of a replica set.
     #[serde(skip)]
@@ -57,7 +57,7 @@ pub struct Node {
     pub is_copy: bool,
     /// It votes in the metadata group.
     pub votes: bool,
-    /// It says that it cannot use a vote.
+    /// The node reports that it is unable to vote (`cluster_can_vote:0`).
     pub cannot_vote: bool,
     /// It is a replica that is not promoted (`cluster-replica-no-failover`).
     pub is_never_promoted: bool,
@@ -88,7 +88,7 @@ pub struct NodeStats {
     pub used_memory: u64,
     /// `maxmemory`; 0 for no limit.
     pub maxmemory: u64,
-    /// It has tried in vain to open its `service-port`.
+    /// The node has failed to open its `service-port`.
     pub cannot_open_service_port: bool,
     /// Databases that its clients can select; `None` on a lone node.
     pub databases: Option<u64>,
@@ -102,7 +102,7 @@ pub struct NodeStats {
     pub checkpoint_needs_bytes: Option<u64>,
     /// Checkpoints that have failed since the last one that was completed.
     pub failed_checkpoints: u64,
-    /// When its certificate for TLS ends, in seconds since 1970.
+    /// When its TLS certificate expires, in seconds since 1970.
     pub certificate_ends_at: Option<u64>,
     /// Nodes that it refuses on the bus, or that refuse it.
     pub refused_nodes: u64,
@@ -114,7 +114,7 @@ pub struct NodeStats {
     pub clients: u64,
     /// Commands in the last second.
     pub commands_per_second: u64,
-    /// The time that 99 % of these commands did not exceed, without waiting for the log; microseconds.
+    /// 99th percentile latency of these commands, excluding the wait for the log; microseconds.
     pub command_p99_us: u64,
     /// How long its last fsync took, microseconds.
     pub last_fsync_us: u64,
@@ -133,10 +133,10 @@ pub struct Archive {
     pub url: String,
     /// `off`, `ok`, or one of the troubles that docs/backup.md lists.
     pub state: String,
-    /// For so many seconds acknowledged writes may be missing in it.
+    /// How far the archive lags behind the acknowledged writes, in seconds.
     pub behind_s: u64,
-    /// From this time on every moment of the node's shard can be restored, ms since 1970. Only a master says
-    /// it.
+    /// From this time on every moment of the node's shard can be restored, ms since 1970. Only masters report
+    /// this.
     pub restorable_from_ms: Option<u64>,
     /// Times before this cannot be restored, although `archive-keep` covers them; ms since 1970.
     pub lost_until_ms: Option<u64>,
@@ -148,9 +148,9 @@ pub struct Archive {
     pub backlog_setting: String,
     /// What is wrong, if the state is not `ok`.
     pub error: String,
-    /// Bytes of log that the node keeps for it.
+    /// Bytes of log that the node retains for the archive.
     pub backlog_bytes: u64,
-    /// Most bytes of log that the node would keep for it.
+    /// The limit for `backlog_bytes`.
     pub backlog_max_bytes: u64,
 }
 

@@ -13,8 +13,8 @@ use crate::platform::time::utc;
 
 /// The percentage of `maxmemory` from which memory is a problem, on nodes that refuse writes when full.
 const MEMORY_PERCENT_MAX: u64 = 90;
-/// A certificate is a problem this long before its end. Those that are renewed by a program are renewed
-/// earlier.
+/// A certificate is reported this many seconds before it expires. Automatic renewal happens earlier than
+/// that.
 const CERTIFICATE_S_MIN: u64 = 7 * 86_400;
 
 /// The copies of each shard.
@@ -56,7 +56,7 @@ pub fn machines_that_may_fail(nodes: &[Node], shards: &[Shard]) -> usize {
 
 /// Everything that needs attention. `now_s` is the time, in seconds since 1970.
 pub fn problems(nodes: &[Node], now_s: u64) -> Vec<Problem> {
-    // Causes first: what the living nodes say may follow from the dead ones.
+    // List dead nodes first, because they may be the cause of the live nodes' problems.
     let (living, dead): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.is_alive);
     let of_nodes = dead.into_iter().chain(living).flat_map(|node| {
         let found = [
@@ -121,7 +121,7 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
     let is_down = |cause: Cause| node.state.strip_prefix("DOWN: ") == Some(cause.name());
     let remedy = match () {
         () if node.state == LACKS_WRITES => {
-            // The command is refused for a member that has less than another one.
+            // Name the member with the longest log, because `accept-loss` is refused for any other.
             let replicas = nodes.iter().filter(|other| other.master.as_ref() == Some(&node.id));
             let fullest = replicas.chain([node]).max_by_key(|member| member.written_lsn).unwrap_or(node);
             let way_out = format!(
@@ -213,7 +213,8 @@ fn databases(node: &Node, nodes: &[Node]) -> Found {
     })
 }
 
-/// Only the master's setting counts, so a replica with another one loses the guarantee after a failover.
+/// Only the master's `write-ack` is in effect, so a replica with a different setting would lose the guarantee
+/// after a failover.
 fn write_ack(node: &Node, nodes: &[Node]) -> Found {
     let is_local = |node: &Node| node.stats.as_ref().filter(|_| !node.is_witness)?.acknowledges_locally;
     (node.is_of_replica_set && is_local(node)? && nodes.iter().any(|other| is_local(other) == Some(false))).then(|| {
@@ -353,7 +354,8 @@ fn archive_loss(node: &Node) -> Found {
     ))
 }
 
-/// After a failover the replica's settings count, and the shortest `archive-keep` deletes the restore points.
+/// Reports archive settings that differ between nodes. After a failover the replica's settings apply, and a
+/// shorter `archive-keep` would delete restore points.
 fn archive_settings(node: &Node, nodes: &[Node]) -> Found {
     let settings = |node: &Node| {
         let own = &node.stats.as_ref().filter(|stats| !stats.archive.url.is_empty())?.archive;

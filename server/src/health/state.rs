@@ -42,7 +42,7 @@ pub type Answer = Result<Fields, NoAnswer>;
 pub struct ClusterState {
     /// All slots are served, and nothing needs attention.
     pub is_well: bool,
-    /// The replica set that the nodes are; `None` for a sharded cluster and a lone node.
+    /// The replica set that the nodes form; `None` for a sharded cluster and a lone node.
     pub replica_set: Option<ReplicaSet>,
     /// What needs attention.
     pub problems: Vec<Problem>,
@@ -105,7 +105,7 @@ impl ClusterState {
             get("cluster_metadata_voters").split(',').filter(|id| !id.is_empty()).map(address).collect();
         voters.sort_unstable();
         let metadata_leader = info.get("cluster_metadata_leader").map(|id| address(id));
-        // A node that has another password runs: passwords are changed on one node after the other.
+        // A node that refuses our password is still alive: passwords are changed on one node at a time.
         let is_alive = |(line, answer): &(&NodeLine, &Answer)| match answer {
             Ok(_) => true,
             Err(error) => matches!(error, NoAnswer::OtherPassword | NoAnswer::CutOff) && !line.has("fail"),
@@ -414,7 +414,8 @@ fn state_of_answering_node(
         return ("ok".to_owned(), true);
     }
     if master.is_none() {
-        // The master cannot be asked, so the replica's own report decides. It has this from the registry.
+        // The master cannot be asked, so the replica's own report decides. The replica takes `in_sync` from
+        // the registry.
         return match get("in_sync") {
             Some("1") if !has_majority => ("master gone: NO MAJORITY".to_owned(), false),
             Some("1") if line.has("nofailover") => (NOT_PROMOTED.to_owned(), false),

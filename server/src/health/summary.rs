@@ -61,7 +61,8 @@ pub fn addresses(cluster: &ClusterState) -> Vec<(&'static str, String)> {
     kinds.into_iter().filter(|(_, all)| !all.is_empty()).map(|(kind, all)| (kind, all.join(" "))).collect()
 }
 
-/// The archive of the shard that is furthest behind, and the first moment that all shards have.
+/// A line about the archive: its URL, the largest lag of any shard, and the earliest time to which all shards
+/// can be restored.
 pub fn archive(nodes: &[Node]) -> Option<String> {
     let url = nodes
         .iter()

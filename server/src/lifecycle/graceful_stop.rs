@@ -52,7 +52,7 @@ fn serves_slots(cluster: &Handle) -> bool {
     cluster.view().myself().is_some_and(|me| me.replica_of.is_none() && !me.slots.is_empty())
 }
 
-/// Whether a replica that may take over is there. `None` if this master has no such replica.
+/// Whether a replica that may take over is reachable. `None` if this master has no such replica at all.
 fn successor_is_there(cluster: &Handle) -> Option<bool> {
     let view = cluster.view();
     let me = view.routes.me;
@@ -63,8 +63,8 @@ fn successor_is_there(cluster: &Handle) -> Option<bool> {
 }
 
 /// Waits until another node is master. Fails with the reason when that will not happen. A refusal is not
-/// final, because a replica that has just started again can take over a moment later. `refusal` is the last
-/// one.
+/// final, because a replica that has just started again can take over a moment later. `refusal` holds the
+/// latest refusal.
 async fn until_replaced(cluster: &Handle, refusal: &mut Option<String>) -> Result<(), String> {
     if successor_is_there(cluster).is_none() {
         return Err("it has no replica that may take over".into());
@@ -99,8 +99,8 @@ async fn redirect_clients(node: &Node, mut redirected: u64) {
     }
 }
 
-/// Takes the checkpoint that makes the next start quick, after one that is running. Nothing is lost without
-/// it, because the log has all data.
+/// Takes a final checkpoint to speed up the next start, after waiting for any running one. Nothing is lost if
+/// it fails, because the log has all data.
 pub async fn take_last_checkpoint(node: &Node) {
     let failure = loop {
         let store = node.store.clone();
@@ -125,8 +125,8 @@ pub async fn take_last_checkpoint(node: &Node) {
 /// Leaves the in-sync set, so that the master does not wait for acknowledgements that will not come. It is
 /// the last thing that a node does while its bus runs.
 ///
-/// A slow decision is waited for. If this node leads the metadata group and goes without it, all writes of
-/// the shard wait for an election, too.
+/// Waits even if the metadata group decides slowly. If this node were the group's leader and stopped before
+/// the decision, all writes of the shard would also have to wait for a new leader.
 pub async fn leave_in_sync_set(node: &Node) {
     let Some(cluster) = &node.cluster else { return };
     let until_ms = now_ms() + node.config.snapshot().shutdown_timeout * 1000;
@@ -156,8 +156,9 @@ fn can_be_dropped(view: &View) -> bool {
         && voters.iter().filter(|voter| runs(**voter)).count() * 2 > voters.len()
 }
 
-/// Has another node vote in the metadata group in place of this one, so that more nodes can stop after it. As
-/// [`leave_in_sync_set`], it is done last: a metadata leader gives up the lead with its vote.
+/// Passes this node's vote in the metadata group to another node, so that more nodes can stop afterwards.
+/// Like [`leave_in_sync_set`], this is done last, because a metadata leader that gives up its vote also steps
+/// down.
 pub async fn pass_vote_on(node: &Node) {
     let Some(cluster) = &node.cluster else { return };
     if !matches!(platform::within_ms(LEAVE_SET_MS_MAX, cluster.pass_vote_on()).await, Some(Ok(()))) {

@@ -30,15 +30,15 @@ const EXPIRY_BUDGET_US: u64 = 25_000;
 const SCRUB_PERIOD_MS: u64 = 1000;
 /// Pause after a pass of the scrub through all log and images.
 const SCRUB_PAUSE_MS: u64 = 10_000;
-/// Keys deleted under one lock of their slot. Then others get the lock.
+/// Most keys deleted per acquisition of a slot's lock, so that other threads get the lock in between.
 const EXPIRY_BATCH: usize = 32;
-/// Reading the clocks costs more than looking at a slot in which nothing is due.
+/// Slots visited per reading of the clocks. A reading costs more than visiting a slot with no expired keys.
 const SLOTS_PER_CLOCK_READ: u16 = 64;
-/// Fields of hashes deleted under one lock of their slot.
+/// Most hash fields deleted per acquisition of a slot's lock.
 const FIELD_BATCH: usize = 256;
 
 /// Deletes expired keys of all slots in turn, for a limited share of the time. Runs on a thread of its own,
-/// which also notices users that other nodes have changed.
+/// which also polls for changes that other nodes have made to the ACL users.
 pub async fn expire_keys(node: Arc<Node>) {
     let mut scratch = Scratch::default();
     let mut next = 0;
@@ -206,7 +206,7 @@ pub async fn scrub(node: Arc<Node>) {
             continue;
         }
         let scrubbed = node.clone();
-        // A tenth of a second's worth, so that a change of the rate takes effect soon.
+        // One step reads only 100 ms worth of bytes, so that a change of the rate takes effect soon.
         let step = move || {
             let (store, max_bytes) = (&scrubbed.store, (rate / 10).max(1));
             match scrubbed.replication() {
@@ -259,8 +259,8 @@ fn close_idle_clients(node: &Node) {
     }
     let now_ms = platform::wall_clock_ms();
     for client in node.clients.all() {
-        // A client that waits for an answer or for a master, or is subscribed, is not idle. Of a forwarded
-        // one only the master knows that.
+        // A client that waits for an answer or for a master, or is subscribed, is not idle. Only the master
+        // can tell whether a forwarded client is idle.
         let is_spared = client.is_waiting.load(Relaxed)
             || client.is_forwarded.load(Relaxed)
             || client.is_subscriber()

@@ -5,7 +5,7 @@
 pub(crate) mod worker_loop;
 /// Background work: expiry, checkpoints, the scrub, limits.
 pub(crate) mod housekeeping;
-/// Stops a node without costing its clients a write.
+/// Stops a node gracefully, so that no client loses a write.
 pub(crate) mod graceful_stop;
 /// Notifies systemd.
 pub(crate) mod systemd;

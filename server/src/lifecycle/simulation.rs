@@ -30,7 +30,7 @@ use crate::platform;
 /// A thread that has shown no progress for this long counts as hanging, as with a real node's watchdog
 /// (`systemd.rs`).
 const HANGS_AFTER_MS: u64 = 5000;
-/// How often a worker that hangs looks whether it still does.
+/// How often a hung worker checks whether the simulated hang is over.
 const HANG_CHECK_MS: u64 = 10;
 
 thread_local! {
@@ -38,7 +38,7 @@ thread_local! {
     pub static ARCHIVE: RefCell<Option<Arc<dyn Objects>>> = const { RefCell::new(None) };
     /// What each node's INFO would give as `archive_state`, and whether it is repairing.
     pub static ARCHIVE_STATES: RefCell<BTreeMap<NodeId, (&'static str, bool)>> = RefCell::default();
-    /// The nodes that are to do what `holdfast archive repair` asks for.
+    /// The nodes with a pending repair request, as from `holdfast archive repair`.
     pub static REPAIRS: RefCell<BTreeSet<NodeId>> = RefCell::default();
 }
 
@@ -49,7 +49,7 @@ thread_local! {
 /// ports. The simulated disk has to close the node's files.
 ///
 /// # Errors
-/// The error with which `holdfast server` would not start, or would not stop well.
+/// The error with which `holdfast server` would fail to start or to stop cleanly.
 pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) -> Result<(), String> {
     let arguments: Vec<OsString> = arguments.iter().map(OsString::from).collect();
     let options = match Invocation::parse(arguments).map_err(|error| error.to_string())? {
@@ -58,7 +58,7 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
     };
     let config = SharedConfig::load(None, &options).map_err(|error| error.to_string())?;
     let snapshot = config.snapshot().clone();
-    // The repair of damage blocks its thread, and no simulated fault damages synced data.
+    // Skip the repair: it would block the thread, and no simulated fault damages synced data.
     let (store, restart) = open_without_repair(Path::new(&snapshot.dir), &start::store_config(&snapshot))
         .map_err(|error| error.to_string())?;
     opened(&store);
@@ -115,7 +115,7 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
     stopped
 }
 
-/// What the archive's thread does, with short times and small sizes, so that much happens.
+/// Does the work of the archive thread. Short intervals and small sizes make its events frequent.
 async fn archive(node: Arc<Node>, objects: Arc<dyn Objects>) {
     let (mut uploader, mut report) =
         (Uploader::new(objects), Report { has_begun: true, ..Report::default() });
@@ -160,7 +160,8 @@ async fn run_worker(node: Arc<Node>, accepted: UnboundedReceiver<Accepted>) {
     }
 }
 
-/// Returns when the worker does not hang any more. Tells the cluster what a real node's watchdog finds.
+/// Waits until the simulated hang is over. Reports a long hang to the cluster, as a real node's watchdog
+/// does.
 async fn stand_still(node: &Node) {
     let tell = |hangs| node.cluster.iter().for_each(|cluster| cluster.set_hangs(hangs));
     let mut hung_ms = 0;

@@ -47,8 +47,8 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
     match run(arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // On the terminal for the operator who starts the node, and in the log for later. `eprintln!`
-            // would panic on a full disk. The exit code still tells of the failure then.
+            // Report the error on the terminal for the operator, and in the log for later. `eprintln!` would
+            // panic on a full disk. If the write fails, the exit code still reports the failure.
             writeln!(std::io::stderr(), "holdfast: {error}").ok();
             tracing::error!(%error, "the node does not start");
             ExitCode::FAILURE
@@ -81,7 +81,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
             return Ok(());
         }
         Invocation::Run { source, mut options } => {
-            // An option overrides a variable.
+            // Command-line options override environment variables.
             options.splice(0..0, secrets::of_variables().map_err(|error| error.to_string())?);
             (source, options)
         }
@@ -106,14 +106,14 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     if files::exists(&Path::new(&snapshot.dir).join(NewDirectory::UNFINISHED)).unwrap_or(false) {
         return Err(format!("holdfast restore has not finished {}: run it again", snapshot.dir));
     }
-    // Before the data are loaded, so that a long start is not taken for a dead process.
+    // Serve `metrics-port` before loading the data, so that a slow start is not mistaken for a dead process.
     let endpoints = watch(&snapshot)?;
     let tls = Tls::of(&snapshot)?;
     let certificates = tls.as_ref().map(Tls::of_bus).unwrap_or_default();
     let (store, restart) = open_store(&snapshot, &bus_settings::bus_secrets(&config, &users), &certificates)
         .map_err(|error| refusal_text(&snapshot, &error))?;
     if let Some(why) = &restart.recovery.torn {
-        // Usual after a crash: the files of the log are used again, and have old records behind the new ones.
+        // Usual after a crash: log files are recycled, so old records follow the new ones.
         tracing::info!(
             end_lsn = restart.recovery.end.0,
             durable_lsn = restart.recovery.durable_lsn.0,
@@ -140,7 +140,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     result
 }
 
-/// Serves `metrics-port`, if there is one, on a thread of its own: no client waits for it.
+/// Serves `metrics-port`, if there is one, on a thread of its own, so that it delays no client.
 fn watch(config: &Config) -> Result<Arc<Endpoints>, String> {
     let endpoints = Arc::new(Endpoints::default());
     if config.metrics_port != 0 {
@@ -189,7 +189,7 @@ fn refusal_text(config: &Config, error: &StoreError) -> String {
     }
 }
 
-/// The command that brings a file of Redis into this node, once the node runs in another directory.
+/// The command that imports the Redis file `found`, once this node has been started in another directory.
 fn how_to_import(config: &Config, found: &Path) -> String {
     let bound = config.bind.iter().find_map(|host| host.trim_start_matches('-').parse::<IpAddr>().ok());
     let host = bound.filter(|ip| !ip.is_unspecified()).unwrap_or(Ipv4Addr::LOCALHOST.into());
@@ -255,7 +255,7 @@ fn write_pidfile(config: &Config) -> Result<Option<String>, String> {
         return Ok(None);
     }
     let path = config.pidfile.clone();
-    // Monitors that run as other users read it.
+    // Monitoring tools that run as other users must be able to read the pidfile.
     let public = std::os::unix::fs::PermissionsExt::from_mode(0o644);
     let written = std::fs::write(&path, format!("{}\n", std::process::id()));
     match written.and_then(|()| std::fs::set_permissions(&path, public)) {
@@ -294,7 +294,8 @@ fn serve(
         port => Some(listener::bind(&snapshot.bind, port, backlog, "sentinel-port")?),
     };
     if snapshot.service_port != 0 {
-        // The port opens only once it has a target, but a port that is in use should stop the start.
+        // A trial bind: the port opens only once it has a target, but the start should fail now if it is in
+        // use.
         listener::bind_service_port(snapshot)?;
     }
     platform::set_source_address(bus_settings::source_address(snapshot));
@@ -424,8 +425,8 @@ pub(crate) fn server_callbacks(
     }
 }
 
-/// Holds clients' writes during a handover. If the end of the handover is never reported, the writes go on
-/// after 10 s, and their routes say where the slots are.
+/// Holds clients' writes during a handover. If the end of the handover is never reported, the writes resume
+/// after 10 s, and are routed to the current owners of their slots.
 fn hold_writes(pause: &Arc<Pause>) -> HoldWrites {
     const HELD_MS_MAX: u64 = 10_000;
     let pause = pause.clone();

@@ -1,7 +1,7 @@
 //! Tells systemd that the node is ready, that it is alive, and that it stops. Ready means that it serves its
-//! part of the cluster. Alive means that its bus answers, and that its threads make progress or wait for a
-//! long command, which still runs. So no client can have the node aborted by a command that takes long.
-//! Without `NOTIFY_SOCKET` nothing is sent.
+//! part of the cluster. Alive means that its bus answers, and that each thread makes progress or waits for a
+//! long command that is still running. So a slow command cannot make systemd abort the node. Without
+//! `NOTIFY_SOCKET` nothing is sent.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -19,7 +19,7 @@ const CHECK_PERIOD_MS: u64 = 20;
 /// How often each watched thread shows progress within the watchdog's interval. One that shows none for half
 /// the interval is late.
 const BEATS_PER_INTERVAL: u32 = 8;
-/// The shortest interval in a cluster. A busy machine or disk may hold up a thread for some seconds.
+/// The shortest watchdog interval in a cluster. A busy machine or disk may hold up a thread for some seconds.
 const CLUSTER_INTERVAL_MS_MIN: u64 = 10_000;
 
 /// Sends these states to systemd, if it listens.
@@ -91,7 +91,7 @@ struct WatchedThread {
 }
 
 impl WatchedThread {
-    /// The whole process stood still, so the thread could show no progress.
+    /// Resets the heartbeat after the whole process was paused, when the thread could show no progress.
     fn start_anew(&self) {
         self.heartbeat.progress_ms.store(now_ms(), Ordering::Relaxed);
     }
@@ -109,7 +109,7 @@ impl WatchedThread {
 /// The result of one watchdog check.
 #[derive(PartialEq, Eq, Debug)]
 enum Finding {
-    /// All make progress.
+    /// All threads make progress.
     Well,
     /// This thread runs one command for long. Others may be late because they wait for the command's slots.
     Busy(String),
@@ -194,8 +194,8 @@ impl Watchdog {
         }
     }
 
-    /// Looks for threads that have shown no progress for longer than this. A deadlock uses no processor, and
-    /// a command that runs does.
+    /// Looks for threads that have shown no progress for more than `longest`. CPU time tells busy from hung:
+    /// a running command uses CPU, and a deadlocked thread does not.
     fn look(&mut self, longest: Duration) -> Finding {
         let now_ms = now_ms();
         self.threads.iter_mut().for_each(|thread| thread.note_work(now_ms));
@@ -232,7 +232,7 @@ mod tests {
         runtime.block_on(heartbeat.run(work));
     }
 
-    /// Looks twice, so that the second look finds all threads that are blocked or busy late.
+    /// Checks twice, so that every blocked or busy thread is overdue at the second check.
     fn look(watchdog: &mut Watchdog) -> Finding {
         std::thread::sleep(LONGEST);
         watchdog.look(LONGEST);

@@ -96,7 +96,8 @@ async fn release_replies(worker: Rc<Worker>) {
         wake.notified().await;
         if takes_key_events {
             for (point, publication) in worker.node.key_event_queue.take() {
-                // The log was truncated since: the change that the message tells of may have been taken back.
+                // Skip the message if the log was truncated since: the change that it reports may have been
+                // rolled back.
                 if !store.log().positions().has_dropped(point) {
                     worker.gate.hold_message(point.lsn, publication, Weak::new());
                 }

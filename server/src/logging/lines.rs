@@ -10,7 +10,7 @@ use tracing_subscriber::registry::LookupSpan;
 
 use super::names;
 
-/// Changes the lines that `inner` makes.
+/// A log formatter that post-processes the lines of `inner`.
 pub struct Lines<F> {
     /// Formats the line as tracing does.
     pub inner: F,

@@ -18,7 +18,8 @@ use tracing_subscriber::{Registry, reload};
 use crate::config::{Config, LogFormat, LogLevel};
 use lines::Lines;
 
-/// The target of audit lines. They are written at every `loglevel`, because a client can change that.
+/// The target of audit lines. They are written at every `loglevel`, because a client could otherwise hide
+/// them by changing the level.
 pub const AUDIT: &str = "audit";
 
 /// Changes the level. There is one log per process.
@@ -52,7 +53,7 @@ pub fn start(config: &Config) -> Result<(), String> {
         Box::new(|| Box::new(std::io::stdout()))
     };
     let (filter, handle) = reload::Layer::new(filter(config.loglevel));
-    // A second log does not start, so the first one's handle is kept.
+    // Logging can be started only once, so a second call keeps the first handle.
     RELOAD.set(handle).ok();
     let filtered = tracing_subscriber::registry().with(filter);
     let output = tracing_subscriber::fmt::layer()

@@ -66,7 +66,7 @@ pub async fn state(node: Arc<Node>, own: Arc<Own>, others: Arc<Others>) -> Optio
     };
     let answers = lines.iter().map(|line| line.id.parse().map_or(Err(NoAnswer::Silent), answer_of)).collect();
     let mut cluster = ClusterState::of(&own, lines, answers);
-    // A node that does not answer stays on its machine.
+    // Take each node's machine from the view, so that it is also known for a node that does not answer.
     for shown in &mut cluster.nodes {
         if let Some(known) = shown.id.parse().ok().and_then(|id| view.node(id)) {
             shown.machine.clone_from(&known.record.zone.0);
@@ -82,8 +82,8 @@ pub async fn state(node: Arc<Node>, own: Arc<Own>, others: Arc<Others>) -> Optio
     json(cluster, copies, view.routes.me.to_string(), events)
 }
 
-/// Whether a replica has heard its master recently, and after the master fell silent for this node. An idle
-/// master sends five heartbeats per node timeout.
+/// Whether a replica has heard from its master recently, and within the `silent_ms` for which the master has
+/// not answered this node. An idle master sends five heartbeats per node timeout.
 fn hears_its_master(replica: &Fields, silent_ms: u64, timeout_ms: u64) -> bool {
     let heard_s = replica.get("master_last_io_seconds_ago").and_then(|seconds| seconds.parse::<u64>().ok());
     heard_s.is_some_and(|seconds| (seconds + 1) * 1000 <= silent_ms && seconds * 1000 <= timeout_ms / 4)

@@ -20,9 +20,9 @@ use crate::platform;
 
 /// An answer is cached for this time, or for [`REUSE_MS_PER_NODE`] per node if that is longer.
 const REUSE_MS: u64 = 200;
-/// The dashboard queries every node.
+/// The cache time grows with the cluster, because the dashboard queries every node.
 const REUSE_MS_PER_NODE: u64 = 10;
-/// Why a node is not ready before it exists.
+/// The reason for "not ready" until the `Node` has been created.
 const LOADING: &str = "loading its data";
 
 /// The answer to a request.
@@ -74,7 +74,7 @@ impl Reused {
 /// The node, as `metrics-port` sees it.
 #[derive(Default)]
 pub struct Endpoints {
-    /// Set when its data are loaded and its ports are open.
+    /// Set once the node has loaded its data and opened its ports.
     node: OnceLock<Arc<Node>>,
     is_stopping: AtomicBool,
     metrics: Reused,
@@ -171,8 +171,8 @@ impl Endpoints {
     }
 }
 
-/// Why no client should be sent to a node that has started. systemd must not wait for this, because its next
-/// command may be the fix.
+/// Why no client should be sent to a node that has started. This must not delay the ready notification to
+/// systemd, because the fix may be a command that runs only after the start has completed.
 fn why_of_no_use(node: &Node) -> Option<&'static str> {
     if node.cluster.is_none() && node.is_replica() {
         return Some("it only reads a member's directory");

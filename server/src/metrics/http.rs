@@ -31,8 +31,8 @@ const CONNECTION_MS_MAX: u64 = 15_000;
 const POLICY: &str = "default-src 'none'; connect-src 'self'; img-src data:; script-src 'unsafe-inline'; \
     style-src 'unsafe-inline'; frame-ancestors 'none'";
 
-/// The host names that are answered. A web site could otherwise give its own name this node's address, and
-/// read the answers in a visitor's browser (DNS rebinding). That cannot be done with an address.
+/// The host names that are answered. A web site could otherwise point its own host name at this node, and
+/// read the answers in a visitor's browser (DNS rebinding). IP addresses are not open to this attack.
 pub struct KnownHosts(Vec<String>);
 
 impl KnownHosts {
@@ -91,7 +91,7 @@ async fn accept(listener: Bound, hosts: Arc<KnownHosts>, endpoints: Arc<Endpoint
             oldest.abort();
         }
         connections.push_back((from.ip(), spawn_local(answer(stream, hosts.clone(), endpoints.clone()))));
-        // Lets the closed connection release its descriptor, and connections with a request run.
+        // Yield, so that the closed connection releases its descriptor and pending requests can run.
         tokio::task::yield_now().await;
     }
 }

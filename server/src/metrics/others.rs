@@ -14,17 +14,18 @@ use tokio::task::JoinSet;
 use crate::health::node_line::{Fields, parse_fields};
 use crate::platform;
 
-/// A node that takes longer counts as silent. With the dashboard's polling interval, its data is less than 2
-/// s old.
+/// A node that takes longer to answer counts as silent. Together with the polling interval, this keeps the
+/// dashboard's data less than 2 s old.
 const ANSWER_MS_MAX: u64 = 800;
 /// Connections are closed when no dashboard has polled for this time.
 pub const IDLE_MS: u64 = 10_000;
 
-/// The connections of the last round, for the next one.
+/// Connections to the other nodes, kept from one polling round to the next.
 #[derive(Default)]
 pub struct Others {
     kept: Mutex<(BTreeMap<NodeId, BusConnection>, u64)>,
-    /// The nodes that did not answer in the last round, and since when they have not (monotonic, ms).
+    /// The nodes that did not answer in the last round, each with the time when it fell silent (monotonic,
+    /// ms).
     silent: Mutex<BTreeMap<NodeId, u64>>,
 }
 
@@ -40,7 +41,7 @@ impl Others {
         for &id in &silent {
             let (cluster, kept) = (cluster.clone(), kept.remove(&id));
             let asking = async move {
-                // A kept connection has ended if the node was restarted.
+                // Try the kept connection first. It is dead if the other node has restarted.
                 if let Some(connection) = kept
                     && let Some(answered) = ask(connection).await
                 {

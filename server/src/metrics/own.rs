@@ -11,7 +11,8 @@ use crate::health::report::HANGS_FIELD;
 use crate::node::Node;
 use crate::platform;
 
-/// INFO counts as hanging after this time. That is within the 5 s that the shipped Prometheus waits.
+/// INFO counts as hanging after this time. That is below the 5 s scrape timeout of the shipped Prometheus
+/// configuration.
 const HANG_MS: u64 = 3000;
 
 /// Reads a node's stats. Some need the log's lock, and a write holds that lock while the disk hangs. So only
@@ -48,7 +49,8 @@ impl Own {
         platform::within_ms(left_ms, reading).await.flatten()
     }
 
-    /// The text of INFO and CLUSTER INFO. While INFO hangs, one field says so in its place.
+    /// The text of INFO and CLUSTER INFO. While INFO hangs, it is replaced by one field that reports the
+    /// hang.
     pub async fn text(&self, node: &Arc<Node>) -> String {
         let asked = node.clone();
         let info = self.read(move || info::without_locks(&asked)).await;

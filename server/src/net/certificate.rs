@@ -12,7 +12,7 @@ pub fn end_s(der: &[u8]) -> Option<u64> {
     Some(Certificate::from_der(der).ok()?.tbs_certificate().validity().not_after.to_unix_duration().as_secs())
 }
 
-/// The names of this kind in a certificate (DER); none if it cannot be read.
+/// The names in the field of a certificate (DER) that `kind` selects; empty if it cannot be read.
 pub fn user_names(der: &[u8], kind: CertificateUser) -> Vec<String> {
     let Ok(certificate) = Certificate::from_der(der) else { return Vec::new() };
     let fields = certificate.tbs_certificate();

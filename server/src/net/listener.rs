@@ -164,7 +164,7 @@ async fn accept_as(
                     }
                 }
             }
-            // A client must complete the TLS handshake before it could read the reason.
+            // Send no error text: the client could read it only after a TLS handshake.
             Err(_) if tls.is_some() => {}
             // The client may have disconnected already. Nothing depends on this message.
             Err(text) => {

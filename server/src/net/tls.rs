@@ -243,7 +243,8 @@ impl Settings {
         let verifier = match self.auth_clients {
             TlsAuthClients::No => WebPkiClientVerifier::no_client_auth(),
             wanted => {
-                // Reverse the CRLs: rustls reads only each authority's first one, and the newest is last.
+                // Reverse the CRLs: rustls uses only the first CRL of each authority, but the newest one
+                // comes last.
                 let lists = files.revocation_lists().map_err(|error| format!("{AUTHORITIES}: {error}"))?;
                 let builder = WebPkiClientVerifier::builder_with_provider(files.roots().into(), provider)
                     .with_crls(lists.into_iter().rev())
@@ -257,7 +258,7 @@ impl Settings {
         };
         let config = builder.with_client_cert_verifier(verifier).with_single_cert(certificates, key);
         let mut config = config.map_err(|error| format!("tls-cert-file and tls-key-file: {error}"))?;
-        // A resumed session would admit a client whose certificate has expired since.
+        // Disable TLS session resumption: it would admit a client whose certificate has expired since.
         (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
         Ok(Arc::new(config))
     }

@@ -28,7 +28,7 @@ pub enum Accepted {
 /// A client's entry among the connected ones. Dropping it removes the client, wherever its connection ends.
 pub struct ConnectedClient {
     node: Arc<Node>,
-    /// The part of its state that other tasks may see.
+    /// The part of the client's state that other tasks may see.
     pub info: Arc<ClientInfo>,
 }
 

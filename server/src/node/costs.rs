@@ -17,7 +17,8 @@ impl Node {
         self.slot_costs.switch(config.cluster_slot_stats_enabled && self.cluster.is_some());
     }
 
-    /// Notes a command that has ended. Call it once for each; a command that blocks ends when it is served.
+    /// Notes a command that has ended. Call this once per command; a command that blocks ends when it is
+    /// served.
     #[inline]
     pub fn note_cost(&self, id: CommandId, cost: &Cost<'_>, client: &ClientInfo) {
         self.command_logs.note(id, cost, client);
@@ -29,7 +30,8 @@ impl Node {
     #[cold]
     fn charge_keys(&self, id: CommandId, cost: &Cost<'_>) {
         if id == CommandId::Clusterscan {
-            // Its cursor is routed like a key, but is none, and a page has keys of many slots.
+            // This command's cursor is routed like a key but is not a key, and one page has keys of many
+            // slots.
             return;
         }
         let spec = id.spec_for(cost.args);

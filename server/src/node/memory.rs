@@ -28,7 +28,7 @@ impl Node {
         self.used_memory_bytes.load(Ordering::Relaxed)
     }
 
-    /// Notes that the node uses this much memory. Returns the most that it has used.
+    /// Raises the recorded peak memory to `used_bytes` if that is higher, and returns the peak.
     pub fn raise_peak_memory(&self, used_bytes: u64) -> u64 {
         self.peak_memory_bytes.fetch_max(used_bytes, Ordering::Relaxed).max(used_bytes)
     }
@@ -54,7 +54,7 @@ impl Node {
     pub(super) fn report_memory_left(&self) {
         let Some(cluster) = &self.cluster else { return };
         let config = self.config.snapshot();
-        // Where keys may be evicted, arriving keys take the place of others.
+        // With an eviction policy no limit is reported, because arriving keys evict others.
         let is_limited = config.maxmemory > 0 && config.maxmemory_policy == MaxmemoryPolicy::Noeviction;
         let left =
             if is_limited { config.maxmemory.saturating_sub(self.used_memory_bytes()) } else { u64::MAX };

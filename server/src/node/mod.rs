@@ -5,7 +5,7 @@
 mod memory;
 /// Records the cost of commands.
 mod costs;
-/// Checks that the other nodes allow a write.
+/// Checks that a write may run, and counts replicas.
 mod replicas;
 /// Applies changed settings.
 mod settings;
@@ -73,8 +73,8 @@ pub struct BusParts {
 }
 
 impl BusParts {
-    /// The parts at a start. Users in the log count in a cluster, too, until its registry has any: a lone
-    /// node may have become a cluster's first.
+    /// Creates the parts at startup. The users stored in the log also apply in a cluster, until its registry
+    /// has users: a lone node may have become the first node of a cluster.
     pub fn new(users: Arc<Users>, store: &Store) -> Self {
         users.follow_log(store.slots());
         Self { pause: Arc::default(), channels: Arc::default(), users }
@@ -101,7 +101,7 @@ pub struct Node {
     pub users: Arc<Users>,
     /// Recent denials (ACL LOG).
     pub denials: Denials,
-    /// Logs the logins that it refuses.
+    /// Logs refused logins.
     pub refused_logins: RefusalLog,
     /// Logs the commands that their user may not run.
     pub refused_commands: RefusalLog,
@@ -135,7 +135,7 @@ pub struct Node {
     pub key_event_queue: KeyEventQueue,
     /// The migration states of slots (CLUSTER SETSLOT).
     pub migration_states: MigrationStates,
-    /// Whether a worker looks after partitioned sorted sets that have ended.
+    /// Whether one of the workers already runs the cleanup of deleted partitioned sorted sets.
     pub deletes_ended_sets: AtomicBool,
     /// Bytes of keys that MIGRATE is sending.
     pub migrating_bytes: AtomicUsize,
@@ -254,7 +254,7 @@ impl Node {
         !self.is_sharded && session.database() != holdfast_ids::DatabaseId::PARTS
     }
 
-    /// The cluster of a member of a replica set.
+    /// The cluster handle, if this node is a member of a replica set.
     #[inline]
     pub fn replica_set(&self) -> Option<&holdfast_replication::Handle> {
         self.cluster.as_ref().filter(|_| !self.is_sharded)
@@ -268,13 +268,13 @@ impl Node {
     /// Whether this is a member of a replica set that does not serve as its master now. Such a member never
     /// calls itself master, so that no health check sends clients there.
     pub fn is_member_out_of_service(&self) -> bool {
-        // After a pause of the process the view is still the old one.
+        // The view alone is not enough: it is stale right after the process was paused.
         self.replica_set()
             .is_some_and(|set| route::served_epoch(&set.view().routes).is_none() || !set.has_lease())
     }
 
-    /// Whether this node's users are known to be current after this call. A node that has just started, or is
-    /// about to join a cluster, cannot know that.
+    /// Whether this node's ACL users are known to be up to date as of this call. A node that has just
+    /// started, or is about to join a cluster, cannot know that.
     pub fn is_sure_of_users(&self) -> bool {
         let Some(cluster) = &self.cluster else {
             return !self.is_replica() || self.users.table().stored_since > 0;
@@ -292,8 +292,8 @@ impl Node {
 
     /// The position of the log that a reply waits for.
     pub fn ack_level(&self) -> AckLevel {
-        // In a cluster `write-ack` is part of what counts as committed, so that a change of it weakens no
-        // write that is waiting. Without a cluster there is no in-sync set.
+        // In a cluster `write-ack` is part of what counts as committed, so that changing the setting does not
+        // weaken the guarantee of a waiting write. Without a cluster there is no in-sync set.
         match self.cluster {
             Some(_) => AckLevel::Committed,
             None => self.config.snapshot().local_ack_level(),
@@ -314,7 +314,7 @@ impl Node {
         }
     }
 
-    /// A number higher than all before. Of several blocked clients the one with the lowest number is served
+    /// Returns the next number of an increasing sequence. The blocked client with the lowest number is served
     /// first.
     pub fn next_queue_number(&self) -> u64 {
         self.queue_numbers.fetch_add(1, Ordering::Relaxed)
@@ -328,7 +328,7 @@ impl Node {
         }
     }
 
-    /// The replication of this node's data. A lone node has none.
+    /// The replication handle; `None` on a lone node.
     pub fn replication(&self) -> Option<&holdfast_replication::Handle> {
         self.cluster.as_ref()
     }
@@ -356,7 +356,8 @@ impl Node {
         self.scripts_may_call_all.store(on, Ordering::Relaxed);
     }
 
-    /// Whether scripts may call commands that are normally denied to scripts, if these commands end at once.
+    /// Whether scripts may call commands that are normally denied to scripts, provided that these commands do
+    /// not wait.
     pub fn scripts_may_call_all(&self) -> bool {
         self.scripts_may_call_all.load(Ordering::Relaxed)
     }

@@ -58,7 +58,8 @@ pub fn check(node: &Node, session: &Session, subject: &Subject<'_>, place: Place
     Ok(())
 }
 
-/// Answers from voters confirm nothing until this node's start is recorded, which needs a leader.
+/// The error text for a node that cannot confirm that its ACL users are up to date. Even with a majority it
+/// cannot until its start is recorded, which needs a leader of the metadata group.
 #[cold]
 fn why_in_doubt(node: &Node) -> String {
     let why = match node.cluster.as_ref().and_then(|cluster| cluster.view().routes.down) {
@@ -84,7 +85,7 @@ fn may_run_in_doubt(node: &Node, session: &Session, Subject { id, spec, args, ..
     } else if matches!(id, CommandId::Sync | CommandId::Psync)
         || *id == CommandId::HfArchive && args.get(1).is_some_and(|word| is(word, "BACKUP"))
     {
-        // These copy all data.
+        // Refused, because these commands copy all data.
         false
     } else if spec.has(Flag::Admin) {
         from.is_loopback() || from == session.info.local_address.ip()
@@ -93,7 +94,7 @@ fn may_run_in_doubt(node: &Node, session: &Session, Subject { id, spec, args, ..
     }
 }
 
-/// What the user lacks, as ACL DRYRUN says it.
+/// Describes the missing permission, in the wording of ACL DRYRUN.
 pub fn explain(user: &str, subject: &Subject<'_>, denial: Denial) -> String {
     let object = String::from_utf8_lossy(&object_of(subject, denial)).into_owned();
     match denial {
@@ -174,7 +175,7 @@ fn note(node: &Node, session: &Session, refused: Refused, command: &'static str)
 /// AUTH, and HELLO with AUTH. Without a name the user is `default`.
 ///
 /// # Errors
-/// When there is no such user, it is off, or the password is wrong. The client stays who it was.
+/// When there is no such user, it is off, or the password is wrong. The client then keeps its previous login.
 pub fn log_in(node: &Node, session: &mut Session, name: Option<&[u8]>, password: &[u8]) -> CommandResult {
     let (is_sure, table) = (node.is_sure_of_users(), node.users.table());
     if name.is_none() && table.default_user().needs_no_password() {
@@ -182,7 +183,7 @@ pub fn log_in(node: &Node, session: &mut Session, name: Option<&[u8]>, password:
             "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?".into(),
         ));
     }
-    // The hash is made in any case, so that the time does not tell which users exist.
+    // Always hash the password, so that timing does not reveal which users exist.
     let (name, hash) = (name.unwrap_or(DEFAULT.as_bytes()), hash_of(password));
     let Some(user) = table.get(name).filter(|user| user.accepts(&hash)) else {
         node.stats.wrong_passwords.add(1);
@@ -193,8 +194,8 @@ pub fn log_in(node: &Node, session: &mut Session, name: Option<&[u8]>, password:
     Ok(())
 }
 
-/// Logs a client in as the first of these names from its checked certificate whose user is on. If there is
-/// none, it is a client like any other.
+/// Logs a client in as the first enabled user among `names`, which come from its verified certificate. If
+/// there is no such user, the client's login is unchanged.
 pub fn log_in_by_certificate(node: &Node, session: &mut Session, names: &[String]) {
     let (is_sure, table) = (node.is_sure_of_users(), node.users.table());
     if let Some(user) = names.iter().find_map(|name| table.get(name.as_bytes()).filter(|user| user.is_on())) {

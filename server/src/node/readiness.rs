@@ -5,8 +5,8 @@ use holdfast_cluster::gossip::view::{DownReason, Health, View};
 use super::Node;
 use crate::config::WriteAck;
 
-/// What this node waits for before it serves its part of the cluster; `None`: it serves. Its ports are open
-/// and its data are loaded by now.
+/// What this node waits for before it serves its part of the cluster; `None`: it serves. Assumes that its
+/// ports are open and its data are loaded.
 pub fn why_not_serving(node: &Node) -> Option<&'static str> {
     let cluster = node.cluster.as_ref()?;
     let state = RoleState {

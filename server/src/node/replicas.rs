@@ -1,4 +1,5 @@
-//! Checks that the other nodes allow a write: enough replicas are good, and the members can read its records.
+//! Checks that a write may run: this node is a master, its log is healthy, and enough replicas are good. Also
+//! counts replicas for WAIT and WAITAOF.
 
 use holdfast_ids::Lsn;
 use holdfast_protocol::command_table::errors::CommandError;
@@ -24,7 +25,7 @@ impl Node {
     /// As [`Self::may_append`], and READONLY on a witness, and while an import fills the node.
     #[inline]
     pub fn may_write(&self, config: &Config) -> Result<(), CommandError> {
-        // A witness is the master of its empty shard. So no route stops a write without keys.
+        // A witness is the master of its empty shard. So routing would not refuse a write without keys.
         if config.witness {
             return Err(CommandError::Text("READONLY This member is a witness, and holds no data".into()));
         }

@@ -93,12 +93,13 @@ impl Arrivals {
         self.awaited.lock().epoch.is_some()
     }
 
-    /// Ends with the next change.
+    /// A future that completes at the next change of this state.
     pub fn changed(&self) -> OwnedNotified {
         self.changed.clone().notified_owned()
     }
 
-    /// Another member leads in this epoch, so its sessions are the ones that a handover would bring.
+    /// Records that another member is master in `epoch`. After a handover, sessions would arrive from that
+    /// epoch.
     pub fn follow(&self, epoch: Epoch) {
         let mut awaited = self.awaited.lock();
         if awaited.epoch.replace(epoch) != Some(epoch) {
@@ -112,7 +113,7 @@ impl Arrivals {
         self.changed.notify_waiters();
     }
 
-    /// Counts a subscriber that has left this epoch's master. `false`: it comes too late.
+    /// Counts a subscriber that arrives from the master of `epoch`. `false`: it comes too late.
     pub fn count_subscriber(&self, epoch: Epoch) -> bool {
         let mut awaited = self.awaited.lock();
         let is_in_time = awaited.epoch == Some(epoch);
@@ -127,7 +128,7 @@ impl Arrivals {
         announced.is_some_and(|it| Some(Epoch(it.epoch)) == epoch && subscribers >= it.subscribers)
     }
 
-    /// Lets sessions run in this epoch. Subscribers of earlier ones come too late from now on.
+    /// Lets sessions run in `epoch`. From now on, subscribers that arrive from earlier epochs are too late.
     pub fn open(&self, epoch: Epoch) {
         let mut awaited = self.awaited.lock();
         awaited.epoch = None;

@@ -15,7 +15,8 @@ use crate::acl::lines::{self, STORED_KEY};
 use crate::node::Node;
 use crate::platform;
 
-/// Most bytes of all users' lines. The metadata group sends dozens of changes in one message.
+/// Maximum size of all users' ACL lines together. It is small, because the metadata group sends dozens of
+/// changes in one message.
 const TEXT_BYTES_MAX: usize = 512 << 10;
 /// How long a change is retried while it conflicts with other changes.
 const TIMEOUT_MS: u64 = 30_000;
@@ -64,7 +65,8 @@ async fn in_registry<T>(
     loop {
         let stored = cluster.view().registry.users.clone();
         let (rules, value) = edited((stored.version > 0).then_some(&*stored.rules))?;
-        // Also if nothing differs: only the metadata group can tell that this node's users are the newest.
+        // Propose even if nothing differs: only the metadata group can confirm that this node's users are up
+        // to date.
         if cluster.change_users(stored.change_to(&rules)).await.map_err(failed)? {
             cluster.await_users(stored.version + 1).await.map_err(failed)?;
             return Ok(Changed { value, point: ReplyPoint { lsn: Lsn::ZERO, era: 0 } });
@@ -146,8 +148,8 @@ pub struct FollowedUsers {
 }
 
 impl FollowedUsers {
-    /// On a lone node: takes the users that its log has. Tells idle clients of any
-    /// change.
+    /// Picks up changes of the users, and wakes idle clients to recheck theirs. A lone node reloads the users
+    /// from its log.
     pub async fn follow(&mut self, node: &Node) {
         let (slots, users) = (node.store.slots(), &node.users);
         let of_log = slots.system_version();
@@ -164,8 +166,9 @@ impl FollowedUsers {
     }
 
     /// Handles a node with users in a cluster that has none, after a reset or after running as a lone node.
-    /// If the cluster is the node's own, it stores its users there; otherwise it would accept any client
-    /// after a restart. It never stores them in another cluster.
+    /// If the node is the cluster's only node, or the cluster has grown from it, the node stores its users in
+    /// the registry, so that it does not accept every client after a restart. It never stores them in a
+    /// cluster that it has only joined.
     async fn bring_along(&mut self, cluster: &Handle, rules: &UserRules) {
         let registry = cluster.view().registry.clone();
         if registry.users.version > 0

@@ -56,7 +56,7 @@ pub fn command(
         ));
     }
     let args: Vec<Vec<u8>> = arguments.iter().map(|word| word.to_vec()).collect();
-    // The reply waits for this LSN, because it shows that the key had this directory.
+    // The reply waits for this LSN, because the reply reveals that the key had this directory.
     let point = data.reply_point();
     let (masters, protocol) = (Caller::new(node.clone(), coordinator.clone()), session.protocol);
     let turn = (kind == Kind::Pop).then(|| coordinator.turn_to_pop(directory.id));
@@ -88,7 +88,7 @@ pub enum Kind {
     Members,
     /// Shows one score for each member.
     Scores,
-    /// Counts members between two places.
+    /// Counts the members between two bounds.
     Count,
     /// Every part runs the same command, and the numbers in their replies are added.
     Sum,
@@ -416,7 +416,7 @@ async fn pop<M: Masters>(
     }))
 }
 
-/// Takes up to `count` of the first members. Returns those that it got, and whether another try may get more.
+/// Takes up to `count` of the first members. Returns the removed members, and whether a retry may get more.
 async fn take_first<M: Masters>(
     set: &PartitionedSet<'_, M>,
     count: u64,
@@ -484,7 +484,7 @@ async fn random<M: Masters>(
     }))
 }
 
-/// The members at the indexes `places`, shuffled. Indexes count through the parts in order.
+/// The members at the indexes `places`, shuffled. The indexes refer to the concatenation of all parts.
 async fn members_at<M: Masters>(
     set: &PartitionedSet<'_, M>,
     lengths: &[u64],

@@ -47,7 +47,7 @@ pub struct Coordinator {
 }
 
 impl Coordinator {
-    /// Sets what answers for this node's own parts. The worker calls this once.
+    /// Sets the handler of requests for this node's own parts. The worker calls this once.
     pub fn set_own_parts(&self, own: impl OwnParts + 'static) {
         assert!(self.own.set(Box::new(own)).is_ok(), "a worker has one server of parts");
     }
@@ -60,7 +60,7 @@ impl Coordinator {
         turns.entry(set).or_default().clone()
     }
 
-    /// Sends encoded requests to a master; `None`: to this node.
+    /// Sends encoded requests to the master `to`, or to this node if `to` is `None`.
     fn send(&self, node: &Arc<Node>, to: Option<NodeId>, requests: Vec<u8>, count: usize) -> Answers {
         match (to, self.own.get()) {
             (Some(to), _) => {
@@ -130,8 +130,8 @@ impl Caller {
         let mut is_open = vec![true; answers.len()];
         let mut may_come = SentBefore::new();
         let mut pause_ms = PAUSE_MS.0;
-        // A change gets the full timeout even if it is sent close to the deadline. Otherwise its outcome
-        // would stay unknown.
+        // A write that cannot be repeated gets the full timeout, even if it is sent close to the deadline.
+        // Otherwise its outcome would stay unknown.
         let until_ms = match (0..answers.len()).all(|number| questions.may_repeat(number)) {
             true => self.until_ms.get(),
             false => self.until_ms.get().max(platform::monotonic_ms() + self.timeout_ms),
@@ -198,7 +198,7 @@ type SentBefore = BTreeMap<usize, Option<NodeId>>;
 
 /// The questions that a command asks at once. Each is about one slot, and has a number.
 enum Questions {
-    /// Each has a request and an answer of its own.
+    /// Each question has its own request and answer.
     Separate(Vec<Ask>),
     /// All questions for one master share a request and an answer.
     Joint(JointAsk),

@@ -1,7 +1,7 @@
-//! Estimates how many members of the whole set come before a place. Each master has sent some of its members
-//! as *samples*, each with its rank in that master's parts. The estimate assumes that the scores of the
-//! members between two samples are spread evenly. A wrong estimate costs a further round of questions, but
-//! never gives a wrong reply.
+//! Estimates how many members of the whole set come before a *place*, which is a position in the set's order
+//! (`place.rs`). Each master has sent some of its members as *samples*, each with its rank in that master's
+//! parts. The estimate assumes that the scores of the members between two samples are spread evenly. A wrong
+//! estimate costs a further round of questions, but never gives a wrong reply.
 
 use holdfast_commands::context::CommandResult;
 use holdfast_protocol::resp::Answer;
@@ -108,9 +108,9 @@ fn locate<'a>(curves: &[Curve<'_>], place: Scored<'a>, down: bool, by_score: boo
     Beginning { place, expected, margin: unknown + DEVIATIONS * f64::sqrt(variance) }
 }
 
-/// The last place that is estimated to have at most `position` members of the whole set before it; `None`
-/// when there is none up to the last sample. With `by_score` the estimate uses scores, and the bound nearly
-/// always holds. Without it the bound always holds, as long as the set does not change.
+/// The last place whose estimated rank in the whole set is at most `position`; `None` when there is no such
+/// place up to the last sample. With `by_score` the estimate uses scores, and the bound nearly always holds.
+/// Without it the bound always holds, as long as the set does not change.
 pub fn last_beginning<'a>(
     curves: &[Curve<'a>],
     position: u64,

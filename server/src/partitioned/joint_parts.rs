@@ -31,8 +31,8 @@ pub fn window_size(wanted: usize, parts: usize, all_parts: usize) -> usize {
     (share + 4.0 * (share * (1.0 - part).max(0.0)).sqrt()).ceil() as usize + 2
 }
 
-/// The indexes at which samples are taken, counted from the beginning of a part's section. The wanted place
-/// is at about `share`; the samples cover its likely range.
+/// The indexes at which samples are taken, counted from the beginning of a part's section. The wanted member
+/// is expected near index `share`; the samples cover its likely range.
 pub fn sample_indexes(share: usize, samples: usize) -> impl Iterator<Item = usize> {
     const DEVIATIONS: f64 = 6.0;
     let distance = DEVIATIONS / samples as f64 * (share as f64).sqrt();
@@ -47,8 +47,8 @@ pub fn sample_indexes(share: usize, samples: usize) -> impl Iterator<Item = usiz
 ///   enough that the lists of all masters together nearly always have the first `wanted` members of the whole
 ///   set, which has `parts` parts. Replies with the number of members before the first place, the number of
 ///   members between the places, and the list.
-/// * SAMPLES low high UP|DOWN share key [key …]: some members near the place before which each part has
-///   `share` members. Replies as FIRST, and then with the number of members before each member of the list.
+/// * SAMPLES low high UP|DOWN share key [key …]: some members near index `share` of each part's range.
+///   Replies as FIRST, and then with the number of members before each member of the list.
 ///
 /// # Errors
 /// When an argument cannot be read, or a key has a value of another type.
@@ -94,8 +94,8 @@ struct Sections<'s> {
 }
 
 impl<'s> Sections<'s> {
-    /// Finds the members between these places in the parts with these keys. A part without members has no
-    /// key.
+    /// Finds the members between the bounds `low` and `high` in each part that `keys` names. The key of an
+    /// empty part does not exist.
     fn new(
         data: &'s LockedSlots<'_>,
         keys: &[&[u8]],
@@ -155,8 +155,8 @@ impl<'s> Sections<'s> {
         list
     }
 
-    /// Some members near the place before which each part has `share` members of its section, in the order of
-    /// reading. Each comes with the number of members of these parts before it.
+    /// Some members near index `share` of each section, in the order of reading. Each comes with the number
+    /// of members of these parts before it.
     fn samples(&self, share: usize) -> Vec<(Scored<'s>, usize)> {
         // Take twice as many samples as are used, because the middle ones give the better estimate.
         let of_each = (2 * SAMPLES).div_ceil(self.sections.len().max(1));
@@ -189,7 +189,7 @@ impl<'s> Section<'s> {
         self.set.iter_rev_from(self.ranks.end - 1).take(self.ranks.len()).map(Scored::from)
     }
 
-    /// The member at this place in the order of reading.
+    /// The member at `index`, in the order of reading.
     fn nth(&self, index: usize, down: bool) -> Option<Scored<'s>> {
         let index = Some(index).filter(|index| *index < self.ranks.len())?;
         let rank = if down { self.ranks.end - 1 - index } else { self.ranks.start + index };
@@ -203,7 +203,7 @@ fn merge<'s>(
     down: bool,
     mut show: impl FnMut(Scored<'s>) -> bool,
 ) {
-    // The rows and their next members. The one to be shown next is last.
+    // Each iterator with its next member, sorted so that the member to emit next is last.
     let mut rows: Vec<_> = rows.filter_map(|mut row| Some((row.next()?, row))).collect();
     rows.sort_by(|(one, _), (other, _)| other.compare(*one, down));
     while let Some((member, mut row)) = rows.pop()

@@ -159,7 +159,8 @@ async fn find(masters: &impl Masters, database: DatabaseId, key: &[u8]) -> Comma
 }
 
 /// Deletes parts and closes them to commands. A request on a broken connection may run much later, after the
-/// parts were restored from a backup. So each request names the opening that it closes.
+/// parts were restored from a backup. So each request carries the current value of the part's `open:` key,
+/// which changes whenever the part is reopened.
 pub(super) async fn close_parts(
     masters: &impl Masters,
     directory: Directory,
@@ -213,8 +214,8 @@ pub(super) async fn delete_if_ended(
     let mut args = vec![&b"HF.PART"[..], b"ENDED"];
     args.extend(set_keys.iter().map(Vec::as_slice));
     // This node cannot tell from its own data whether a set has ended, because a failover may bring a name
-    // back. The slot's master answers once that is impossible. It scans the whole slot, so one request covers
-    // all sets.
+    // back. The slot's master answers only when no failover can do that any more. The master scans the whole
+    // slot, so one request covers all sets.
     let answers = match masters.ask_one(Ask::repeatable(slot, &args)).await? {
         Answer::Array(answers) => answers,
         answer => vec![answer],
@@ -239,7 +240,8 @@ pub(super) async fn delete_if_ended(
 /// For each set, the key in which its directory was seen last.
 type Names = BTreeMap<SetId, (DatabaseId, Box<[u8]>)>;
 
-/// The sets that no key names any more, by the slots of this master in which they were created.
+/// The sets that no key names any more, grouped by the slot in which they were created. Searches only this
+/// master's slots.
 async fn ended_sets(node: &Node, names: &mut Names) -> Vec<(SlotId, Vec<Directory>)> {
     let (slots, mut ended, mut searched) = (node.store.slots(), Vec::new(), 0);
     if slots.counts_of(DatabaseId::PARTS).0 == 0 || node.is_replica() {

@@ -30,11 +30,11 @@ const WAITING_BYTES_MAX: usize = 64 << 20;
 /// A connection without requests ends after this time.
 const IDLE_MS: u64 = 60_000;
 /// A command waits for the masters of parts for `cluster-node-timeout`, in which a silent master is noticed,
-/// and this much longer for its successor.
+/// plus this time for the failover.
 const FAILOVER_MS: u64 = 5000;
 /// A silent connection is abandoned this many ms before its first waiting command times out, so that the
-/// command can still retry. A master whose replica has failed answers earlier: it waits for the replica only
-/// slightly longer than `cluster-node-timeout`.
+/// command can still retry. A master that is only delayed by a failed replica answers before that: it waits
+/// for the replica only slightly longer than `cluster-node-timeout`.
 const AGAIN_MS: u64 = 2500;
 /// The longest interval between two checks for received data.
 const CHECK_MS_MAX: u64 = 500;

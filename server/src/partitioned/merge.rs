@@ -42,7 +42,7 @@ fn member_and_score(pair: &[Answer]) -> Option<Scored<'_>> {
     split_score(score).map(|(score, _)| Scored { member, score })
 }
 
-/// One master's or part's view of the members between two places: the first ones in the order of reading.
+/// The answer of one master or part about a range: its counts, and its first members in the order of reading.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Window<'a> {
     /// Number of members before the first place, in the order of reading.
@@ -84,8 +84,8 @@ pub enum Merged {
     TooShort(Vec<usize>),
 }
 
-/// Merges what all masters, or all parts, have between two places. Leaves out the first `skip` members, and
-/// returns the next `count`.
+/// Merges the `windows` of all masters, or of all parts. Leaves out the first `skip` members, and returns the
+/// next `count`.
 pub fn merge(windows: &[Window<'_>], skip: u64, count: u64, down: bool) -> Merged {
     let there: u64 = windows.iter().map(|window| window.inside).sum();
     let end = skip.saturating_add(count).min(there);

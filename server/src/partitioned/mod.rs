@@ -3,7 +3,7 @@
 //!
 //! The node that serves the key's slot finds a directory there (`CommandError::Partitioned`). It releases the
 //! slot, asks the masters of the parts, and makes one reply of their answers. Parts on this node are asked in
-//! the same way, without a connection. Each master answers when its change is as safe as that of any command
+//! the same way, without a connection. Each master answers when its change is committed, as for any command
 //! (`part_server.rs`). A silent part is never treated as empty: the command waits for its next master, and
 //! ends with an error if there is none in time.
 //!
@@ -12,7 +12,7 @@
 //!
 //! [`PartitionedSets`]: crate::request::PartitionedSets
 
-/// FORMAT: places between members, as one node sends them to another.
+/// FORMAT: places (positions between members), as one node sends them to another.
 pub mod place;
 /// FORMAT: members with their scores, as one node sends them to another.
 pub mod scored;

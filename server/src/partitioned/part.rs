@@ -60,7 +60,7 @@ pub fn check_request(data: &LockedSlots<'_>, call: &Call<'_>) -> CommandResult<u
     Ok(REPLY_BYTES_MAX + 1)
 }
 
-/// HF.PART: dispatches to the subcommands below. Each takes the key that it is about first.
+/// HF.PART: dispatches to the subcommands below. The first argument of each is its key.
 fn part(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, databases, rng } = context;
     if data.database() != DatabaseId::PARTS {
@@ -300,7 +300,7 @@ fn have_ended(data: &mut LockedSlots<'_>, keys: &[&[u8]], databases: Databases) 
     Ok(ids.iter().map(|id| !named.contains(id)).collect())
 }
 
-/// The given sets that a client key in this slot still names. One search through the slot finds all of them.
+/// Filters the given sets down to those that a client key in `slot` still names. Scans the slot once.
 fn named_among(
     data: &mut LockedSlots<'_>,
     slot: SlotId,
@@ -320,7 +320,7 @@ fn named_among(
 /// shard. `key` is the command's key.
 ///
 /// # Errors
-/// A text for clients, because they see it.
+/// When the part is not open. The text is worded for clients, because it is passed on to them.
 fn check_open(data: &LockedSlots<'_>, key: &[u8]) -> CommandResult {
     const NEVER: u64 = 0;
     let is_missing = |open_key: &[u8]| {

@@ -19,7 +19,7 @@ use holdfast_storage::types::{StringRef, ValueRef};
 
 use super::place::{score_to_bytes, split_score};
 
-/// A page of LIST ends after the slot in which it has reached this length.
+/// Once a page of LIST has this many entries, it ends with the current slot.
 const LISTED_AT_ONCE: usize = 500;
 /// The keys in the database of the parts do not expire.
 const NEVER: u64 = 0;
@@ -104,8 +104,7 @@ fn list(
     Ok(())
 }
 
-/// READ part rank count: members of a part from this rank on. Each follows its score, as HF.PART FILL takes
-/// them.
+/// READ part rank count: members of a part from `rank` on, as the score-member pairs that HF.PART FILL takes.
 fn read(data: &mut LockedSlots<'_>, reply: &mut ReplyWriter<'_>, part: &[u8], rank: usize, count: usize) {
     let selected = data.database();
     data.select(DatabaseId::PARTS);
@@ -180,8 +179,8 @@ pub fn fill(
 
 /// HF.PART CLOSE open-key opening: deletes a part's members and its `open:` key, if that key's value is
 /// `opening`; a missing key counts as 0. Replies with 1 or 0. The requesting node may resend this when a
-/// connection breaks, and the first request may still run much later. The comparison keeps it from deleting a
-/// part that was restored from a backup meanwhile.
+/// connection breaks, and the first request may still run much later. The comparison keeps such a late
+/// request from deleting a part that was restored from a backup meanwhile.
 pub fn close(
     data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
@@ -201,7 +200,7 @@ pub fn close(
     Ok(())
 }
 
-/// Deletes those of these keys that exist.
+/// Deletes each of `keys` that exists.
 pub fn delete(data: &mut LockedSlots<'_>, keys: &[&[u8]]) {
     for &key in keys {
         if data.peek(key).is_some() {

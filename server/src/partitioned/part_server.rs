@@ -243,7 +243,8 @@ impl OwnParts for Rc<PartServer> {
         let this = self.clone();
         Box::pin(async move {
             // Let the worker first send the command's requests to other nodes, so that they work in parallel.
-            // The sending task yields too, but later, and tokio wakes the last one first.
+            // The sending task yields too, but after this one, and tokio resumes yielded tasks in reverse
+            // order.
             tokio::task::yield_now().await;
             let replies = this.run(&requests).await.ok_or(Lost::Unsent)?;
             if !this.is_acknowledged(&replies, timeout_ms(&this.node)).await {

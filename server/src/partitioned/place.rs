@@ -1,5 +1,5 @@
-//! FORMAT: a place between the members of a sorted set, as nodes write it when they ask each other for a part
-//! of a partitioned one. It is one argument of HF.PART.
+//! FORMAT: a *place* is a position between the members of a sorted set, such as the bound of a range. Nodes
+//! send it as one argument of HF.PART when they query a part of a partitioned set.
 //!
 //! ```text
 //! "-"                     before all members

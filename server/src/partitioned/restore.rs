@@ -27,7 +27,7 @@ pub(super) enum Step {
     Name(Directory),
     /// `PART number …`: a step of HF.PART FILL, with its arguments.
     Load { directory: Directory, part: usize, args: Vec<Vec<u8>> },
-    /// `ACCEPTLOSS`: opens the parts that no backup has, empty.
+    /// `ACCEPTLOSS`: parts that are missing from all backups are opened as empty parts.
     OpenRest(Directory),
 }
 

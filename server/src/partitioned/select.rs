@@ -1,6 +1,6 @@
 //! Finds members by their rank in the whole set, and counts members. Each master knows only the ranks in its
 //! own parts. But the parts are random samples of the set, because members are divided by their hash. So the
-//! member in the middle of the set has its place near the middle of each part.
+//! median of the set is near the median of each part.
 //!
 //! | the first member wanted | rounds in which all masters are asked |
 //! |---|---|
@@ -34,7 +34,7 @@ const STEPS_MAX: usize = 64;
 /// The initial and the maximum [`Start::reserve`].
 const RESERVE: u64 = 50;
 const RESERVE_MAX: u64 = 10_000;
-/// If a client asks for more members than this, they are counted first.
+/// If a client asks for more members than this, the members in the range are counted first.
 const UNCOUNTED_MAX: u64 = 10_000;
 /// Number of samples that are taken from each part when masters do not answer for all of their parts at once.
 const SAMPLES_OF_PART: usize = 4;
@@ -69,7 +69,7 @@ impl Span {
         Self::new((Place::First, Place::Last), down)
     }
 
-    /// The rest of the span, from this member on.
+    /// The rest of the span, starting at `member`.
     fn rest(mut self, Scored { member, score }: Scored<'_>) -> Self {
         match self.down {
             true => self.high = Place::After(score, member).to_word(),
@@ -112,7 +112,7 @@ impl Start {
     }
 
     /// How many members of the span to skip, given that `outside` members come before the span. `None` if the
-    /// first wanted member is among those.
+    /// first wanted member comes before the span.
     fn left(&self, outside: u64) -> Option<u64> {
         self.position.map_or(Some(self.skip), |position| position.checked_sub(outside))
     }

@@ -43,7 +43,7 @@ impl BatchSender {
         self.0.is_some()
     }
 
-    /// Sends the beginning of each, as much as its socket takes now. Calls `sent` with the position of each
+    /// For each of `sends`, sends as many bytes as its socket accepts now, and calls `sent` with its index
     /// and the number of bytes sent. 0 means that the socket takes nothing now, or has failed; the next
     /// ordinary call on it says which.
     pub fn send(&mut self, sends: &[PendingSend<'_>], mut sent: impl FnMut(usize, usize)) {

@@ -1,5 +1,5 @@
 //! Transparent huge pages, only for a node with large data. They cost about 50 MB, whatever the node holds.
-//! Measured: with 140 MB they save no processor time, with 500 MB 6 % of a GET or a SET.
+//! Measured: with 140 MB of data they save no CPU time; with 500 MB they save 6 % per GET or SET.
 
 use std::io;
 use std::time::Duration;
@@ -10,8 +10,8 @@ use crate::platform;
 
 const LARGE_BYTES: u64 = 256 << 20;
 
-/// Forbids huge pages until the process is large. A thread of its own watches that, because most nodes
-/// become large while they load their data.
+/// Forbids huge pages until the process is large. A separate thread watches the process's size, because most
+/// nodes become large while they load their data.
 pub fn forbid_while_small() -> io::Result<()> {
     // If the operator has started the process with huge pages forbidden, they stay forbidden.
     if !platform::allow_huge_pages(false)? {

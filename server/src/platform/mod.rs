@@ -65,8 +65,7 @@ pub async fn after_ready_tasks() {
     .await;
 }
 
-/// A generator of random numbers. The simulation gives the thread a seed, from which the generator gets its
-/// own.
+/// A random number generator. It is seeded from the thread's generator, which the simulation seeds.
 pub fn rng() -> fastrand::Rng {
     fastrand::Rng::new()
 }
@@ -128,8 +127,8 @@ pub fn operating_system() -> String {
     format!("{} {} {}", show(name.sysname()), show(name.release()), show(name.machine()))
 }
 
-/// Raises the limit of files that the process may have open, as far as the system allows. Returns the limit,
-/// or `wanted` if it is higher.
+/// Raises the limit of open files to `wanted`, as far as the system allows. Returns the resulting limit,
+/// capped at `wanted`.
 pub fn raise_file_limit(wanted: u64) -> u64 {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
@@ -154,15 +153,15 @@ pub fn executable() -> String {
     std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default()
 }
 
-/// Starts this program again in the place of this process, with these arguments and this variable in its
-/// environment. Returns only when that failed, with the reason.
+/// Re-executes this program (exec) with `arguments`, and with `variable` set to `value` in its environment.
+/// Returns only on failure.
 pub fn start_again(name: &OsStr, arguments: &[OsString], variable: &str, value: &OsStr) -> io::Error {
     use std::os::unix::process::CommandExt;
     let start = |program: &Path| {
         std::process::Command::new(program).arg0(name).args(arguments).env(variable, value).exec()
     };
-    // Started by its path, which gives the process its name. If the file was replaced since, the running
-    // program is started by way of /proc.
+    // Execute by path, because the path gives the process its name. If the file was replaced since, execute
+    // the running binary through /proc.
     match std::env::current_exe().map(|program| start(&program)) {
         Err(error) => error,
         Ok(error) if error.kind() == io::ErrorKind::NotFound => start(Path::new("/proc/self/exe")),

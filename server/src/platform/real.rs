@@ -83,7 +83,7 @@ impl OwnedWriteHalf {
         }
     }
 
-    /// Tells the client that nothing more comes. What it still sends can be read.
+    /// Tells the client that nothing more comes. Input from the client can still be read.
     pub fn shut_down(&self) {
         let socket = match self {
             Self::Plain(half) => socket_of(half),
@@ -272,7 +272,7 @@ mod tests {
     use crate::net::tls::provider;
     use crate::node::testing::block_on;
 
-    /// Enough for a session that never begins.
+    /// A minimal TLS configuration, for tests that never do the handshake.
     fn tls_config() -> Arc<ServerConfig> {
         let builder = ServerConfig::builder_with_provider(Arc::new(provider()));
         let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();

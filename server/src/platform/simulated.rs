@@ -23,7 +23,7 @@ pub type Released = TcpStream;
 /// A client's connection; there is no TLS in a simulated world.
 pub type ClientStream = TcpStream;
 
-/// The half that writes, with the calls of tokio's.
+/// The write half, with the same methods as tokio's.
 pub struct OwnedWriteHalf(RefCell<turmoil::net::tcp::OwnedWriteHalf>);
 
 /// Stands for a client's socket in other tasks.
@@ -31,7 +31,7 @@ pub struct OwnedWriteHalf(RefCell<turmoil::net::tcp::OwnedWriteHalf>);
 pub struct SocketObserver;
 
 impl SocketObserver {
-    /// Never: only reading from a simulated socket shows that the client has closed it.
+    /// Always `false`: only reading from a simulated socket shows that the client has closed it.
     pub fn is_closed(&self) -> bool {
         false
     }
@@ -118,7 +118,7 @@ pub fn write_at_once(stream: TcpStream, bytes: &[u8]) -> io::Result<()> {
     stream.try_write(bytes).map(drop)
 }
 
-/// Always: a simulated socket is not a file.
+/// Always `true`: a simulated socket needs no file descriptor.
 pub fn leaves_room_for(_stream: &TcpStream, _count: u64) -> bool {
     true
 }

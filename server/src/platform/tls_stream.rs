@@ -1,5 +1,5 @@
 //! A client's socket under TLS, with the same calls as a plain one. Both halves of a connection share it.
-//! They may, because a connection never leaves its worker's thread.
+//! That is safe, because a connection never leaves its worker's thread.
 
 use std::cell::RefCell;
 use std::io::{self, Read, Write};
@@ -22,8 +22,8 @@ pub struct TlsStream {
 
 struct Session {
     tls: ServerConnection,
-    /// Bytes at the front of the unsent output that are encrypted already, while the socket has not taken all
-    /// of them.
+    /// Number of bytes at the front of the unsent output that are already encrypted, but not yet completely
+    /// written to the socket.
     encrypted: usize,
 }
 
@@ -83,7 +83,7 @@ impl TlsStream {
         self.socket.writable().await
     }
 
-    /// Reads what the client has sent. This also does the TLS session's own work: its keys and its end.
+    /// Reads what the client has sent. This also handles TLS control messages: key exchange and close.
     ///
     /// # Errors
     /// When the connection fails, or the client does not speak TLS as the configuration wants it.
@@ -103,7 +103,7 @@ impl TlsStream {
         }
     }
 
-    /// Does the handshake. Returns the client's certificate (DER), which is checked, if it has shown one.
+    /// Does the handshake. Returns the client's verified certificate (DER), if it has presented one.
     ///
     /// # Errors
     /// As [`Self::poll_read`].
@@ -120,8 +120,8 @@ impl TlsStream {
             .map(|certificate| certificate.to_vec())))
     }
 
-    /// Sends what the session has to send, and gives it what has arrived. `true`: the client has closed its
-    /// side.
+    /// Writes pending TLS output to the socket, and feeds received bytes to `tls`. `true`: the client has
+    /// closed its side.
     fn poll_advance(&self, tls: &mut ServerConnection, context: &mut Context<'_>) -> Poll<io::Result<bool>> {
         match self.send(tls) {
             // The task is woken when the socket takes more. The client may have to send something before
@@ -146,7 +146,7 @@ impl TlsStream {
         Poll::Ready(Ok(count == 0))
     }
 
-    /// Ends the TLS session properly. A client that takes nothing any more is not told.
+    /// Ends the TLS session properly. If the socket is full, the client gets no close notification.
     pub fn send_end(&self) {
         let Session { tls, .. } = &mut *self.session.borrow_mut();
         tls.send_close_notify();

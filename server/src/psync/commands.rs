@@ -53,7 +53,7 @@ const RELEASE: &str = "local k,g=KEYS[1],ARGV[1] \
     if type(redis.pcall('XNACK',k,g,'FAIL','IDS',1,ARGV[2],'RETRYCOUNT',ARGV[3],'FORCE'))=='table' then \
     redis.call('XCLAIM',k,g,'',0,ARGV[2],'TIME',0,'RETRYCOUNT',ARGV[3],'FORCE','JUSTID') end";
 
-/// Fields whose expiry one script sets.
+/// Most hash fields whose expiry is set by one script call.
 const FIELDS_AT_ONCE: usize = 1000;
 
 /// Limit on the bytes of commands for one group, or for one key of a file. Commands can be many times larger
@@ -301,7 +301,8 @@ impl Commands {
             Mutation::IdempotencySet { .. }
             | Mutation::IdempotencyAdd { .. }
             | Mutation::IdempotencyExpired { .. } => {}
-            // The log does not say whether one slot was meant or all, nor in which order with other slots.
+            // The log shows neither whether the command covered one slot or all, nor its order relative to
+            // changes of other slots.
             Mutation::FlushSlot | Mutation::SwapDatabases { .. } => {
                 return Err("keys were flushed, or databases swapped");
             }
@@ -361,8 +362,8 @@ pub fn translate(group: &[u8], lsn: holdfast_ids::Lsn, out: &mut Vec<u8>) -> Res
     libraries.iter().for_each(|code| commands.load_library(code));
     let bytes = commands.take()?;
     match commands.count {
-        // Send PING for a group without commands, so that each place has its own offset. The master's notes
-        // thereby serve as heartbeats for an idle psync replica.
+        // Send PING for a group without commands, so that every group advances the stream offset. The
+        // position notes that the master logs thereby serve as heartbeats for an idle psync replica.
         0 => write_request(out, &["PING"]),
         1 => out.extend_from_slice(&bytes),
         _ => {

@@ -96,7 +96,7 @@ impl File {
         (self.head.len() + self.checksum.bytes().len()) as u64 + self.parts.length()
     }
 
-    /// Where the log's commands begin in the stream: after the commands that complete the file.
+    /// The stream position at which the commands from the log begin, after those that complete the file.
     pub fn place(&self) -> Place {
         Place { offset: self.commands.length(), lsn: self.point.lsn }
     }

@@ -1,9 +1,9 @@
 //! FORMAT: this node's psync replicas (Redis and Valkey servers), and their positions in the log.
 //!
 //! A psync replica knows a stream's id, and how many of its bytes it has received. The stream is a function
-//! of the log (`psync/commands.rs`). So every member of the shard can compute the replica's place from one
-//! known place. The id contains the first such place. Later ones are notes in slot 0 of the system's
-//! database.
+//! of the log (`psync/commands.rs`). A *place* pairs a stream offset with its LSN. From one known place,
+//! every member of the shard can compute the replica's LSN. The id contains the stream's first place. Later
+//! places are stored as *notes* in slot 0 of the system's database.
 //!
 //! ```text
 //! id    = LSN, 16 hexadecimal digits | offset, 14 | check, 10
@@ -32,7 +32,7 @@ const STREAM_VERSION: u8 = 1;
 /// Most psync replicas at a time, and most places kept for disconnected ones.
 pub const PSYNC_REPLICAS_MAX: usize = 16;
 
-/// A place between two groups of records.
+/// A position between two groups of records, both as a stream offset and as an LSN.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Place {
     /// Bytes of the stream before it.
@@ -54,7 +54,7 @@ impl Place {
         Some(Self { lsn: Lsn(number(0..16)?), offset: number(16..30)? })
     }
 
-    /// Whether the log up to here is the one from which the stream with this id was made.
+    /// Whether the stream `id` was made from the same history as `log`, up to this position.
     pub fn is_in_stream(self, id: &str, log: &Log) -> bool {
         id.split_at_checked(30).is_some_and(|(digits, check)| check == self.check(log, digits))
     }
@@ -90,7 +90,7 @@ pub fn notes(keys: &Keyspace) -> Vec<(String, Place)> {
     found
 }
 
-/// What a client has asked for with REPLCONF, and with PSYNC or SYNC.
+/// The options that a client has set with REPLCONF, and its PSYNC or SYNC request.
 #[derive(Clone, Default, Debug)]
 pub struct Wishes {
     /// The port on which it serves its own clients.
@@ -122,7 +122,7 @@ pub struct PsyncReplica {
 
 #[derive(Default)]
 struct Known {
-    /// By the id of their client.
+    /// The connected psync replicas, by client id.
     connected: BTreeMap<u64, PsyncReplica>,
     /// The last places of disconnected psync replicas, newest last. They are kept here because a node that is
     /// itself a replica cannot write notes.
@@ -169,7 +169,7 @@ impl PsyncReplicas {
         self.known.lock().connected.values().cloned().collect()
     }
 
-    /// The places that are known of the stream with this id. Waits for slot 0.
+    /// The known positions in the stream `id`. Waits for slot 0.
     pub fn places(&self, id: &str, store: &Store) -> Vec<Place> {
         let mut all = store.slots().with(SlotId::default(), |slot| notes(slot.keyspace(DatabaseId::SYSTEM)));
         let known = self.known.lock();
@@ -178,8 +178,8 @@ impl PsyncReplicas {
         all.into_iter().filter(|(of, _)| of == id).map(|(_, place)| place).chain(Place::from_id(id)).collect()
     }
 
-    /// Tells the store which log is needed by the psync replicas of any member of the shard. A psync replica
-    /// that is not connected to this node no longer counts once it is more than `retain_bytes` behind.
+    /// Tells the store how much log to retain for the psync replicas of all members of the shard. A psync
+    /// replica that is not connected to this node is ignored once it is more than `retain_bytes` behind.
     pub fn keep_log(&self, store: &Store, retain_bytes: u64) {
         let Known { connected, left, noted } = &mut *self.known.lock();
         store

@@ -15,13 +15,14 @@ use crate::platform;
 
 /// Bytes of log that are read at once, unless one group is longer.
 const READ_BYTES: usize = 256 << 10;
-/// A group is translated in memory. After a longer one than this, psync replicas get a new file.
+/// The largest group that is translated, which happens in memory. After a larger group, psync replicas get a
+/// new file.
 const GROUP_BYTES_MAX: usize = 256 << 20;
 
 /// Why a stream ends.
 #[derive(Debug, thiserror::Error)]
 pub enum End {
-    /// The psync replica may go on with another id.
+    /// The epoch has changed. The psync replica may resume, with a new stream id.
     #[error("the shard has a new master, or its master has started again")]
     NewEpoch,
     /// The psync replica needs a new file.
@@ -37,7 +38,8 @@ pub fn safe_lsn(node: &dyn Host) -> Lsn {
     let positions = node.store().log().positions();
     let reached = positions.reached(node.ack_level());
     // A master without replicas sends only durable log. After a power cut it continues in the same epoch, so
-    // a psync replica that was ahead of its disk would mistake new records for ones that it has.
+    // a psync replica that was ahead of its disk would mistake new records for ones that it has already
+    // received.
     let is_alone = node.cluster().is_some_and(|peers| !peers.is_replica() && peers.replicas().is_empty());
     if is_alone && positions.durable_lsn() < reached {
         node.request_sync();

@@ -100,8 +100,7 @@ pub(super) fn admit(
     Ok(Admitted::Run)
 }
 
-/// A request on `service-port` runs only on a master that serves. Until then it waits, and its session may
-/// move.
+/// Makes a request on `service-port` wait until this node serves as master. Its session may move meanwhile.
 #[inline]
 fn check_serves(node: &Node, routes: &Routes, session: &Session) -> Result<(), Stop> {
     let arrivals = &node.service.arrivals;
@@ -136,7 +135,7 @@ fn check_permissions(node: &Node, session: &mut Session, call: &Call<'_>) -> Com
 /// would only redirect the client back here.
 #[inline]
 fn waits_for_handover(node: &Node, routes: &Routes, session: &Session, call: &Call<'_>) -> bool {
-    // While the cluster is down, a request does not wait for a slot that is on its way here.
+    // While the cluster is down, a request does not wait for a slot that is migrating to this node.
     let is_slot_coming = node.store.slots().any_undecided() && routes.down.is_none();
     (routes.taking_over || is_slot_coming) && needs_coming_slot(node, routes, session, call)
 }

@@ -21,8 +21,8 @@ const SAMPLES: usize = 5;
 const SLOTS_SEARCHED: u16 = 32;
 /// Random keys drawn from a slot to find one with an expiry, when only such keys may be evicted.
 const KEY_DRAWS: usize = 16;
-/// Eviction before one command stops after this many keys, once it has freed as many bytes as the command
-/// adds. So the command neither waits until all of the excess is evicted, nor makes the data grow.
+/// Eviction before one command stops after this many keys, provided that it has freed as many bytes as the
+/// command adds. So the command neither waits until all of the excess is evicted, nor makes the data grow.
 const KEYS_PER_COMMAND: usize = 64;
 /// Maximum number of keys evicted before one command, however many bytes it adds.
 const KEYS_PER_COMMAND_MAX: usize = 1 << 16;

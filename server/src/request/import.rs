@@ -65,7 +65,8 @@ fn is_closed(state: &State) -> bool {
     matches!(field(state, "phase"), b"importing" | b"broken")
 }
 
-/// Checks that this run may write. It may repair a broken state only by starting over.
+/// Checks that the import process `run` may write. The phase `broken` passes only with `may_be_broken`,
+/// because the only repair is to start over.
 fn check_run(state: &State, run: &[u8], may_be_broken: bool) -> CommandResult {
     match field(state, "phase") {
         b"cancelled" => Err(text("ERR The import was cancelled")),
@@ -356,7 +357,7 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
         for (database, call, handler) in &batch.calls {
             let start = replies.len();
             data.select(*database);
-            // Each master of a cluster swaps its part of the databases.
+            // Allow SWAPDB even in a cluster: each master swaps its own part of the databases.
             let in_cluster = node.databases.in_cluster && call.id != CommandId::Swapdb;
             let (reply, databases) =
                 (ReplyWriter::new(&mut replies, protocol), Databases { in_cluster, ..node.databases });

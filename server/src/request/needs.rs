@@ -24,7 +24,7 @@ use crate::scripting;
 /// Which data a request reads.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reads {
-    /// None, although it locks slots: WATCH. So it needs no lease; EXEC does.
+    /// WATCH, which locks slots but reads no data. So it needs no lease; EXEC does.
     OnlyWatches,
     /// No declared keys. A script may still access keys.
     Nothing,
@@ -89,7 +89,7 @@ impl Needs {
             }
             // CLUSTERSCAN's cursor was only for routing. It locks each slot only while it reads it.
             _ if call.id == CommandId::Clusterscan => ids.clear(),
-            // CLUSTER FLUSHSLOT. Like FLUSHALL it must not wait for a slot that is coming in.
+            // CLUSTER FLUSHSLOT. Like FLUSHALL it must not wait for a slot that is migrating to this node.
             Handler::NodeSlotBySlot(_) if self.writes => *ids = SlotId::all().collect(),
             _ => {}
         }
@@ -102,7 +102,7 @@ impl Needs {
         self.check_may_list_keys(node)
     }
 
-    /// For WATCH of keys that were routed here.
+    /// The needs of a WATCH whose keys were routed to this node.
     pub fn for_watch(routed: Routed) -> Self {
         Self { routed, reads: Reads::OnlyWatches, writes: false, locks_more: false, visits_slots: false }
     }

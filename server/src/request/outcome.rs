@@ -30,7 +30,7 @@ pub type Delay = Pin<Box<dyn Future<Output = ()>>>;
 pub struct LaterReply {
     /// Ends with the encoded reply, and with the LSN that the reply waits for.
     pub reply: Pin<Box<dyn Future<Output = Answer>>>,
-    /// The command, whose statistics count an error.
+    /// The command's row in the statistics, where an error reply is counted.
     pub row: RowNumber,
     /// `true`: the future is dropped when the client disconnects. `false`: it runs to its end even then.
     pub ends_with_client: bool,

@@ -18,7 +18,7 @@ const TRY_AGAIN_MS: u64 = 2;
 /// handover or an election.
 const TIMEOUT_MS: u64 = 30_000;
 
-/// What a request that has stopped waits for before its next try.
+/// Returns the future that a stopped request awaits before its next try.
 ///
 /// # Errors
 /// The request's answer: its own error, or TRYAGAIN when it was tried for too long.

@@ -140,9 +140,9 @@ impl Routed {
     /// For a request without keys, or without a cluster.
     pub const ANYWHERE: Self = Self(std::ptr::null());
 
-    /// Turns READONLY in `checked` into a retry if the request was routed here. This node has then become a
-    /// replica since, and routing again sends the client to the new master. Cluster clients do not expect
-    /// READONLY.
+    /// Turns READONLY in `checked` into a retry if the request was routed here. READONLY then means that this
+    /// node has become a replica since the routing, and routing again sends the client to the new master.
+    /// Cluster clients do not expect READONLY.
     #[inline]
     pub fn confirm(self, checked: CommandResult) -> Result<(), Stop> {
         match checked {

@@ -26,8 +26,8 @@ fn a_client_is_queued_only_when_the_lease_covers_that_there_was_nothing_to_take(
     cluster.end_lease();
     let before = cluster.node.next_queue_number();
     assert!(matches!(client.request("BLPOP list 0"), Outcome::RetryAfter(_)));
-    // Another worker could have taken an element for the client between the unlocking of the slot and its
-    // next try.
+    // The client must not be queued: another worker could pop an element for it after the slot is unlocked
+    // and before the request is retried.
     assert_eq!(cluster.node.next_queue_number(), before + 1, "the client was queued");
 }
 
@@ -119,7 +119,7 @@ fn keys_are_watched_only_where_they_are_served() {
             let before = peers.view().routes.clone();
             let slots = vec![SlotRange { first: other, last: other }];
             let me = peers.view().routes.me;
-            // One of the two is possible.
+            // Unassign the slot, or assign it if it is unassigned. Either changes the routes.
             let unassign = block_on(peers.propose(Change::UnassignSlots { slots: slots.clone() }));
             assert!(
                 unassign.is_ok() || block_on(peers.propose(Change::AssignSlots { node: me, slots })).is_ok()
@@ -132,7 +132,7 @@ fn keys_are_watched_only_where_they_are_served() {
     assert!(is_repeated, "WATCH has not noticed that the routes had changed");
 }
 
-/// A turn may have very many requests.
+/// A turn may have very many requests, so the routes can change during it.
 #[test]
 fn a_request_is_routed_by_what_is_known_when_it_runs_and_not_when_its_turn_began() {
     let cluster = TestNode::cluster();
@@ -241,8 +241,8 @@ fn scripts_in_a_cluster_take_several_slots_in_any_order_without_waiting_for_ever
     assert_eq!(sum, 0, "a transfer was executed in part");
 }
 
-/// A script that names its key has used one slot. Then it comes to a second one, while another command may be
-/// waiting for the first.
+/// A script holds the slot of its declared key, and then needs a second slot. Waiting could deadlock, because
+/// another command may be waiting for the first slot.
 #[test]
 fn a_script_that_does_not_get_a_second_slot_is_rolled_back_and_begins_again() {
     const SCRIPT: &str = "redis.call(ARGV[1], 'a') return ARGV[2] and redis.call('GET', ARGV[2]) or 'one'";

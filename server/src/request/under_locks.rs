@@ -196,10 +196,11 @@ fn are_unlocked(node: &Node, ids: &[SlotId], needs: Needs) -> bool {
     }
 }
 
-/// Makes the request wait while this node changes its role. Until then a master does not even serve reads: it
-/// may lack the end of the log, and the missing records have no LSN here that a reply could wait for. In a
-/// sharded cluster a replica serves only reads of clients that said READONLY: any other client was routed
-/// here when this node was still the master. On `service-port` a replica serves nothing.
+/// Makes the request wait while this node changes its role. Until the change is complete, a new master does
+/// not even serve reads: it may lack the end of the log, and the missing records have no LSN here that a
+/// reply could wait for. In a sharded cluster a replica serves only reads of clients that said READONLY: any
+/// other client was routed here when this node was still the master. On `service-port` a replica serves
+/// nothing.
 #[inline]
 fn check_role(node: &Node, session: &Session, data: &LockedSlots<'_>, needs: Needs) -> Result<(), Stop> {
     if data.may_change() {
@@ -270,9 +271,9 @@ fn later(next: Next, call: &Call<'_>, era: u64) -> Outcome {
         Next::ReplyLater(reply) => Outcome::later(reply, call.row(), point, false),
         Next::ReplyAfterWait(reply) => Outcome::later(reply, call.row(), point, true),
         Next::AnswerLater(reply) => {
-            // A client may send all its commands, close its side, and then read the replies. But MIGRATE
-            // waits for as long as its client says, and a client that has disconnected while it waits for its
-            // turn to pop must not remove a member.
+            // A client may send all its commands, close its side, and then read the replies. So most commands
+            // keep running. MIGRATE is cancelled, because its timeout is chosen by the client. A pop is
+            // cancelled, so that it removes no member for a client that has disconnected.
             let ends_with_client =
                 matches!(call.id, CommandId::Migrate | CommandId::Zpopmin | CommandId::Zpopmax);
             Outcome::Later(LaterReply { reply, row: call.row(), ends_with_client, is_wanted: true })

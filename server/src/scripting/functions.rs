@@ -88,7 +88,7 @@ fn read(node: &Node, code: Arc<[u8]>, slot: SlotId) -> CommandResult<Library> {
     Ok(Library { functions: functions.collect(), sha: Sha::of(&code), code, slot })
 }
 
-/// Makes the reply, which shows libraries, wait until these are safe.
+/// Makes the reply wait until the records of the `loaded` libraries are committed.
 fn show(node: &Node, data: &LockedSlots<'_>, loaded: &LibrarySet) {
     // The log may have been replaced by a shorter one since the libraries were read.
     data.note_shown_lsn(loaded.lsn.min(node.store.log().end().lsn));
@@ -296,7 +296,8 @@ impl<'l> Changes<'l> {
         slots.sort_unstable();
         slots.dedup();
         if slots.len() > 1 && data.may_hold_any() {
-            // A script in the same transaction needs the lock that several slots need here.
+            // Locking several slots needs the multi-slot lock, which this transaction already holds for a
+            // script.
             return Err(CommandError::NotInTransaction.into());
         }
         let mut scratch = Scratch::default();

@@ -44,7 +44,7 @@ pub fn run_limited(
     let may = Permissions {
         change: !read_only,
         use_memory: !is_out_of_memory || flags.is_some_and(|flags| flags.allow_oom),
-        // Scripts without flags are older than this rule.
+        // For compatibility, a script without flags may use several slots.
         use_several_slots: flags.is_none_or(|flags| flags.allow_cross_slot_keys),
     };
     let result = work(RedisCalls::new(node, session, context, &config, &running, may));
@@ -58,7 +58,8 @@ pub fn run_limited(
     }
     let error = result.as_ref().err().map(CommandError::to_string);
     match (running.aborted(), error) {
-        // With the line where it happened, unless the script has made another error of it.
+        // Prefer the script's error text, which has the line number, unless the script has raised a different
+        // error.
         (Some(why), error) => {
             let text = error.filter(|error| error.starts_with(why)).unwrap_or_else(|| why.to_owned());
             return Err(CommandError::Aborted(text.into()));
@@ -77,7 +78,7 @@ pub fn run_limited(
     result
 }
 
-/// A script's limit before its first write, and afterwards.
+/// A script's two time limits: before its first write, and after it.
 fn time_limits(node: &Node, config: &Config) -> [TimeLimit; 2] {
     let busy = TimeLimit { ms: config.busy_reply_threshold, setting: "busy-reply-threshold" };
     // While a script holds slots on a replica, the master's newer changes wait for it, and so does a failover
@@ -90,7 +91,8 @@ fn time_limits(node: &Node, config: &Config) -> [TimeLimit; 2] {
         },
         _ => busy,
     };
-    // In Redis a low `busy-reply-threshold` ends no script, so many configurations have one.
+    // Many configurations have a low `busy-reply-threshold`, because in Redis it ends no script. So a script
+    // that has written gets the higher of the two limits.
     let rollback = TimeLimit { ms: config.script_rollback_threshold, setting: "script-rollback-threshold" };
     [reading, if busy.ms == 0 || busy.ms > rollback.ms { busy } else { rollback }]
 }

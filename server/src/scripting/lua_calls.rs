@@ -95,11 +95,11 @@ impl KeptFunction {
 
 /// How a script ended.
 pub enum Ended {
-    /// It returned a string, a number, a truth value or nothing, and that is written as its reply.
+    /// The script returned a string, a number or nil, which is already written as its reply.
     Replied,
-    /// It returned this.
+    /// The script returned another value, which is not written yet.
     Returned(Value),
-    /// It raised this error.
+    /// The script raised this error.
     Raised(Value),
 }
 
@@ -160,7 +160,7 @@ pub fn load(lua: &Lua, call: (Function, Function, Function)) -> mlua::Result<(bo
 /// Pushes a list of these strings.
 ///
 /// # Safety
-/// There are two places on the stack. An error skips the caller's destructors.
+/// The stack must have room for two values. An error skips the caller's destructors.
 unsafe fn push_strings(state: *mut lua_State, args: &[&[u8]]) {
     // SAFETY: as the caller promises; slices need no dropping.
     unsafe {
@@ -172,8 +172,8 @@ unsafe fn push_strings(state: *mut lua_State, args: &[&[u8]]) {
     }
 }
 
-/// Writes the value on top of the stack as the script's reply; `false`: it is a table, or something that only
-/// the slower way knows.
+/// Writes the value on top of the stack as the script's reply; `false`: it is a table, or another type that
+/// only the slow path handles.
 ///
 /// # Safety
 /// A script is running, and `CALLS` is set.
@@ -290,7 +290,7 @@ fn call_with_args(state: *mut lua_State, calls: &mut RedisCalls<'_, '_, '_>) -> 
     calls.call(&texts)
 }
 
-/// A reply of holdfast's own, so it is always complete and valid.
+/// A RESP reply that holdfast itself has encoded, so it is always complete and valid.
 struct EncodedReply<'b>(&'b [u8]);
 
 impl<'b> EncodedReply<'b> {
@@ -309,7 +309,7 @@ impl<'b> EncodedReply<'b> {
 /// Pushes a table with one field, whose value `push_value` pushes.
 ///
 /// # Safety
-/// There are three places on the stack and those that `push_value` needs. An error skips the caller's
+/// The stack must have room for three values, plus those that `push_value` needs. An error skips the caller's
 /// destructors.
 unsafe fn push_field(state: *mut lua_State, name: &[u8], push_value: impl FnOnce(*mut lua_State)) {
     // SAFETY: as the caller promises.
@@ -365,8 +365,8 @@ unsafe fn push_reply(state: *mut lua_State, reply: &mut EncodedReply<'_>) {
                 });
             }
             b'%' | b'~' => push_field(state, if kind == b'%' { b"map" } else { b"set" }, |state| {
-                // Without a size, as in Redis: the order in which `pairs` returns the entries depends on how
-                // the table has grown.
+                // Do not preallocate, to match Redis: the order in which `pairs` returns the entries depends
+                // on how the table has grown.
                 ffi::lua_createtable(state, 0, 0);
                 for _ in 0..number() {
                     push_reply(state, reply);

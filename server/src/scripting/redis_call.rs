@@ -28,7 +28,7 @@ use crate::node::permission::{self, Place};
 /// Most bytes of writing commands in one script. Its changes stay in memory until the script is done.
 const WRITTEN_BYTES_MAX: usize = 512 << 20;
 
-/// Most bytes of a reply to a script. It would not fit into the memory of Lua.
+/// Most bytes of a reply to a script. A larger reply would not fit into Lua's memory.
 const REPLY_BYTES_MAX: usize = 1 << 30;
 
 const NOT_FROM_SCRIPT: &str = "ERR This Redis command is not allowed from script";
@@ -38,8 +38,8 @@ const NOT_FROM_SCRIPT: &str = "ERR This Redis command is not allowed from script
 pub struct Permissions {
     /// They may write.
     pub change: bool,
-    /// They may need more memory. Otherwise memory was used up when the script began, and it does not have
-    /// the flag `allow-oom`.
+    /// They may allocate memory. `false` if the node was out of memory when the script began, and the script
+    /// lacks the flag `allow-oom`.
     pub use_memory: bool,
     /// In a cluster they may use keys of several slots, as long as this node serves them all.
     pub use_several_slots: bool,
@@ -52,7 +52,7 @@ pub struct RedisCalls<'r, 'c, 's> {
     data: &'r mut LockedSlots<'s>,
     rng: &'r mut fastrand::Rng,
     config: &'r Config,
-    /// The running script. Its time limit and SCRIPT KILL end it through this.
+    /// The handle through which the time limit and SCRIPT KILL end the running script.
     pub running: &'r Arc<RunningScript>,
     may: Permissions,
     /// How the request names the script: by its text, its SHA1, or the name of a function.
@@ -69,8 +69,8 @@ pub struct RedisCalls<'r, 'c, 's> {
     /// The reply to the script's client.
     pub reply: &'r mut ReplyWriter<'c>,
     output: Vec<u8>,
-    /// Whether the current command has reached its handler. If it fails, it counts as failed then, otherwise
-    /// as rejected.
+    /// Whether the current command has reached its handler. An error is counted as `failed` if so, and as
+    /// `rejected` if not.
     is_called: bool,
 }
 
@@ -133,7 +133,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
     /// # Errors
     /// The text of the error, when the arguments are not a valid command.
     pub fn is_allowed(&self, args: Arguments<'_>) -> Result<bool, &'static str> {
-        // The check cannot be interrupted.
+        // Limit the size of the arguments, because the ACL check cannot be interrupted.
         if args.iter().map(|word| word.len()).sum::<usize>() > WRITTEN_BYTES_MAX {
             return Err("ERR the arguments of a script's command take more than 512 MB");
         }
@@ -219,8 +219,8 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         // replicas, as in Redis. Only one that takes too much memory or disk space itself is rolled back.
         if spec.has(Flag::Write) && !self.running.has_written() {
             match check_writable_with_slots(self.node, self.data, spec, self.config) {
-                // There was memory when the script began, or the script has the flag `allow-oom`. Then all of
-                // it runs.
+                // There was memory when the script began, or the script has the flag `allow-oom`. Such a
+                // script runs to its end.
                 Err(CommandError::Oom) if self.may.use_memory => {}
                 result => result?,
             }
@@ -293,7 +293,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
                 let text = "ERR Script attempted to execute a command while the cluster is down";
                 return Err(CommandError::OwnLimit(text.into()));
             }
-            // The script began on the master.
+            // This node was still the master when the script began, so retry the request.
             Err(_) if node.is_replica() && self.data.has_changes() => return self.begin_again(),
             Err(_) => return Err(not_here()),
         }
@@ -306,7 +306,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             Ok(()) if self.data.may_change() || reads_replica => return Ok(()),
             // The slot is being handed over to another master, or has been just before it was locked.
             Ok(()) | Err(NotHeld::NotServed) => {}
-            // The next time the script begins with the lock that it lacked here.
+            // On its next run, the script takes the multi-slot lock at its start.
             Err(NotHeld::Busy) => node.scripts.note_slots(self.name, true),
         }
         self.begin_again()
@@ -318,8 +318,8 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
     }
 }
 
-/// Whether a command that may visit any slot visits none with these arguments, and changes nothing: most
-/// subcommands of CLUSTER, and those of DEBUG with which clients are tested.
+/// Whether this call touches no slot and changes nothing, although its command may in general visit any slot.
+/// That holds for most CLUSTER subcommands, and for the DEBUG subcommands used to test clients.
 fn visits_no_slot(spec: &CommandSpec, args: Arguments<'_>) -> bool {
     if spec.name == "debug" {
         let is = |name: &[u8]| args.get(1).is_some_and(|word| word.eq_ignore_ascii_case(name));

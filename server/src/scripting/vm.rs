@@ -31,9 +31,10 @@ use crate::node::Node;
 const MEMORY_BYTES_MAX: usize = 512 << 20;
 /// Longest line that a script can log, in bytes, as in Redis.
 const LOG_BYTES_MAX: usize = 1024;
-/// Most scripts, and most libraries, that one Lua state keeps compiled. Then a new state is made.
+/// Most scripts, and most libraries, that one Lua state keeps compiled. Above that, the state is replaced by
+/// a new one.
 const COMPILED_MAX: usize = 1000;
-/// Longer scripts that come with EVAL are not found by their text.
+/// EVAL scripts longer than this are not cached by their text, so their SHA1 is computed on every call.
 const KNOWN_TEXT_BYTES_MAX: usize = 16 << 10;
 
 thread_local! {
@@ -69,7 +70,7 @@ pub struct Vm {
     run_function: KeptFunction,
     load_library: Function,
     scripts: HashMap<Sha, KeptFunction>,
-    /// Scripts that came with EVAL, by their text, which is found faster than its SHA1 is computed.
+    /// The SHA1s of EVAL scripts, by script text. A lookup is faster than computing the SHA1.
     evaluated: HashMap<Box<[u8]>, Evaluated, RandomState>,
     /// The functions of the libraries that were loaded here, by library and name.
     libraries: HashMap<Sha, HashMap<String, KeptFunction>>,
@@ -79,7 +80,8 @@ pub struct Vm {
 
 struct Evaluated {
     sha: Sha,
-    /// The node's scripts contain this one, unless some were removed since this generation.
+    /// The generation of the node's `Scripts` when this script was added. While that is unchanged, the script
+    /// is still there.
     generation: u64,
 }
 
@@ -112,7 +114,7 @@ impl Vm {
                 && (self.lua.gc_collect().is_err() || self.lua.used_memory() > MUCH)
     }
 
-    /// The name of a script that came with EVAL. The node's scripts contain it afterwards.
+    /// Returns the SHA1 of an EVAL script, and makes sure that `scripts` contains the script.
     pub fn name_of(&mut self, scripts: &Scripts, text: &[u8]) -> Sha {
         let generation = scripts.generation();
         if let Some(known) = self.evaluated.get(text).filter(|known| known.generation == generation) {

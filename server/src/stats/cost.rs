@@ -16,13 +16,13 @@ pub struct Cost<'c> {
 impl Cost<'_> {
     /// Length of the request, encoded as an array of bulk strings.
     pub fn request_bytes(&self) -> u64 {
-        // A type's sign, the digits, and the line's end.
+        // A RESP header: the type byte, the digits, and CRLF.
         let header = |number: usize| u64::from(number.max(1).ilog10()) + 4;
         let args = self.args.iter().map(|word| header(word.len()) + word.len() as u64 + 2);
         header(self.args.len()) + args.sum::<u64>()
     }
 
-    /// No less than [`Self::request_bytes`], and quicker to compute.
+    /// An upper bound of [`Self::request_bytes`] that is quicker to compute.
     #[inline]
     pub fn request_bytes_max(&self) -> u64 {
         const FRAMING_MAX: usize = 16;

@@ -48,7 +48,7 @@ pub struct Rate {
 }
 
 impl Rate {
-    /// Takes the total as it is `elapsed_ms` after the sample before.
+    /// Records a sample of `total`, taken `elapsed_ms` after the previous sample.
     pub fn sample(&self, total: u64, elapsed_ms: u64) {
         // A total that has shrunk was reset meanwhile.
         let growth = total.checked_sub(self.sampled_total.get()).unwrap_or(total);
@@ -103,7 +103,8 @@ impl DurationBucket {
 
     /// The bucket for this duration.
     pub fn of(nanoseconds: u64) -> Self {
-        // Redis's histogram has two digits: 33 and 66 microseconds stand for 2^5 and 2^6.
+        // Redis's histogram keeps two significant digits, so its bounds for 2^5 and 2^6 are 33 and 66
+        // microseconds.
         let level = (0..Self::COUNT as u8 - 1).find(|&level| nanoseconds <= Self(level).nanoseconds());
         Self(level.unwrap_or(Self::COUNT as u8 - 1))
     }
@@ -137,7 +138,7 @@ pub struct CommandStats {
 }
 
 impl CommandStats {
-    /// Counts executions that took so long.
+    /// Adds `calls` executions to the bucket `duration`.
     pub fn add_timed(&self, duration: DurationBucket, calls: u64) {
         self.timed[usize::from(duration.0)].add(calls);
     }
@@ -240,7 +241,7 @@ pub struct Stats {
     pub expiry_time_outs: Counter,
     /// For how long memory was above `maxmemory` in all, ms.
     pub over_memory_total_ms: Counter,
-    /// For how long it has been above now, ms.
+    /// Duration of the current period above `maxmemory`, ms.
     pub over_memory_now_ms: Counter,
     /// Expired keys that were deleted.
     pub expired_keys: Counter,
@@ -273,7 +274,7 @@ impl Stats {
         }
     }
 
-    /// Takes the numbers of commands by duration, `elapsed_ms` after the sample before.
+    /// Samples the command count of each duration bucket, `elapsed_ms` after the previous sample.
     pub fn sample_durations(&self, elapsed_ms: u64) {
         let mut totals = [0; DurationBucket::COUNT];
         for command in &self.per_command.0 {

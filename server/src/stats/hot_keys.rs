@@ -23,9 +23,9 @@ pub struct Ranking(HashMap<u64, Candidate>);
 
 struct Candidate {
     name: Box<[u8]>,
-    /// Its weight since it was entered. So it is never more than the key's true weight.
+    /// The key's total weight since it entered the table. This is a lower bound of its true weight.
     measured: u64,
-    /// The sum above, less what was taken off the key whenever the table was full.
+    /// `measured`, minus the medians that were subtracted each time the table was full.
     left: u64,
 }
 

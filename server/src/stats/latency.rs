@@ -43,7 +43,7 @@ impl Latency {
         self.threshold_ms.store(threshold_ms, Ordering::Relaxed);
     }
 
-    /// Enters an event that took this long, if that reaches the threshold.
+    /// Records the event `name` if `took_ms` reaches the threshold.
     pub fn add_if_slow(&self, name: &'static str, took_ms: u64) {
         let threshold_ms = self.threshold_ms.load(Ordering::Relaxed);
         if threshold_ms == 0 || took_ms < threshold_ms {
@@ -54,7 +54,7 @@ impl Latency {
         let samples = events.entry(name).or_default();
         samples.max_ms = samples.max_ms.max(took_ms);
         match samples.newest.back_mut() {
-            // One sample a second, the longest, as Redis keeps them.
+            // As in Redis, keep only the longest sample of each second.
             Some((second, ms)) if *second == now_seconds => *ms = took_ms.max(*ms),
             _ => samples.newest.push_back((now_seconds, took_ms)),
         }

@@ -1,4 +1,5 @@
-//! The catalog of one cluster's archive: its timelines, its restore points, and which shards a moment needs.
+//! The catalog of one cluster's archive: its timelines, its restore points, and which shards are needed to
+//! restore a *moment* (a point in time).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,9 +16,9 @@ use crate::timeline::{self, Timeline};
 /// Which log position is meant when a time occurs twice in a shard's log, because a clock went back.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Occurrence {
-    /// The first one: the clock was right until it went back.
+    /// The first occurrence: the clock was right until it went back.
     First,
-    /// The last one: the clock had been ahead.
+    /// The last occurrence: the clock had been ahead.
     Last,
 }
 
@@ -74,7 +75,8 @@ impl Catalog {
             .collect();
         catalog.timelines = timelines;
         catalog.find_overruled();
-        // Objects that an older timeline reports as garbled may have been repaired since.
+        // Use only the heads' lists of garbled objects: objects that an older timeline lists may have been
+        // repaired since.
         let heads = catalog.shards().into_keys().flat_map(|shard| catalog.heads(shard));
         let garbled: Vec<String> =
             heads.flat_map(|head| &head.complete).flat_map(|said| &said.garbled).cloned().collect();
@@ -101,7 +103,8 @@ impl Catalog {
         forked.map(|heads| heads.iter().map(|head| head.id).collect())
     }
 
-    /// Adds the log that was uploaded since, also that of new shards. It lists no new indexes.
+    /// Adds the log that was uploaded since the last listing, including that of new shards. It lists no new
+    /// indexes.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -147,7 +150,8 @@ impl Catalog {
         self.timelines.iter().any(|timeline| !timeline.id.is_backup && has_begun(timeline))
     }
 
-    /// The timelines of this shard's history, from old to new. Backups count only if there is nothing else.
+    /// The timelines of this shard's history, from old to new. Timelines of backups are included only if
+    /// there are no others.
     pub fn of_shard(&self, shard: ShardId) -> impl DoubleEndedIterator<Item = &Timeline> + Clone {
         self.history().filter(move |timeline| timeline.id.shard == shard)
     }

@@ -60,7 +60,7 @@ pub struct Findings {
     pub(crate) rivals: Vec<u64>,
     /// Predecessors of this timeline that are gone, although their moments should still be restorable.
     pub(crate) missed: Vec<Tip>,
-    /// Another timeline says that it follows this one, or this one has log of another master.
+    /// Another timeline claims to follow this timeline, or another master has written log into this timeline.
     pub(crate) is_succeeded: bool,
     pub(crate) has_foreign_log: bool,
     pub(crate) garbled: BTreeSet<String>,
@@ -135,8 +135,8 @@ impl Check {
         Ok(Findings { memory: self.memory, ..found })
     }
 
-    /// Excludes objects uploaded since the check began, and log that a failover has lost. Returns whether a
-    /// newer master's log hides this master's.
+    /// Removes from `timeline` the objects uploaded since the check began, and log that a failover has
+    /// discarded. Returns whether log of a newer master supersedes this master's log.
     fn keep_own_log(&self, timeline: &mut Timeline) -> bool {
         let own_epoch = |lsn: Lsn| epoch_before(&self.history, lsn);
         let newest = self.history.last().map(|(epoch, _)| *epoch).unwrap_or_default();
@@ -205,7 +205,8 @@ impl Check {
             let (items, round) =
                 (&kinds[memory.turn as usize % kinds.len()], memory.turn as usize / kinds.len());
             let (id, mut item) = items[round % items.len()];
-            // An older index has the only checksums of its images, so check one of them when it is read.
+            // Only an older index has the checksums of its images, so check one of those images whenever the
+            // index is read.
             if let Item::Index(name) = item
                 && (id, name) != (self.own, *newest)
                 && let Some(index) =

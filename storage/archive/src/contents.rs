@@ -33,7 +33,7 @@ pub struct Index {
     pub objects: Vec<ImageObject>,
     /// The slots, ascending.
     pub rows: Vec<Row>,
-    /// The first and the last slot of each range that the shard had when the pass began.
+    /// The first and the last slot of each range that the shard had when the image upload pass began.
     pub owned: Vec<(u16, u16)>,
     /// When the pass began, ms since 1970.
     pub began_ms: u64,
@@ -42,7 +42,7 @@ pub struct Index {
 /// An object with images.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct ImageObject {
-    /// The numbers in its name.
+    /// The numbers in the object's name: `from`, pass and counter (see `names.rs`).
     pub numbers: (u64, u64, u64),
     /// Its size.
     pub bytes: u64,
@@ -76,7 +76,7 @@ impl ImageObject {
 pub struct Row {
     /// The slot.
     pub slot: u16,
-    /// The number of its newest record in the image.
+    /// The slot sequence of the newest record that the image includes.
     pub sequence: u64,
     /// Bytes of its keys and values without compression.
     pub raw_bytes: u64,
@@ -100,15 +100,17 @@ pub struct ImagePart {
 pub struct Complete {
     /// The timeline has the log up to here.
     pub lsn: u64,
-    /// The epoch of the record before that.
+    /// The epoch of the record before `lsn`.
     pub epoch: u64,
     /// The timeline has all writes acknowledged before this time, ms since 1970.
     pub at_ms: u64,
-    /// All shards of the cluster that were seen with slots, each with the time since which it has had none.
+    /// All shards of the cluster that were seen with slots, each with the time when it lost its last slot, if
+    /// it has.
     pub shards: Vec<(ShardBytes, Option<u64>)>,
     /// The claim of the timeline's writer.
     pub claim: Claim,
-    /// The timelines of its shard that this one follows, as they were then. See `branches.rs`.
+    /// The shard's timelines that this one follows, with their tips at the time they were recorded. See
+    /// `branches.rs`.
     pub succeeds: Vec<Tip>,
     /// Set if the writer lost another timeline to a second writer: the time, ms since 1970, from which that
     /// timeline no longer holds this writer's log.
@@ -117,8 +119,8 @@ pub struct Complete {
     pub first_ms: Option<u64>,
     /// The writer's `archive-keep`, ms; `None`: it deletes nothing.
     pub keep_ms: Option<u64>,
-    /// The shard's moments before this time were deleted for their age, or the operator has accepted their
-    /// loss, ms since 1970.
+    /// The shard need not be restorable before this time, ms since 1970: older objects have expired, or the
+    /// operator has accepted their loss.
     pub given_up_ms: u64,
     /// The names of the shard's objects that were found garbled. They count as missing.
     pub garbled: BTreeSet<String>,
@@ -131,7 +133,7 @@ pub struct Complete {
 pub struct Claim {
     /// The epoch in which the writer is master; 0 without a cluster, where no epochs are assigned.
     pub epoch: u64,
-    /// The previous claim's turn plus one.
+    /// Counts the claims to the timeline: one more than in the previous claim.
     pub turn: u64,
     /// A random number of the writer.
     pub writer: u64,

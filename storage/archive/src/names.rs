@@ -55,7 +55,7 @@ pub struct LogName {
 pub struct IndexName {
     /// Its images have no record beyond this LSN.
     pub end: Lsn,
-    /// Its images lack only records from this LSN on.
+    /// Its images include all records before this LSN, so replay starts here.
     pub from: Lsn,
     /// The epoch of the record before `end`.
     pub epoch: Epoch,
@@ -66,7 +66,7 @@ pub struct IndexName {
 /// The name of a setup.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct SetupName {
-    /// Counts the setups of its timeline, from 0.
+    /// The setup's sequence number in its timeline, from 0.
     pub number: u64,
     /// When its master wrote it, ms since 1970.
     pub at_ms: u64,

@@ -48,7 +48,8 @@ pub trait Objects: Send + Sync {
     }
 }
 
-/// Objects in memory, for the simulation. `object_store` has such a storage, too, but needs a runtime for it.
+/// Objects in memory, for the simulation. The in-memory storage of `object_store` is not used, because it
+/// needs an async runtime.
 #[derive(Default)]
 pub struct InMemory(Mutex<BTreeMap<String, Bytes>>);
 

@@ -1,5 +1,6 @@
 //! Finds the cut, which is the position of a moment in a shard's log, and the index from which to reach it.
-//! Within a shard a moment is exact. Across shards a time is only as exact as their masters' clocks agree.
+//! Within a shard a moment is exact. Across shards, a restore to a time is exact only up to the clock skew
+//! between their masters.
 
 use holdfast_ids::{Epoch, Lsn, ShardId};
 
@@ -53,7 +54,7 @@ pub struct Cut {
     pub index: Index,
     /// The log to replay, from the index up to the cut.
     pub log: Vec<Chunk>,
-    /// For a time: the log after the cut that another shard's clock may place before the cut.
+    /// For a restore to a time: the log just after the cut, within the possible clock skew between shards.
     pub later_log: Vec<Chunk>,
     /// The LSN at which the replay ends.
     pub lsn: Lsn,
@@ -61,7 +62,7 @@ pub struct Cut {
     pub newest_epoch: Epoch,
     /// The time of the cut, ms since 1970.
     pub at_ms: u64,
-    /// The shard had no slots any more. Only slots that were just leaving it count.
+    /// The shard had no slots any more at the cut. It contributes only slots that were just migrating away.
     pub is_gone: bool,
     /// Some log after the cut has a time before the moment, so a master's clock went back.
     pub clock_went_back: bool,
@@ -124,7 +125,7 @@ pub fn plan(catalog: &Catalog, moment: &Moment) -> Result<Vec<Cut>, PlanError> {
         if let Some(at_ms) = at_ms {
             let later = &timeline.chunks[timeline.chunks.partition_point(|chunk| chunk.end <= lsn)..];
             let is_near = |chunk: &Chunk| chunk.name.newest_ms < at_ms.saturating_add(CLOCKS_DIFFER_MS_MAX);
-            // The first chunk that ends after the time may still begin before it.
+            // Include the first chunk that ends beyond the clock skew, because it may begin within it.
             let count = later.iter().position(|chunk| !is_near(chunk)).map_or(later.len(), |at| at + 1);
             cut.later_log = later[..count].to_vec();
         }
@@ -139,7 +140,7 @@ fn timeline_at(
     shard: ShardId,
     at_ms: Option<u64>,
 ) -> Result<Option<&Timeline>, PlanError> {
-    // Before its first record a shard was empty.
+    // A shard was empty before its first record.
     let has_index = |timeline: &Timeline, at_ms| {
         timeline.indexes.iter().any(|index| index.at_ms <= at_ms || index.end == Lsn::ZERO)
     };
@@ -194,12 +195,12 @@ fn place_of_time(catalog: &Catalog, timeline: &Timeline, at_ms: u64) -> Result<L
     let chunks = timeline.chunks.iter().filter(|chunk| chunk.end > from);
     // `places`: the LSNs where the log's time passes `at_ms`. `is_later`: the scan is past `at_ms` now.
     let (mut places, mut is_later, mut before_ms, mut is_near) = (Vec::new(), false, 0, false);
-    // Time of the record at the last place. If the clock goes back after that record, its true time is
-    // unknown.
+    // Time of the record at the last entry of `places`. If the clock goes back after that record, its true
+    // time is unknown.
     let mut place_ms = 0;
     for chunk in chunks.map(|chunk| Chunk { first: chunk.first.max(from), ..*chunk }) {
         let newest_ms = chunk.name.newest_ms;
-        // A chunk ends where a clock goes back. The next chunk may pass the time again before it ends.
+        // A new chunk begins wherever a clock goes back. Within that chunk, the time may pass `at_ms` again.
         if is_later && (std::mem::take(&mut is_near) || newest_ms < before_ms) {
             let mut records = Records::new(&catalog.objects, timeline.id, &[chunk]);
             let first_ms = records.take()?.map_or(newest_ms, |record| record.header.wall_clock_ms);
@@ -242,7 +243,8 @@ fn at_restore_point(
         Some(backup) => catalog.timelines.iter().filter(has_it).find(|Timeline { id, .. }| {
             id.is_backup && id.shard == shard && backup.timelines.contains(&(shard.0, id.number))
         }),
-        // A later timeline may have the same LSN in another log.
+        // Prefer timelines that began before the restore point: a later one may have other records at the
+        // same LSN.
         None => only(heads(
             catalog.of_shard(shard).filter(has_it).filter(|own| own.id.number <= restore_point.at_ms),
         ))?

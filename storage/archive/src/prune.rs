@@ -45,7 +45,8 @@ pub(crate) fn prune_listed(
     keep_ms: u64,
     pruned: &mut Pruned,
 ) -> Result<()> {
-    // Never prune with another head: this node may be a test copy with a shorter `archive-keep`.
+    // Never prune while the shard has another head timeline: this node may be a test copy with a shorter
+    // `archive-keep`.
     if heads(&*timelines).iter().any(|head| head.id != own) {
         return Ok(());
     }
@@ -134,14 +135,14 @@ fn prune_restore_points(
     Ok(())
 }
 
-/// Position of the last of `times` before they pass `horizon_ms`. A time from a clock that was far ahead is
-/// ignored; otherwise nothing would be deleted until that time.
+/// Index of the last entry of `times` before the first one that exceeds `horizon_ms`. A time from a clock
+/// that was far ahead is ignored; otherwise nothing would be deleted until that time.
 fn last_before(times: impl Iterator<Item = u64>, horizon_ms: u64, now_ms: u64) -> Option<usize> {
     let past = times.enumerate().filter(|(_, at_ms)| *at_ms <= now_ms.saturating_add(CLOCKS_DIFFER_MS_MAX));
     past.take_while(|(_, at_ms)| *at_ms <= horizon_ms).last().map(|(at, _)| at)
 }
 
-/// The objects that only moments before `horizon_ms` need.
+/// The objects that are needed only to restore moments before `horizon_ms`.
 fn older_objects(
     objects: &dyn Objects,
     timeline: &Timeline,

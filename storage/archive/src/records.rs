@@ -39,7 +39,8 @@ impl Records {
                 if !is_border(chunk.first) || !is_border(chunk.end) {
                     return Err(damaged(&name, TWO_LOGS));
                 }
-                // Without the epoch's start, the previous chunk may end in records that a failover has lost.
+                // If the `EpochStart` record is missing, the previous chunk may end in records that a
+                // failover has discarded.
                 if begins_epoch && log.record(chunk.first).header.kind != RecordKind::EpochStart {
                     return Err(damaged(
                         &name,

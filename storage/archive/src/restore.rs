@@ -1,6 +1,6 @@
 //! Rebuilds the slots as of a moment: loads each shard's images and replays its log up to the cut, with the
 //! code that a restart uses. A slot that migrated near the cut may then be in two shards, or in none.
-//! `Ownership` decides.
+//! `Ownership` decides which copy is restored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,10 +45,10 @@ pub struct Restored {
 /// How strong a shard's claim to a slot is at the restored moment. The highest claim wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Ownership {
-    /// The shard has keys, but the slot was taken from it without them.
+    /// The slot was reassigned without a migration, and the shard still has its old keys.
     Leftover,
-    /// The slot had just left, and these were its keys until then. If the other shard's cut is before their
-    /// arrival, no client has changed them since.
+    /// The slot had just migrated away, and the shard offers the keys that it had then. They are current if
+    /// the target's cut is before their arrival, because no client can have changed them.
     Left,
     /// The slot was about to leave. Or it is empty, and only the index says that the shard had it.
     Leaving,
@@ -64,7 +64,7 @@ struct Traced {
     owned_ms: Option<u64>,
     /// The log proves this ownership, not only the index.
     is_proven: bool,
-    /// The keys with which the slot left last, and when.
+    /// The slot's keys when it last migrated away, and the time of that migration.
     left: Option<(Box<Slot>, u64)>,
 }
 
@@ -185,9 +185,9 @@ pub fn restore(
         }
     }
     restored.on_their_way.retain(|slot| !claims.contains_key(slot));
-    // A shard whose archive has just begun anew lacks the keys of slots that left it shortly before. If the
-    // target's clock is ahead, those keys have not arrived at the target's cut either. The keys with which
-    // the slot left another shard earlier are then outdated.
+    // If a shard has just begun a new timeline, that timeline lacks the keys of slots that migrated away
+    // shortly before. If the target's clock is ahead, the target does not have those keys at its cut either.
+    // A copy from an earlier migration of the slot would be stale, so report the slot in `on_their_way`.
     let is_young = |cut: &&Cut| {
         !cut.index.owned.is_empty() && cut.index.began_ms.saturating_add(CLOCKS_DIFFER_MS_MAX) > cut.at_ms
     };
@@ -286,7 +286,7 @@ fn replay(
     Ok(traced)
 }
 
-/// Calls `each` with the place in `slots` and the data of each slot that has an image.
+/// For each slot that has an image, calls `each` with the slot's index in `slots` and its data.
 fn load_images(
     objects: &Arc<dyn Objects>,
     timeline: TimelineId,

@@ -62,8 +62,8 @@ pub fn list(objects: &dyn Objects, timeline: TimelineId) -> Result<Vec<Entry>> {
     Ok(objects.list(&folder(timeline), "")?.into_iter().filter_map(entry).collect())
 }
 
-/// The setup of a timeline at this time, or its first setup if that came later; with `None` its newest. Also
-/// returns when the setup was written, ms since 1970.
+/// The setup that was in effect at `at_ms`, or the timeline's first setup if that came later. With `None`,
+/// the newest setup. Also returns when the setup was written, ms since 1970.
 ///
 /// # Errors
 /// When the setup is damaged, or the storage does not answer. Also when a setup is missing that may be the

@@ -2,9 +2,9 @@
 //! cannot continue the last one: it has released log that the archive lacks, or its log differs.
 //!
 //! Chunks may overlap, because an old master may still upload while its successor begins. Within an epoch the
-//! same LSN means the same bytes. A newer epoch counts from its start: an older epoch's records beyond that
-//! were lost in a way that docs/safety.md allows. Every other difference begins a new timeline
-//! (`branches.rs`).
+//! same LSN means the same bytes. A newer epoch takes precedence from its first LSN on: an older epoch's
+//! records beyond that LSN were lost in a way that docs/safety.md allows. Every other difference begins a new
+//! timeline (`branches.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,12 +16,14 @@ use crate::error::{ArchiveError, Result, damaged, if_valid};
 use crate::names::{self, IndexName, LogName, Object, SetupName, TimelineId};
 use crate::objects::{Listed, Objects};
 
-/// Clocks are assumed to differ by less than this. An index that is this much older than the moment is kept
-/// and preferred, so that a migration near the cut is in the log that is read.
+/// Clocks are assumed to differ by less than this. Pruning keeps, and a restore prefers, an index at least
+/// this much older than the moment to restore, so that the replayed log includes any slot migration near the
+/// cut.
 pub const CLOCKS_DIFFER_MS_MAX: u64 = 60_000;
 
-/// A record's time is taken before it gets its place in the log, so times are not quite in order. A greater
-/// step back than this means that the clock went back. A chunk ends there, so that a reader finds it.
+/// A record gets its timestamp before its LSN, so timestamps are slightly out of order. A step back of more
+/// than this means that the clock was set back. The uploader ends the chunk there, so that a reader can find
+/// the step.
 pub const DISORDER_MS_MAX: u64 = 5000;
 
 /// The valid part of a log object: the part that no other object overlaps or replaces.
@@ -46,11 +48,11 @@ pub struct Timeline {
     pub indexes: Vec<IndexName>,
     /// How far the timeline is complete; `None` for a backup.
     pub complete: Option<Complete>,
-    /// This timeline is a branch, and the operator has chosen an older timeline.
+    /// The shard's archive has forked, and the operator has chosen an older timeline over this one.
     pub is_overruled: bool,
     /// Bytes of all objects.
     pub bytes: u64,
-    /// The names of all objects.
+    /// This field and the next three hold the names of all listed objects, by kind.
     pub(crate) logs: BTreeSet<LogName>,
     pub(crate) all_indexes: BTreeSet<IndexName>,
     pub(crate) images: BTreeMap<(u64, u64, u64), u64>,
@@ -243,7 +245,7 @@ impl Timeline {
         self.indexes.first().map(|index| index.at_ms)
     }
 
-    /// The first moment that it has ever had, ms since 1970.
+    /// The earliest moment that the timeline could ever restore, even if since deleted; ms since 1970.
     pub(crate) fn had_ms(&self) -> Option<u64> {
         self.complete.as_ref().and_then(|complete| complete.first_ms).or(self.first_ms())
     }
@@ -343,12 +345,12 @@ impl Timeline {
         Index::decode(&name, &objects.read(&name, None)?)
     }
 
-    /// Whether the listing has this object, with its size.
+    /// Whether the listing has `object`, with the expected size.
     pub(crate) fn has_images(&self, object: &ImageObject) -> bool {
         self.images.get(&object.numbers) == Some(&object.bytes)
     }
 
-    /// Checks by the listing that the images of an index are there.
+    /// Checks that the listing has all image objects of `index`.
     ///
     /// # Errors
     /// The first object that is missing, or has another size.

@@ -75,7 +75,8 @@ fn is_same_log(objects: &dyn Objects, id: TimelineId, one: LogName, other: LogNa
     Ok(earlier.from(other.first).iter().zip(later.from(other.first)).all(|(one, other)| one == other))
 }
 
-/// For each timeline, an index found complete and its objects, so that the next check need not read it.
+/// Caches, for each timeline, an index whose images were all present, and its image objects. The next check
+/// then need not read that index.
 pub(crate) type KnownIndexes = BTreeMap<TimelineId, (IndexName, Vec<ImageObject>)>;
 
 impl Complete {
@@ -85,9 +86,10 @@ impl Complete {
         kept_ms.max(self.given_up_ms)
     }
 
-    /// If the timeline with this tip is gone: the time up to which moments that should be kept are lost.
-    /// `own` is the timeline of this `complete`. `None` for a newer timeline, which was a rejected branch,
-    /// and without `archive-keep`, because a bucket rule may then delete old timelines.
+    /// Given that the timeline of `tip` is gone, returns the time up to which promised moments are lost.
+    /// `own` is the timeline of this `complete`. Returns `None` if the missing timeline is newer than `own`
+    /// (it was a rejected branch), or if `archive-keep` is not set (a bucket rule may then delete old
+    /// timelines).
     pub(crate) fn lost_with(&self, own: TimelineId, tip: &Tip, now_ms: u64) -> Option<u64> {
         (self.keep_ms.is_some() && tip.number < own.number && tip.last_ms > self.promised_ms(now_ms))
             .then_some(tip.last_ms.saturating_add(1))
@@ -106,7 +108,7 @@ impl Timeline {
         found
     }
 
-    /// Checks that the log from `from` to `end` is that of one writer.
+    /// Checks that overlapping chunks between `from` and `end` hold the same bytes.
     pub(crate) fn check_overlaps(&self, objects: &dyn Objects, from: Lsn, end: Lsn) -> Result<()> {
         for (one, other) in self.overlaps() {
             // A damaged chunk that matters is noticed when it is read.
@@ -120,8 +122,8 @@ impl Timeline {
         Ok(())
     }
 
-    /// Reads an index. Missing images are taken from a later index, which the master made when it noticed the
-    /// loss, if their slots had no record in between.
+    /// Reads an index. If images are missing, takes them from the later index that the master made when it
+    /// noticed the loss. This works only for slots that had no record between the two indexes.
     ///
     /// # Errors
     /// When the index is damaged, or still lacks images.
@@ -141,7 +143,8 @@ impl Timeline {
         Ok(index)
     }
 
-    /// The first of these indexes that no longer names this object. No index names it again after that.
+    /// The first of `indexes` that no longer refers to `lost`. A binary search works, because no later index
+    /// refers to it again.
     fn first_without(
         &self,
         objects: &dyn Objects,
@@ -203,7 +206,7 @@ impl Timeline {
         failure.map_or(Ok(spans), Err)
     }
 
-    /// The moment since which nothing is missing, ms since 1970. It reads indexes, but no images.
+    /// The time from which every moment can be restored, ms since 1970. Reads indexes, but no images.
     pub(crate) fn whole_since_ms(
         &self,
         objects: &dyn Objects,
@@ -238,7 +241,7 @@ impl Timeline {
         Ok(None)
     }
 
-    /// Whether the setup that the master named last is missing.
+    /// Whether the setup that `complete` names is missing from the listing.
     pub(crate) fn lacks_newest_setup(&self) -> bool {
         let said = self.complete.as_ref().and_then(|complete| complete.setup);
         said.is_some_and(|said| !self.setups.contains(&said))
@@ -269,7 +272,7 @@ impl Timeline {
         Ok(Some(until_ms))
     }
 
-    /// Reads all its objects. `advance` gets the size of each.
+    /// Reads and checks the timeline's objects, and calls `advance` with the size of each.
     pub(crate) fn read_all(
         &self,
         objects: &Arc<dyn Objects>,

@@ -16,7 +16,8 @@ pub struct Verified {
     pub garbled: Garbled,
     /// Each shard that has lost moments which `archive-keep` promises, and up to which time, ms since 1970.
     pub lost: Vec<(ShardId, u64)>,
-    /// The first and the last moment of each timeline between which nothing is missing, ms since 1970.
+    /// For each timeline: its shard, and the start and end of its newest fully restorable span, ms since
+    /// 1970.
     pub whole: Vec<(ShardId, u64, u64)>,
     /// Restore points that should be restorable but are not, each with the reason.
     pub lost_restore_points: Vec<(String, String)>,

@@ -14,7 +14,7 @@ pub enum Cause {
     /// The voters do not let the node serve: it is being replaced, or has been replaced and does not know it
     /// yet.
     NoLease,
-    /// The node's directory is a copy of that of a node that runs.
+    /// The node's data directory is a copy of a running node's directory.
     CopyOfNode,
     /// A slot has no owner.
     SlotUnassigned,
@@ -36,7 +36,7 @@ pub enum Cause {
     Silent,
     /// The replica answers, but falls behind.
     Lag,
-    /// The replica has not reached the end of the log yet, or has been there only for a moment.
+    /// The replica has not caught up with the master's log yet, or has caught up only just now.
     CatchingUp,
 }
 

@@ -10,8 +10,8 @@ pub struct DatabaseId(pub u8);
 impl DatabaseId {
     /// The database in which every client starts.
     pub const ZERO: Self = Self(0);
-    /// Holds data of the node itself, such as libraries of functions. They are logged and copied like
-    /// clients' keys. No client can select it.
+    /// Holds internal data, such as function libraries, which are logged and copied like clients' keys. No
+    /// client can select this database.
     pub const SYSTEM: Self = Self(255);
     /// Holds the parts of partitioned sorted sets. They are clients' data and move with their slots, but no
     /// client can select this database.

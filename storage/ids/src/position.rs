@@ -78,7 +78,7 @@ impl fmt::Display for LogPoint {
     }
 }
 
-/// Which records count as committed.
+/// The rule that decides which records are committed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CommitLimit {
     /// No record, because another node may be the master.

@@ -24,8 +24,7 @@ use crate::types::value_format;
 use crate::types::{Hash, List, Set, SortedSet, StringRef, ValueRef};
 pub use outcome::{Applied, ApplyError};
 
-/// Changes the collection of one type at a key. With `$create` a missing one is created; without, a missing
-/// one stays missing.
+/// Changes the collection of the given type at a key. A missing key is created only with `$create`.
 macro_rules! change {
     ($keys:expr, $key:expr, $type:ident, $create:expr, $what:literal, |$collection:ident| $change:expr) => {
         $keys.change_value($key, $create, |value| match value {

@@ -195,8 +195,8 @@ impl ImageFileWriter {
         header[NODE].copy_from_slice(&node.0);
         let crc = crc32fast::hash(&header[..CRC.start]);
         header[CRC].copy_from_slice(&crc.to_le_bytes());
-        // Allocated once. There is space for the image that exceeds the write size, unless that image is
-        // large.
+        // Allocated once. The extra half holds the image that takes the buffer past `WRITE_SIZE`, unless that
+        // image is large.
         let mut buffer = Vec::with_capacity(WRITE_SIZE + WRITE_SIZE / 2);
         buffer.extend_from_slice(&header);
         Ok(Self {
@@ -282,7 +282,7 @@ impl ImageFileWriter {
     /// When they cannot be written or synced; the file is useless then.
     pub fn sync(&mut self) -> Result<(), ImageFileError> {
         self.write_out()?;
-        // Bytes that were removed by [`Self::truncate`] may be on the disk behind the file's end.
+        // Bytes that were removed by [`Self::truncate`] may still be on the disk, beyond `written`.
         self.file.set_len(self.written).map_err(io_error("truncate", &self.path))?;
         self.file.sync_all().map_err(io_error("sync", &self.path))
     }
@@ -314,7 +314,7 @@ impl Drop for ImageFileWriter {
     }
 }
 
-/// The place of a chunk of an image that is read chunk by chunk.
+/// A cursor for reading an image chunk by chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChunkPlace {
     /// Offset of the chunk in the file.
@@ -422,8 +422,8 @@ impl ImageFile {
         Ok(header)
     }
 
-    /// Verifies the chunks of the image that `row` describes, and calls `on_chunk` with one after the other,
-    /// to copy or send them.
+    /// Verifies the chunks of the image that `row` describes, and calls `on_chunk` with each in order, to
+    /// copy or send it.
     ///
     /// # Errors
     /// When a chunk is damaged, when the image there is not the one that the row describes, or when

@@ -14,7 +14,8 @@ use crate::platform::threads;
 /// Receives the loaded images. The calls for one slot come from one thread, in order; different slots may be
 /// loaded by different threads.
 pub trait ImageVisitor: Sync {
-    /// The slot's image begins. It has `keys` keys. All that was loaded for the slot before is void.
+    /// Called at the start of a slot's image, which has `keys` keys. Discard anything loaded for the slot
+    /// before.
     fn on_image(&self, stamp: &ImageStamp, keys: u64);
 
     /// One key of the image.

@@ -1,15 +1,15 @@
 //! Limits how much a checkpoint pass delays commands. The pass works for a few hundred microseconds and then
 //! rests for a multiple of that time, so it occupies a core that also serves clients only for short moments.
-//! When the log grows faster than the pass proceeds, the pass no longer rests: it must always end before as
-//! much new log has been written as it makes superfluous.
+//! When the log grows faster than the pass proceeds, the pass no longer rests: it must finish before the log
+//! has grown by as much as the pass will release.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::platform::{clock, threads};
 
-/// Processor time between two rests. A request waits for the pass about this long, unless the system lets the
-/// pass continue.
+/// Processor time between two rests. The pass delays a request by about this long, unless the scheduler keeps
+/// the pass running.
 const WORK_US: u64 = 200;
 /// Rest per unit of work, which gives a pass a quarter of a core.
 const REST_PER_WORK: u64 = 3;
@@ -24,7 +24,7 @@ pub struct Pace {
 
 impl Pace {
     /// Makes passes run without rests from now on, because the node is stopping: it serves no clients, and
-    /// its end waits for the pass.
+    /// the shutdown waits for the pass.
     pub fn run_at_full_speed(&self) {
         self.at_full_speed.store(true, Ordering::Relaxed);
     }
@@ -56,7 +56,7 @@ impl PassRate {
     }
 }
 
-/// Makes one pass rest, on the pass's thread.
+/// Throttles one pass by putting its thread to sleep.
 pub(crate) struct PassThrottle<'p> {
     pace: &'p Pace,
     worked_from_us: u64,

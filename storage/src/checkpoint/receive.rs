@@ -2,8 +2,8 @@
 //! chunk is verified and stored unchanged. Images that were made durable need not be sent again when the copy
 //! is interrupted.
 //!
-//! Unlike a pass, this module does not check that the log covers the images: the caller starts a log behind
-//! them.
+//! Unlike a pass, this module does not check that the log covers the images: the caller starts a log that
+//! continues from them.
 
 use std::sync::Arc;
 
@@ -15,8 +15,7 @@ use crate::node_state::{ImageOf, ImageRow};
 /// Why an image was not accepted.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
-    /// The chunk is damaged or not the next one. What was received of its image is dropped; earlier images
-    /// stay.
+    /// The chunk is damaged or out of order. The partly received image is dropped; earlier images stay.
     #[error("received image{}: {source}", of.map(|of| format!(" of {of}")).unwrap_or_default())]
     Chunk {
         /// The slot of the image, when it is known.

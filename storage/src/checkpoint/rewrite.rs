@@ -1,6 +1,6 @@
-//! Frees the space of image files of which little is still in use. The images in them that are still the
-//! newest of their slots are copied together into new files, byte for byte, and the old files are removed.
-//! This runs at the end of a pass, never during one.
+//! Compacts image files that hold mostly superseded images. The images in them that are still the newest of
+//! their slots are copied together into new files, byte for byte, and the old files are removed. This runs at
+//! the end of a pass, never during one.
 
 use std::collections::BTreeMap;
 

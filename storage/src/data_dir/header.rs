@@ -69,9 +69,9 @@ pub struct Identity {
     /// Number of the node's newest start.
     pub incarnation: Incarnation,
     /// The boot of the machine in which the log was last known to have everything that the node ever
-    /// acknowledged. The first start sets it, later [`super::DataDir::mark_log_complete`]. Other starts do
-    /// not change it: a process may end before its node has caught up after a power cut, and the next start
-    /// must still see that the log may lack its end.
+    /// acknowledged. It is set by the first start, by a start after a clean stop, and by
+    /// [`super::DataDir::mark_log_complete`]. Other starts do not change it: a process may end before its
+    /// node has caught up after a power cut, and the next start must still see that the log may lack its end.
     pub boot: BootId,
     /// The lowest number of a valid image file.
     pub images_from: u64,
@@ -80,11 +80,11 @@ pub struct Identity {
     /// Log and images are not the shard's complete data, because a copy from a master was begun and not
     /// finished.
     pub incomplete: bool,
-    /// The cluster knows a later start of this node than these data are from, so they may lack acknowledged
-    /// writes. They are kept until a copy from a master replaces them.
+    /// The cluster has recorded a later incarnation of this node than the one that wrote this directory, so
+    /// the data may lack acknowledged writes. They are kept until a copy from a master replaces them.
     pub outdated: bool,
-    /// The starts before this one, newest first. The last of them is the last that the cluster is known to
-    /// have recorded, or an older one.
+    /// The previous incarnations, newest first. The list reaches back at least to the newest incarnation that
+    /// the cluster is known to have recorded.
     pub earlier: EarlierStarts,
     /// The node has been in a metadata group. If `metadata/` is empty nevertheless, its contents are lost.
     pub in_group: bool,
@@ -95,8 +95,8 @@ pub struct Identity {
 }
 
 /// A summary of the newest images of all slots. A newer image is in a file with a higher number, so both
-/// numbers only grow, until all images are void. An index with a lower tally than the header's is stale;
-/// image files with a lower tally are incomplete.
+/// numbers only grow, until all images are void. If the manifest's tally is lower than the header's, the
+/// manifest is stale. If the tally of the image files is lower, files were lost.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ImageTally {
     /// Number of slots with an image.
@@ -106,14 +106,14 @@ pub struct ImageTally {
 }
 
 impl ImageTally {
-    /// Whether these images are the `noted` ones, or newer.
+    /// Whether this tally is at least `noted`, as it is for the same images or newer ones.
     pub fn reaches(self, noted: Self) -> bool {
         self.slots >= noted.slots && self.file_sum >= noted.file_sum
     }
 }
 
-/// The starts that preceded a start. They prove to the cluster that the directory is not a copy from before
-/// the node's last start.
+/// The incarnations before the current one. They prove to the cluster that the directory is not a copy from
+/// before the node's last start.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct EarlierStarts([Incarnation; EARLIER_STARTS]);
 
@@ -166,7 +166,7 @@ pub enum DataDirError {
         /// Its version.
         found: u16,
     },
-    /// The header is valid, and of a build before the first release.
+    /// The header is valid, but was written by a build from before the first release.
     #[error(
         "{path} was written before version 1.0: start the program that wrote it, and copy its keys with holdfast import"
     )]

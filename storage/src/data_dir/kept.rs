@@ -11,7 +11,7 @@ use crate::platform::files;
 
 /// Name of the directories in `set-aside/`.
 const NAME: &str = "node";
-/// An empty directory that is moved first.
+/// Name of an empty directory that is moved first, to test that `images/` can be renamed into `set-aside/`.
 const PROBE: &str = "probe";
 
 /// A data directory that was quarantined.
@@ -19,7 +19,8 @@ const PROBE: &str = "probe";
 pub struct KeptDirectory(PathBuf);
 
 impl DataDir {
-    /// Makes a data directory in `set-aside/` that belongs to the same node. Images and log follow.
+    /// Makes a data directory in `set-aside/` that belongs to the same node. The caller then moves images and
+    /// log there with `take_images` and `take_log`.
     ///
     /// # Errors
     /// When it cannot be written, or the images are on a file system of their own, so that they cannot be
@@ -38,12 +39,12 @@ impl DataDir {
 }
 
 impl KeptDirectory {
-    /// Its path.
+    /// Path of the quarantined directory.
     pub fn path(&self) -> &Path {
         &self.0
     }
 
-    /// Moves all images of `directory` there.
+    /// Moves all images of `directory` into this quarantined directory.
     ///
     /// # Errors
     /// When they cannot be moved.
@@ -54,7 +55,7 @@ impl KeptDirectory {
         files::sync_directory(directory.root()).map_err(io_error("sync", directory.root()))
     }
 
-    /// Moves the old log there; `None`: it was empty.
+    /// Moves the log at `old` into this quarantined directory. `old` is `None` if the log was empty.
     ///
     /// # Errors
     /// When it cannot be moved.

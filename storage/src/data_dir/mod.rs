@@ -40,8 +40,8 @@ pub use kept::KeptDirectory;
 const LOCK_TRIES: u32 = 20;
 const LOCK_PERIOD: Duration = Duration::from_millis(25);
 
-/// A start writes less than this to the directory. When the disk has less free space, the start frees what
-/// the logs can do without, such as the reserve that they keep for a full disk.
+/// A start writes less than this to the directory. When the disk has less free space, the start deletes the
+/// logs' dispensable files, such as the reserve that they keep for a full disk.
 const START_BYTES: u64 = 4 << 20;
 
 /// Replaces the boot id when the node has stopped with everything on its disk. The log is then complete
@@ -132,8 +132,8 @@ impl DataDir {
         let boot = BootId(boot);
         let was_stopped = previous.is_some_and(|previous| previous.boot == STOPPED);
         if previous.is_none() || was_stopped {
-            // The log is complete: nothing was acknowledged yet, or everything was on the disk. From here on
-            // a power cut can take its end.
+            // The log is complete: nothing was acknowledged yet, or everything was on the disk. From now on a
+            // power cut can lose its last records.
             identity.boot = boot;
         }
         write_header(root, &identity)?;
@@ -240,8 +240,8 @@ impl DataDir {
         self.previous.is_some_and(|previous| is_same(previous) || sabotage::is_on(Switch::BootIdIgnored))
     }
 
-    /// Makes the directory that of another node or shard (CLUSTER RESET HARD, joining a shard), durably. Its
-    /// data count as incomplete until [`DataDir::mark_complete`], its log until
+    /// Reassigns the directory to another node or shard (CLUSTER RESET HARD, joining a shard), durably. Its
+    /// data are marked incomplete until [`DataDir::mark_complete`], its log until
     /// [`DataDir::mark_log_complete`]. The caller has already removed the old log and images.
     ///
     /// # Errors
@@ -270,7 +270,8 @@ impl DataDir {
         self.change(|identity| identity.incomplete = false)
     }
 
-    /// Notes durably that the cluster has recorded this start: a later start needs to follow no earlier one.
+    /// Notes durably that the cluster has recorded this incarnation. Clears the list of earlier incarnations,
+    /// which is no longer needed.
     ///
     /// # Errors
     /// When the header cannot be written.
@@ -281,9 +282,9 @@ impl DataDir {
         self.change(|identity| identity.earlier = EarlierStarts::default())
     }
 
-    /// Notes durably that the cluster knows a later start of this node, `recorded`, than this directory is
-    /// from: its data may lack acknowledged writes until they were copied anew. The node goes on as a start
-    /// that follows the recorded one.
+    /// Notes durably that the cluster knows `recorded`, a later incarnation of this node than the one that
+    /// wrote this directory. The data may lack acknowledged writes until a full copy replaces them. The node
+    /// takes a new incarnation above `recorded`.
     ///
     /// # Errors
     /// When the header cannot be written.
@@ -298,8 +299,8 @@ impl DataDir {
         })
     }
 
-    /// Makes outdated data the node's data again: what they lack is given up. To be called while the node
-    /// does not run.
+    /// Clears the `outdated` flag, and so accepts the loss of any writes that the data lack. To be called
+    /// while the node does not run.
     ///
     /// # Errors
     /// When the header cannot be written.
@@ -330,7 +331,7 @@ impl DataDir {
     }
 
     /// Whether the log is sure to have everything that this node ever acknowledged: no power cut can have
-    /// taken its end, and it was not deleted to be copied anew.
+    /// lost its last records, and it was not deleted for a full copy.
     pub fn is_log_complete(&self) -> bool {
         self.log_is_complete.load(Ordering::Acquire)
     }
@@ -450,8 +451,8 @@ fn lock(root: &Path) -> Result<files::File, DataDirError> {
     // Overwrites the old pid in place. If the file were emptied first, a full disk might have no space for
     // the new pid.
     match file.write_all_at(pid.as_bytes(), 0).and_then(|()| file.set_len(pid.len() as u64)) {
-        // The pid is only for the message above. A start on a full disk gets space from the logs' reserve,
-        // which needs this lock.
+        // Ignore a full disk: the pid serves only the `Locked` error above. The start must get this lock
+        // before it can free the logs' reserve.
         Err(error) if reserve::is_full(&error) => Ok(file),
         written => written.map(|()| file).map_err(io_error("write", &path)),
     }
@@ -483,7 +484,7 @@ fn refuse_data_without_header(root: &Path) -> Result<(), DataDirError> {
     Ok(())
 }
 
-/// The number of a start after this one.
+/// A new incarnation above `than`, by a random step.
 fn later_start(than: Incarnation) -> Result<Incarnation, DataDirError> {
     let mut step = [0; 4];
     random::fill(&mut step).map_err(io_error("draw a number from", Path::new("/dev/urandom")))?;

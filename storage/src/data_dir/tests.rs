@@ -40,7 +40,7 @@ fn a_copy_counts_like_a_directory_after_a_power_cut() {
     let copied = std::process::Command::new("cp").arg("-a").args([&root, &copy]).status().unwrap();
     assert!(copied.success());
     assert!(DataDir::open_or_create(&root, None).unwrap().is_log_complete());
-    // Also in the place of the node's own directory.
+    // The copy is not trusted even when it is moved to the original's path.
     std::fs::rename(&root, dir.path().join("away")).unwrap();
     std::fs::rename(&copy, &root).unwrap();
     assert!(!DataDir::open_or_create(&root, None).unwrap().is_log_complete());

@@ -17,28 +17,28 @@ pub struct Keyspace {
     /// `(expiry, hash of the key)` of every key that expires, soonest first.
     expiries: RankTree<(u64, u64)>,
     /// `(expiry, hash of the key)` for every hash with fields that expire, by its next field to expire,
-    /// soonest first. The messages that a stream remembers count as its fields. `None` until a field gets an
-    /// expiry.
+    /// soonest first. A stream's idempotency records (XADD with IDMP) are indexed here like hash fields.
+    /// `None` until a field gets an expiry.
     field_expiries: Option<Box<RankTree<(u64, u64)>>>,
     /// Bytes of memory of the entries.
     pub(crate) memory: usize,
 }
 
-/// Some or all of a value's parts whose expiry time has passed.
+/// A batch of expired hash fields, or of a stream's expired idempotency records.
 #[derive(PartialEq, Eq, Debug)]
 pub enum ExpiredFields {
     /// Fields of a hash.
     Hash {
         /// The hash's key.
         key: Box<[u8]>,
-        /// Their names.
+        /// The names of the expired fields.
         fields: Vec<Box<[u8]>>,
     },
-    /// The oldest messages that a stream remembers.
+    /// The oldest idempotency records (XADD with IDMP) of a stream.
     Stream {
         /// The stream's key.
         key: Box<[u8]>,
-        /// Their number.
+        /// Number of expired records.
         count: u64,
     },
 }
@@ -99,7 +99,7 @@ impl Keyspace {
         self.expiries.len()
     }
 
-    /// Number of hashes with fields that expire, and of streams that remember messages.
+    /// Number of hashes with fields that expire, and of streams with idempotency records.
     pub fn with_volatile_fields(&self) -> usize {
         self.field_expiries.as_ref().map_or(0, |expiries| expiries.len())
     }
@@ -181,7 +181,7 @@ impl Keyspace {
         self.expiries.memory_bytes()
     }
 
-    /// The expiry time of the key that expires after `rank` others.
+    /// The expiry time at position `rank` in ascending order; 0 is the earliest.
     pub(crate) fn expiry_ms_at(&self, rank: usize) -> Option<u64> {
         self.expiries.get(rank).map(|(at_ms, _)| at_ms)
     }
@@ -330,8 +330,8 @@ impl Keyspace {
 
     /// Changes the collection at a key. When the key is missing, `create` makes the collection; without
     /// `create` nothing happens and the result is `None`. `change` returns whether the collection is empty
-    /// afterwards; the key is then removed. `change` gets `None` for a string in the key's own block. When
-    /// `change` fails, it must have changed nothing.
+    /// afterwards; the key is then removed. `change` gets `None` for a string that is stored inline with its
+    /// key. When `change` fails, it must have changed nothing.
     pub(crate) fn change_value<R, E>(
         &mut self,
         key: &[u8],
@@ -415,8 +415,8 @@ impl Keyspace {
         self.keys.scan(&KeyInElement, cursor, count, show)
     }
 
-    /// Takes the key's value out and leaves an empty one of the same type. `None` for a string in the key's
-    /// own block.
+    /// Takes the key's value out and leaves an empty one of the same type. `None` for a string that is stored
+    /// inline with its key.
     pub(crate) fn detach(&mut self, key: &[u8]) -> Option<HeaderValue> {
         let mut detached = None;
         self.change_entry(hash_of(key), key, |entry| {
@@ -460,15 +460,15 @@ impl Keyspace {
         true
     }
 
-    /// Puts the entry in as `key`, whatever that held before.
+    /// Inserts `entry` under the name `key`, replacing any existing value.
     pub(crate) fn put_renamed(&mut self, entry: Entry, key: &[u8]) {
         self.remove(key);
         self.insert_entry(hash_of(key), entry.renamed(key));
     }
 }
 
-/// Bytes that count for a deferred free. 0 for a string: it is one allocation, which is freed at once however
-/// long it is.
+/// The entry's size for deciding whether to defer its deallocation. 0 for a string: it is one allocation,
+/// which is freed at once however long it is.
 fn bytes_to_free(entry: &Entry) -> usize {
     if entry.is_string() { 0 } else { entry.memory_bytes() }
 }

@@ -53,9 +53,10 @@ impl Log {
         Ok(pending.end())
     }
 
-    /// Where the written log ends, and a copy of the records that were appended behind that.
+    /// The written LSN, and a copy of the records that are appended but not yet written.
     pub(crate) fn unwritten(&self) -> (Lsn, Vec<u8>) {
-        // While a batch is being written it is in neither place.
+        // Take the writer lock: a batch that is being written is neither in `pending` nor below the written
+        // LSN.
         let _writer = self.writer.lock();
         let pending = self.pending.lock();
         (pending.start, pending.bytes.clone())
@@ -94,7 +95,7 @@ impl Log {
         let result = self.write_batch(&mut writer, &batch);
         let written = writer.active.end_lsn;
         if let Err(error) = result {
-            // What was not written goes back in front of what was appended meanwhile.
+            // Put the unwritten records back into `pending`, ahead of those appended meanwhile.
             let written_bytes = written.since(start) as usize;
             let mut pending = self.pending.lock();
             batch.drain(..written_bytes);
@@ -106,8 +107,8 @@ impl Log {
             drop(writer);
             return Err(self.handle_io_error("writing the log", &error));
         }
-        // This comes before the position moves: a client that gets its reply may send the next write at once,
-        // which must be accepted then.
+        // Leave the full-disk state before the written position advances: a client that gets its reply may
+        // send the next write at once, which must be accepted then.
         self.accept_writes_if_space();
         self.positions.set_written(written);
         const KEPT_BYTES: usize = 1 << 20;
@@ -156,8 +157,8 @@ impl Log {
     }
 
     /// Appends and writes whole groups of records that the master sent. They must begin exactly at the log's
-    /// end. If the disk becomes full during the write, they still count as accepted: they wait in memory, and
-    /// no more records are accepted until they are written. A replica acknowledges only the written position,
+    /// end. If the disk becomes full during the write, they are still accepted: they wait in memory, and no
+    /// more records are accepted until they are written. A replica acknowledges only the written position,
     /// which does not move before that.
     ///
     /// # Errors

@@ -26,8 +26,8 @@ use crate::platform::clock;
 pub(super) const WATERMARK_PERIOD: Duration = Duration::from_millis(10);
 
 impl Log {
-    /// Writes the durable watermark into the active segment, or into the full one before it while the active
-    /// one is not durable itself. The next sync makes the watermark durable.
+    /// Writes the durable watermark into the active segment, or into the previous segment while the rotation
+    /// to the active one is unfinished. The next sync makes the watermark durable.
     pub(super) fn write_watermark(&self, durable: Lsn) -> io::Result<()> {
         let mut writer = self.writer.lock();
         writer.watermark =

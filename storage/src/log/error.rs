@@ -78,7 +78,7 @@ pub enum AppendError {
         /// What is wrong with it.
         fault: RecordFault,
     },
-    /// The bytes from the master end inside a group. A group counts only as a whole.
+    /// The bytes from the master end inside a group. A group is accepted only as a whole.
     #[error("the records offered end at LSN {end}, inside a group")]
     OpenGroup {
         /// LSN at which the bytes end.
@@ -112,7 +112,7 @@ pub enum OpenError {
         /// The error.
         source: io::Error,
     },
-    /// Bytes that were known to be written are not what was written.
+    /// The log is damaged in a part that is known to have been written.
     #[error(
         "{}: damage at offset {offset} (LSN {lsn}, slot {slot}): {what}. The log is known to have been written up to LSN {durable}, \
          so this is not a torn tail",
@@ -129,8 +129,8 @@ pub enum OpenError {
         slot: String,
         /// What is wrong.
         what: String,
-        /// The durable watermark or, in the boot in which the log was written, the end of its last valid
-        /// record: everything below was written.
+        /// LSN up to which the log is known to have been written: the durable watermark or, if the machine
+        /// has not rebooted since, the end of the last valid record.
         durable: Lsn,
     },
     /// A segment's header is damaged, or was written by a newer version.
@@ -153,7 +153,7 @@ pub enum OpenError {
         offset: u64,
         /// The record's LSN.
         lsn: Lsn,
-        /// What this version does not know.
+        /// The fault, which names the record's kind and slot.
         source: RecordFault,
     },
     /// The newest segment is missing.

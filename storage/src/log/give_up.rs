@@ -1,10 +1,10 @@
-//! Gives up the beginning of a log, because something in it is damaged or missing and slot images hold all of
-//! it (row J of `recovery/rows.rs`). Nothing is lost; but a replica that still needs records of this part
-//! copies everything.
+//! Quarantines the beginning of a log when that part has damage or a gap, but slot images cover all of it
+//! (row J of `recovery/rows.rs`). Nothing is lost; but a replica that still needs records of this part gets a
+//! full copy.
 //!
 //! If the damage reaches into the segment with the first record that is still needed, a new segment takes the
-//! needed records over. It begins where the images end. Once the new segment has its name, a start continues
-//! there, whatever is left of the older files. So an interruption does no harm.
+//! needed records over. It begins where the images end. Once the new segment has its final file name, a start
+//! continues there, whatever is left of the older files. So an interruption does no harm.
 
 use std::io;
 use std::path::Path;
@@ -38,7 +38,7 @@ pub(super) fn give_up_beginning(directory: &Path, found: &mut FoundLog) -> io::R
         let segment = match written {
             Ok(segment) => FoundSegment { path, ..segment },
             Err(error) => {
-                // Otherwise every attempt to start would take more of a full disk.
+                // Clean up, or every failed start would use more space on a full disk.
                 files::remove_directory(&quarantined)?;
                 if files::exists(&new)? {
                     files::remove_file(&new)?;
@@ -67,8 +67,8 @@ pub(super) fn give_up_beginning(directory: &Path, found: &mut FoundLog) -> io::R
     Ok(())
 }
 
-/// Keeps a copy of the damaged segment in `quarantined`, durably, if the new one will replace its file at
-/// `path`.
+/// Copies the damaged segment into `quarantined`, durably, if its file is at `path`, where the new segment
+/// will overwrite it.
 fn keep_replaced(found: &FoundLog, path: &Path, quarantined: &Path) -> io::Result<()> {
     let damaged = &found.segments[0];
     if damaged.path == path {

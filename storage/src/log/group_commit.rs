@@ -1,9 +1,8 @@
 //! Makes written records durable. Each log has a thread that calls fdatasync as often as `appendfsync` says,
 //! while the workers go on executing commands and writing records.
 //!
-//! * Under `everysec` the thread also tells the disk to begin writing early, a megabyte at a time. One
-//!   fdatasync for the records of a whole second took the processor from the worker beside it for 4 ms and
-//!   more.
+//! * Under `everysec` the thread also tells the disk to begin writing early, a megabyte at a time. Without
+//!   that, one fdatasync for a whole second of records stalled the worker on the same core for 4 ms or more.
 //! * Under `always` the thread also writes the records that were appended during the previous sync. A write
 //!   can stand still for milliseconds while the file system commits the sync before it, and every reply has
 //!   to wait for its sync anyway.
@@ -27,8 +26,8 @@ use crate::platform::sabotage::{self, Switch};
 use crate::platform::simulation;
 use crate::platform::threads::{self, JoinHandle};
 
-/// Time between two syncs under `appendfsync everysec` and `no`. `no` syncs too: no client waits for that,
-/// and what is synced decides which node may become master after a power cut.
+/// Time between two syncs under `appendfsync everysec` and `no`. The log is synced even under `no`: no client
+/// waits for the sync, and the durable position decides which node may become master after a power cut.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Time between two attempts to write to a full disk.
 const NO_SPACE_PERIOD: Duration = Duration::from_millis(200);
@@ -70,7 +69,8 @@ fn run_pass(log: &Log, sync: impl FnOnce() -> Result<Lsn, AppendError>) -> Optio
     let period = match log.health() {
         LogHealth::Poisoned(_) => None,
         LogHealth::NoSpace => {
-            // Only a write can show whether there is space again. Its error is reported where it is latched.
+            // Only a write can show whether there is space again. If it fails, `handle_io_error` records the
+            // error.
             if log.retry_after_full_disk() { Some(Duration::ZERO) } else { Some(NO_SPACE_PERIOD) }
         }
         LogHealth::Good => {
@@ -80,7 +80,7 @@ fn run_pass(log: &Log, sync: impl FnOnce() -> Result<Lsn, AppendError>) -> Optio
                 log.positions.durable_lsn() < log.positions.written_lsn() || log.commit.is_measurement_due()
             };
             if is_due() {
-                // Another thread's sync may be under way, and leave nothing to do.
+                // Wait for any sync on another thread to finish: it may make this one unnecessary.
                 drop(log.commit.exclusive.lock());
             }
             let is_watermark_due = || log.until_watermark_due().is_some_and(|until| until.is_zero());
@@ -133,14 +133,15 @@ mod simulated {
         }
     }
 
-    /// A disk that hangs shows only by the time for which a sync has been running.
+    /// Keeps the sync timer running while the simulated disk hangs, because a long-running sync is the only
+    /// sign of a hang.
     async fn wait_while_disk_hangs(log: &Weak<Log>) {
         let Some(log) = log.upgrade().filter(|log| log.disk_hangs()) else { return };
         let mut busy = None;
         while log.disk_hangs()
             && let Some(world) = simulation::world()
         {
-            // A sync that another task requested has stopped the timer.
+            // Restart the timer if a sync by another task has stopped it.
             if log.syncing.running_ms() == 0 {
                 drop(busy.take());
                 busy = Some(log.syncing.begin());
@@ -149,8 +150,7 @@ mod simulated {
         }
     }
 
-    /// Returns up to where a sync that begins now reaches, the log's era, and how long the
-    /// sync takes.
+    /// Returns the target LSN of a sync that begins now, the log's era, and the sync's simulated duration.
     fn begin(log: &Log) -> (Lsn, u64, Duration) {
         log.write_pending();
         let positions = &log.positions;
@@ -176,7 +176,7 @@ mod simulated {
 impl Log {
     /// Makes sure that everything appended up to `lsn` gets written, and synced as often as the policy says.
     /// Under `always` this is left to the log's thread, so that the caller does not wait for the disk. But if
-    /// replicas wait for the log, or much waits to be written, the caller writes.
+    /// replicas wait for the log, or the backlog of unwritten records is large, the caller does the write.
     ///
     /// # Errors
     /// As [`Log::write_up_to`]. When the work is left to the log's thread, only an earlier failure is
@@ -220,7 +220,7 @@ impl Log {
     }
 
     /// As [`Self::sync`], but the durable watermark may be written a little later. Records above `limit` may
-    /// become durable, too, but count as durable only after the next sync.
+    /// become durable, too, but the durable position passes them only with the next sync.
     pub(super) fn sync_up_to(&self, limit: Lsn) -> Result<Lsn, AppendError> {
         let _exclusive = self.commit.exclusive.lock();
         if let LogHealth::Poisoned(reason) = self.health() {
@@ -243,7 +243,7 @@ impl Log {
         }
         self.finish_rotation_after_sync(&active)?;
         let took_us = clock::monotonic_us() - started_us;
-        // A simulated disk has taken its time before the sync.
+        // In a simulation the disk's delay passed before this call, so add it.
         #[cfg(feature = "simulation")]
         let took_us = took_us + self.sync_delay().as_micros() as u64;
         self.commit.count_sync(took_us);
@@ -266,8 +266,8 @@ impl Log {
         }
         match writer.active.write_ahead(BYTES_AHEAD) {
             Ok(()) => Ok(()),
-            // Where no space can be reserved, it may run out here first. The write of the records will report
-            // that.
+            // On a file system that cannot reserve space, this write may be the first to find the disk full.
+            // The next write of records will report that.
             Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(()),
             Err(error) => Err(self.fail_for_good("writing ahead in the log", &error)),
         }

@@ -51,9 +51,9 @@ impl Log {
         }
     }
 
-    /// Tries again to write what a full disk refused, and gives up the reserve and spare segments for that if
-    /// necessary. Returns whether the log accepts records again. If nothing waited to be written, only the
-    /// next write can show whether there is space.
+    /// Retries writing the records that a full disk refused, and gives up the reserve and spare segments for
+    /// that if necessary. Returns whether the log accepts records again. If nothing waited to be written,
+    /// only the next write can show whether there is space.
     pub(super) fn retry_after_full_disk(&self) -> bool {
         let end = self.end().lsn;
         let mut is_written = self.write_up_to(end).is_ok();
@@ -73,7 +73,7 @@ impl Log {
         is_written && self.health.load(Ordering::Acquire) == GOOD
     }
 
-    /// Removes the released segments that were kept to be overwritten: a full disk can do without them first.
+    /// Removes the spares (released segments kept for reuse), which are the first files to go on a full disk.
     /// Returns whether there were any.
     fn remove_spares(&self) -> bool {
         let spares = std::mem::take(&mut self.writer.lock().spares);
@@ -85,7 +85,7 @@ impl Log {
         !spares.is_empty()
     }
 
-    /// Removes the files that have bytes of released segments.
+    /// Removes the spares and the prepared segment, which may still hold data of released segments.
     pub(crate) fn remove_recycled(&self) {
         self.remove_spares();
         self.remove_prepared();
@@ -106,8 +106,8 @@ impl Log {
         is_there
     }
 
-    /// Whether the disk has space for a change of this many bytes. The log's reserve covers short changes.
-    /// Records that wait to be written come first.
+    /// Whether the disk has space for a change of this many bytes. Small changes always fit, because of the
+    /// log's reserve. A larger change must fit in addition to the records that wait to be written.
     #[inline]
     pub fn has_space_for(&self, bytes: u64) -> bool {
         bytes <= self.reserve.bytes() / 2 || {
@@ -125,8 +125,8 @@ impl Log {
         }
     }
 
-    /// Whether there is space for more than the next few writes. Otherwise the disk would be full and not
-    /// full several times a second.
+    /// Whether there is space for more than the next few writes. Without this margin the log would enter and
+    /// leave the full-disk state several times a second.
     fn has_enough_free_space(&self) -> bool {
         const BYTES: u64 = 4 << 20;
         let wanted = BYTES.min(self.segment_size()).max(self.wanted_free_bytes.load(Ordering::Relaxed));
@@ -150,13 +150,13 @@ impl Log {
         }
     }
 
-    /// Handles a failed operation. The log recovers from a full disk; any other error is for good.
+    /// Handles a failed operation. The log recovers from a full disk; any other error is permanent.
     pub(super) fn handle_io_error(&self, what: &str, error: &io::Error) -> AppendError {
         if is_full(error) {
             if self.health.compare_exchange(GOOD, NO_SPACE, Ordering::AcqRel, Ordering::Acquire).is_ok() {
                 tracing::error!(cause = %Cause::DiskFull, %error, "{what}: the disk is full; writes are refused, reads served, until there is space");
             }
-            // An fsync may have failed for good meanwhile, and that is what counts.
+            // A failed fsync may have poisoned the log meanwhile; that error takes precedence.
             return self.refusal();
         }
         self.fail_for_good(what, error)

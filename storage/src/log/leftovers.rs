@@ -9,7 +9,8 @@ use crate::platform::files;
 
 /// Removes files other than segments that an earlier run left behind: half-made segments, half-repaired ones,
 /// and spares. A spare must not be used again: it may be a segment whose new name was lost in a power cut.
-/// Its records are valid and have just the LSNs that the next run writes next, so they would come back.
+/// Its records would then be valid at exactly the LSNs that this run writes next, so recovery could bring
+/// them back.
 pub(super) fn remove_leftovers(directory: &Path) -> io::Result<()> {
     let is_left_over =
         |name: &String| [NEW_SUFFIX, REPAIR_SUFFIX, SPARE_SUFFIX].iter().any(|end| name.ends_with(end));
@@ -19,8 +20,8 @@ pub(super) fn remove_leftovers(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives the disk everything back that the log in `directory` can do without, its reserve too, so that a node
-/// can start on a full disk. The log must not be open. It completes its reserve again as soon as it can.
+/// Frees all disk space that the log in `directory` can do without, including its reserve, so that a node can
+/// start on a full disk. The log must not be open. It completes its reserve again as soon as it can.
 ///
 /// # Errors
 /// When a file cannot be removed.

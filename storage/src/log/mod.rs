@@ -65,7 +65,7 @@ mod read;
 mod sealed_segments;
 /// Truncates and replaces the log; keeps the removed parts.
 pub(crate) mod truncate;
-/// Gives up a damaged beginning that slot images hold.
+/// Quarantines a damaged beginning of the log if slot images cover it.
 mod give_up;
 /// Opens a log.
 mod open;

@@ -42,8 +42,8 @@ pub struct Recovery {
     pub quarantine: Option<PathBuf>,
     /// The log has just been created.
     pub is_new: bool,
-    /// What was damaged or missing in a part of the log that slot images hold, and that was given up; `None`
-    /// when nothing was.
+    /// Describes the damage for which the log's beginning, covered by slot images, was quarantined; `None` if
+    /// there was none.
     pub given_up: Option<String>,
 }
 
@@ -79,10 +79,10 @@ impl Log {
         Self::open_with(directory, owner, config, start_if_new, from, LogPoint::default(), visitor)
     }
 
-    /// As [`Self::open`], for a log of which slot images hold everything below `covered`; its epoch is the
-    /// one in which the newest image was made. Records from there on are passed to `visitor`, perhaps twice.
-    /// If older ones are damaged or missing, the log is opened without them, and their segments are
-    /// quarantined. All images must have been loaded: without them, the log may be all that is left.
+    /// As [`Self::open`], when slot images cover the log below `covered.lsn`. `covered.epoch` is the epoch in
+    /// which the newest image was made. Records from `covered` on are passed to `visitor`, perhaps twice. If
+    /// older ones are damaged or missing, the log is opened without them, and their segments are quarantined.
+    /// All images must have been loaded: without them, the log may be all that is left.
     ///
     /// # Errors
     /// As [`Self::open`], for the log from `covered` on.
@@ -207,7 +207,8 @@ impl Log {
         remove_leftovers(directory).map_err(io_error)?;
         log.write_watermark(end).map_err(io_error)?;
         log.positions.restart(end, end);
-        // A first write on a full disk would never get an answer.
+        // Detect a full disk now. Otherwise the first write would be accepted, and its client would get no
+        // reply.
         log.refuse_writes_without_reserve();
         let syncer = group_commit::start(&log).map_err(io_error)?;
         *log.syncer.lock() = syncer;

@@ -35,19 +35,20 @@ type Subscriber = Box<dyn Fn() + Send + Sync>;
 /// A subscriber that is woken only while it waits for a position. Waking a thread costs about as much as a
 /// request.
 pub struct Waiter {
-    /// Only ever swapped: so either the thread that moves a position sees that the waiter waits, or the
-    /// waiter sees the new position.
+    /// Accessed only with `swap`, which guarantees that either the thread that moves a position sees that the
+    /// waiter waits, or the waiter sees the new position.
     is_waiting: AtomicBool,
     wake: Subscriber,
 }
 
 impl Waiter {
-    /// The next move wakes the waiter. To be called before it reads the position that it waits for.
+    /// Arms the waiter: the next change of a position wakes it. Call this before reading the awaited
+    /// position.
     pub fn begin_waiting(&self) {
         self.is_waiting.swap(true, Ordering::AcqRel);
     }
 
-    /// Moves no longer wake the waiter. Returns whether they would have.
+    /// Disarms the waiter. Returns whether it was armed.
     pub fn end_waiting(&self) -> bool {
         self.is_waiting.swap(false, Ordering::AcqRel)
     }
@@ -91,9 +92,9 @@ impl Positions {
         Lsn(self.durable.load(Ordering::Acquire))
     }
 
-    /// LSN up to which every member of the in-sync set has the log. It may go back when a node joins the set
-    /// that has less. Records acknowledged before that are still safe, because all members of that time had
-    /// them.
+    /// LSN up to which every member of the in-sync set has the log. It may go back when a node with a shorter
+    /// log joins the set. Records acknowledged before that are still safe, because all members of that time
+    /// had them.
     pub fn committed_lsn(&self) -> Lsn {
         self.committed_by(&self.commit_limit.read())
     }
@@ -128,8 +129,8 @@ impl Positions {
         self.subscribers.write().push(Box::new(wake));
     }
 
-    /// As [`Self::subscribe`], but a move calls `wake` only while the waiter waits. A new era and a failure
-    /// always do.
+    /// As [`Self::subscribe`], but a change of position calls `wake` only while the waiter waits. A new era
+    /// or a failure always calls it.
     pub fn subscribe_waiter(&self, wake: impl Fn() + Send + Sync + 'static) -> Arc<Waiter> {
         let waiter = Arc::new(Waiter { is_waiting: AtomicBool::new(false), wake: Box::new(wake) });
         self.waiters.write().push(waiter.clone());
@@ -158,13 +159,13 @@ impl Positions {
         self.streams.load(Ordering::Acquire) > 0
     }
 
-    /// The log's era. Another one begins when the log is truncated or replaced, and when this node ceases to
-    /// be master. Records that were read in an earlier era may no longer be part of the log.
+    /// The log's era, a counter. It is incremented when the log is truncated or replaced, and when this node
+    /// ceases to be master. Records that were read in an earlier era may no longer be part of the log.
     pub fn era(&self) -> u64 {
         self.era.load(Ordering::Acquire)
     }
 
-    /// Whether a reply that was made at this point must never be sent, because its era is over.
+    /// Whether a reply that depends on `point` must never be sent, because its era is over.
     pub fn has_dropped(&self, point: ReplyPoint) -> bool {
         self.era() != point.era
     }
@@ -198,8 +199,8 @@ impl Positions {
         until_now
     }
 
-    /// Called when this node is no longer the master, and its log may be truncated. It counts as a
-    /// truncation, so that replies that wait are never sent.
+    /// Called when this node is no longer the master, and its log may be truncated. Begins a new era, as a
+    /// truncation does, so that waiting replies are never sent.
     pub fn drop_waiting_replies(&self) {
         self.era.fetch_add(1, Ordering::AcqRel);
         self.wake_all();
@@ -218,7 +219,7 @@ impl Positions {
 
     /// Sets all positions after the log was opened, truncated or replaced.
     pub(super) fn restart(&self, written: Lsn, durable: Lsn) {
-        // The counter comes first: a thread that sees a new position then also sees that earlier records may
+        // Increment the era first: a thread that sees a new position then also sees that earlier records may
         // be gone.
         self.era.fetch_add(1, Ordering::AcqRel);
         self.written.store(written.0, Ordering::Release);

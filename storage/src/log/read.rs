@@ -100,8 +100,8 @@ impl Log {
             match decode_record(&out[at..], lsn) {
                 Ok(record) => at += record.bytes.len(),
                 Err(fault) => {
-                    // A record that is damaged on disk must be neither used nor sent to a replica. The
-                    // records before it are valid, and a member whose log is damaged there may need them.
+                    // A record that is damaged on disk must be neither used nor sent to a replica. Return the
+                    // valid records before it: another member may need them to repair its own log.
                     let valid = if is_divided { at - start } else { whole_groups(&out[start..at]) };
                     out.truncate(start + valid);
                     if valid == 0 {

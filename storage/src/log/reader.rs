@@ -17,8 +17,7 @@ use super::segment::lsn_of_name;
 use super::segment_scan::{FoundSegment, SegmentScan};
 use crate::platform::{files, machine};
 
-/// How often the segments are listed again because a running node has rotated or released some. After that it
-/// counts as an error.
+/// Maximum number of attempts to list the segments while a running node rotates or releases them.
 const LIST_TRIES_MAX: usize = 20;
 
 /// Opens the segments of a directory for reading. Their records are not read yet.
@@ -29,7 +28,7 @@ pub fn open_segments(directory: &Path) -> Result<FoundLog, OpenError> {
     open_covered(directory, Lsn::ZERO)
 }
 
-/// As [`open_segments`], for a log of which slot images hold everything below `covered`.
+/// As [`open_segments`], when slot images cover the log below `covered`.
 fn open_covered(directory: &Path, covered: Lsn) -> Result<FoundLog, OpenError> {
     let covered = LogPoint { lsn: covered, ..LogPoint::default() };
     let boot = machine::boot_id_of_log(directory);

@@ -1,6 +1,6 @@
 //! Disk space that the log keeps in reserve for when its disk is full. Most of it is then used to write the
-//! records that wait in memory, or by a checkpoint that releases log. The rest is for a node that starts
-//! again and has to note its start. Writes are accepted only while the reserve is complete.
+//! records that wait in memory, or by a checkpoint that releases log. The rest lets a restarting node write
+//! its new incarnation. Writes are accepted only while the reserve is complete.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -44,8 +44,8 @@ impl Reserve {
         self.bytes
     }
 
-    /// Completes the reserve, or takes as much space as the disk has left. Keeps what it has. Returns whether
-    /// the reserve is complete now.
+    /// Completes the reserve, or takes as much space as the disk has left. Never shrinks the reserve. Returns
+    /// whether the reserve is complete now.
     pub(super) fn refill(&self) -> io::Result<bool> {
         if self.is_whole.load(Ordering::Acquire) {
             return Ok(true);

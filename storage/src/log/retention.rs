@@ -1,4 +1,4 @@
-//! Decides which part of the log must be kept. The decision has no effects; its caller deletes segments.
+//! Decides which part of the log must be kept. This is a pure function; the caller deletes the segments.
 
 use holdfast_ids::Lsn;
 

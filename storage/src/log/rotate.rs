@@ -65,8 +65,9 @@ impl Log {
         }
     }
 
-    /// Ends the active segment if it has records, so that it can be released. The next one is a new file: an
-    /// overwritten one would keep old bytes behind its end. Writers wait for the disk meanwhile.
+    /// Ends the active segment if it has records, so that it can be released. The next segment is a new file,
+    /// because a recycled one would still hold old data after its last record. Writers wait for the disk
+    /// meanwhile.
     ///
     /// # Errors
     /// When the log takes no writes, or the next segment cannot be made.
@@ -165,10 +166,10 @@ impl Log {
         }
     }
 
-    /// Pauses after a piece of the work of the log's thread. Sealing half a million records takes some 30 ms
-    /// of processor time, perhaps on the processor that serves requests. When this was done in one piece,
-    /// requests stood still for the system's time slices of 4 ms. There is no pause when replies wait for the
-    /// next sync.
+    /// Pauses the log's thread between steps of long work, such as sealing a segment. Sealing half a million
+    /// records takes some 30 ms of processor time, perhaps on the processor that serves requests. When this
+    /// was done in one piece, requests stood still for the system's time slices of 4 ms. There is no pause
+    /// when replies wait for the next sync.
     pub(super) fn pause(&self) {
         const PAUSE: Duration = Duration::from_micros(300);
         if threads::are_real() && self.commit.policy() != FsyncPolicy::Always && !self.commit.syncs_at_once()

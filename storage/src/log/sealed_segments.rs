@@ -46,7 +46,7 @@ impl Log {
         own.file = repaired.file.clone();
         writer.unsynced.retain(|file| !Arc::ptr_eq(file, &segment.file));
         drop(writer);
-        // The segment is repaired even if this fails; the log says that it has failed.
+        // The segment is repaired even if this sync fails. The failure is reported through the log's health.
         self.sync_names().ok();
         Ok(true)
     }
@@ -88,7 +88,7 @@ impl Log {
     }
 
     /// Makes the names in the log's directory durable. A failure makes the log fail for good: a later sync
-    /// would report success, although the names that this one has lost may belong to segments.
+    /// would report success, although the failed one may have lost directory entries of segments.
     fn sync_names(&self) -> std::io::Result<()> {
         files::sync_directory(&self.directory).inspect_err(|error| {
             let _known_to_all = self.fail_for_good("making names of segments durable", error);

@@ -129,7 +129,7 @@ pub struct SealedSegment {
 }
 
 impl SealedSegment {
-    /// Whether this is the same file, with the same end.
+    /// Whether `other` is the same file, with the same end LSN.
     pub(super) fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.file, &other.file) && self.end_lsn == other.end_lsn
     }
@@ -203,7 +203,7 @@ impl ActiveSegment {
                 file
             }
             None => {
-                // A crash, or a failure that could not remove the file, left it behind.
+                // A crash or a failed cleanup may have left this file behind.
                 if files::exists(new)? {
                     files::remove_file(new)?;
                 }
@@ -279,7 +279,7 @@ impl ActiveSegment {
         Ok(())
     }
 
-    /// Describes this segment like one that accepts no more records.
+    /// A `SealedSegment` view of this segment's current records. Writes no seal.
     pub fn as_sealed(&self) -> SealedSegment {
         SealedSegment {
             path: self.path.clone(),

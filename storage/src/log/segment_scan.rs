@@ -20,7 +20,7 @@ use crate::platform::files::File;
 const READ_BYTES: usize = 1 << 20;
 /// Read bytes are compared with this block, which is much faster than testing each byte.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
-/// How far a valid record is searched for at once.
+/// Number of bytes searched for a valid record in one step.
 const SEARCHED_BYTES: usize = 4 << 20;
 
 /// A segment as found on disk.
@@ -112,7 +112,7 @@ pub struct SegmentScan<'s> {
     next: usize,
     /// File offset at which the records end at the latest.
     records_end: u64,
-    /// Up to this file offset records were written, even if there are zeros now.
+    /// Records are known to have been written up to this file offset, so zeros below it are damage.
     written_end: u64,
 }
 
@@ -230,20 +230,22 @@ impl<'s> SegmentScan<'s> {
         Ok(true)
     }
 
-    /// LSN after the bad record that is next, if it looks like one that was written after a record with this
-    /// header. Otherwise its bytes are old ones, of an earlier use of the file.
+    /// The end LSN of the bad record at the scan's position, if it seems to have been written after the
+    /// record with the header `before`. `None` if the bytes are zeros, or left over from an earlier use of
+    /// the file.
     pub(super) fn end_of_bad_record(&self, before: Option<&RecordHeader>) -> Option<Lsn> {
-        /// Workers read the clock before they append.
+        /// How far a record's time may be before its predecessor's: workers read the clock before they
+        /// append.
         const CLOCK_MS: u64 = 1000;
-        /// No node has run for longer since its last record.
+        /// The longest plausible time between two records.
         const PAUSE_MS_MAX: u64 = 10 * 365 * 86_400_000;
         let bytes = &self.buffer[self.next..];
         let used = bytes.iter().rposition(|byte| *byte != 0)? + 1;
         let fits =
             |length: usize| self.segment.offset_of(self.lsn().advance(length as u64)) <= self.segment.length;
         let claimed = claimed_header(bytes).filter(|(_, length)| fits(*length));
-        // Any one field of the header may be the damaged one. Old bytes are of an earlier time, and more of
-        // them follow.
+        // Any one header field may be damaged, so either of two signs suffices: a recent timestamp, or only
+        // zeros after the record. Leftovers in a recycled file are older, and more data follow them.
         let has_later_time = before.zip(claimed_wall_clock_ms(bytes)).is_some_and(|(before, at_ms)| {
             (before.wall_clock_ms.saturating_sub(CLOCK_MS)..before.wall_clock_ms.saturating_add(PAUSE_MS_MAX))
                 .contains(&at_ms)
@@ -264,8 +266,8 @@ impl<'s> SegmentScan<'s> {
         next_valid_record(&self.buffer, offsets, lsn_at)
     }
 
-    /// Goes on after a fault: at the next valid record or, without one, at the end of what was ever written.
-    /// Returns the first of the bytes in between; `None` when only zeros follow, because nothing was written
+    /// Resumes after a fault at the next valid record or, if there is none, at the end of the written bytes.
+    /// Returns the beginning of the skipped bytes; `None` when only zeros follow, because nothing was written
     /// there.
     ///
     /// # Errors
@@ -278,7 +280,7 @@ impl<'s> SegmentScan<'s> {
         let mut beginning = self.buffer[..self.buffer.len().min(READ_BYTES)].to_vec();
         let mut written_end = None;
         loop {
-            // No record begins at the first offset: there is the fault, or the search has ended there.
+            // The search starts at offset 1: offset 0 is the fault itself, or the previous step ended there.
             let is_rest = self.buffer.len() < BUFFERED_BYTES;
             let searched = if is_rest { self.buffer.len() } else { SEARCHED_BYTES };
             if self.has_nonzero_bytes() {
@@ -319,7 +321,7 @@ impl<'s> SegmentScan<'s> {
 
     /// The slot of the record that should be here, for messages about damage; `?` when it is not known.
     pub(super) fn expected_slot(&self) -> String {
-        // If the index cannot be read, the record itself has to say it.
+        // If the seal's index cannot be read, take the slot from the damaged record's header.
         match self.segment.read_seal().ok().flatten() {
             // The index in the seal says which record should be here.
             Some(seal) => {

@@ -10,7 +10,8 @@ use crate::platform::clock;
 
 /// A disk is slow when two syncs in a row take this long.
 const SLOW_DISK_MS: u64 = 300;
-/// Longer syncs count as this long, so that a disk that has hung does not switch time limits off.
+/// Cap on the reported sync time. Timeouts grow with that time, so a disk that once hung would otherwise
+/// disable them.
 const SLOW_DISK_MS_MAX: u64 = 5000;
 /// A slow disk is measured again when the log has not been synced for this time.
 const MEASURE_AGAIN_MS: u64 = 5000;
@@ -125,7 +126,7 @@ impl SyncState {
     }
 
     /// Whether to sync although nothing was written: to see whether a slow sync was an exception, or whether
-    /// the disk is still slow. Such a sync has the durable watermark to write.
+    /// the disk is still slow. Such a sync still does I/O, because it flushes the durable watermark.
     pub(super) fn is_measurement_due(&self) -> bool {
         let idle_ms = || clock::monotonic_ms().saturating_sub(self.synced_at_ms.load(Ordering::Relaxed));
         self.measures_slow_disk

@@ -45,7 +45,8 @@ pub(super) struct ThreadWaker {
     wake: Condvar,
     /// Enough has been written for the disk to begin writing.
     write_out: AtomicBool,
-    /// Set from a wake-up until the thread has taken it up. Meanwhile other workers need not lock the mutex.
+    /// Set by a wake-up, and cleared when the thread handles it. Meanwhile other workers need not lock the
+    /// mutex.
     signalled: AtomicBool,
 }
 
@@ -101,7 +102,7 @@ impl ThreadWaker {
         }
     }
 
-    /// Marks the wake-up as taken up. Returns `false` when the log has been dropped.
+    /// Marks the wake-up as handled. Returns `false` when the log has been dropped.
     fn clear_request(&self, state: &mut State) -> bool {
         state.requested = false;
         // A plain store is not enough here. A worker that found the flag set did not wake the thread; the

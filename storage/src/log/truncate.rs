@@ -89,22 +89,23 @@ impl Log {
         );
         let first = writer.sealed.front().map_or(writer.active.first_lsn, |segment| segment.first_lsn);
         assert!(at >= first, "the log cannot be truncated at {at}: it begins at {first}");
-        // What remains counts as durable from here on, so it must be durable before any watermark says so.
+        // Sync the remaining log first, because the watermark written below declares it durable.
         for file in std::mem::take(&mut writer.unsynced) {
             file.sync_data()?;
         }
         writer.active.file.sync_data()?;
-        // A prepared segment has the watermark from when it was made. If the log continued there, a start
-        // would miss records up to that watermark, and report damage.
+        // A prepared segment has the watermark from when it was made. If the log continued there, recovery
+        // would expect records up to that watermark, and report damage.
         if writer.prepared.as_ref().is_some_and(|prepared| prepared.watermark.durable_lsn > at) {
             Self::drop_prepared(writer)?;
         }
         writer.history.retain(|&(_, start)| start < at);
         let size = self.segment_size.load(Ordering::Relaxed);
-        // The newest segments go first, so that a crash in between leaves no gap in the log.
+        // Remove the newest segments first, so that a crash in between leaves no gap in the log.
         while writer.active.first_lsn > at || (writer.active.first_lsn == at && !writer.sealed.is_empty()) {
             let previous = writer.sealed.pop_back().expect("the log begins at or below the truncation");
-            // The seal goes first: a sealed segment without a successor would mean that a segment is missing.
+            // Remove the seal first: a sealed segment without a successor would mean that a segment is
+            // missing.
             previous.file.set_len(offset_of(previous.end_lsn, previous.first_lsn))?;
             previous.file.sync_all()?;
             files::remove_file(&writer.active.path)?;
@@ -126,7 +127,7 @@ impl Log {
             };
             *active = rescan(&sealed, at)?;
         }
-        // The watermark comes first: if a crash interrupts the truncation, the rest is a torn tail at worst,
+        // Lower the watermark first: if a crash interrupts the truncation, the rest is a torn tail at worst,
         // not damage.
         let mut block = vec![0; SEGMENT_HEADER_SIZE as usize];
         writer.active.file.read_exact_at(&mut block, 0)?;
@@ -180,8 +181,8 @@ impl Log {
     /// Makes the first segment of a new log. On a full disk it is a short one, in the space of the reserve.
     fn prepare_first(&self, writer: &mut Writer, header: &SegmentHeader) -> io::Result<PreparedSegment> {
         self.finish_rotation(writer)?;
-        // Old bytes in an overwritten file are not valid records, because their LSNs do not fit. In a log
-        // with another history they may fit, so no old file may be used.
+        // Normally the old records in a recycled file are invalid, because they were written at other LSNs.
+        // The new log may use those LSNs again, so it must not recycle any file.
         while let Some(spare) = writer.spares.last() {
             files::remove_file(spare)?;
             writer.spares.pop();
@@ -271,8 +272,8 @@ pub(super) fn quarantine_file(directory: &Path, path: &Path) -> io::Result<()> {
 /// copy can be read like any log. Returns its path; `None` when there are no such records.
 ///
 /// # Errors
-/// When valid records cannot be copied. A full disk does not prevent the start for a record that was never
-/// finished.
+/// When valid records cannot be copied. If the tail is only an unfinished record, a full disk is not an
+/// error.
 pub(super) fn quarantine_tail(directory: &Path, found: &FoundLog) -> io::Result<Option<PathBuf>> {
     let end = found.end_lsn;
     let Some(last) = found.segments.last().filter(|_| found.cut_end > end) else { return Ok(None) };

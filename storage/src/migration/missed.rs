@@ -38,7 +38,7 @@ pub fn finish_missed_migrations(
         return Ok(None);
     }
     let mut scratch = Scratch::default();
-    // Otherwise a node that cannot write would create a new file at every attempt.
+    // Try an empty change first, or a node that cannot write would create a new RDB file at every attempt.
     change_as(store, slots[0], &mut scratch, |_| Ok(WriterNumber::MOVED_AWAY))?;
     let file = quarantine(store, &slots).map_err(MigrationError::Quarantine)?;
     for &id in &slots {
@@ -73,7 +73,7 @@ fn quarantine(store: &Store, slots: &[SlotId]) -> io::Result<PathBuf> {
         });
         append(&mut writer)?;
     }
-    // The checksum begins with the head, which is known only now.
+    // The checksum covers the RDB header, which is known only now, so the file is read back to compute it.
     file.write_all_at(&writer.finish(), 0)?;
     append(&mut writer)?;
     let (mut checksum, mut piece) = (Checksum::default(), vec![0; PIECE_BYTES]);
@@ -92,12 +92,14 @@ fn quarantine(store: &Store, slots: &[SlotId]) -> io::Result<PathBuf> {
 pub struct LackingSlots {
     /// Slots that the node has not received, or only in part.
     pub not_received: Vec<SlotId>,
-    /// Slots with records but no keys. They were empty, or have come back after an earlier time here.
+    /// Slots with records but no keys. Either they arrived empty, or the records are from an earlier period
+    /// in which this shard owned them.
     pub empty: Vec<SlotId>,
 }
 
 impl LackingSlots {
-    /// Examines these slots, which have migrated to this node's shard. Waits for commands that hold them.
+    /// Examines the slots in `moved_in`, which have migrated to this node's shard. Waits for commands that
+    /// hold them.
     pub fn among(store: &Store, moved_in: &[SlotId]) -> Self {
         let mut lacking = Self::default();
         for &id in moved_in {

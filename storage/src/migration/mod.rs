@@ -186,7 +186,8 @@ impl IncomingSlots {
         for &slot in slots {
             let begun = change(store, slot, &mut arrival.scratch, |set| {
                 set.flush_moving_data(slot);
-                // A migration queued during the slot's last time here must not send it away again.
+                // A migration that was queued when this shard last owned the slot must not send it away
+                // again.
                 delete_note(set, slot, QUEUED)?;
                 note_migration(set, slot, MigrationNote::In(from))
             });
@@ -343,8 +344,8 @@ impl IncomingSlots {
         self.slots().for_each(|slot| store.slots().open_arrived(slot));
     }
 
-    /// Ends the migration of slots that stay with the source. Their notes go on hiding what could not be
-    /// deleted here.
+    /// Ends the migration of slots that stay with the source. Any keys that could not be deleted here stay
+    /// hidden by the slots' migration notes.
     fn leave(&self, store: &Store) {
         self.slots().for_each(|slot| store.slots().set_migration_phase(slot, MigrationPhase::None));
     }
@@ -447,8 +448,8 @@ impl OutgoingSlots {
 }
 
 /// Ends migrations that an earlier master did not finish, for all slots that are not migrating now. `owner`
-/// is called while the slot is held. It has to know every decision after which a slot was opened to commands
-/// here. Returns the number of slots that were emptied.
+/// is called while the slot is held. Its answer must reflect every change of ownership that has led this node
+/// to open a slot to commands. Returns the number of slots that were emptied.
 ///
 /// # Errors
 /// When this node cannot write. Some migrations may be ended then; the next call continues.
@@ -537,7 +538,8 @@ fn change(
     change_as(store, slot, scratch, |set| work(set).map(|()| WriterNumber::MOVING))
 }
 
-/// As [`change`]. `work` returns what the record means for a reader of the log.
+/// As [`change`]. `work` returns the record's `WriterNumber`, which tells readers of the log why the change
+/// was made.
 pub(crate) fn change_as(
     store: &Store,
     slot: SlotId,

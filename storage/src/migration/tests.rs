@@ -258,8 +258,8 @@ impl ChangeObserver for Reported {
     fn replaced(&self) {}
 }
 
-/// Clients read a replica as soon as the registry gives the slot to its shard. The replica may lack the end
-/// of the migration then, so they may have cached what comes before it.
+/// Clients read a replica as soon as the registry gives the slot to its shard. The replica may not have
+/// received the migration's last records by then, so clients may cache an earlier state of the slot.
 #[test]
 fn a_replica_reports_changes_also_before_the_end_of_a_migration_has_reached_it() {
     let directories = [(); 3].map(|()| tempfile::tempdir().unwrap());

@@ -22,8 +22,8 @@ pub struct DecodeError {
 #[derive(Default, Debug)]
 pub struct BodyBuilder {
     /// `header_space` bytes for the header, then one byte for `array(count)`, then the mutations.
-    /// [`Self::finish`] writes the count, and widens it when necessary. Without mutations, the bytes are
-    /// those of the last record.
+    /// [`Self::finish`] writes the count, and widens it when necessary. While `count` is 0, the buffer still
+    /// holds the previous record.
     bytes: Vec<u8>,
     header_space: usize,
     count: u32,
@@ -39,8 +39,8 @@ impl BodyBuilder {
     /// Adds a mutation.
     pub fn push(&mut self, mutation: &Mutation<'_>) {
         if self.count == 0 {
-            // This nearly always just shortens the last record's bytes. Finishing the new record overwrites
-            // all bytes in front.
+            // This nearly always just truncates the previous record. Its leftover bytes are overwritten when
+            // the new record is finished.
             self.bytes.resize(self.header_space + 1, 0);
         }
         self.count += 1;

@@ -47,7 +47,7 @@ pub enum FieldValue<'m> {
     Number(i128),
     /// A sorted set's score.
     Score(f64),
-    /// One of a few words, or a stream's ID.
+    /// The name of an enum variant, or a stream ID.
     Text(Cow<'static, str>),
     /// A list of such values.
     List(Vec<Self>),
@@ -271,7 +271,7 @@ impl<'de> Field<'de> for Vec<u64> {
     }
 }
 
-/// A count that may be unknown: -1.
+/// A count that may be unknown, which is encoded as -1.
 impl<'de> Field<'de> for Option<u64> {
     fn write(&self, out: &mut Encoder<'_>) {
         out.int(self.map_or(-1, |count| count as i64));
@@ -326,8 +326,7 @@ impl<'de> Field<'de> for Expiry {
     }
 }
 
-/// Implements [`Field`] for a type of a few words: the number that is written for each, and its name for
-/// tools.
+/// Implements [`Field`] for a simple enum, given each variant's encoded number and its name for tools.
 macro_rules! words {
     ($type:ident, $what:literal: $($variant:ident = $code:literal $word:literal),*) => {
         impl<'de> Field<'de> for $type {

@@ -203,8 +203,8 @@ mutations! {
         Deliver {
             key: Bin<'a>, group: Bin<'a>, consumer: Bin<'a>, at_ms: u64, upto: StreamId, entries_read: Option<u64>
         } = 34,
-        /// Makes these pending entries the consumer's: last delivered at `at_ms`, each as often as the number
-        /// beside its ID says.
+        /// Assigns the pending `entries` to the consumer, with the delivery time `at_ms`. Each entry is an ID
+        /// and its delivery count.
         Claim { key: Bin<'a>, group: Bin<'a>, consumer: Bin<'a>, at_ms: u64, entries: Vec<(StreamId, u32)> } = 35,
         /// Removes these entries from the group's pending ones: they were acknowledged.
         Acknowledge { key: Bin<'a>, group: Bin<'a>, ids: Vec<StreamId> } = 36,
@@ -213,16 +213,16 @@ mutations! {
         FieldsExpireAt { key: Bin<'a>, at_ms: u64, fields: SmallList<Bin<'a>> } = 37,
         /// Deletes these fields of a hash, because their expiry time had passed.
         FieldsExpired { key: Bin<'a>, fields: SmallList<Bin<'a>> } = 38,
-        /// Makes these entries pending for no consumer of the group, in this order. Each was delivered as
-        /// often as the number beside its ID says.
+        /// Makes `entries` pending in the group without a consumer, in the given order. Each entry is an ID
+        /// and its delivery count.
         Release { key: Bin<'a>, group: Bin<'a>, entries: Vec<(StreamId, u32)> } = 39,
-        /// Sets for how many seconds the stream remembers messages, and how many of each producer. It forgets
-        /// all that it remembers now.
+        /// Sets how long the stream keeps idempotency records (XADD with IDMP), and how many per producer.
+        /// Deletes all existing records.
         IdempotencySet { key: Bin<'a>, duration_s: u64, names_max: u64 } = 40,
-        /// The stream remembers from `at_ms` on that the producer's message with this name became the entry
-        /// `id`. It forgets the producer's oldest message if there are too many.
+        /// Adds an idempotency record, dated `at_ms`: the producer's message `name` became the entry `id`.
+        /// Drops the producer's oldest record if there are too many.
         IdempotencyAdd { key: Bin<'a>, producer: Bin<'a>, name: Bin<'a>, id: StreamId, at_ms: u64 } = 41,
-        /// The stream forgets its oldest `count` messages, because their time had passed.
+        /// Deletes the stream's oldest `count` idempotency records, because they have expired.
         IdempotencyExpired { key: Bin<'a>, count: u64 } = 42,
     }
 }

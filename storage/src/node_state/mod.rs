@@ -29,7 +29,7 @@ pub use image_rows::{ImageOf, ImageRow, ImageRows, NODE_STATE_FORMAT_VERSION};
 use image_rows::{groups_of, numbers};
 
 const SEGMENT_SIZE: usize = 2 << 20;
-/// sled opens and changes a state of this size in milliseconds. If it takes this long, it hangs.
+/// Timeout after which sled is assumed to hang. Opening or changing a state this small takes milliseconds.
 const TIME_MAX: Duration = Duration::from_secs(60);
 
 const STAMP_KEY: &[u8] = b"stamp";

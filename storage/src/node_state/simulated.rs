@@ -54,7 +54,8 @@ impl Rows {
             }
         }
         let bytes = encode(&self.entries);
-        // The last byte is one of the CRC. It decides which syncs are left out, alike in every run of a seed.
+        // The last byte belongs to the CRC. It decides which syncs are skipped, so the choice is
+        // pseudo-random but the same in every run of a seed.
         let chance = bytes.last().map_or(0, |byte| byte % 8);
         let new = self.path.join(FILE_NEW);
         let file = files::open_read_write(&new)?;

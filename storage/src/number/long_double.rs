@@ -113,8 +113,8 @@ impl Add for LongDouble {
         if (a_exponent, a) < (b_exponent, b) {
             return other + self;
         }
-        // The larger number has 63 free bits below it for the bits of the smaller one. Bits still lower only
-        // decide ties.
+        // Shift both mantissas left by 63 bits, to keep the low bits of the smaller number when it is
+        // aligned. Bits that are still shifted out only break ties in rounding.
         let shift = (a_exponent - b_exponent).unsigned_abs();
         let (a, b) = (u128::from(a) << 63, u128::from(b) << 63);
         let low = b.checked_shr(shift).unwrap_or(0);

@@ -3,7 +3,8 @@
 
 use std::ffi::{CStr, c_char, c_void};
 
-// Links the library. The crate declares the functions below only with a further dependency.
+// Links mimalloc. Its functions are declared by hand below, because `libmimalloc_sys` would need an extra
+// dependency to declare them.
 use libmimalloc_sys as _;
 
 unsafe extern "C" {
@@ -19,7 +20,7 @@ pub fn purge() {
 
 /// The allocator's own report.
 pub fn report() -> String {
-    /// Memory is not allocated while the allocator reports, because it may hold its locks then.
+    /// Output callback. It must not allocate, because mimalloc may hold its locks while it reports.
     unsafe extern "C" fn add(part: *const c_char, text: *mut c_void) {
         // SAFETY: mimalloc passes a C string, and the pointer to `text` that it was given below.
         let (part, text) = unsafe { (CStr::from_ptr(part).to_bytes(), &mut *text.cast::<Vec<u8>>()) };

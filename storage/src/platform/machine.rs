@@ -26,8 +26,8 @@ pub fn boot_id(directory: &Path) -> io::Result<[u8; 16]> {
             *byte = *byte << 4 | digit as u8;
         }
     }
-    // A directory that takes the place of a removed one often gets its inode. Not every file system knows
-    // when a file was made.
+    // Use the creation time too, where the file system records it: a directory that replaces a removed one
+    // often gets the same inode number.
     let metadata = std::fs::metadata(directory)?;
     let made = metadata.created().ok().and_then(|made| made.duration_since(std::time::UNIX_EPOCH).ok());
     let of_directory = u128::from(metadata.ino()) ^ (made.unwrap_or_default().as_nanos() << 64);

@@ -7,8 +7,8 @@ use std::path::Path;
 pub fn available_memory_bytes() -> u64 {
     const GROUPS: &str = "/sys/fs/cgroup";
     let of_machine = field(&read("/proc/meminfo".as_ref()), "MemAvailable:").map(|kib| kib << 10);
-    // In a container the process sees its own group as the first one. A unit of systemd sees all groups, and
-    // any of its own may have a limit.
+    // In a container the process's cgroup is the root. A systemd unit sees the whole hierarchy, and its own
+    // cgroup or any ancestor may have a limit.
     let groups = read("/proc/self/cgroup".as_ref());
     let own = groups.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
     let own = Path::new(GROUPS).join(own);

@@ -33,12 +33,12 @@ pub enum Switch {
     MetadataNotFlushed,
     /// A node continues to serve after its lease has ended or it has lost contact with the voters.
     LeaseIgnored,
-    /// Replies to reads are sent before what they show is committed.
+    /// Replies to reads are sent before the data that they return are committed.
     ReadsNotGated,
     /// Replies that waited for a commit are sent although their node has become a replica.
     RepliesSentAfterDemotion,
-    /// A node continues as before when an election fences its epoch, and accepts what the master of the old
-    /// epoch sends.
+    /// A node continues as before when an election fences its epoch, and accepts records from the master of
+    /// the old epoch.
     FenceIgnored,
     /// Every start of a node counts as its first.
     IncarnationIgnored,
@@ -48,7 +48,7 @@ pub enum Switch {
     /// A master that begins an epoch adds replicas to the in-sync set that lack records acknowledged in
     /// earlier epochs.
     EarlierEpochsForgotten,
-    /// A node that discarded its log, to copy another one, counts as complete at once.
+    /// A node that discarded its log to begin a full copy treats its new log as complete at once.
     IncompleteCopyTrusted,
     /// A blocked client gets a list element or a stream entry before the change that added it is committed.
     BlockedClientsNotGated,
@@ -60,7 +60,7 @@ pub enum Switch {
     TokensUnsafe,
     /// Messages are sent before the changes that they report are committed.
     MessagesNotGated,
-    /// Slots stay closed for as long as the master that gets them is silent.
+    /// Migrating slots stay closed to commands while the target master is silent, up to the node timeout.
     SilentTargetAwaited,
     /// Slots are handed over to another shard before that shard has their newest records.
     SlotsMovedTooEarly,
@@ -73,11 +73,11 @@ pub enum Switch {
     /// A request to migrate slots takes effect although a shard config has changed since the request was
     /// made.
     ShardConfigsNotCompared,
-    /// Slots are deleted at their old shard before the new one has them on a disk.
+    /// The source shard deletes migrated slots before they are durable on the target shard.
     ReleasedBeforeSettled,
     /// A master gives away its last replica, to a master that has none.
     BarrierIgnored,
-    /// A checkpoint counts what was written while it ran as covered by its images.
+    /// A checkpoint treats records that were written while it ran as covered by its images.
     CoveredPastDirty,
     /// A checkpoint leaves out slots that are coming in from another shard, and counts their records as
     /// covered.
@@ -94,8 +94,8 @@ pub enum Switch {
     StaleDirectory,
     /// The parts of a partitioned sorted set count as empty when their master does not answer.
     SilentPartIsEmpty,
-    /// A process that runs on a copy of a node's directory counts as the node at once, although the node
-    /// itself lives.
+    /// A process started on a copy of a node's directory is accepted as that node at once, although the
+    /// original is still running.
     CopyTakesPlace,
     /// A master that starts again leads without comparing its log with those of the other members.
     OlderLogLeads,
@@ -105,18 +105,18 @@ pub enum Switch {
     HeldSlotsGivenUp,
     /// A master whose workers hang is not replaced as long as it answers pings.
     HangsIgnored,
-    /// The index of the images is believed although it is older than the directory's header.
+    /// The manifest is trusted although it is older than the directory's header.
     StaleIndexTrusted,
-    /// A node that is cut off keeps serving with the users that it knew last.
+    /// A node that is cut off from the cluster keeps serving with its last known ACL users.
     OldUsersTrusted,
     /// Records are archived although they are not committed.
     UncommittedArchived,
-    /// In the archive the end of an epoch counts although a newer one has begun before it.
+    /// The archive treats an old epoch's records as valid beyond the LSN at which a newer epoch began.
     OlderEpochArchived,
-    /// A restore forgets the keys of a slot that has left its shard, although the other shard's cut is before
-    /// their arrival.
+    /// A restore drops the keys of a migrated slot from the source shard, although the target shard's cut is
+    /// before their arrival.
     MovedSlotNotRestored,
-    /// Objects of the archive are deleted although an index that is kept names them.
+    /// Archive objects are deleted although a retained index refers to them.
     NeededImagesDeleted,
     /// A member that is not the master runs the reads of a client of `service-port`.
     ServiceReadsOnReplica,
@@ -126,7 +126,7 @@ pub enum Switch {
     WatchForgottenInMove,
     /// After a handover the new master runs commands before the subscribers and scripts have arrived.
     ArrivalsNotAwaited,
-    /// A link that forwards clients is kept although nothing comes on it.
+    /// A link that forwards clients is kept open although nothing is received on it.
     SilentLinkKept,
     /// The registry does not record that a member is a witness, so it can be made a replica.
     WitnessUnmarked,

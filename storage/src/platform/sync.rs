@@ -1,5 +1,5 @@
-//! Locks and atomics of the modules that `tests/threads` checks in every order of steps; that test replaces
-//! them by its own.
+//! Locks and atomics for the modules that `tests/threads` checks under every interleaving. That test
+//! substitutes its own versions.
 
 pub use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 

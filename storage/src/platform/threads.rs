@@ -12,8 +12,8 @@ use std::time::Duration;
 
 pub use std::thread::{JoinHandle, Scope, ScopedJoinHandle, scope};
 
-/// Size of a thread's stack. Scripts can nest Lua's functions in C two hundred deep. That takes 1.8 MB, and
-/// the innermost one may call a command, or look for a long pattern. Only what was used takes memory.
+/// Size of a thread's stack. A script can nest calls of Lua's C functions 200 deep. That takes 1.8 MB, and
+/// the innermost call may run a command or match a long pattern. Untouched stack pages take no memory.
 const STACK_BYTES: usize = 8 << 20;
 
 /// Whether real threads can be started; `false` in a simulated world.

@@ -17,7 +17,7 @@ pub struct Reader<'p> {
     bytes: Bytes<'p>,
     /// The bytes left of [`GROWTH_BYTES_MAX`].
     growth: usize,
-    /// More bytes were asked for than there are.
+    /// A read went past the end of the input.
     is_short: bool,
 }
 
@@ -75,7 +75,8 @@ impl<'p> Reader<'p> {
         self.array()
     }
 
-    /// Notes that the value takes this many bytes more than its payload; `None` when that is too much.
+    /// Notes that the value takes `bytes` more bytes than its payload; `None` when the total exceeds
+    /// `GROWTH_BYTES_MAX`.
     pub fn count_growth(&mut self, bytes: usize) -> Option<()> {
         self.growth = self.growth.checked_sub(bytes)?;
         Some(())

@@ -229,7 +229,7 @@ impl ListpackWriter {
         self.bytes.push(END);
         let length = self.bytes.len() as u32;
         self.bytes[..4].copy_from_slice(&length.to_le_bytes());
-        // The greatest count means this many or more: the reader then counts the entries itself.
+        // A count of `u16::MAX` means at least that many: the reader then counts the entries itself.
         let count = u16::try_from(self.count).unwrap_or(u16::MAX);
         self.bytes[4..6].copy_from_slice(&count.to_le_bytes());
         self.bytes

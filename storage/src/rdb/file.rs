@@ -1,5 +1,5 @@
-//! FORMAT: a file with all values of a server (RDB), as `dump.rdb` and a replica's first copy have it.
-//! Lengths, strings, types and contents are as in `mod.rs`.
+//! FORMAT: a file with all values of a server (RDB), as used for `dump.rdb` and for a Redis replica's full
+//! sync. Lengths, strings, types and contents are as in `mod.rs`.
 //!
 //! ```text
 //! file  = "REDIS" and 4 digits, or "VALKEY" and 3: the version | part… | 255 | CRC-64 u64, or 0 for none
@@ -39,7 +39,7 @@ const END: u8 = 255;
 
 /// Length of a file's head, which has the version.
 pub const HEAD_BYTES: usize = 9;
-/// Bytes that are read at once, at least.
+/// Minimum number of bytes to request in one read.
 const READ_BYTES: usize = 256 << 10;
 
 /// Whether a file that begins with these bytes is of this format.
@@ -117,7 +117,7 @@ enum Part {
 pub struct FileReader<R> {
     input: R,
     buffer: Vec<u8>,
-    /// Bytes of the buffer, and of the file, that were read.
+    /// Bytes of `buffer` that were parsed. `position` is the corresponding offset in the file.
     used: usize,
     position: u64,
     crc: u64,
@@ -129,7 +129,7 @@ impl<R: Read> FileReader<R> {
     /// Reads the head.
     ///
     /// # Errors
-    /// When it is not that of a known version.
+    /// When the head does not name a known version.
     pub fn new(mut input: R) -> Result<Self, FileFault> {
         let mut head = Vec::new();
         input.by_ref().take(HEAD_BYTES as u64).read_to_end(&mut head)?;
@@ -294,8 +294,8 @@ pub fn libraries_of_dump(payload: &[u8]) -> Option<Vec<Vec<u8>>> {
     Some(libraries)
 }
 
-/// Writes the parts of a file. The head comes last, because it names the oldest version that can express all
-/// parts.
+/// Writes the parts of a file. The head is produced last, because it names the oldest version that can
+/// express all parts.
 pub struct PartWriter {
     out: Writer,
     form: Dialect,

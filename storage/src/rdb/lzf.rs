@@ -10,7 +10,7 @@
 use super::unread::Bytes;
 
 /// Unpacks a string of `length` bytes; `None` when the packed bytes do not give such a string. Memory is
-/// taken as the string grows, not by `length`.
+/// allocated as the string grows, not up front for `length`.
 pub fn unpack(packed: &[u8], length: usize) -> Option<Vec<u8>> {
     /// A copy with this length in its first byte has a further byte of length.
     const LONG: usize = 7;

@@ -72,8 +72,8 @@ pub enum PayloadFault {
     Contents,
 }
 
-/// Reads the value of a payload. Memory is taken only for what the payload really holds, whatever lengths it
-/// claims.
+/// Reads the value of a payload. Allocates only for data that the payload really contains, whatever lengths
+/// it claims.
 ///
 /// # Errors
 /// When the payload is damaged, has a newer version, or describes no value that a key can hold.

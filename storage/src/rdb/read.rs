@@ -16,7 +16,7 @@ use crate::types::list::ListEnd;
 use crate::types::sorted_set::Added;
 use crate::types::{Hash, List, Set, SortedSet, StringRef, Value};
 
-/// Redis lets no field expire at this time or later, in ms since 1970. A greater number is damage.
+/// Redis's exclusive upper limit for a field's expiry time, in ms since 1970. A greater number means damage.
 const EXPIRY_MS_MAX: u64 = 1 << 48;
 
 /// Reads a type and a value of it.

@@ -16,9 +16,9 @@
 //! ```
 //!
 //! Parts in [] exist since type 19 (Redis 7.0), in {} since 21 (7.2), in <> since 26 (8.6), in «» since 27
-//! (8.8). Flag 1 marks a deleted entry. The reader estimates what type 15 does not have, as Redis does. A
-//! stream is written as type 15 if these estimates are right, else as type 19. Neither has a place for the
-//! messages that a stream remembers, nor for entries without a consumer.
+//! (8.8). Flag 1 marks a deleted entry. For type 15 the reader estimates the missing counters, as Redis does.
+//! A stream is written as type 15 if these estimates are right, else as type 19. Neither type can store the
+//! messages that a stream remembers (IDMP), nor pending entries without a consumer.
 
 use std::borrow::Cow;
 
@@ -190,7 +190,8 @@ fn read_group(kind: u8, reader: &mut Reader<'_>, stream: &mut Stream) -> Option<
     (stream.group(&group)?.pending_len() == pending.len()).then_some(())
 }
 
-/// Writes a stream's type and contents. Counters are included only if needed and `may_have_counters`.
+/// Writes a stream's type and contents. Counters are included only if `may_have_counters` is set and a reader
+/// could not estimate them.
 pub fn write(stream: &Stream, may_have_counters: bool, writer: &mut Writer) {
     let Counters { last_id, added, max_deleted } = stream.counters();
     let has_counters = may_have_counters && !stream.are_counters_evident();
@@ -265,7 +266,8 @@ fn node(entries: &[StreamEntry<'_>]) -> Option<(StreamId, Vec<u8>)> {
         listpack.number(if has_same_fields { SAME_FIELDS } else { 0 });
         listpack.number(entry.id.ms.wrapping_sub(first.id.ms) as i64);
         listpack.number(entry.id.seq.wrapping_sub(first.id.seq) as i64);
-        // Flags and ID come first. Then come only the values, or the number of fields, names and values.
+        // Flags and ID come first. An entry with the node's fields then has only its values; any other has a
+        // field count, names and values.
         let elements = if has_same_fields { 3 + entry.len() } else { 4 + 2 * entry.len() };
         if !has_same_fields {
             listpack.number(entry.len() as i64);

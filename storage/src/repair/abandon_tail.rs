@@ -1,6 +1,6 @@
-//! Gives up the end of a closed log that the shard does not have: the node was replaced as master before any
-//! other member had those records. If they are damaged, no member can repair them, and the log could never be
-//! opened.
+//! Gives up the tail of a closed log when the rest of the shard does not have that tail: the node was
+//! replaced as master before any other member had those records. If they are damaged, no member can repair
+//! them, and the log could never be opened.
 //!
 //! Only the durable watermarks change: they say from here on that the log was durable up to the given LSN. So
 //! the next start takes bad bytes above it for a torn tail, which it removes. The valid records before them
@@ -35,7 +35,7 @@ pub fn end_before(directory: &Path, owner: ShardId, from: Lsn) -> Result<Lsn, Re
         if let Ok(flags) = next.map(|record| record.header.flags) {
             group = group.or(Some(at)).filter(|_| flags & MORE_FOLLOWS != 0);
         } else if scan.skip_damage().map_err(|error| scan_error(&found.path, error))?.is_none() {
-            // Nothing more was written. (Behind damage the log may go on, if slot images hold the damaged
+            // Nothing more was written. (The log may continue after damage, if slot images cover the damaged
             // part.)
             break;
         }
@@ -44,8 +44,8 @@ pub fn end_before(directory: &Path, owner: ShardId, from: Lsn) -> Result<Lsn, Re
 }
 
 /// Gives up everything from `from` on in the log in `directory`; [`end_before`] says where a log can end.
-/// Keeps a copy of the segment with the `damaged` record, whose path is returned. After a crash in between,
-/// the next start finds the damage again.
+/// Keeps a copy of the segment with the `damaged` record, and returns the copy's path. If a crash interrupts
+/// this, the next start finds the damage again.
 ///
 /// # Errors
 /// When a segment cannot be read or written, or belongs to another log.
@@ -66,11 +66,12 @@ pub fn abandon_tail(
             Some(KeptCopy::of(directory, &segment).map_err(io_error(&found.path))?.keep())
         }
     };
-    // Every watermark is changed, because a start also counts records written after a watermark of the
-    // present boot.
+    // Every segment's watermark is rewritten without a boot id. If one had the current boot id, a start would
+    // also require the records after it to be valid.
     for segment in &segments {
         let file = files::open_read_write(&segment.path).map_err(io_error(&segment.path))?;
-        // Both watermarks are written, because the older one counts when the newer one cannot be read.
+        // Both watermarks are written, because a start falls back to the older one when the newer one cannot
+        // be read.
         for step in 1..=2 {
             let durable_lsn = segment.watermark.durable_lsn.min(from);
             let watermark =

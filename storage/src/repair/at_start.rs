@@ -30,7 +30,8 @@ pub enum RepairLogError {
 pub enum Extent {
     /// All of it.
     WholeLog,
-    /// Only damage that no slot image covers. If all images can be read, a start does without the rest.
+    /// Only damage that no slot image covers. If all images can be read, a start does not need the covered
+    /// records.
     BehindImages,
 }
 
@@ -39,8 +40,8 @@ pub enum Extent {
 pub enum Abandoned {
     /// The end of the log. Holds the path of a copy of the damaged file.
     Tail(Option<PathBuf>),
-    /// All data, because slot images hold changes of that end. The next start quarantines the log, and
-    /// everything is copied from the shard's master.
+    /// All data, because slot images contain changes from the abandoned tail. The next start quarantines the
+    /// log, and everything is copied from the shard's master.
     Everything,
 }
 
@@ -54,13 +55,14 @@ pub fn abandon_tail(root: &Path, from: Lsn, damaged: Lsn) -> Result<Abandoned, R
     let directory = DataDir::open_offline(root)?;
     let from = abandon_tail::end_before(&directory.wal(), directory.identity().shard, from)?;
     if are_images_ahead(&directory, from) {
-        // Noted before the log is shorter than its images: with such a log no start would succeed.
+        // The log must not end before its images do, or no start would succeed. So mark all data for a full
+        // copy instead.
         let of = directory.identity();
         directory.reset_identity(of.node, of.shard)?;
         return Ok(Abandoned::Everything);
     }
-    // What this node acknowledged as a replica may be behind the damage. So it does not lead before it has
-    // caught up.
+    // Records that this node acknowledged as a replica may lie after the damage. So the node must not lead
+    // until it has caught up.
     directory.mark_log_incomplete()?;
     let kept = abandon_tail::abandon_tail(&directory.wal(), directory.identity().shard, from, damaged)?;
     Ok(Abandoned::Tail(kept))
@@ -74,7 +76,7 @@ fn are_images_ahead(directory: &DataDir, from: Lsn) -> bool {
 }
 
 /// Repairs the log of a data directory that no process has open. When its newest durable watermark is lost,
-/// the log is marked as one whose end may be missing.
+/// the log is marked as incomplete, because its end may be missing.
 ///
 /// # Errors
 /// When the other member cannot provide the bytes, when they are not those of this log, or when the disk
@@ -144,12 +146,12 @@ mod tests {
         assert!(matches!(abandon_tail(root.path(), end, end), Ok(Abandoned::Tail(Some(_)))));
         assert!(open(root.path()).is_complete());
         assert!(matches!(abandon_tail(root.path(), same, same), Ok(Abandoned::Everything)));
-        // As after a crash: nothing but the directory says what was decided.
+        // As after a crash: the decision is known only from the data directory.
         let store = open(root.path());
         assert!(!store.is_complete() && !store.directory().is_log_complete());
     }
 
-    /// Damages the records that begin at these places of the log's only segment, which begins at LSN 0.
+    /// Damages the records that begin at the given LSNs in the log's only segment, which begins at LSN 0.
     fn damage(root: &Path, records: &[Lsn]) {
         let segment = newest_segment(&DataDir::open_read_only(root).unwrap().wal());
         let file = std::fs::File::options().write(true).open(segment).unwrap();

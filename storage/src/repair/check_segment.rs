@@ -132,7 +132,8 @@ fn check_seal(segment: &SealedSegment) -> io::Result<Result<(), (u64, &'static s
     }
 }
 
-/// Describes the segment as a start finds it, but with its records ending where the log knows them to end.
+/// Describes the segment as a `FoundSegment`, as recovery would, but takes the end of its records from the
+/// open log.
 pub(super) fn as_found_segment(segment: &SealedSegment, length: u64) -> FoundSegment {
     FoundSegment {
         path: segment.path.clone(),

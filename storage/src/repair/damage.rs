@@ -8,7 +8,7 @@ use holdfast_ids::Lsn;
 /// Which part of a segment is damaged.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DamagedPart {
-    /// The header, or the epoch history in it. It can be made again from what the log knows.
+    /// The header, or the epoch history in it. It can be rebuilt from the rest of the log.
     Header,
     /// One of the two durable watermarks. The other one is valid.
     Watermark,

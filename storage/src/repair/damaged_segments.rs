@@ -79,8 +79,9 @@ pub(super) fn open_damaged_segments(
     Ok(segments)
 }
 
-/// LSN up to which this log is known to have been written: its newest durable watermark or, in the boot in
-/// which that was written, the end of the last valid record. (A start decides by the same rule.)
+/// LSN up to which this log is known to have been written: its newest durable watermark or, if the machine
+/// has not rebooted since that watermark, the end of the last valid record. (A start decides by the same
+/// rule.)
 pub(super) fn written_end(directory: &Path, segments: &[SegmentFile]) -> Result<Lsn, RepairError> {
     let boot = BootId(machine::boot_id_of_log(directory).map_err(io_error(directory))?);
     let watermarks = segments

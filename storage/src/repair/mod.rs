@@ -1,5 +1,5 @@
 //! Damage on the disk: how it is found, and how it is repaired. All members of a shard have the same log, so
-//! what one has lost another one can give back.
+//! bytes that one member has lost can be fetched from another.
 //!
 //! | damage | found by | repaired |
 //! |---|---|---|
@@ -42,7 +42,7 @@ pub(crate) mod start_over;
 mod damaged_segments;
 /// Repairs a closed log.
 pub(crate) mod closed_log;
-/// Gives up the end of a closed log that the shard does not have.
+/// Gives up a closed log's tail that the rest of the shard does not have.
 pub(crate) mod abandon_tail;
 /// Reads the lost records from another member's files.
 pub mod member_log;

@@ -165,8 +165,8 @@ impl Scrub {
         }
     }
 
-    /// Counts damage in a part of the log that images hold. The start has given this part up, so that nothing
-    /// is left to repair.
+    /// Counts damage in a part of the log that images cover. Recovery has discarded this part, so that
+    /// nothing is left to repair.
     pub fn note_given_up(&mut self, damage: String) {
         self.stats.found += 1;
         self.stats.repaired += 1;

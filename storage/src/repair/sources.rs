@@ -68,7 +68,7 @@ pub enum RepairError {
         /// Why the bytes could not be fetched.
         why: String,
     },
-    /// The bytes that came are not records of this log.
+    /// The received bytes are not records of this log.
     #[error("the bytes received for LSN {lsn} are not those of this log: {why}")]
     Wrong {
         /// LSN of the wrong record.

@@ -1,5 +1,5 @@
 //! Begins a new log in place of a closed one, at an LSN that no member's log has reached. The old segments
-//! are kept as evidence. Everything that is left of the old log must be in slot images before this is called.
+//! are kept as evidence. All data that are to survive must be in slot images before this is called.
 //!
 //! The new segment is created before the first old one is moved. Until the last one has been moved, a start
 //! finds that records are missing between them, and refuses to run. If a crash interrupts this, the same call

@@ -69,7 +69,7 @@ impl Default for Slots {
 #[repr(align(64))]
 pub(super) struct SlotLock(Mutex<Slot>);
 
-// Three lines are fetched for each key that a command names.
+// A slot takes three cache lines, which are fetched for each key that a command names.
 const _: () = assert!(size_of::<SlotLock>() == 3 * 64);
 
 impl std::ops::Deref for SlotLock {
@@ -102,11 +102,11 @@ impl Slots {
         result
     }
 
-    /// Locks one slot to load an image into it. The totals count the slot's keys only with `is_whole`, after
-    /// the last part.
+    /// Locks one slot to load an image into it. Pass `is_whole` with the image's last part: only then are the
+    /// slot's keys added to the totals.
     pub(crate) fn load<R>(&self, id: SlotId, is_whole: bool, work: impl FnOnce(&mut Slot) -> R) -> R {
         let mut slot = self.slots[id.index()].lock();
-        // In between nothing is counted, so that each key costs little.
+        // Update the totals only for the first and the last part, to keep loading a key cheap.
         let is_counted = is_whole || !slot.is_loading;
         slot.is_loading = true;
         let result = work(&mut slot);
@@ -144,8 +144,7 @@ impl Slots {
         prefetch_all(&self.slots[id.index()]);
     }
 
-    /// Prefetches the cache line of the slot's table where a key with this hash stands, unless the slot is
-    /// locked.
+    /// Prefetches the cache line of the slot's table to which `hash` maps, unless the slot is locked.
     pub(crate) fn prefetch_line(&self, id: SlotId, hash: u64) {
         self.with_if_unlocked(id, |slot| slot.keyspace(DatabaseId::ZERO).keys.prefetch_home(hash));
     }
@@ -195,8 +194,8 @@ impl Slots {
         self.expired_fields.store(0, Ordering::Relaxed);
     }
 
-    /// Changes whenever something in [`DatabaseId::SYSTEM`] may have changed, by a command or by another
-    /// node's log.
+    /// A counter that changes whenever a command or a replicated record may have changed
+    /// [`DatabaseId::SYSTEM`].
     pub fn system_version(&self) -> u64 {
         self.system_version.load(Ordering::Acquire)
     }
@@ -212,18 +211,18 @@ impl Slots {
     }
 
     /// Forbids commands to change the slots until [`Slots::open_to_commands`]. When this returns, every
-    /// command that was still allowed to has appended its record. From then on the log grows only by what a
-    /// master sends.
+    /// command that could still make changes has appended its record. From then on only records from a master
+    /// are appended.
     pub fn close_to_commands(&self) {
         self.closed.store(true, Ordering::SeqCst);
         // A script locks slots while it runs. This waits until a script that began earlier has finished.
         drop(self.multi_slot_lock.write());
-        // Commands read the flag while they hold their slots' locks. A command that read it too early has
-        // finished once each lock was taken here.
+        // Commands read the flag while they hold their slots' locks. So after taking each lock once, no
+        // command that saw the old value is still running.
         for slot in &self.slots {
             let mut slot = slot.lock();
             if slot.only_keyspace().is_some() {
-                // It has no notes, so the totals stay the same.
+                // A slot with only database 0 has no notes, so the totals need no update.
                 slot.heeds_note = true;
             } else {
                 self.with_locked(slot, |slot| slot.heeds_note = true);
@@ -245,7 +244,7 @@ impl Slots {
     /// appended its record.
     pub fn set_migration_phase(&self, id: SlotId, migration_phase: MigrationPhase) {
         let before = self.with(id, |slot| {
-            // If this migration fails, its note is still there.
+            // If this migration fails, its note remains and must decide whether the keys are hidden.
             slot.heeds_note |= migration_phase != MigrationPhase::None;
             std::mem::replace(&mut slot.migration_phase, migration_phase)
         });
@@ -277,8 +276,8 @@ impl Slots {
         })
     }
 
-    /// Opens a slot that has come to this shard. Clients see its keys at once, although its note says that
-    /// they are coming in.
+    /// Opens a slot that has migrated to this shard. Clients see its keys at once, although its migration
+    /// note still marks the slot as incoming.
     pub(crate) fn open_arrived(&self, id: SlotId) {
         self.with(id, |slot| slot.heeds_note = false);
         self.set_migration_phase(id, MigrationPhase::None);
@@ -311,7 +310,8 @@ impl Slots {
         }
     }
 
-    /// Whether it is being decided if the slot becomes this shard's. Commands for the slot wait until then.
+    /// Whether the slot's data have arrived but its change of owner is still undecided. Commands for the slot
+    /// wait for the decision.
     pub fn is_undecided(&self, id: SlotId) -> bool {
         self.any_undecided() && self.with(id, |slot| slot.migration_phase == MigrationPhase::ArrivedUndecided)
     }
@@ -422,10 +422,10 @@ impl Slots {
         self.apply_record(record)
     }
 
-    /// Applies the first of `records`, which stand at `lsn` and have passed their checks, and with it the
-    /// following ones that the same command wrote for the same slot. The slot stays locked in between, so
-    /// that no reader sees half of a command. Returns the number of bytes applied; `None` when the slot stays
-    /// locked for longer than `timeout`.
+    /// Applies the first of `records`, and any that directly follow from the same command for the same slot.
+    /// `records` begin at `lsn` and must have been verified. The slot stays locked in between, so that no
+    /// reader sees half of a command. Returns the number of bytes applied; `None` when the slot stays locked
+    /// for longer than `timeout`.
     ///
     /// # Errors
     /// As [`Self::apply_record`].

@@ -15,7 +15,7 @@ pub(super) struct DatabaseCounts {
 }
 
 impl DatabaseCounts {
-    /// Counts a slot's keys as they are `now` instead of as they were `counted` last.
+    /// Replaces a slot's previous contribution to the totals, `counted`, by its current counts, `now`.
     pub(super) fn recount(&self, counted: &mut KeyCounts, now: KeyCounts) {
         if *counted == now {
             return;

@@ -51,11 +51,11 @@ pub use survey::{DatabaseSurvey, Survey};
 pub use waiting_clients::DatabaseKey;
 pub use watch::{QueuedClientRef, WatchFlag};
 
-/// A client that is blocked until a key holds something for it. Slots keep it in the key's queue; what it
-/// takes, and how it is answered, is known to the server alone.
+/// A client that is blocked on a key (BLPOP …). The slot keeps it in the key's queue. Only the server crate
+/// knows what the client takes and how it is answered.
 pub trait QueuedClient: Send + Sync {
-    /// The key was changed by a record of another node's log, so that no command on this node served the
-    /// client. The client must check the key itself.
+    /// Called when a replicated record has changed the key, so that no local command served the client. The
+    /// client must check the key itself.
     fn recheck(&self);
 
     /// Whether the client must also be notified when the key is deleted.
@@ -72,7 +72,8 @@ pub trait QueuedClient: Send + Sync {
     /// [`Self::finish`].
     fn serve(&self, data: &mut LockedSlots<'_>, key: &[u8]) -> Serving;
 
-    /// Answers the client: the change was committed in this era of the log, or could not be.
+    /// Answers the client. `committed` is the result of `LockedSlots::commit`, and `era` is the log's era at
+    /// that time.
     fn finish(&self, committed: &Result<Lsn, AppendError>, era: u64);
 }
 
@@ -94,7 +95,7 @@ pub(crate) mod testing {
 
     use super::*;
 
-    /// Counts how often it is told to check its key, and takes nothing.
+    /// A client that counts the calls of `recheck` and never takes anything.
     #[derive(Default)]
     pub struct Client {
         pub wants_deletion: bool,

@@ -88,7 +88,8 @@ pub(crate) fn next_token(notes: &Keyspace, newest: SlotSequence, epoch: Epoch) -
     own_number(newest.next(), epoch).saturating_add(token_offset(notes))
 }
 
-/// The value that [`TOKENS`] needs so that the next token is above `given`; `None` when it is above anyway.
+/// The value that [`TOKENS`] needs so that the next token exceeds `given`; `None` when the next token already
+/// does.
 pub(crate) fn tokens_above(notes: &Keyspace, newest: SlotSequence, epoch: Epoch, given: i64) -> Option<i64> {
     let next = next_token(notes, newest, epoch);
     (next <= given).then(|| token_offset(notes).saturating_add(given - next).saturating_add(1))
@@ -96,7 +97,8 @@ pub(crate) fn tokens_above(notes: &Keyspace, newest: SlotSequence, epoch: Epoch,
 
 /// The epoch in the upper bits, the record's sequence in the lower 32.
 fn own_number(sequence: SlotSequence, epoch: Epoch) -> i64 {
-    /// More than the number of a slot's records that a new master can lack from its predecessor.
+    /// Exceeds the number of a slot's records that a failover can lose, so tokens of a new epoch are always
+    /// greater.
     const LOST_MAX: i64 = 1 << 32;
     // A directory that was detached from its cluster counts its epochs in the upper 32 bits.
     let epoch = match epoch.0 {

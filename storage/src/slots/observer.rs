@@ -4,8 +4,8 @@ use holdfast_ids::{DatabaseId, SlotId};
 
 use crate::mutation::Mutation;
 
-/// A subscriber to every change of the slots, whether a command of this node made it or a record of another
-/// node's log. The one exception: the target master of a migration does not report incoming data.
+/// A subscriber to every change of the slots, whether made by a local command or by a replicated record. The
+/// one exception: the target master of a migration does not report incoming data.
 pub trait ChangeObserver: Send + Sync {
     /// This mutation has changed the slot, whose lock is held.
     fn changed(&self, slot: SlotId, mutation: &Mutation<'_>);
@@ -26,6 +26,6 @@ pub trait KeyEventListener {
     /// mutation's key exists now.
     fn changed(&self, database: DatabaseId, mutation: &Mutation<'_>, is_new: bool, is_there: bool);
 
-    /// A key was looked up that does not exist.
+    /// A command looked up a key that does not exist.
     fn missed(&self, database: DatabaseId, key: &[u8]);
 }

@@ -1,8 +1,8 @@
-//! Prefetches the memory that a batch of requests or records will need. To find a key takes several reads of
-//! memory, each of which depends on the one before. But memory serves sixteen such reads in parallel in the
-//! time of one. So the batch is prefetched stage by stage: first all slots, then the lines of their tables,
-//! then the blocks of the keys. When the whole batch is about one key, the members of its value are
-//! prefetched instead. Prefetching changes no data and may be left out.
+//! Prefetches the memory that a batch of requests or records will need. Finding a key takes several dependent
+//! memory reads. But sixteen independent reads run in parallel in the time of one. So the batch is prefetched
+//! stage by stage: first all slots, then the lines of their tables, then the blocks of the keys. When the
+//! whole batch is about one key, the members of its value are prefetched instead. Prefetching changes no data
+//! and may be left out.
 
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
 use smallvec::SmallVec;
@@ -57,7 +57,7 @@ impl PrefetchBatch {
         self.add_in(SlotId::from_key(key), key);
     }
 
-    /// Adds more keys of one request, at most [`BATCH_MAX`]. Then it prefetches the batch.
+    /// Adds up to [`BATCH_MAX`] more keys of one request, then prefetches the batch.
     #[inline(never)]
     pub fn add_all<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>, slots: &Slots) {
         keys.take(BATCH_MAX).for_each(|key| self.add(key));
@@ -79,8 +79,8 @@ impl PrefetchBatch {
         self.keys.clear();
     }
 
-    /// Prefetches what the first of these records need. The records stand one after the other and have passed
-    /// their checks. Returns the length in bytes of the records that were covered.
+    /// Prefetches the memory for the first few records in `bytes`, which must hold consecutive, verified
+    /// records. Returns the length in bytes of the records that were covered.
     pub(crate) fn records(&mut self, bytes: &[u8], slots: &Slots) -> usize {
         let mut at = 0;
         while !self.is_full() && at < bytes.len() {

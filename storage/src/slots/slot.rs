@@ -27,8 +27,7 @@ pub enum MigrationPhase {
     /// The slot's data are coming in from another shard. Clients do not see them, and they are neither
     /// expired nor evicted.
     Arriving,
-    /// All of the slot's data are here. Whether the slot becomes this shard's is being decided; commands for
-    /// it wait.
+    /// All of the slot's data are here. The change of owner is not decided yet; commands for the slot wait.
     ArrivedUndecided,
     /// All of the slot's data are at another shard, or on their way there. The slot's owner is being decided;
     /// commands for it wait.
@@ -41,8 +40,8 @@ impl MigrationPhase {
         matches!(self, Self::Arriving | Self::ArrivedUndecided)
     }
 
-    /// Whether a command that holds the slot, alone or among others, has to wait. A command over many slots
-    /// does not wait for a slot that is coming in: it takes that slot as empty.
+    /// Whether a command on the slot has to wait; `is_alone` means that it holds no other slot. A multi-slot
+    /// command does not wait for an `Arriving` slot, but treats it as empty.
     pub(super) fn makes_commands_wait(self, is_alone: bool) -> bool {
         match self {
             Self::None => false,
@@ -72,7 +71,7 @@ pub struct Slot {
     pub(super) heeds_note: bool,
     /// Something in [`DatabaseId::SYSTEM`] has changed since the last [`Self::take_system_change`].
     has_system_change: bool,
-    /// The totals know that this slot has the note [`notes::IMPORT_NOTE`].
+    /// The node's totals have recorded that this slot has the note [`notes::IMPORT_NOTE`].
     pub(super) has_import_note: bool,
     /// See [`Self::reserve_for_keys`].
     expected_keys: usize,
@@ -92,12 +91,12 @@ type OtherDatabases = Option<Box<BTreeMap<DatabaseId, Database>>>;
 struct Database {
     keys: Keyspace,
     watchers: Option<Box<Watchers>>,
-    /// What the totals count for these keys.
+    /// The counts that were last added to the totals for these keys.
     counted: KeyCounts,
 }
 
 thread_local! {
-    /// Stands for every database that the slot does not have.
+    /// The empty keyspace that is returned for any database that the slot does not have.
     static NO_KEYS: &'static Keyspace = Box::leak(Box::default());
 }
 
@@ -153,8 +152,8 @@ impl Slot {
         self.migration_phase
     }
 
-    /// Whether the slot holds keys of clients. [`DatabaseId::SYSTEM`] does not count: it has the node's own
-    /// data, as function libraries and notes.
+    /// Whether the slot holds keys of clients. [`DatabaseId::SYSTEM`] does not count: it holds internal data,
+    /// such as function libraries and notes.
     pub fn holds_keys(&self) -> bool {
         self.databases().any(|(id, keys)| id != DatabaseId::SYSTEM && !keys.is_empty())
     }
@@ -165,7 +164,7 @@ impl Slot {
         [(DatabaseId::ZERO, &self.first.keys)].into_iter().chain(others.map(|(&id, other)| (id, &other.keys)))
     }
 
-    /// The keys of database 0 when the slot has no other database, as nearly every slot.
+    /// The keys of database 0 when the slot has no other database, which is true of nearly every slot.
     pub(super) fn only_keyspace(&self) -> Option<&Keyspace> {
         self.others.is_none().then_some(&self.first.keys)
     }
@@ -350,7 +349,7 @@ impl Slot {
         self.copies.end(copy);
     }
 
-    /// Applies a mutation that stands for a part of an image. Not for commands: it makes no record.
+    /// Applies a mutation that loads a part of an image. Not for commands: it makes no record.
     pub fn load(&mut self, mutation: &Mutation<'_>) -> Result<(), ApplyError> {
         apply(&mut self.first.keys, mutation).map(|_| ())
     }
@@ -363,7 +362,7 @@ impl Slot {
         self.apply_by(database, mutation, |keys| apply(keys, mutation))
     }
 
-    /// As [`Self::apply`]. `change` does to the keys what the mutation says.
+    /// As [`Self::apply`]. The closure `change` applies the mutation, and must have exactly its effect.
     #[inline]
     pub(super) fn apply_by(
         &mut self,
@@ -406,12 +405,12 @@ impl Slot {
         Applied::ONE
     }
 
-    /// Skips the records before this number, which are lost.
+    /// Skips lost records, so that the record with the sequence `next` can be applied.
     pub(super) fn skip_to(&mut self, next: SlotSequence) {
         self.sequence = self.sequence.max(SlotSequence(next.0.saturating_sub(1)));
     }
 
-    /// As [`super::Slots::apply_record`], for a slot that belongs to no node.
+    /// As [`super::Slots::apply_record`], for a standalone slot, outside any `Slots`.
     ///
     /// # Errors
     /// When the record does not follow directly on the slot's newest one, or contradicts the slot's state.
@@ -419,7 +418,8 @@ impl Slot {
         self.apply_record(record, None)
     }
 
-    /// Applies one mutation of a record to a slot that belongs to no node. The slot's sequence stays.
+    /// Applies one mutation of a record to a standalone slot, outside any `Slots`. The slot's sequence is
+    /// unchanged.
     ///
     /// # Errors
     /// When the mutation contradicts the slot's state.
@@ -431,7 +431,7 @@ impl Slot {
         self.apply(database, mutation).map(drop)
     }
 
-    /// Takes the clients' data out of a slot that belongs to no node. [`DatabaseId::SYSTEM`] stays.
+    /// Takes the clients' data out of a standalone slot, outside any `Slots`. [`DatabaseId::SYSTEM`] stays.
     pub fn take_keys(&mut self) -> Self {
         let mut taken =
             Self { first: std::mem::take(&mut self.first), others: self.others.take(), ..Self::default() };
@@ -490,7 +490,7 @@ impl Slot {
         self.known_database(database)?.watchers.as_deref()
     }
 
-    /// Whether there may be such clients, in any database.
+    /// Whether any database may have clients that watch keys or are blocked on them.
     pub fn may_have_watchers(&self) -> bool {
         self.first.watchers.is_some() || self.others.is_some()
     }
@@ -602,12 +602,12 @@ fn touch(watchers: &mut Watchers, mutation: &Mutation<'_>) {
                 watchers.touch(key);
             }
         }
-        // Their keys were touched before the change.
+        // A flush or swap notifies watchers elsewhere, through `touch_all`. `Database` changes no key.
         Mutation::FlushSlot | Mutation::SwapDatabases { .. } | Mutation::Database { .. } => {}
     }
 }
 
-/// A record of the log does not fit the slot's state. This is damage or a bug; load cannot cause it.
+/// A record of the log does not fit the slot's state. This is damage or a bug; heavy load cannot cause it.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplayError {
     /// A record of the slot is missing.

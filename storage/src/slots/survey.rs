@@ -16,7 +16,7 @@ pub struct Survey {
     pub watched_keys: usize,
     /// Keys on which clients are blocked.
     pub awaited_keys: usize,
-    /// Keys with blocked clients whose deletion ends a client's wait.
+    /// Keys whose deletion would unblock a client.
     pub keys_with_awaited_deletion: usize,
     /// The databases that clients can select, by number.
     pub databases: Vec<DatabaseSurvey>,
@@ -39,8 +39,8 @@ pub struct DatabaseSurvey {
 }
 
 impl Slots {
-    /// Looks at every slot once. It waits for none, so that a command that holds slots may call it: slots
-    /// that are locked at that moment are left out.
+    /// Looks at every slot once, but skips locked slots instead of waiting. So a command that holds slots may
+    /// call this.
     pub fn survey(&self, now_ms: u64) -> Survey {
         let selectable = (0..=u8::MAX).map(DatabaseId).filter(|database| database.is_selectable());
         let databases = selectable.map(|database| {
@@ -94,7 +94,7 @@ impl DatabaseSurvey {
         self.to_skip -= keys.volatile_len();
     }
 
-    /// The average time that keys which expire have left; 0 without such keys. An estimate.
+    /// Estimated average TTL of the keys with an expiry; 0 without such keys.
     pub fn average_ttl_ms(&self) -> u64 {
         (self.ttl_sum_ms / u128::from(self.live_samples.max(1))) as u64
     }

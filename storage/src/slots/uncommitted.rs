@@ -16,7 +16,7 @@ pub enum Refusal {
 
 /// What a command, transaction or script has changed and not committed yet.
 pub(super) struct Uncommitted {
-    /// The most bytes that its records take.
+    /// Upper bound for the bytes of the uncommitted records.
     pub(super) record_bytes: usize,
     /// Bytes of records for which there is space.
     pub(super) room_bytes: usize,

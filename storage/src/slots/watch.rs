@@ -12,7 +12,7 @@ use super::QueuedClient;
 /// watches.
 pub type WatchFlag = Arc<AtomicBool>;
 
-/// A blocked client, as it stands in a key's queue.
+/// A shared reference to a blocked client, as stored in a key's queue.
 pub type QueuedClientRef = Arc<dyn QueuedClient>;
 
 /// The queue of clients that are blocked on one key.

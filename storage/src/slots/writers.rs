@@ -1,4 +1,5 @@
-//! FORMAT: the writer of a record. The upper seven bits of its flags are the number of its writer.
+//! FORMAT: the writer of a record. The upper seven bits of a record's flags hold a number that identifies who
+//! wrote the record.
 //!
 //! ```text
 //!   0        not known, or the node itself: expiry, eviction
@@ -21,8 +22,8 @@ use holdfast_ids::DatabaseId;
 use crate::log::{RecordHeader, RecordKind, RecordView};
 use crate::mutation::{DecodeError, DeleteReason, Mutation, decode_body};
 
-/// A record of a client follows its note within this time. So a reader that wants to know all writers begins
-/// this much earlier.
+/// A client's record is written at most this long after the client's latest note. So to identify all writers,
+/// a reader must start this much earlier in the log.
 pub const NOTE_LASTS_MS: u64 = 10_000;
 
 const NOTE: &str = ":writer ";
@@ -43,7 +44,7 @@ impl WriterNumber {
     /// How many numbers there are for clients.
     pub const CLIENTS: usize = 124;
 
-    /// The number with this index, below [`Self::CLIENTS`], among those for clients.
+    /// The writer number for the client index `index`, which must be below [`Self::CLIENTS`].
     pub fn for_client(index: usize) -> Self {
         debug_assert!(index < Self::CLIENTS);
         Self(Self::MOVED_AWAY.0 + 1 + index as u8)
@@ -59,7 +60,7 @@ impl WriterNumber {
         (Self::MOVING.0..=Self::MOVED_AWAY.0).contains(&self.0)
     }
 
-    /// The number as a record's flags have it.
+    /// The number, shifted to its position in a record's flags.
     pub(crate) fn flags(self) -> u8 {
         self.0 << 1
     }

@@ -1,5 +1,5 @@
-//! What a checkpoint pass needs of the store: the changed slots, and the assurance that an image covers
-//! nothing that can be taken back.
+//! What a checkpoint pass needs of the store: the changed slots, and the guarantee that an image covers no
+//! record that a failover could truncate.
 
 use std::cell::{Cell, OnceCell};
 use std::time::Duration;
@@ -54,7 +54,7 @@ impl<'s> Source<'s> {
         Self { must_be_committed: false, ..Self::new(store) }
     }
 
-    /// Whether the log was not committed because the shard elects a master, or has a new one.
+    /// Whether the wait for the commit failed because the shard is electing a master, or has a new one.
     pub(super) fn has_met_failover(&self) -> bool {
         self.has_met_failover.get()
     }
@@ -117,13 +117,13 @@ impl SlotSource for Source<'_> {
 
     fn log_growth(&self, since: Lsn) -> (u64, u64) {
         if self.store.is_disk_short() {
-            // Only this pass can free log, and until it ends it uses the space that writes need: it does not
-            // rest.
+            // Report the limit as exceeded, so that the pass runs unthrottled. Only this pass can free log
+            // space, and until it ends it occupies space that writes need.
             return (1, 0);
         }
         let limit = *self.log_bytes.get_or_init(|| self.store.log_bytes_per_checkpoint());
-        // Half of the log after which the next checkpoint is due, because what is written during this pass
-        // counts towards the next one.
+        // Allow half of the log size that triggers a checkpoint, because records written during this pass
+        // count towards the next checkpoint.
         let bound = if limit > 0 { limit / 2 } else { StoreConfig::default().checkpoint_log_size };
         (self.store.log.positions().written_lsn().0.saturating_sub(since.0), bound)
     }
@@ -168,7 +168,7 @@ impl SlotSource for Source<'_> {
         let log = &self.store.log;
         let kept_bytes = self.store.bytes_kept_for_log();
         match files::free_bytes(log.directory()) {
-            // The log waits for this pass, so the free space need not be kept for it.
+            // Writes are stalled until this pass ends, so no space needs to be reserved for the log.
             _ if self.store.is_disk_short() => Ok(()),
             Ok(free_bytes) if free_bytes < kept_bytes => Err(format!(
                 "{free_bytes} bytes are free, and the log needs {kept_bytes}; free space on the disk"

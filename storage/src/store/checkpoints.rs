@@ -1,4 +1,4 @@
-//! When checkpoints are made, and what of the log is released afterwards.
+//! When checkpoints are made, and which part of the log is released afterwards.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -108,8 +108,8 @@ impl Store {
         *pause = CheckpointPause { length_ms, until_ms: clock::monotonic_ms() + length_ms, is_full };
     }
 
-    /// Whether the pause lasts. It ends when the disk has become full since it began, because only a
-    /// checkpoint can free log then.
+    /// Whether the pause after a failed checkpoint is still in effect. It ends early if the disk has become
+    /// full meanwhile, because only a checkpoint can free log space.
     fn is_pausing(&self) -> bool {
         let pause = self.checkpoint_pause.lock();
         let is_news = !pause.is_full && self.log.health() == LogHealth::NoSpace;
@@ -160,7 +160,8 @@ impl Store {
     pub(super) fn oldest_to_keep(&self, checkpoint_lsn: Lsn) -> Lsn {
         let needed = *self.needed_by_replicas.lock();
         let both = [needed, *self.needed_by_psync_replicas.lock()];
-        // A replica that lacks this log can copy everything. A node with a full disk can do nothing else.
+        // On a full disk, retain no log for lagging replicas: they can fall back to a full copy, but this
+        // node has no other way to free space.
         let is_full = self.log.health() == LogHealth::NoSpace;
         let retain_bytes = if is_full { 0 } else { self.retain_bytes.load(Ordering::Relaxed) };
         let mut users = LogUsers {
@@ -188,9 +189,10 @@ impl Store {
         oldest
     }
 
-    /// Whether another checkpoint is due: the log has grown enough since the last one, that one has failed,
-    /// or the disk is full. Never due while a master's data are being copied, or while nothing is committed
-    /// because the master is not known: a checkpoint is neither possible nor needed then.
+    /// Whether another checkpoint is due: the log has grown enough since the last checkpoint, the last
+    /// checkpoint has failed, or the disk is full. Never due while a master's data are being copied, or while
+    /// nothing is committed because the master is not known: a checkpoint is neither possible nor needed
+    /// then.
     pub fn checkpoint_is_due(&self) -> bool {
         let configured = self.checkpoint_log_size.load(Ordering::Relaxed);
         let log_bytes = || self.checkpoint_stats().log_bytes_since;
@@ -214,8 +216,8 @@ impl Store {
         Ok((free_bytes, self.slots.memory_bytes() + self.bytes_kept_for_log()))
     }
 
-    /// What a checkpoint leaves free for the log's next segment: the size of all images, or of the segment,
-    /// whichever is less.
+    /// Bytes that a checkpoint leaves free for the log's next segment: the size of all images, or of the
+    /// segment, whichever is less.
     pub(super) fn bytes_kept_for_log(&self) -> u64 {
         self.log.segment_size().min(self.slots.memory_bytes() + (1 << 20))
     }

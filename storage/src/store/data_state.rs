@@ -9,9 +9,9 @@ pub(super) enum DataState {
     Complete,
     /// A copy of a master's data has begun, or has to begin.
     Copying,
-    /// The start found damaged images, and the slots are empty, although the log says otherwise; or the data
-    /// are from before the node's last start and may lack acknowledged writes. The node must act neither as
-    /// master nor as replica.
+    /// Either the start found damaged images, so the slots are empty although the log is not; or the data are
+    /// outdated: they predate the node's last start and may lack acknowledged writes. The node must act
+    /// neither as master nor as replica.
     Damaged,
     /// As `Copying`; the copy replaces damaged images.
     ReplacingDamaged,
@@ -37,9 +37,9 @@ impl SharedDataState {
         Self::STATES[usize::from(self.0.swap(state as u8, Ordering::AcqRel))]
     }
 
-    /// Goes from one state to another; stays in any other state.
+    /// Sets the state to `to` if it is `from`; otherwise does nothing.
     pub(super) fn change(&self, from: DataState, to: DataState) {
-        // The exchange fails in any other state, which then stays.
+        // A failed exchange is not an error: the state just stays unchanged.
         let _stays = self.0.compare_exchange(from as u8, to as u8, Ordering::AcqRel, Ordering::Acquire);
     }
 }

@@ -59,8 +59,8 @@ impl Store {
         }
     }
 
-    /// Whether writes wait for a checkpoint, or are refused because the disk is full. The checkpoint does not
-    /// rest then, and keeps nothing free for the log.
+    /// Whether writes wait for a checkpoint, or are refused because the disk is full. The checkpoint then
+    /// runs unthrottled, and reserves no space for the log.
     pub(super) fn is_disk_short(&self) -> bool {
         self.disk_decision.waits_until_ms.load(Ordering::Relaxed) > 0
             || self.log.health() == LogHealth::NoSpace

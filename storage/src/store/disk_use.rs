@@ -2,14 +2,14 @@
 
 use std::sync::atomic::AtomicU64;
 
-/// The disk of the log, in bytes.
+/// Space usage of the log's disk. All fields are in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DiskUse {
     /// Free space.
     pub(super) free: u64,
     /// Log that the running or the next checkpoint makes superfluous.
     pub(super) log: u64,
-    /// The most that images may still take until that checkpoint ends.
+    /// Upper bound for the additional space that images need until that checkpoint ends.
     pub(super) images: u64,
     /// Size of a segment of the log.
     pub(super) segment: u64,
@@ -27,8 +27,8 @@ pub(super) enum Decision {
 }
 
 impl DiskUse {
-    /// Free space at which writes need not wait: for the images, the log's next segment, and writes that are
-    /// on their way.
+    /// The free space needed so that writes do not wait: enough for the images, the log's next segment, and
+    /// writes in flight.
     pub(super) fn wanted(&self) -> u64 {
         self.images + 2 * self.segment
     }

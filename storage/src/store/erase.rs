@@ -1,5 +1,5 @@
-//! Erases the bytes of deleted values from the node's own disk. Without this they stay for as long as little
-//! is written: in the log, in segments that wait to be overwritten, and in outdated images.
+//! Erases the bytes of deleted values from the node's own disk. Otherwise, on a node with few writes, they
+//! can stay indefinitely: in the log, in segments that wait to be overwritten, and in outdated images.
 
 use std::io;
 use std::path::Path;
@@ -67,7 +67,7 @@ impl Store {
                 outdated.push(number);
             }
         }
-        // One by one, so that the disk needs room for only one more.
+        // Rewrite the files one by one, so that the disk needs room for only one extra file.
         for number in outdated {
             rewrite::rewrite(manifest, &[number], self.checkpointer.file_size()).map_err(io::Error::other)?;
         }

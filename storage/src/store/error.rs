@@ -89,7 +89,7 @@ impl StoreError {
                 },
             ) => Some(Damage::Images),
             Self::Log(OpenError::Visitor { source, .. }) => match source.downcast_ref::<ReplayError>() {
-                // A newer version may have written it.
+                // An undecodable record need not be damage: a newer version may have written it.
                 None | Some(ReplayError::Body { .. }) => None,
                 Some(ReplayError::Gap { .. } | ReplayError::Apply { .. }) => Some(Damage::Images),
             },

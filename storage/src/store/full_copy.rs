@@ -1,4 +1,4 @@
-//! A full copy of a master's data: sending it, receiving it, and what the node's data count as meanwhile.
+//! A full copy of a master's data: sending it, receiving it, and the state of the node's data meanwhile.
 
 use holdfast_ids::{Epoch, Incarnation, Lsn, NodeId, ShardId, SlotId, SlotSequence};
 
@@ -119,7 +119,7 @@ impl Store {
         first_lsn: Lsn,
         history: EpochHistory,
     ) -> Result<(), StoreError> {
-        // The newest writes in outdated data may exist on no other member.
+        // Keep all of an outdated directory: it may hold the only copy of its newest writes.
         let keeps_all = self.directory.identity().outdated;
         self.start_over(node, shard, first_lsn, history, keeps_all)
     }
@@ -135,7 +135,7 @@ impl Store {
     }
 
     /// As [`Store::restart_as_empty_member`], for a node that leaves its shard and its cluster. Its data are
-    /// quarantined as a data directory of their own: no other node may have them.
+    /// quarantined as a data directory of their own, because they may be the only copy.
     ///
     /// # Errors
     /// As [`Store::restart_as_empty_member`].
@@ -179,8 +179,8 @@ impl Store {
         Ok(())
     }
 
-    /// The cluster knows a later start of this node, `recorded`, than these data are from. They count as
-    /// damaged from now on.
+    /// Marks the data as outdated, because the cluster has recorded a later incarnation of this node,
+    /// `recorded`. They are treated as damaged from now on.
     ///
     /// # Errors
     /// When the data directory's header cannot be written.
@@ -193,8 +193,8 @@ impl Store {
     /// Whether the log was given up ([`crate::repair::salvage`]) and the new one is still empty: any member
     /// of the shard that has a record has more than this node.
     pub fn has_abandoned_log(&self) -> bool {
-        // Hardly any log lacks an epoch. `first_lsn` is called only for such a log, because it would wait for
-        // a write that hangs.
+        // Hardly any log lacks an epoch. `first_lsn` is called only for such a log, because that call would
+        // block while a disk write hangs.
         self.log.epoch() == Epoch::ZERO && {
             let first_lsn = self.log.first_lsn();
             was_started_over(first_lsn) && self.log.end().lsn == first_lsn
@@ -277,8 +277,8 @@ impl Store {
     pub fn keep_unfinished_copy(&self) -> Result<(), StoreError> {
         {
             let _maintaining = self.maintaining.lock();
-            // Another thread may still apply what the old master sent. A record that reached a slot later
-            // would be in no log.
+            // Wait for any thread that is still applying the old master's records. A record applied after
+            // this point would be missing from the new log.
             let _applying = self.applying.lock();
             let mut received = self.receiving.lock();
             // Records that could not be applied are dropped with the old log.
@@ -294,7 +294,7 @@ impl Store {
             });
             let first_lsn = newest.fold(self.log.end().lsn, Lsn::max);
             // The new log has none of the master's epochs, because no other member's log has the same data at
-            // the same place.
+            // the same LSNs.
             self.log.reset(self.shard_id(), first_lsn, Vec::new())?;
             self.limit_quarantine();
             self.checkpointer.run(&Source::uncommitted(self))?;

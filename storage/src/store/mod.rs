@@ -7,7 +7,7 @@
 mod data_state;
 /// The first records of a group that a master sends in several pieces.
 mod open_group;
-/// Records of a master that are in the log, and wait for a slot.
+/// Records from a master that are in the log, and wait for a slot's lock.
 mod waiting_records;
 /// Why the data of a directory cannot be used.
 mod error;
@@ -27,7 +27,7 @@ mod truncate;
 mod roll_back;
 /// What a checkpoint pass needs of the store.
 mod checkpoint_source;
-/// When checkpoints are made, and what of the log is released afterwards.
+/// When checkpoints are made, and which part of the log is released afterwards.
 mod checkpoints;
 /// Erases deleted values from the disk.
 mod erase;

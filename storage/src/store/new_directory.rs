@@ -22,7 +22,7 @@ const BATCH_BYTES: usize = 256 << 10;
 pub struct NewDirectory {
     store: Arc<Store>,
     sequences: Vec<SlotSequence>,
-    /// The slot of `records`, and about how many bytes they have.
+    /// The slot that `records` belong to, and their approximate size in bytes.
     open: (SlotId, usize),
     records: SlotRecords,
     value: Vec<u8>,

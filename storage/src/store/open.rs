@@ -49,10 +49,10 @@ impl Store {
         Self::open_with(root, config, false)
     }
 
-    /// Opens the data of a directory whose images are damaged, missing or cut. The log is complete and says
-    /// how far this node was. The slots are empty, and the data count as incomplete until they were copied
-    /// from another member of the shard ([`Store::restart_as_empty_member`] begins that). This state is not
-    /// stored: the next start finds the damage again.
+    /// Opens the data of a directory whose images are damaged, missing or cut. The log is complete and shows
+    /// which LSN this node had reached. The slots are empty, and the data count as incomplete until they were
+    /// copied from another member of the shard ([`Store::restart_as_empty_member`] begins that). This state
+    /// is not stored: the next start finds the damage again.
     ///
     /// # Errors
     /// As [`Store::open`], except for damaged images.
@@ -66,8 +66,8 @@ impl Store {
         Ok((store, restart))
     }
 
-    /// Opens the data of a directory that is older than its node's last start. They are kept, but count as
-    /// damaged until they were copied from another member of the shard, as with [`Self::open_damaged`].
+    /// Opens a data directory that is older than its node's last start. The data are kept, but are treated as
+    /// damaged until a full copy arrives from another member of the shard, as with [`Self::open_damaged`].
     ///
     /// # Errors
     /// As [`Store::open`], except for damaged images.
@@ -119,7 +119,8 @@ impl Store {
         log_config.boot = directory.boot();
         let (wal, shard) = (directory.wal(), identity.shard);
         let (opened, records) = if damaged {
-            // The log may be all that is left of a slot whose image is damaged, so nothing of it is given up.
+            // The log may be all that is left of a slot whose image is damaged, so no part of the log is
+            // discarded.
             let mut ignore = |_: &RecordView<'_>| -> Result<(), VisitError> { Ok(()) };
             (Log::open(&wal, shard, &log_config, covered, covered, &mut ignore), 0)
         } else {

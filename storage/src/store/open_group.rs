@@ -1,5 +1,5 @@
-//! The first records of a group that a master sends in several pieces, because it is too long for one. They
-//! are kept in memory until the group is complete, because the log takes only whole groups.
+//! The first records of a group that a master sends in several pieces, because the group is too long for one
+//! piece. They are kept in memory until the group is complete, because the log takes only whole groups.
 
 use holdfast_ids::Lsn;
 
@@ -34,8 +34,8 @@ impl OpenGroup {
         (self.start, &self.bytes)
     }
 
-    /// Closes the group and drops its bytes. The master sends this group again from its beginning, or another
-    /// one.
+    /// Closes the group and drops its bytes. The master will then resend this group from its beginning, or
+    /// send a different group.
     pub(super) fn clear(&mut self) {
         self.bytes = Vec::new();
     }

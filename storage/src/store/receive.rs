@@ -23,8 +23,8 @@ pub enum ReceiveError {
     Replay(#[from] ReplayError),
 }
 
-/// How long received records wait for a slot before the log goes on without them. Hardly any command holds a
-/// slot for so long.
+/// How long received records wait for a slot's lock before they are queued, so that the log can accept
+/// further records. Hardly any command holds a slot for so long.
 const SLOT_TIMEOUT: Duration = Duration::from_millis(20);
 
 impl Store {
@@ -98,7 +98,7 @@ impl Store {
         let applied = if waiting.is_empty() { self.apply(at, bytes, 0, SLOT_TIMEOUT) } else { Ok(0) };
         let length = *applied.as_ref().unwrap_or(&0);
         if length < bytes.len() {
-            // After an error, too: the log has these records, and the slots lack them.
+            // Queue the records even after an error: the log has them, and the slots do not.
             waiting.push(at, bytes, length);
         }
         waiting.settle();
@@ -112,8 +112,8 @@ impl Store {
         !self.receiving.lock().waiting.is_empty()
     }
 
-    /// Applies the records that wait for a slot, as soon as the slot is free. Meanwhile the master's log can
-    /// go on. Call this on a thread that may wait.
+    /// Applies the records that wait for a slot, as soon as the slot is free. Meanwhile further records from
+    /// the master can be appended. Call this on a thread that may wait.
     ///
     /// # Errors
     /// When the records contradict the state. The node must then copy its data anew.

@@ -4,7 +4,7 @@
 //!
 //! A checkpoint may run meanwhile. It cannot release a record that a locked slot still needs, because it has
 //! to lock the slot to mark it as imaged. But it can replace the slot's image, and release log that has no
-//! record of the slot. The slot's sequence numbers show that nothing was left out.
+//! record of the slot. The slot's sequence numbers are checked to make sure that no record is missing.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ impl Store {
     /// When an image or the log cannot be read. `data` keeps its changes then.
     ///
     /// # Panics
-    /// When data that were just read and checked cannot be loaded. The slots are of no use then.
+    /// When data that were just read and checked cannot be loaded. The slots are then unusable.
     pub fn roll_back(&self, data: &mut LockedSlots<'_>) -> Result<(), RebuildError> {
         data.take_back(|changed| {
             // Checked first and then loaded in place: a second copy of the slots might not fit into memory.
@@ -86,14 +86,15 @@ impl Store {
         loop {
             let row = self.manifest().row(ImageOf::Slot(id));
             match load_one(self.manifest(), ImageOf::Slot(id), visitor) {
-                // A checkpoint has removed its file.
+                // A checkpoint has replaced the image and removed its file, so try again.
                 Err(_) if self.manifest().row(ImageOf::Slot(id)) != row => {}
                 result => return Ok(result.map(drop)?),
             }
         }
     }
 
-    /// Visits the records with mutations from `from` on that the images may lack, written or not.
+    /// Visits the mutation records from `from` on that the images may lack, including those still in the
+    /// log's buffer.
     fn for_each_record(
         &self,
         from: Lsn,
@@ -109,7 +110,8 @@ impl Store {
             }
             Ok::<(), ReplayError>(())
         };
-        // Writing them could fail: a full disk is one of the reasons for rolling back.
+        // Read buffered records from memory. Writing them out first could fail: a full disk is one of the
+        // reasons for rolling back.
         let (written, unwritten) = self.log.unwritten();
         let (mut at, mut chunk) = (from.max(self.manifest().covered_lsn()), Vec::new());
         while at < written {

@@ -22,7 +22,7 @@ pub enum SnapshotError {
     /// The same keys may be in two shards.
     #[error("slots are moving")]
     Moving,
-    /// A slot was emptied, so what it held is gone.
+    /// A slot was emptied before the snapshot had read it.
     #[error("the data were flushed or replaced meanwhile")]
     Replaced,
     /// Memory may have changes that the log lacks.
@@ -42,7 +42,8 @@ pub struct Snapshot<'s> {
     store: &'s Store,
     /// The slots that were not read to their end.
     copies: Vec<(SlotId, CopyNumber)>,
-    /// The data are those of the log up to here. They must not be shown before that is safe.
+    /// The snapshot reflects the log up to this point. It must not be sent before the log is committed up to
+    /// here.
     pub point: ReplyPoint,
 }
 
@@ -50,10 +51,11 @@ impl Store {
     /// Begins a snapshot as of now. Locks all slots for a moment, so call it on a thread that may wait.
     ///
     /// # Errors
-    /// When the data are not settled.
+    /// When the data are incomplete, a slot is migrating, or the log has failed.
     pub fn snapshot(&self) -> Result<Snapshot<'_>, SnapshotError> {
         let (all, mut scratch): (Vec<SlotId>, _) = (SlotId::all().collect(), Scratch::default());
-        // Waits for long commands first, because a replica's log stands still during the second wait.
+        // Lock once just to wait for long commands. The second `lock` runs with `receiving` held, which
+        // stalls a replica's log.
         drop(self.lock(&all, 0, &mut scratch));
         let received = self.receiving.lock();
         let mut held = self.lock(&all, 0, &mut scratch);
@@ -97,7 +99,7 @@ impl Snapshot<'_> {
         mut self,
         mut each: impl FnMut(DatabaseId, &[u8], ValueRef<'_>, Option<u64>) -> Result<(), E>,
     ) -> Result<(), E> {
-        // Large values come in parts, between other ones. They are put together here.
+        // Large values arrive in parts, interleaved with other values, and are reassembled here.
         let (mut gathered, mut parts) = (Slot::default(), Vec::new());
         while let Some(&(id, copy)) = self.copies.last() {
             let stepped = self.store.slots.with_fairly(id, |slot| {

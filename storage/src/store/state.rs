@@ -45,8 +45,8 @@ impl Default for StoreConfig {
 /// The lowest LSNs that replicas still need of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct NeededByReplicas {
-    /// Needed by a full copy, which would have to begin anew without it. The log from here on is kept until
-    /// it is several times as long as the data.
+    /// The lowest LSN that a full copy needs; without that log the copy would have to restart. The log from
+    /// here on is kept until it is several times as long as the data.
     pub for_full_copy: Option<Lsn>,
     /// Needed by other replicas. The log from here on is kept within `wal-retain-size`.
     pub for_lagging_replicas: Option<Lsn>,
@@ -59,7 +59,7 @@ pub(super) struct NeededByArchive {
     pub(super) from: Option<Lsn>,
     /// `archive-backlog`, bytes.
     pub(super) backlog_bytes: u64,
-    /// At the last checkpoint nothing else needed the log below this LSN.
+    /// At the last checkpoint, only the archive needed the log below this LSN.
     pub(super) only_user_below: Lsn,
 }
 
@@ -218,10 +218,10 @@ impl Store {
     }
 
     /// All records that end at or below this LSN are applied to the slots. A master applies a record before
-    /// it appends it. A replica appends first, but notes before that where the records begin. Waits for no
-    /// disk.
+    /// it appends it. A replica appends first, but sets `unapplied_from` before it appends. This call never
+    /// waits for the disk.
     pub fn applied_lsn(&self) -> Lsn {
-        // The order matters: if the log already has unapplied records, that has been noted by now.
+        // Read the log's end first: if it includes unapplied records, `unapplied_from` has already been set.
         let end = self.log.end().lsn;
         end.min(self.unapplied_from.get())
     }
@@ -278,8 +278,8 @@ impl Store {
         }
     }
 
-    /// Fails when memory may be ahead of the log. Call it after reading the slots: a slot holds a change that
-    /// the log refused only when the log has failed.
+    /// Fails when memory may be ahead of the log. Call it after reading the slots: a slot can hold an
+    /// unlogged change only after the log has failed.
     pub(super) fn check_log(&self) -> Result<(), AppendError> {
         match self.log.health() {
             LogHealth::Poisoned(reason) => Err(AppendError::Poisoned(reason)),

@@ -1,4 +1,4 @@
-//! Truncates the log, and loads the slots again: memory may be ahead of the log then.
+//! Truncates the log, and reloads the slots, because they may contain changes from the removed tail.
 
 use std::path::PathBuf;
 
@@ -60,7 +60,7 @@ pub(super) fn newest_imaged(manifest: &Manifest) -> Lsn {
 }
 
 impl Store {
-    /// Whether the log can be truncated at `lsn`: no image covers anything behind it.
+    /// Whether the log can be truncated at `lsn`: no image covers a record after it.
     pub fn can_truncate_at(&self, lsn: Lsn) -> bool {
         lsn >= self.log.first_lsn() && newest_imaged(self.manifest()) <= lsn
     }
@@ -88,8 +88,8 @@ impl Store {
         Ok(kept)
     }
 
-    /// Applies the rest of what a master has sent, because this node is to be master itself. If the slots do
-    /// not fit the log, they are loaded again. Call this when nothing more can arrive.
+    /// Applies the remaining received records before this node becomes master. If the slots do not fit the
+    /// log, they are loaded again. Call this when nothing more can arrive.
     ///
     /// # Errors
     /// When the log cannot be written.
@@ -111,14 +111,14 @@ impl Store {
         Ok(())
     }
 
-    /// Accepts data from before this node's last start as the shard's data, because there are no better ones.
-    /// Does nothing with other data, and returns `false` then.
+    /// Accepts outdated data (from before this node's last start) as the shard's data, because no better data
+    /// exist. Returns `false` and does nothing if the data are not outdated.
     ///
     /// # Errors
     /// When images or log cannot be read, or the header cannot be written. The node must not lead then.
     pub fn use_outdated(&self) -> Result<bool, RebuildError> {
         let is_outdated = || self.is_damaged() && self.directory.identity().outdated;
-        // The lock may be held for as long as a checkpoint takes.
+        // Check before locking, too, because a checkpoint may hold the lock for a long time.
         let Some(_maintaining) = is_outdated().then(|| self.maintaining.lock()).filter(|_| is_outdated())
         else {
             return Ok(false);

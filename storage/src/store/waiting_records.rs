@@ -1,5 +1,6 @@
 //! Records of the master that are in this node's log, and not in its slots yet: a client's command holds one
-//! of the slots for long. The log goes on meanwhile, so that the master does not wait for that command.
+//! of the slots for long. The log accepts further records meanwhile, so that the master does not wait for
+//! that command.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,13 +11,13 @@ use holdfast_ids::Lsn;
 /// See [`WaitingRecords::bytes_max`].
 const BYTES_MAX: usize = 64 << 20;
 
-/// Where the records begin that are in the log and not in the slots. Any thread can read it without waiting
-/// for records that are being written or applied.
+/// The LSN of the first record that is in the log but not applied to the slots. Any thread can read it
+/// without waiting for records that are being written or applied.
 #[derive(Clone)]
 pub(super) struct UnappliedFrom(Arc<AtomicU64>);
 
 impl UnappliedFrom {
-    /// The slots have the whole log.
+    /// The value when all records of the log are applied.
     const NOWHERE: Lsn = Lsn(u64::MAX);
 
     pub(super) fn get(&self) -> Lsn {
@@ -42,9 +43,9 @@ pub(super) struct Batch {
 pub(super) struct WaitingRecords {
     batches: VecDeque<Batch>,
     bytes: usize,
-    /// With more bytes waiting, the log waits, too.
+    /// When more bytes than this are waiting, the log stops accepting records until some are applied.
     pub(super) bytes_max: usize,
-    /// Where the first batch begins, or the records that are being written or applied.
+    /// The start of the first batch or, without one, of the records that are being written or applied.
     pub(super) unapplied_from: UnappliedFrom,
 }
 
@@ -65,8 +66,8 @@ impl WaitingRecords {
         self.bytes > self.bytes_max
     }
 
-    /// Call this before records are written to the log that begin at `at`, and [`Self::settle`] when they are
-    /// in the slots or were added here.
+    /// Call this before writing records to the log at `at`. Call [`Self::settle`] once they are applied or
+    /// queued here.
     pub(super) fn announce(&self, at: Lsn) {
         if self.batches.is_empty() {
             self.unapplied_from.set(at);

@@ -2,10 +2,11 @@
 //! have to. Freeing a hash of 2 M fields took 80 ms, during which its slot was locked and its worker blocked.
 //! A string is a single allocation of any length, and is freed at once.
 //!
-//! The thread runs at lower priority than the workers. While too much waits for it, a second thread with
-//! normal priority takes what is added; only large collections are then handed over, and the others are freed
-//! at once, so that commands that produce garbage slow down. The keys of an emptied slot are handed over even
-//! then, unless they are very few, because FLUSHALL empties all slots while it holds all their locks.
+//! The thread runs at lower priority than the workers. While its backlog is too large, new values go to a
+//! second thread with normal priority; only the largest collections are then handed over, and the others are
+//! freed at once, so that commands that produce garbage slow down. The keys of an emptied slot are handed
+//! over even then, unless they are very few, because FLUSHALL empties all slots while it holds all their
+//! locks.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,10 +19,10 @@ pub const DEFER_BYTES_MIN: usize = 64 << 10;
 /// The keys of an emptied slot are freed at once when they take less memory than this.
 const SLOT_BYTES: usize = 1 << 10;
 
-/// While more bytes than this wait to be freed, a second thread with normal priority takes what is added.
+/// While more bytes than this wait to be freed, new values go to a second thread with normal priority.
 const BACKLOG_BYTES: usize = 64 << 20;
-/// The limit that replaces [`DEFER_BYTES_MIN`] meanwhile: collections below it are freed at once, which takes
-/// a millisecond at most.
+/// Replaces [`DEFER_BYTES_MIN`] while the backlog exceeds `BACKLOG_BYTES`: collections below it are freed at
+/// once, which takes a millisecond at most.
 const BACKLOG_DEFER_BYTES_MIN: usize = 1 << 20;
 
 /// Bytes that wait to be freed.

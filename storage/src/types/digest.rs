@@ -5,7 +5,7 @@
 use super::ValueRef;
 use super::stream::{Counters, Stream, StreamId};
 
-/// The state of a digest. Each step can be undone, so every bit of every word counts.
+/// The state of a digest. Each mixing step is invertible, so every input bit affects the result.
 #[derive(Clone, Copy)]
 struct Mix(u64);
 

@@ -297,7 +297,7 @@ impl Entry {
         self.used().get()
     }
 
-    /// Changes that word.
+    /// Sets the word that `last_use` returns.
     pub(crate) fn set_last_use(&self, word: u32) {
         // Written only when it changes, so that a second read within the same second does not write to the
         // key's memory.
@@ -380,8 +380,8 @@ impl Entry {
     pub(crate) fn splice_string(&mut self, key: &[u8], offset: usize, bytes: &[u8]) {
         let end = offset + bytes.len();
         if let (Kind::Small(_), ValueRef::String(string)) = (self.0.view(), self.value()) {
-            // A string that was changed in place once will be changed again. So it moves to a vector of its
-            // own, and the key's block keeps its size.
+            // A string that was changed in place once will probably be changed again. So it moves to a vector
+            // of its own, and the key's block keeps its size.
             let text = string.bytes(&mut itoa::Buffer::new()).to_vec();
             *self = Self::with_header_value(
                 key,

@@ -1,6 +1,6 @@
 //! A heap block behind a pointer of eight bytes: a header, a word, and any number of bytes. Keys with small
-//! values, members of large collections and packed runs are such blocks. A table of them takes eight bytes
-//! for each.
+//! values, members of large collections and packed runs are such blocks. A table of blocks needs eight bytes
+//! per entry.
 //!
 //! ```text
 //! HeapBlock<H, W> → | header H | word W | length u32 | bytes … |
@@ -52,7 +52,8 @@ struct Prefix<H, W> {
 /// Largest number of bytes in one block.
 pub const HEAP_BLOCK_MAX: usize = (u32::MAX / 2) as usize;
 
-/// An owned block. `TAG` tells which kind of a [`SmallOrLarge`] it can be: 0 small, 1 large.
+/// An owned block. `TAG` says which variant of a [`SmallOrLarge`] the block can be stored as: 0 small, 1
+/// large.
 #[repr(transparent)]
 pub struct HeapBlock<H = (), W = (), const TAG: usize = 0> {
     /// The block's address plus `TAG`.

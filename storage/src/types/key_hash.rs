@@ -29,8 +29,8 @@ pub fn hash_of(key: &[u8]) -> u64 {
     hasher.finish()
 }
 
-/// Most keys of a batch whose memory is fetched together. It has to stay in the processor's nearest cache
-/// until it is used.
+/// Maximum number of keys that are prefetched together. Their memory has to stay in the L1 cache until it is
+/// used.
 pub const BATCH_MAX: usize = 16;
 
 /// The hashes of the keys of a batch.
@@ -38,13 +38,13 @@ pub(crate) fn hashes_of<'k>(keys: impl Iterator<Item = &'k [u8]>) -> SmallVec<[u
     keys.map(hash_of).collect()
 }
 
-/// The place of a hash in the order in which scans walk: bits 47 to 9 of the hash. Within a segment the
-/// choice of a line uses the hash's lowest bits, and the tags use none of these.
+/// The position of a hash in scan order: bits 47 to 9 of the hash. Within a segment, the home line depends
+/// mainly on the lowest bits, and the tag on the highest 8.
 pub(super) fn scan_position(hash: u64) -> u64 {
     hash.rotate_left(16) >> (64 - CURSOR_BITS)
 }
 
-/// The cursor at which a scan reaches a key. A scan that goes on at a greater cursor has shown the key.
+/// The cursor at which a scan reaches a key. A scan whose cursor is greater has already returned the key.
 pub(crate) fn scan_position_of_key(key: &[u8]) -> u64 {
     scan_position(hash_of(key))
 }

@@ -4,12 +4,12 @@
 //! word = seconds, 24 bits | frequency, 8 bits
 //! ```
 //!
-//! The seconds are the lower bits of the monotonic clock's. As in Redis, a key that was not used for 194 days
-//! counts as used lately.
+//! The seconds are the low 24 bits of the monotonic clock in seconds. As in Redis they wrap around, so a key
+//! that has been idle for 194 days looks recently used.
 //!
-//! The frequency is Redis's: a new key has 5, and each use may raise it by 1, the less likely the higher it
-//! is. 255 stands for about a million uses. It falls by 1 in each minute without a use. It is counted only
-//! while an eviction policy needs it.
+//! The frequency is Redis's LFU counter: a new key has 5, and each use raises it by 1 with a probability that
+//! falls as the counter grows. 255 stands for about a million uses. It falls by 1 in each minute without a
+//! use. It is counted only while an eviction policy needs it.
 
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -99,8 +99,8 @@ fn frequency_at(word: u32, now: u32) -> u8 {
 
 /// The word of a key that was last used `seconds` ago.
 pub(crate) fn with_idle_seconds(word: u32, seconds: u64) -> u32 {
-    // Half of the largest value, so that the seconds do not wrap around soon, after which the key would count
-    // as used lately.
+    // Half of the largest value, so that the seconds do not wrap around soon, which would make the key look
+    // recently used.
     let seconds = seconds.min(u64::from(SECONDS_MAX / 2)) as u32;
     word_of(clock::coarse_seconds().wrapping_sub(seconds), word as u8)
 }
@@ -131,7 +131,7 @@ mod tests {
         let mut after = |uses: u32| {
             (0..uses).fold(FREQUENCY_OF_NEW_KEY, |known, _| known + u8::from(is_raised(known, &mut rng)))
         };
-        // The numbers stand in redis.conf, for a factor of 10.
+        // The expected values are from the table in redis.conf, for `lfu-log-factor` 10.
         for (uses, expected) in [(100, 6..16), (1_000, 12..30), (100_000, 120..175)] {
             let frequency = after(uses);
             assert!(expected.contains(&frequency), "{frequency} after {uses} uses");

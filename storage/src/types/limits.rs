@@ -1,6 +1,7 @@
 //! The sizes up to which a collection keeps its small form: Redis's options of the same names, one set per
-//! process. They change only how values are stored, so the members of a shard may have different ones.
-//! The defaults of a stream's retention are here, too: a stream that uses them logs them.
+//! process. They change only how values are stored, so the members of a shard may have different ones. The
+//! defaults for a stream's IDMP retention are here, too. A stream that uses them writes them to the log, so
+//! all members agree.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 

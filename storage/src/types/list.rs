@@ -25,7 +25,7 @@ pub enum ListEnd {
 /// A list.
 pub struct List(SmallOrLarge<(), Nodes, u32>);
 
-/// A packed run with its number of elements. The number stands beside the run, so that a search by index
+/// A packed run with its number of elements. The number is stored outside the run, so that a search by index
 /// reads only the node that it looks for.
 struct Node {
     packed: Packed,
@@ -42,7 +42,7 @@ struct Nodes {
     tail: TailOffsets,
 }
 
-/// The beginning of a node, from which a search by index can go on. Any change of the list makes it wrong.
+/// The beginning of a node, from which a search by index can go on. Any change of the list invalidates it.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Bookmark {
     node: usize,
@@ -137,8 +137,8 @@ impl List {
         self.range_after(&mut None, start, length)
     }
 
-    /// As [`Self::range`]. The search for `start` begins at `bookmark`, which must not be behind it, and
-    /// moves the bookmark there. So a walk in many steps passes each node once.
+    /// As [`Self::range`]. The search for `start` begins at `bookmark`, which must not lie after `start`, and
+    /// moves the bookmark to the node that it finds. So a walk in many steps passes each node once.
     pub(crate) fn range_after<'l>(
         &'l self,
         bookmark: &mut Option<Bookmark>,
@@ -446,8 +446,8 @@ impl Nodes {
                 self.nodes[node].count = place as u32;
                 self.nodes.insert(node + 1, tail);
             }
-            // The place is between two nodes now. The element goes to the second, or to a node of its own if
-            // that is full.
+            // The insertion point is between two nodes now. The element goes to the second, or to a node of
+            // its own if that is full.
             if place > 0 {
                 (node, place) = (node + 1, 0);
             }

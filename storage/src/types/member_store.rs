@@ -2,9 +2,10 @@
 //! in the table of members and in the ordered tree. So these need neither pointers nor a second copy of a
 //! member.
 //!
-//! Free places are used again. When there are clearly more free places than taken ones, members move from the
-//! end into free places, so that memory shrinks with the number of members. The owner carries out each move,
-//! because the member gets a new number.
+//! The number is an index into `places`, and free places are reused. When there are clearly more free places
+//! than taken ones, members move from the end into free places, so that memory shrinks with the number of
+//! members. The sorted set drives each move, because it must update the member's number in its table and
+//! tree.
 
 use super::chunked_vec::ChunkedVec;
 use super::heap_block::HeapBlock;
@@ -43,7 +44,8 @@ impl KeySource<u32> for MemberStore {
         self.get(*number).0
     }
 
-    /// Fetches only the member's place: to fetch its block, this would have to wait for the place.
+    /// Prefetches only the member's entry in `places`. Prefetching its block would stall, because the block's
+    /// address is in that entry.
     fn prefetch(&self, number: &u32) {
         prefetch(&self.places[*number as usize]);
     }

@@ -4,20 +4,20 @@
 
 use super::heap_block::HeapBlock;
 
-/// A run of strings; the block's word holds their number.
+/// A run of strings; the block's word holds their count.
 pub(crate) type Packed = HeapBlock<(), u32>;
 
-/// A run of strings without a stored number: it is walked to count them. It takes four bytes less, which puts
-/// a small hash into the allocator's next smaller size class.
+/// A run of strings without a stored count, so counting walks the run. It takes four bytes less, which puts a
+/// small hash into the allocator's next smaller size class.
 pub(crate) type Uncounted = HeapBlock<(), ()>;
 
 /// The most bytes of a small collection, whatever the configured limits are. A block can have twice as many.
 const SMALL_BYTES_MAX: usize = 1 << 30;
 
-/// The stored number of strings of a run, if it has one.
+/// The string count that a run stores, if it stores one.
 pub(crate) trait Count {
     fn of(count: usize) -> Self;
-    /// `None`: no number is stored, and the run has to be walked.
+    /// `None`: no count is stored, and the run has to be walked.
     fn known(&self) -> Option<usize>;
     fn change(&mut self, by: isize);
 }
@@ -170,7 +170,7 @@ impl<C: Count> HeapBlock<(), C> {
         Self::new((), C::of(count), &[&bytes])
     }
 
-    /// Whether a small collection in this run may get this many bytes more.
+    /// Whether the run can grow by `bytes` and stay within `SMALL_BYTES_MAX`.
     pub(crate) fn has_room_for(&self, bytes: usize) -> bool {
         self.bytes().len() + bytes <= SMALL_BYTES_MAX
     }

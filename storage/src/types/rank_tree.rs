@@ -1,8 +1,8 @@
 //! An ordered sequence with ranks: a B+tree whose inner nodes count the elements below them. It takes O(log
 //! n) steps to find the rank of an element or the element of a rank, to insert and to remove.
 //!
-//! The tree does not compare elements itself. Callers pass a function `before`, which must be true for all
-//! elements up to some place and false for all after it.
+//! The tree does not compare elements itself. Callers pass a function `before`, which must be true for a
+//! prefix of the sequence and false for the rest.
 
 /// Most elements of a leaf before it splits.
 const LEAF_MAX: usize = 128;
@@ -239,8 +239,8 @@ impl<T: Copy> RankTree<T> {
         self.length += 1;
     }
 
-    /// Removes and returns the last element for which `upto` is true. `upto` must be true for all elements up
-    /// to some place and false for all after it.
+    /// Removes and returns the last element for which `upto` is true. `upto` must be true for a prefix of the
+    /// sequence and false for the rest.
     ///
     /// # Panics
     /// When `upto` is true for no element.
@@ -264,8 +264,8 @@ impl<T: Copy> RankTree<T> {
         }
     }
 
-    /// Replaces the last element for which `upto` is true by one that belongs at the same place; returns the
-    /// old one.
+    /// Replaces the last element for which `upto` is true by `element`, which must sort at the same position;
+    /// returns the old element.
     ///
     /// # Panics
     /// When `upto` is true for no element.

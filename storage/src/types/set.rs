@@ -30,8 +30,8 @@ struct Members {
     bytes: usize,
 }
 
-/// A set. The word of its small form is the packed run's count; for integers it is [`INTEGERS`] with
-/// the bytes of one integer.
+/// A set. In the small form, the block's word is the packed run's count or, for integers, the flag
+/// [`INTEGERS`] plus the width of one integer in bytes.
 pub struct Set(SmallOrLarge<(), Members, u32>);
 
 /// Flag in the word of a small set: it is a run of integers.
@@ -72,7 +72,7 @@ impl<'a> Integers<'a> {
         (0..self.len()).map(move |index| self.get(index))
     }
 
-    /// The index of the integer; as an error, the index where it belongs.
+    /// The index of `wanted`, or `Err` with the index at which it would be inserted.
     fn find(self, wanted: i64) -> Result<usize, usize> {
         let (mut low, mut high) = (0, self.len());
         while low < high {
@@ -214,8 +214,8 @@ impl Set {
         members.header_mut().add(member)
     }
 
-    /// Turns the integers into strings. The set stays small if it still is with `next`, the member that is to
-    /// be added.
+    /// Turns the integers into strings. The set keeps a small form if it is still within the limits after
+    /// `next` is added.
     fn integers_to_strings(&mut self, next: &[u8]) {
         if self.len() < SET_MAX_LISTPACK_ENTRIES.get() && next.len() <= SET_MAX_LISTPACK_VALUE.get() {
             let members: Vec<_> = self.iter().collect();

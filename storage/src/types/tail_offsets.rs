@@ -27,7 +27,7 @@ impl TailOffsets {
 
     /// Notes that an element was added at the end, at this byte offset.
     pub(super) fn push(&mut self, start: usize) {
-        // A node with more than one element is far shorter than 64 KiB, so this is not expected.
+        // A node with more than one element is far shorter than 64 KiB, so the conversion should not fail.
         let Ok(start) = u16::try_from(start) else { return self.forget() };
         if self.known == KNOWN_MAX {
             self.starts.copy_within(1.., 0);

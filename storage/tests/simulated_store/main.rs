@@ -1,7 +1,7 @@
 //! A store on a simulated disk, through power cuts, killed processes, and full and failing disks. No
 //! acknowledged write is lost; a checkpoint and the rest of the log give the same data as the whole log;
-//! every run of a seed is the same; and every broken rule is noticed.
-//! `cargo test -p holdfast-storage --features simulation --test simulated_store`
+//! every run of a seed is the same; and every deliberately broken rule is detected. `cargo test -p
+//! holdfast-storage --features simulation --test simulated_store`
 //!
 //! `SEED=55` runs only this seed; `SEEDS=20000` runs more seeds than usual.
 
@@ -78,13 +78,13 @@ fn a_simulated_node_starts_no_thread() {
     }
 }
 
-/// Runs the simulation of a seed. Returns the broken rule that it found, if any.
+/// Runs the simulation of a seed. Returns the violation that it found, if any.
 type Simulation = fn(u64) -> Option<String>;
 
 const ONE_NODE: Simulation = |seed| simulate_one_node(seed).1;
 const TWO_NODES: Simulation = |seed| simulate_two_nodes(seed).2;
 
-/// Each broken rule must be found within this number of seeds.
+/// Each sabotage switch, the simulation that must detect it, and the number of seeds that this may take.
 const SABOTAGE: [(Switch, Simulation, u64); 7] = [
     (Switch::TornTailKept, ONE_NODE, 100),
     (Switch::SequenceCheckSkipped, ONE_NODE, 20),

@@ -1,5 +1,5 @@
 //! The changes that were made to a store, and the comparison with what it contains. A checkpoint and the rest
-//! of the log must give what all changes give.
+//! of the log must give the same data as applying all changes.
 
 use std::borrow::Borrow;
 use std::collections::BTreeSet;

@@ -80,8 +80,8 @@ impl Node {
         }
         self.die();
         if self.rng.u32(..3) == 0 {
-            // The node dies once more while it starts. An error of this start does not count if the disk had
-            // already gone.
+            // The node dies once more while it starts. An error of this start is ignored if the disk had
+            // already stopped.
             self.limit_changes(60);
             let finding = self.start().err().filter(|_| !self.disk.has_stopped(Path::new(ROOT)));
             finding.map_or(Ok(()), Err)?;
@@ -126,7 +126,7 @@ impl Node {
         self.changes.retain(|change| change.end <= end);
         compare(&store, &self.changes)?;
         self.acked = end;
-        // A node that lost its page cache knows its log to be complete after a while, unless it dies before.
+        // A node that lost its page cache marks its log as complete after a while, unless it dies first.
         if same_boot || self.rng.bool() {
             self.written = end;
             store
@@ -175,7 +175,7 @@ impl Node {
                     self.changes.extend(make_change(&store, &mut self.rng));
                 }
                 if self.rng.u32(..4) > 0 {
-                    // The result is not needed: only what the positions show counts as acknowledged.
+                    // The result is ignored: `committed_lsn` alone decides which writes are acknowledged.
                     let _ = store.log().write_up_to(store.log().end().lsn);
                 }
             }

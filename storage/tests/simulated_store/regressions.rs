@@ -1,5 +1,4 @@
-//! Errors that the simulation has found before, and promises of the simulated disk, each in a test of its
-//! own.
+//! One test for each bug that the simulation has found, and for each guarantee of the simulated disk.
 
 use std::path::Path;
 use std::rc::Rc;

@@ -69,9 +69,9 @@ struct Member {
     /// The changes that its log may contain instead, if it died in the middle of a full copy.
     alternative_changes: Option<Vec<Rc<Change>>>,
     durable: Lsn,
-    /// Its log is the beginning of the master's log.
+    /// Whether this node's log is a prefix of the master's log.
     has_joined: bool,
-    /// Its disk may refuse an operation.
+    /// Whether this node's disk may refuse an operation.
     has_faults: bool,
 }
 
@@ -79,7 +79,7 @@ struct Pair {
     // The stores must be dropped before the world.
     members: [Member; 2],
     master: usize,
-    /// The LSN from which the replica needs the rest of a group that it has in part.
+    /// If the replica has received only part of a group: the LSN at which the rest begins.
     within_group_at: Option<Lsn>,
     counts: Counts,
     world: Rc<SmallWorld>,
@@ -201,7 +201,7 @@ impl Pair {
         self.start(index)
     }
 
-    /// A failure needs a reason: a disk with faults, or a log that has failed because of one.
+    /// Reports a failed `outcome` as a finding, unless a disk has faults or a log has failed.
     fn excuse(&self, what: &str, outcome: Result<(), Failed>) -> Result<(), Finding> {
         let Err(Failed(why)) = outcome else { return Ok(()) };
         self.world.note(format_args!("{what}: {why}"));
@@ -410,7 +410,7 @@ impl Pair {
         }
     }
 
-    /// The LSN up to which both logs contain the same bytes; `None` when that cannot be said.
+    /// The LSN up to which both logs contain the same bytes; `None` when it cannot be determined.
     fn common_point(&self) -> Result<Option<Lsn>, Failed> {
         let stores = [self.store(0), self.store(1)];
         let logs = [stores[0].log(), stores[1].log()];

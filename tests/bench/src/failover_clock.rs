@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use holdfast_harness::client::Client;
 use holdfast_harness::cluster::ClusterUnderTest;
 
-/// A shard that has no master after this time will not get one.
+/// How long to wait for a new master before giving up.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Writes to the key until the node acknowledges it, and returns the time since `since`. `None` when that
@@ -23,8 +23,9 @@ fn time_until_write(port: u16, key: &str, since: Instant) -> Option<Duration> {
     None
 }
 
-/// Sends this signal to the masters of these shards, waits for all successors, and returns the longest time;
-/// `None` when one does not take over. Afterwards the cluster is whole again.
+/// Sends `signal` to the master of each `(master, replica)` in `victims`. Returns the time until every
+/// replica has acknowledged a write; `None` when one does not take over. Afterwards the cluster is whole
+/// again.
 ///
 /// # Panics
 /// When a successor does not answer, or the cluster does not become whole.

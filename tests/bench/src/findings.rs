@@ -30,7 +30,7 @@ impl Verdict {
     }
 }
 
-/// The limit that a measurement has to keep to reach its goal.
+/// The bound that a measurement must satisfy to reach its goal.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Bound {
     /// At least this.
@@ -40,7 +40,7 @@ pub enum Bound {
 }
 
 impl Bound {
-    /// Whether the value keeps the limit.
+    /// Whether `value` satisfies the bound.
     pub fn holds(self, value: f64) -> bool {
         match self {
             Self::AtLeast(bound) => value >= bound,

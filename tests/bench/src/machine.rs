@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 /// The core of the servers and the core of the load generator; `None` when they cannot have different cores.
 pub struct Cores {
     pinned: Option<(u32, u32)>,
-    /// All cores that this process could use at its start, as taskset takes them.
+    /// All cores that this process could use at its start, in taskset's list syntax.
     allowed: String,
 }
 
@@ -29,7 +29,7 @@ impl Cores {
         Self { pinned, allowed }
     }
 
-    /// These cores as taskset takes them; `None` when nothing is pinned.
+    /// The cores of `core` in taskset's list syntax; `None` when nothing is pinned.
     fn list(&self, core: CoreChoice) -> Option<String> {
         let (server, load) = self.pinned?;
         Some(match core {

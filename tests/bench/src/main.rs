@@ -8,7 +8,7 @@
 //!
 //! All servers run all the time. Each round measures every test on one server after the other; the order
 //! changes from round to round. So the measurements of a test are moments apart, and the noise of a busy
-//! machine mostly hits all. Modules in layer order, lowest first.
+//! machine mostly affects all servers alike. Modules in layer order, lowest first.
 
 /// The command line.
 mod options;

@@ -15,7 +15,8 @@ struct Test {
 }
 
 impl Test {
-    /// The requests of a run, where SET without a pipeline gets `usual`. So all runs take about as long.
+    /// Number of requests in a run of this test, scaled so that all runs take about equally long. `usual` is
+    /// the number for SET without a pipeline.
     fn requests(&self, usual: u64, pipeline: u32) -> u64 {
         let [single, pipelined] = match self.name {
             "lrange_100" => [50, 100],
@@ -116,7 +117,8 @@ pub fn in_turn(
     Ok(rows)
 }
 
-/// Measures each of these once. Each round begins with another one, but the results are in their order.
+/// Measures each item of `all` once. The item that goes first rotates with `round`, but the results are in
+/// the order of `all`.
 ///
 /// # Errors
 /// The first error of `measure`.

@@ -126,7 +126,7 @@ impl Pair {
         Ok(Self { kind, nodes, ids })
     }
 
-    /// Writes this many strings and large sets, and waits until no checkpoint or rewrite runs.
+    /// Writes `keys` strings and `large_sets` large sets, and waits until no checkpoint or rewrite runs.
     ///
     /// # Errors
     /// When the first master refuses.
@@ -225,8 +225,8 @@ impl Pair {
         self.wait_until_served(slots)
     }
 
-    /// Waits until both masters say that the second one has all these slots, and it answers for the last. A
-    /// tool or a command may return before that.
+    /// Waits until both masters report that the second master owns all `slots`, and that master serves a key
+    /// of the last slot. A tool or a command may return before that.
     fn wait_until_served(&self, slots: Range<u16>) -> Result<()> {
         let deadline = Instant::now() + MOVING;
         let mut keys = (0_u32..).map(|number| number.to_string());

@@ -30,7 +30,7 @@ impl Kind {
         std::iter::once(Self::Holdfast).chain((0..chosen().len() - 1).map(Self::Peer)).collect()
     }
 
-    /// Its place in [`Self::all`].
+    /// Its index in [`Self::all`].
     pub fn index(self) -> usize {
         match self {
             Self::Holdfast => 0,
@@ -43,7 +43,7 @@ impl Kind {
         &chosen()[self.index()].0
     }
 
-    /// Its name in reports; a peer's has its version.
+    /// The program's name in reports. A peer's name includes its version.
     pub fn name(self) -> &'static str {
         &chosen()[self.index()].1
     }
@@ -58,7 +58,7 @@ fn chosen() -> &'static [(Peer, String)] {
     CHOSEN.get().expect("the programs are chosen at the start")
 }
 
-/// Chooses the peers with these names, or without names the newest ones.
+/// Chooses the peers in `names`, or the newest peers if `names` is empty.
 ///
 /// # Errors
 /// When a name is no server, or no peer is installed.
@@ -105,8 +105,9 @@ pub fn versions() -> String {
     format!("{holdfast} ({build}) beside {peers}; {}, {}", tool("redis-benchmark"), tool("redis-cli"))
 }
 
-/// The commit of the sources that this binary was built from. git is asked now, because a build script would
-/// link all tests again after each commit. So the answer says if the sources are newer than the binary.
+/// The commit of the sources that this binary was built from. git is asked at run time, because a build
+/// script would relink all tests after each commit. The sources may have changed since the build; the result
+/// then says so.
 fn commit() -> String {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let git = |args: &[&str]| {

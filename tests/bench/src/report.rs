@@ -34,7 +34,7 @@ impl Figure {
         }
     }
 
-    /// A number that is the larger, the worse this ratio is for holdfast.
+    /// A sort key for `ratio`: larger means worse for holdfast.
     fn badness(self, ratio: f64) -> f64 {
         if self == Self::Rate { -ratio } else { ratio }
     }
@@ -45,8 +45,8 @@ impl Figure {
         Spread::of(ratios.collect()).expect("there is at least one round")
     }
 
-    /// The median ratio to the peer that is best in this test. The best run of each round would favour the
-    /// peers, because they have more tries.
+    /// The median ratio to the peer that is best in this test. Comparing with the best peer of each round
+    /// would favour the peers, because together they have more tries.
     pub fn to_better(self, row: &Row) -> f64 {
         let medians = (1..row.rounds[0].len()).map(|peer| self.ratios(row, peer).median);
         medians.max_by(|a, b| self.badness(*a).total_cmp(&self.badness(*b))).expect("there is a peer")
@@ -107,7 +107,7 @@ pub fn findings(rows: &[Row]) -> Findings {
     findings
 }
 
-/// The goals for the CPU time beside the better peer.
+/// The goals for the CPU time, relative to the better peer.
 fn goals(rows: &[Row]) -> Vec<Finding> {
     let ratios: Vec<f64> = rows.iter().map(|row| Figure::Cpu.to_better(row)).collect();
     let work = format!("P={}, {} standard tests, beside the better peer", rows[0].pipeline, rows.len());
@@ -121,8 +121,8 @@ fn goals(rows: &[Row]) -> Vec<Finding> {
     }
 }
 
-/// Compares each test's ratio to the better peer with `bound`. The goal is met when every test keeps it; the
-/// result names those that do not.
+/// Compares each test's ratio to the better peer with `bound`. The goal is met when every test satisfies the
+/// bound; the result names the tests that do not.
 fn judge_each(work: &str, figure: Figure, rows: &[Row], bound: Bound) -> Finding {
     let ratios: Vec<(&str, f64)> =
         rows.iter().map(|row| (row.test.as_str(), figure.to_better(row))).collect();

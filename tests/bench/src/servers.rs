@@ -197,8 +197,7 @@ impl Server {
         &self.directory
     }
 
-    /// The server's process id. A child that was started as taskset replaces itself by the server and keeps
-    /// its id.
+    /// The server's process id. taskset execs the server, so the child's id is the server's.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }

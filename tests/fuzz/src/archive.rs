@@ -39,7 +39,7 @@ pub fn objects(input: &[u8]) {
     }
 }
 
-/// The first inputs.
+/// The seed inputs.
 pub fn seeds() -> Vec<Vec<u8>> {
     let id = TimelineId::default();
     let names = [

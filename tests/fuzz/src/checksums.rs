@@ -1,5 +1,5 @@
-//! Makes checksums right. A random change almost never passes a checksum, so a target reads its bytes twice:
-//! as they are, and with right checksums.
+//! Recomputes checksums. A random change almost never passes a checksum, so a target reads its bytes twice:
+//! as they are, and with recomputed checksums.
 
 use std::ops::Range;
 

@@ -8,8 +8,8 @@ use holdfast_server::partitioned::scored::Scored;
 use holdfast_storage::rdb;
 use holdfast_storage::types::value_format;
 
-/// The requests that a connection finds when its bytes come in pieces of this length, and whether it would
-/// then be closed.
+/// The requests that are parsed when `input` arrives in pieces of `piece` bytes, and whether the connection
+/// would then be closed.
 fn parsed_requests(input: &[u8], piece: usize, with_batches: bool) -> (Vec<Vec<Vec<u8>>>, bool) {
     let limits = Limits { bulk_max: 1 << 16, authenticated: input.len().is_multiple_of(2) };
     let (mut parser, mut buffer, mut requests) = (RequestParser::default(), Vec::new(), Vec::new());
@@ -146,8 +146,8 @@ pub fn redis_conf(input: &[u8]) {
     }
 }
 
-/// Type and contents of a payload for RESTORE; version and CRC are added here. A payload that can be read
-/// must be written as a payload of the same value.
+/// `input` is the type and contents of a RESTORE payload; version and CRC are added here. A payload that can
+/// be read must keep its value when it is written and read again.
 pub fn redis_payload(input: &[u8]) {
     let Ok(value) = rdb::read(&rdb::seal(input.to_vec())) else { return };
     let Some(written) = rdb::write(value.as_ref(), 0) else { return };
@@ -158,7 +158,8 @@ pub fn redis_payload(input: &[u8]) {
     }
 }
 
-/// The parts of an RDB file. RESTORE takes what is read of a key.
+/// `input` is an RDB file without its header. RESTORE must accept the payload of every key that is read from
+/// it.
 pub fn redis_file(input: &[u8]) {
     let file = [b"REDIS0014", input].concat();
     let mut reader = rdb::file::FileReader::new(&file[..]).expect("the head is right");

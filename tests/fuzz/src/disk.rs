@@ -51,8 +51,8 @@ fn record_of(body: &[u8], kind: RecordKind, sequence: u64, lsn: Lsn) -> Vec<u8> 
     record
 }
 
-/// Bodies of records, applied one after the other as a replica or a starting node does. A body that does not
-/// fit is refused.
+/// Bodies of records, applied one after the other as a replica or a starting node does. A body that cannot be
+/// applied is refused.
 pub fn mutations(mut input: &[u8]) {
     let slots = Slots::default();
     let (mut lsn, mut sequence) = (Lsn(100), 1);
@@ -84,7 +84,7 @@ pub fn mutations(mut input: &[u8]) {
     });
 }
 
-/// Records back to back, as they are and with right CRCs.
+/// Records back to back, as they are and with recomputed CRCs.
 pub fn log_record(input: &[u8]) {
     let lsn = Lsn(4096);
     let read = |bytes: &[u8]| {
@@ -98,7 +98,7 @@ pub fn log_record(input: &[u8]) {
     read(input);
     let mut with_crcs = input.to_vec();
     let mut at = 0;
-    // Only as long as whole records follow each other.
+    // Recompute CRCs up to the first incomplete record.
     while let Some(length) = group_length(&with_crcs[at..]).filter(|length| *length >= RECORD_HEADER_SIZE) {
         let record = &mut with_crcs[at..at + length];
         let end = record.len();
@@ -119,8 +119,8 @@ pub fn log_segment(input: &[u8]) {
         SegmentHeader { shard: ShardId([1; 20]), first_lsn: Lsn::ZERO, history: vec![(Epoch(1), Lsn(0))] };
     let mut bytes = header.encode(&Watermark { counter: 1, durable_lsn: Lsn(10), boot: BootId([1; 16]) });
     let header = SEGMENT_HEADER_SIZE as usize;
-    // The input begins with changes of a valid header: places and bytes. The rest of the input follows the
-    // header.
+    // The input begins with edits to a valid header, each an offset and a byte to XOR there. The rest of the
+    // input follows the header.
     for change in next_part(&mut input).chunks_exact(3) {
         let at = usize::from(u16::from_le_bytes([change[0], change[1]])) % header;
         bytes[at] ^= change[2];
@@ -191,7 +191,7 @@ pub fn image_file(input: &[u8]) {
     write_crc(&mut bytes, 60..64, 0..60);
     bytes.extend_from_slice(input);
     let mut at = HEADER;
-    // Each chunk is as long as it says, and the last one as long as there are bytes.
+    // Each chunk has the length in its header; the last one is cut off at the end of the input.
     while let Some(length) = bytes.get(at + 16..at + 20).and_then(|length| length.try_into().ok()) {
         let end =
             (at + CHUNK_HEADER_SIZE).saturating_add(u32::from_le_bytes(length) as usize).min(bytes.len());
@@ -220,7 +220,7 @@ pub fn image_index(mut input: &[u8]) {
     while !input.is_empty() {
         let (key, record) = (next_part(&mut input), next_part(&mut input));
         if rows.take_group(key, record).is_none() {
-            // A node makes such an index anew.
+            // A node would rebuild such an index.
             return;
         }
     }

@@ -4,7 +4,7 @@
 //! and in CI; and libFuzzer (`main.rs`, started by `tests/fuzz/run`), which sees what code the bytes reach.
 //! Modules in layer order, lowest first.
 
-/// Makes checksums right, so that the readers go on to what follows them.
+/// Recomputes checksums, so that inputs reach the code behind the checksum checks.
 mod checksums;
 /// Files of a node's directory.
 mod disk;
@@ -16,7 +16,7 @@ mod bus;
 mod clients;
 /// Scripts.
 mod lua;
-/// The first inputs, made by the formats' own writers.
+/// The seed inputs, made by the formats' own writers.
 pub mod seeds;
 /// Random changes of known inputs.
 pub mod mutate;

@@ -13,7 +13,7 @@ use holdfast_server::request::{RunScratch, run_request};
 use holdfast_storage::store::{Store, StoreConfig};
 use holdfast_test_support::lua_grammar;
 
-/// As that of a worker.
+/// The same stack size as a worker's.
 const STACK_BYTES: usize = 8 << 20;
 
 static NODE: LazyLock<Arc<Node>> = LazyLock::new(|| {

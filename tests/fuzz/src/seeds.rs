@@ -1,4 +1,4 @@
-//! The first inputs of every search, made by the formats' own writers. So they always have the present
+//! The fuzzer's seed inputs. The formats' own writers make them, so they always have the current format
 //! version.
 
 use std::borrow::Cow;
@@ -124,7 +124,7 @@ fn changes() -> Vec<Vec<u8>> {
     changes.map(|change| body::encode(&LoggedChange(change)).expect("a change can be written")).to_vec()
 }
 
-/// The first inputs for a target. Where a search from nothing is as good, that is a few zeros.
+/// The seed inputs for a target; just a few zeros for a target that needs none.
 pub fn inputs(target: &str) -> Vec<Vec<u8>> {
     let all = |bodies: Vec<Vec<u8>>| parts(&bodies.iter().map(Vec::as_slice).collect::<Vec<_>>());
     let texts = |texts: &[&str]| texts.iter().map(|text| text.as_bytes().to_vec()).collect();

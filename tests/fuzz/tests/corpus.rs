@@ -1,6 +1,6 @@
 //! Runs every target on its kept corpus, then for a moment on random changes of it; `.ci/long` takes longer.
 //! The changes are the same in every run. `HOLDFAST_TEST_SECONDS` (for each target) or `HOLDFAST_TEST_SEED`
-//! make a run with others. An input that breaks a target is written to the test's directory. Add it to the
+//! select different changes. An input that breaks a target is written to the test's directory. Add it to the
 //! corpus together with the fix.
 
 use std::path::Path;
@@ -12,12 +12,12 @@ use holdfast_test_support::long_run::{is_long_run, setting};
 
 /// How long each target gets random changes in `.ci/long`.
 const LONG_RUN: Duration = Duration::from_secs(2);
-/// That time in an ordinary run.
+/// How long each target gets random changes in an ordinary run.
 const SHORT_RUN: Duration = Duration::from_millis(300);
 const SEED: u64 = 1;
 
-/// The first inputs, then the kept ones. The corpus file has a line of hexadecimal digits for each kept input
-/// (`tests/fuzz/run` writes it).
+/// The seed inputs, then the kept corpus. The corpus file has a line of hexadecimal digits for each kept
+/// input (`tests/fuzz/run` writes it).
 fn corpus(name: &str) -> Vec<Vec<u8>> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(format!("{name}.hex"));
     let text = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));

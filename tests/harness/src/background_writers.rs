@@ -27,7 +27,7 @@ pub struct Written {
     pub errors: BTreeMap<String, u64>,
     /// How often a connection failed.
     pub failures: u64,
-    /// The texts of these failures, each with its number and the time (UTC) of the first one.
+    /// The texts of these failures, each with its count and the time (UTC) of its first occurrence.
     pub failure_texts: BTreeMap<String, (u64, String)>,
     /// The most redirections that one write needed.
     pub longest_chain: usize,

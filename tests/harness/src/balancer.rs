@@ -96,7 +96,7 @@ fn pass_on(client: TcpStream, servers: &[Arc<Server>]) {
     };
     let (client, socket) = (Arc::new(client), Arc::new(socket));
     server.sockets.lock().expect("not poisoned").extend([&client, &socket].map(Arc::downgrade));
-    // However one direction ends, the receiver sees the end of its input.
+    // When one direction ends, for whatever reason, its receiver gets EOF.
     let copy = |mut from: &TcpStream, mut to: &TcpStream| {
         to.set_nodelay(true).and_then(|()| io::copy(&mut from, &mut to)).ok();
         to.shutdown(Shutdown::Write).ok();

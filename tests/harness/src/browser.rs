@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::{ports, web};
 
-/// The programs that it needs.
+/// The programs that `Browser` needs.
 pub const PROGRAMS: [&str; 3] = ["chromium", "chromedriver", "curl"];
 
 /// A browser with one window. It is stopped when this is dropped. All methods panic when it fails.
@@ -30,7 +30,8 @@ impl Browser {
         let mut browser =
             Self { driver, session: format!("http://127.0.0.1:{port}/session"), _profile: profile };
         wait_for("chromedriver", TIMEOUT, || (web::get(port, "/status").0 != 200).then(String::new));
-        // Its sandbox does not start for root. With the pipe it ends when its driver does.
+        // Chromium's sandbox does not start as root. With `--remote-debugging-pipe`, Chromium exits when
+        // chromedriver does.
         let options =
             ["--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--no-proxy-server"];
         let options = [&options[..], &["--remote-debugging-pipe", "--hide-scrollbars"]].concat();
@@ -63,7 +64,7 @@ impl Browser {
         text.as_str().unwrap_or_default().split_whitespace().collect::<Vec<_>>().join(" ")
     }
 
-    /// Makes the screen this wide, in CSS pixels, and `light` or `dark`.
+    /// Sets the screen's `width` in CSS pixels, and its colour `scheme`: `light` or `dark`.
     pub fn set_screen(&self, width: u32, scheme: &str) {
         let size = json!({"width": width, "height": 400, "deviceScaleFactor": 1, "mobile": false});
         self.devtools("Emulation.setDeviceMetricsOverride", &size);

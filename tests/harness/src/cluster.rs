@@ -114,8 +114,8 @@ impl ClusterUnderTest {
         Self::formed_of(&suite.program(), suite.directory(name), options, Some(network))
     }
 
-    /// Forms three masters with a replica each from nodes of this program: as [`Self::formed_on`] does, or
-    /// without a network on this machine.
+    /// Forms three masters with a replica each from nodes of `program`. With a `network` they are placed as
+    /// in [`Self::formed_on`]; otherwise all run on this machine.
     pub fn formed_of(
         program: &Peer,
         directory: PathBuf,
@@ -205,7 +205,7 @@ impl ClusterUnderTest {
     fn add_stopped_node(&mut self, program: &Peer, options: &[&str]) {
         let directory = self.directory_of(self.nodes.len());
         let timeout = NODE_TIMEOUT.as_millis().to_string();
-        // When an option is given twice, the last one counts.
+        // When an option is given twice, the last one wins.
         let usual = ["--cluster-enabled", "yes", "--cluster-node-timeout", &timeout];
         let options = &[&usual, options].concat()[..];
         let node = match program.family {
@@ -293,8 +293,8 @@ impl ClusterUnderTest {
         text
     }
 
-    /// Asserts that no node has logged an error or panicked: the faults of these tests are what a cluster is
-    /// made for.
+    /// Asserts that no node has logged an error or panicked: a cluster is designed to handle the faults of
+    /// these tests, so they are not errors.
     pub fn assert_no_errors_logged(&self) {
         if !self.is_holdfast {
             return;
@@ -352,7 +352,7 @@ impl ClusterUnderTest {
         self.nodes[index].start();
     }
 
-    /// Starts all that do not run, at once, and waits until they answer.
+    /// Starts all stopped nodes at once, and waits until they answer.
     pub fn restart_all(&mut self) {
         self.nodes.iter_mut().filter(|node| !node.is_running()).for_each(Node::spawn);
         self.nodes.iter_mut().for_each(Node::wait_until_serves);

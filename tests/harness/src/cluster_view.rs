@@ -81,8 +81,9 @@ fn missing_voters(at: Address, node_count: usize) -> io::Result<Option<String>> 
     Ok((count < wanted).then(|| format!("{count} of {wanted} voters vote")))
 }
 
-/// What a node still finds wrong with its cluster; `None` when the cluster is whole: it knows all nodes, none
-/// has failed, every slot is served, every master has a replica, and the link to its own master is up.
+/// Why the cluster is not whole in the view of the node `at`. `None` when it is whole: that node knows all
+/// nodes, none has failed, every slot is served, every master has a replica, and the link to its own master
+/// is up.
 pub fn complaint(at: impl Into<Address>, node_count: usize) -> Option<String> {
     let at = at.into();
     let look = || -> io::Result<Option<String>> {

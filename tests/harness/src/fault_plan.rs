@@ -210,7 +210,7 @@ mod tests {
         assert!(steps.len() > 10, "{steps:?}");
         assert!(steps.iter().all(|step| step.at < step.until && step.until < length));
         assert!(steps.windows(2).all(|two| two[0].until < two[1].at));
-        // Many plans together have rare faults, too.
+        // Use many plans, so that rare faults occur, too.
         let many: Vec<Step> = (0..20).flat_map(|seed| plan(seed, length, Mix::All)).collect();
         assert!(many.iter().any(|step| matches!(step.fault, Fault::CutOffMaster(_))));
         assert!(many.iter().any(|step| matches!(step.fault, Fault::HandOverAndKill(..))));

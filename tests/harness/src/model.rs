@@ -55,8 +55,8 @@ pub fn random_command(rng: &mut fastrand::Rng, prefix: &str) -> Args {
 }
 
 impl Model {
-    /// Changes the value of a key, which is `empty` if the key does not exist. Removes the key if its
-    /// collection is empty afterwards.
+    /// Applies `change` to the value of `key`, starting from `empty` if the key does not exist. Removes the
+    /// key if its collection is empty afterwards.
     fn change<T>(&mut self, key: &str, empty: Value, change: impl FnOnce(&mut Value) -> T) -> T {
         let value = self.keys.entry(key.to_owned()).or_insert(empty);
         let result = change(value);
@@ -152,7 +152,7 @@ impl Model {
         Self { keys: keys.collect() }
     }
 
-    /// Where this differs from what was expected, one line per key.
+    /// The differences from `expected`, one line per key.
     pub fn difference(&self, expected: &Self) -> Vec<String> {
         let names: BTreeSet<&String> = self.keys.keys().chain(expected.keys.keys()).collect();
         let differing = names.into_iter().filter(|name| self.keys.get(*name) != expected.keys.get(*name));

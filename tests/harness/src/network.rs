@@ -124,8 +124,8 @@ impl Network {
         run("ip", &format!("link set {} down", self.machines[machine].cable)).map(drop)
     }
 
-    /// Delays packets to the machine and loses some of them. Where the kernel cannot do that, limits their
-    /// rate and loses those beyond it.
+    /// Delays packets to the machine and loses some of them. If the kernel cannot do that, limits the packet
+    /// rate and drops the excess.
     ///
     /// # Errors
     /// When the kernel refuses both.

@@ -31,8 +31,8 @@ impl Operator {
         Self { document, ..self }
     }
 
-    /// Runs the document's command that begins with `begins`, in a shell. Each pair in `replaced` replaces a
-    /// text of it. Questions are answered with `yes`.
+    /// Runs the document's command that begins with `begins`, in a shell. Each `(old, new)` in `replaced` is
+    /// substituted in the command first. Questions are answered with `yes`.
     ///
     /// # Panics
     /// When the document has no such command, or the command does not contain one of the texts.

@@ -123,7 +123,7 @@ pub fn installed_redis() -> Option<Peer> {
     Peer::at("redis-server")
 }
 
-/// Valkey and the newest Redis, as far as they are found.
+/// Valkey and the newest Redis, each if it is installed.
 pub fn newest() -> Vec<Peer> {
     valkey().into_iter().chain(newest_redis()).collect()
 }

@@ -13,7 +13,7 @@ use std::sync::Mutex;
 const FIRST: u16 = 20_000;
 const LAST: u16 = 22_767;
 
-/// Ports that stay locked. Each takes a file descriptor, and a process may have only 1024.
+/// Maximum number of ports that stay locked. Each takes a file descriptor, and a process may have only 1024.
 const LOCKED_MAX: usize = 400;
 
 /// The ports that this process has taken most recently, the newest last.

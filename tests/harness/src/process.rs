@@ -1,6 +1,6 @@
 //! One node as a real process. It is started with options, can be killed, and can be started again on the
-//! same directory. It ends with the test process, however that ends, because its standard input is a pipe
-//! from there ([`die_with_test`]).
+//! same directory. It exits when the test process ends, for whatever reason, because its standard input is a
+//! pipe from that process ([`die_with_test`]).
 //!
 //! [`die_with_test`]: crate::process::die_with_test
 
@@ -109,8 +109,7 @@ impl Node {
         (self.host, self.port) = (host, port);
     }
 
-    /// From the next start on, the node is started by this program, which must replace itself by the node's
-    /// process.
+    /// From the next start on, the node is started through the wrapper `program`, which must exec the node.
     pub fn run_within(&mut self, program: &[&str]) {
         self.program.splice(0..0, program.iter().map(|&word| word.to_owned()));
     }
@@ -271,7 +270,8 @@ impl Node {
     }
 }
 
-/// Called by a program under test. If a test has started it, it ends when the test's process ends.
+/// Makes the calling program exit when the test process that started it ends. Does nothing if no test started
+/// it.
 pub fn die_with_test() {
     if std::env::var_os(DIE_WITH_STDIN).is_some() {
         std::thread::spawn(|| {

@@ -104,7 +104,7 @@ impl ReplicaSet {
         });
     }
 
-    /// The address of a member that leads to the master.
+    /// The address of a member's service port, which forwards to the master.
     pub fn service_address(&self, index: usize) -> SocketAddr {
         SocketAddr::new(self.nodes[index].address().ip(), self.ports[index].0)
     }
@@ -153,7 +153,7 @@ impl ReplicaSet {
         master
     }
 
-    /// Hands the master's role over to this member, and waits until it has it.
+    /// Hands over to member `index`, and waits until that member is the master.
     pub fn hand_over_to(&self, index: usize) {
         self.wait_until("the handover", TIMEOUT, || {
             if self.is_master(index) {

@@ -12,7 +12,7 @@ use crate::cluster::slot_of;
 
 /// A command that is redirected more often than this is in a loop.
 const REDIRECTIONS_MAX: usize = 16;
-/// How long connecting may take. A machine that is switched off does not even refuse.
+/// How long connecting may take. A machine that is switched off does not even refuse the connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The cluster client.

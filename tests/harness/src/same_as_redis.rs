@@ -66,7 +66,7 @@ pub fn assert_same_as_redis(binary: Binary, scenario: impl Fn(&mut RecordedServe
         scenario(&mut server);
         server.answers
     };
-    // Two workers, so that a blocked client and the client that serves it can be on different ones.
+    // Two workers, so that a blocked client and the client that serves it can be on different workers.
     let ours = play_on(Node::temporary(binary, &["--io-threads", "2"]));
     let theirs = play_on(Node::redis_server());
     let length = ours.len().max(theirs.len());

@@ -17,7 +17,7 @@ fn commands(word: &'static str) -> impl Iterator<Item = String> {
 /// Writes all data.
 ///
 /// # Panics
-/// When a command is refused that the version has.
+/// When the server refuses a command that its version supports.
 pub fn write_all(mut ask: impl FnMut(&str) -> Reply) {
     for command in commands("write ") {
         let reply = ask(&command);
@@ -25,7 +25,8 @@ pub fn write_all(mut ask: impl FnMut(&str) -> Reply) {
     }
 }
 
-/// Reads all data. Returns a line for each command that the version has: the command, a tab, the reply.
+/// Reads all data. Returns a line for each command that the server's version supports: the command, a tab,
+/// the reply.
 pub fn read_all(mut ask: impl FnMut(&str) -> Reply) -> String {
     let line = |command: String| {
         let reply = ask(&command);

@@ -9,8 +9,8 @@ use holdfast_ids::Lsn;
 use holdfast_storage::log::{RecordView, SEGMENT_HEADER_SIZE, VisitError, reader};
 use holdfast_test_support::wait::wait_until;
 
-/// Waits until the log of a node to which nobody writes says that all of it is on the disk. INFO says so a
-/// little earlier.
+/// Waits until the durable watermark in an idle node's log files covers the whole log. INFO reports the log
+/// as durable a little earlier.
 pub fn wait_until_log_is_durable(node_directory: &Path) {
     let skip = &mut |_: &RecordView<'_>| Ok::<(), VisitError>(());
     wait_until("the durable watermark is at the end of the log", || {

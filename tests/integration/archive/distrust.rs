@@ -1,5 +1,5 @@
-//! Checks that an operator who distrusts backups would make. The tools' output must be true, and a restore
-//! must be correct or refused.
+//! The checks of an operator who distrusts backups. The tools' output must be true, and a restore must be
+//! correct or refused.
 
 use super::*;
 
@@ -44,7 +44,7 @@ fn a_copy_of_a_directory_forks_the_archive_and_a_repair_chooses_one_log() {
     storage.documented("holdfast restore-point year-end", &[("10.0.0.1:7000", &node)]);
     succeeded(&storage.holdfast(&["restore", "--verify", "--archive", &url, "--until", "year-end"]));
 
-    // The first chunk of log is garbled while no master could repair it.
+    // Garble the first log chunk while the master is stopped and cannot repair it.
     assert!(real.terminate().success());
     let mut chunks = files_in(&path("up"));
     chunks.retain(|chunk| chunk.extension().is_some_and(|extension| extension == "lz4"));
@@ -84,7 +84,8 @@ fn a_deleted_value_is_gone_from_archive_and_disk_a_day_after_archive_keep() {
     };
     let storage = Storage::folder();
     let (url, clock) = (storage.url(), storage.root.path().join("clock"));
-    // In the past, because nothing is deleted by a clock that is ahead of the storage's.
+    // The node's fake clock stays in the past: a clock that is ahead of the storage's does not make the node
+    // delete anything.
     let set_hour = |hour: u64| {
         std::fs::write(clock.with_extension("new"), format!("-{}h", 100 - hour)).unwrap();
         std::fs::rename(clock.with_extension("new"), &clock).unwrap();

@@ -5,7 +5,7 @@
 mod encryption;
 /// Second writers, damage, and deleted values.
 mod distrust;
-/// `holdfast undo`, and what a restore takes.
+/// `holdfast undo`, and which data a restore selects.
 mod undo;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +31,7 @@ use serde_json::{Value, json};
 use crate::tool::succeeded;
 
 const SUITE: Suite = crate::suite("archive");
-/// So small that checkpoints release log, and images are uploaded.
+/// Sizes so small that checkpoints release log, and images are uploaded.
 const SMALL: [&str; 8] = [
     "--wal-segment-size",
     "1mb",
@@ -95,7 +95,7 @@ impl Storage {
         let mut server = Command::new(program);
         server.args(["server", "--quiet", "--address", &format!("127.0.0.1:{}", self.port)]).arg(up);
         server.env("HOME", self.root.path()).env("MINIO_BROWSER", "off").env("MINIO_UPDATE", "off");
-        // With this it also takes a folder on the system's disk.
+        // With `CI=true`, MinIO also accepts a folder on the root disk.
         server
             .env("CI", "true")
             .env("MINIO_ROOT_USER", "holdfast")
@@ -111,7 +111,7 @@ impl Storage {
         let up = self.root.path().join("up");
         match self.server.take() {
             Some(mut server) => drop(server.kill().and_then(|()| server.wait())),
-            // A node may make the folder again in between.
+            // Retry, because a node may recreate the folder between the rename and the write.
             None => {
                 while std::fs::rename(&up, self.root.path().join("down"))
                     .and_then(|()| std::fs::write(&up, ""))
@@ -156,9 +156,9 @@ fn now_ms() -> u64 {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_millis() as u64
 }
 
-/// A time that is after all that was written, and before all that will be.
+/// A timestamp that is later than all previous writes, and earlier than all following ones.
 fn moment() -> String {
-    // A worker that is interrupted while it reads the clock is off for a moment.
+    // Leave a margin: a worker's time is briefly inaccurate if it is preempted while it reads the clock.
     let pause = || std::thread::sleep(Duration::from_millis(30));
     pause();
     let at_ms = now_ms();
@@ -224,7 +224,8 @@ fn a_flushall_is_undone_after_a_failover_an_outage_and_migrations() {
     writers.wait_for_more(200);
     wait_for_state(&cluster, "ok");
 
-    // During the outage checkpoints would release the log, and a master dies: its replica must have the rest.
+    // During the storage's outage, checkpoints would normally release the log, and a master dies. Its replica
+    // must still have the log that is not archived yet.
     storage.kill();
     let (mut router, padding) = (Router::new(&cluster.ports()), "x".repeat(100_000));
     (0..120).for_each(|number| {
@@ -313,7 +314,8 @@ fn a_flushall_is_undone_after_a_failover_an_outage_and_migrations() {
     std::thread::sleep(Duration::from_millis(1500));
     succeeded(&storage.holdfast(&["restore", "--verify", "--archive", &url]));
 
-    // The old cluster is gone. Each moment comes into a new one of five masters, in rounds.
+    // The old cluster is gone. Restore each moment into a new cluster of five masters. `--memory` makes each
+    // restore take several rounds.
     cluster.kill9_all();
     let new = cluster_of_masters("five", 5);
     let mut sizes = Vec::new();
@@ -331,8 +333,8 @@ fn a_flushall_is_undone_after_a_failover_an_outage_and_migrations() {
             "8mb",
         ]));
         assert_all_there(&mut connect(&new.addresses()), "kept", 0..3000);
-        // Each writer sends a number when the one before is acknowledged. Only the last ones may
-        // depend on the clocks.
+        // Each writer sends a number only after the previous one is acknowledged. So only the last few
+        // numbers may have gaps, because the clocks differ.
         for writer in ["w:0:", "w:1:"] {
             let sets = numbered(&new).into_iter().filter(|(key, _)| key.starts_with(writer));
             let numbers: BTreeSet<i64> = sets.flat_map(|(_, numbers)| numbers).collect();
@@ -391,7 +393,7 @@ fn a_backup_of_a_running_cluster_is_one_moment_and_has_all_kinds_of_data() {
         "one writer's numbers have no hole"
     );
 
-    // Neither a shard that is left out nor a set that has another name now may cost live data.
+    // A restore must not destroy live data, even if a shard is left out or the set has been renamed since.
     let replace = ["restore", "--archive", &url, "--into", node, "--only", "ranks", "--replace"];
     let other = (0..3).find(|master| *master != cluster.master_of_slot(0, slot_of("ranks"))).unwrap();
     let shard = cluster.ask(other, &["CLUSTER", "MYSHARDID"]).text();
@@ -558,7 +560,8 @@ fn history_diff_and_feed_say_who_did_what() {
         ])
     );
 
-    // FLUSHDB is undone in its database only, and a key is named as screens print it.
+    // FLUSHDB is undone in its database only, and `wal history` accepts a key in the escaped form that the
+    // tools print.
     run(&mut shop, &["SELECT 3", "SET tab\there v", "SET again old"]);
     moment();
     run(&mut shop, &["FLUSHDB", "SET again new", "SELECT 0", "DEL user:19"]);

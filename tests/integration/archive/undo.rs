@@ -1,4 +1,4 @@
-//! An undo takes back the mistake and nothing else, and a restore takes only what is meant.
+//! An undo takes back the mistake and nothing else, and a restore touches only the intended data.
 
 use super::*;
 
@@ -6,7 +6,7 @@ fn args(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
-/// Fewer masters than `redis-cli` makes a cluster of.
+/// A cluster of `count` masters, fewer than `redis-cli --cluster create` accepts.
 fn small_cluster(name: &str, count: usize) -> ClusterUnderTest {
     let cluster = ClusterUnderTest::lone_nodes(SUITE, name, count, &SMALL);
     let mut create = Command::new(SUITE.binary);
@@ -50,7 +50,7 @@ fn the_flush_of_one_master_is_undone_there_alone_and_partitioned_sets_come_back_
     assert!(call("HF.ZPARTITION board").is_ok() && call(&format!("ZADD board{members}")).integer() == 300);
     assert!(call(&format!("SET {lost} v")).is_ok() && call(&format!("SET {logged_out} v")).is_ok());
 
-    // A node on a restored directory reads the set, and deletes its parts with it.
+    // A node on a restored directory can read the set, and deleting the set there also deletes its parts.
     succeeded(&storage.line(&format!("restore --node {node} --dir {}/old", storage.root.path().display())));
     let (old, _) = storage.node("old", &[]);
     assert_eq!(old.client().run_all(&["ZRANK board m299"]).integer(), 299);
@@ -76,7 +76,7 @@ fn the_flush_of_one_master_is_undone_there_alone_and_partitioned_sets_come_back_
     let state = ["ZCARD board".to_owned(), format!("EXISTS {lost}"), format!("EXISTS {logged_out}")];
     assert_eq!(state.map(|line| call(&line).integer()), [300, 1, 0]);
 
-    // The same set again, perhaps before its parts are deleted.
+    // Delete and restore the same set again, perhaps before its parts are deleted.
     assert_eq!(["ZADD board 0 new", "DEL board"].map(|line| call(line).integer()), [1, 1]);
     succeeded(&storage.line(&format!("{} --only board", storage.remedy(node, "deleted by"))));
     assert_eq!(call("ZCARD board").integer(), 301);
@@ -121,7 +121,7 @@ fn an_undo_is_not_misled_by_a_backup_or_a_later_flush_and_its_line_has_the_login
     let (mut shop, mut purge) = (server.client(), server.client());
     shop.run_all(&["MSET {k}a 1 {k}gone 1 {k}newer 1 {k}renamed 1", "ACL SETUSER admin on nopass ~* +@all"]);
     purge.run_all(&["CLIENT SETNAME purge", "DEL {k}a {k}gone {k}newer {k}renamed"]);
-    // It has the same records once more.
+    // The restore point puts a second copy of the same records into the archive.
     succeeded(&storage.line(&format!("restore-point careful --keep 1 --node {node}")));
     let undo = storage.remedy(&node, "keys deleted by purge");
     let keys = |client: &mut Client| {

@@ -7,7 +7,7 @@ use holdfast_test_support::wait::TIMEOUT;
 
 const SUITE: Suite = crate::suite("cluster_addresses");
 
-/// Starts all nodes, each at 127.0.`network`.x: number 0 at `first`, and so on, in a circle.
+/// Starts all nodes, each at 127.0.`network`.x, where x is `(index + first) % count + 1`.
 fn start_at(cluster: &mut ClusterUnderTest, network: u8, first: usize, options: &[&str]) {
     cluster.kill9_all();
     let (port, count) = (cluster.nodes[0].port, cluster.nodes.len());
@@ -29,7 +29,8 @@ fn wait_until_it_serves(cluster: &ClusterUnderTest, what: &str) {
     cluster.wait_until_whole();
 }
 
-/// The harness knows nodes by their ports, and here all have the same one.
+/// Waits until all replicas are in sync. The harness's own helpers identify nodes by port, and here all nodes
+/// have the same port.
 fn wait_until_in_sync(cluster: &ClusterUnderTest) {
     cluster.wait_until("three replicas in sync", TIMEOUT, || {
         let mut views = (0..cluster.nodes.len()).map(|node| cluster.ask(node, &["CLUSTER", "NODES"]).text());

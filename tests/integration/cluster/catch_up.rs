@@ -64,7 +64,7 @@ fn a_replica_paused_under_writes_catches_up_without_a_full_copy() {
     let writers = BackgroundWriters::start(&cluster.ports(), 3, "paused");
     writers.wait_for_more(300);
     cluster.pause(replica);
-    // The length of the fault.
+    // This sleep is the duration of the fault.
     std::thread::sleep(NODE_TIMEOUT / 2);
     writers.wait_for_more(300);
     cluster.resume(replica);

@@ -137,7 +137,7 @@ fn assert_runs_through_handovers(command: &mut Command) {
     let mut program =
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it can be started");
     let mut router = Router::new(&cluster.ports());
-    // It writes its keys in turn, so between two changes of one key it has used all shards.
+    // The program writes its keys in turn, so between two changes of one key it has used all shards.
     let mut wait_for_a_round = || {
         let mut values = BTreeSet::new();
         wait_until("the program has written all its keys", || {
@@ -153,7 +153,7 @@ fn assert_runs_through_handovers(command: &mut Command) {
         cluster.wait_until_promoted(replica);
         wait_for_a_round();
     }
-    // This closes its standard input, which ends it.
+    // This closes the program's standard input, which makes it exit.
     let output = program.wait_with_output().expect("it ends");
     let text = text_of(&output);
     assert!(output.status.success(), "{text}\n{}", cluster.logs());

@@ -1,4 +1,4 @@
-//! `holdfast cluster create`, and what follows a FORGET at once.
+//! `holdfast cluster create`, and resetting and adding a node right after CLUSTER FORGET.
 
 use holdfast_harness::cluster::{ClusterUnderTest, Suite};
 use holdfast_test_support::wait::TIMEOUT;
@@ -21,7 +21,7 @@ fn an_interrupted_run_is_completed_and_a_cluster_is_never_changed() {
     };
     refusal(&[0, 1, 2], "cannot be divided");
     refusal(&[0, 0], "the same node");
-    // What a run leaves that was killed halfway.
+    // Set up the state that `cluster create` leaves when it is killed halfway.
     assert!(cluster.ask(0, &["CLUSTER", "ADDSLOTSRANGE", "0", "8191"]).is_ok());
     assert!(cluster.ask(0, &["CLUSTER", "MEET", "127.0.0.1", &cluster.nodes[1].port.to_string()]).is_ok());
     refusal(&[0, 2], "which was not named");
@@ -31,7 +31,7 @@ fn an_interrupted_run_is_completed_and_a_cluster_is_never_changed() {
     let epoch = || cluster.ask(0, &["CLUSTER", "SLOTS"]).flat();
     let before = epoch();
     assert!(create(&[3, 2, 1, 0]).expect("it is a cluster").contains("nothing was changed"));
-    // As a container that has lost its volume.
+    // The empty node 4 stands in for node 0, like a container that has lost its volume.
     refusal(&[4, 1, 2, 3], "holdfast cluster add");
     assert!(cluster.ask(4, &["CLUSTER", "INFO"]).text().contains("cluster_slots_assigned:0"));
     assert_eq!(epoch(), before);

@@ -185,10 +185,10 @@ fn failover_force_and_takeover_promote_the_replica_of_a_silent_master() {
     cluster.assert_equal_digests();
 }
 
-/// The node answers pings, and its clients get no answers.
+/// The node still answers pings on the bus, but its clients get no answers.
 #[test]
 fn a_master_whose_worker_hangs_is_replaced() {
-    // Not the shared one, because the node logs an error, as it should.
+    // Do not use a cluster from the pool, because the node logs an (expected) error.
     let cluster = ClusterUnderTest::formed(SUITE, "hangs", &[]);
     let (master, replica) = cluster.shards(0)[0];
     let key = cluster.key_served_by(master, "hangs");
@@ -377,7 +377,7 @@ fn writes_that_a_master_lost_in_a_power_cut_are_restored_from_its_replica() {
     cluster.kill9(master);
     zero_log_range(cluster.nodes[master].directory(), Lsn(from), Lsn(to));
     cluster.restart(master);
-    // Write more than was lost, so that the log positions alone would fit together again.
+    // Write more than was lost, so that LSNs alone would not reveal that the two logs differ.
     let mut router = Router::new(&cluster.ports());
     for number in 0..50 {
         let key = format!("{tag}after{number}");

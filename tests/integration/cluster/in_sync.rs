@@ -106,8 +106,8 @@ impl Shard<'_> {
             (!is_so || seen != ("1".into(), (true, "online".into())))
                 .then(|| format!("{waits_for} {sync} {seen:?}"))
         });
-        // A replica that was paused may be in sync before the voters have answered it again: the answers from
-        // before its pause grow too old just after it goes on.
+        // Wait, because a resumed replica may be in sync before it has heard from the voters again. Their
+        // answers from before the pause expire just after it resumes.
         let waits = format!("writes wait for own_log + {}", self.address(self.replica));
         self.cluster.wait_until("status to say so", TIMEOUT, || {
             let (text, row) = self.status();

@@ -71,8 +71,8 @@ fn a_master_with_too_few_replicas_in_sync_refuses_writes_until_they_are_back() {
         (now.as_deref() != Some(good)).then(|| format!("min_slaves_good_slaves: {now:?}"))
     };
     assert_eq!(good_replicas(&cluster, master), None, "no option asks for replicas");
-    // With this lag limit, the replica stays a good one by its lag. Only leaving the in-sync set makes it a
-    // bad one.
+    // The replica never exceeds this lag limit. So `min-replicas-to-write` stops counting it only when it
+    // leaves the in-sync set.
     let options = ["CONFIG", "SET", "min-replicas-to-write", "1", "min-replicas-max-lag", "86400"];
     assert!(cluster.ask(master, &options).is_ok());
     cluster.wait_until("the replica to be in sync", TIMEOUT, || has("1"));

@@ -24,13 +24,13 @@ fn a_killed_master_that_returns_leads_again_and_no_acknowledged_write_is_lost() 
     cluster.kill9(master);
     cluster.wait_until_promoted(replica);
     writers.wait_for_more(500);
-    // Switch it off before the master is back, so that there is time to look. Do it again afterwards, because
-    // the restarted node begins with its configured value.
+    // Switch rebalancing off before the master is back, so that the test can check the roles. Do it again
+    // afterwards, because the restarted node begins with its configured value.
     set_rebalance(&cluster, "no");
     cluster.restart(master);
     set_rebalance(&cluster, "no");
     cluster.wait_until_whole();
-    // Time in which it must not take the lead back.
+    // During this time the old master must not take the lead back.
     std::thread::sleep(5 * NODE_TIMEOUT);
     assert!(cluster.is_master(replica) && !cluster.is_master(master), "rebalanced early\n{}", cluster.logs());
     set_rebalance(&cluster, "yes");
@@ -69,7 +69,7 @@ fn a_master_without_a_replica_gets_a_spare_one_from_another_master() {
     cluster.wait_replicas_caught_up();
     cluster.kill9(lost);
     let began = Instant::now();
-    // One of the two replicas of the other master has to come.
+    // One of the two replicas of `rich` must become a replica of `poor`.
     cluster.wait_until("a replica to come", TIMEOUT, || {
         let is_here = |index: usize| {
             let role = cluster.ask(index, &["ROLE"]).array();

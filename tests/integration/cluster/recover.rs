@@ -1,5 +1,5 @@
 //! `holdfast cluster recover`: two of three machines are lost for good, and the third one becomes a cluster
-//! again. And what needs no recovery: half of the nodes are killed one after the other.
+//! again. Also a case that needs no recovery: half of the nodes are killed one after the other.
 
 use std::process::Output;
 use std::time::Duration;
@@ -35,7 +35,7 @@ fn shard_of(cluster: &ClusterUnderTest, shards: &[(usize, usize)], key: &str) ->
     shards.iter().position(|shard| shard.0 == master).expect("a shard")
 }
 
-/// At the default node timeout, so that nothing here waits for it.
+/// Uses Redis's default node timeout of 15 s. The failovers here do not need to wait for it.
 #[test]
 fn both_voting_masters_are_killed_at_once_and_the_third_master_later_and_all_slots_are_served() {
     let options = ["--cluster-node-timeout", "15000"];
@@ -149,7 +149,7 @@ fn one_machine_of_three_can_be_recovered_as_a_new_cluster() {
     // nothing alone.
     cluster.nodes[*returning].spawn();
     cluster.nodes[*returning].wait_until_serves();
-    // Time in which it must not join.
+    // During this time the returned node must not join.
     std::thread::sleep(Duration::from_secs(5));
     for node in [master, replica] {
         assert_eq!(cluster_view::nodes(cluster.nodes[node].port).unwrap().len(), 2, "{}", cluster.logs());

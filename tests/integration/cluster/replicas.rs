@@ -14,7 +14,7 @@ use crate::BINARY;
 
 const SUITE: Suite = crate::suite("replicas");
 
-/// The first member is the master, and the second one is in sync.
+/// Starts a replica set whose first member is the master, and whose second member is in sync.
 fn pair(name: &str, options: &[&str]) -> ReplicaSet {
     let set = ReplicaSet::master_and_spare(SUITE, name, options);
     set.join(1);

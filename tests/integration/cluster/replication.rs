@@ -1,5 +1,5 @@
-//! A replica holds what its master did: the effects of random and floating-point commands, expiry, whole
-//! transactions, large values, FLUSHALL. Also: what WAIT counts.
+//! A replica has the same data as its master: the effects of random and floating-point commands, expiry,
+//! whole transactions, large values, FLUSHALL. Also: what WAIT counts.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -103,7 +103,7 @@ fn a_replica_hides_expired_keys_and_has_the_expiry_times_of_its_master() {
     assert!((900_000..=1_000_000).contains(&left), "{left}");
     // The paused master cannot remove the key. The replica sees by its own clock that the key has expired.
     cluster.pause(master);
-    // Longer than the key lives. A wait for its absence could last until the replica has taken over.
+    // Sleep past the key's expiry. Polling until the key is gone could last until the replica has taken over.
     std::thread::sleep(Duration::from_millis(400));
     let (found, exists) = (reader.call(&["GET", &tag]), reader.call(&["EXISTS", &tag]));
     cluster.resume(master);

@@ -29,8 +29,8 @@ fn info(cluster: &ClusterUnderTest, index: usize, name: &str) -> String {
     cluster_view::field(&text, name).unwrap_or_default().to_owned()
 }
 
-/// Sets up such a cluster. The master's own setting is that of its shard; every other node has the contrary
-/// setting.
+/// Sets up a `Stale` cluster. `unclean-failover` is `allowed` on the master, whose setting applies to its
+/// shard, and `contrary` on all other nodes.
 fn stale(name: &str, allowed: &str, contrary: &str) -> Stale {
     let mut cluster = ClusterUnderTest::formed(SUITE, name, &[]);
     let master = cluster.master_of_slot(0, 0);
@@ -60,7 +60,7 @@ fn stale(name: &str, allowed: &str, contrary: &str) -> Stale {
 #[test]
 fn without_unclean_failover_a_shard_stays_down_until_its_in_sync_member_returns() {
     let Stale { mut cluster, master, replica, key } = stale("no", "no", "yes");
-    // What other nodes, and the metadata leader among them, wait for is no reason to lose this shard's
+    // The `write-ack` setting of other nodes, including the metadata leader, must not make this shard lose
     // writes.
     let set_others = |cluster: &ClusterUnderTest, write_ack: &str| {
         for index in cluster.running() {
@@ -97,7 +97,8 @@ fn when_the_newest_writes_are_lost_for_good_an_operator_lets_the_stale_replica_l
         let output = holdfast_answering(&["cluster", "accept-loss", &cluster.addresses()[replica]], answer);
         (output.status.success(), text_of(&output))
     };
-    // Until the master has failed, it may come back with everything.
+    // The tool refuses until the master is marked as failed, because the master may still return with all
+    // data.
     cluster.wait_until("the tool to ask", LONG, || {
         let (is_done, text) = accept_loss("no\n");
         assert!(!is_done, "{text}");
@@ -192,7 +193,7 @@ fn with_unclean_failover_a_stale_replica_takes_over_and_logs_a_warning() {
     assert_eq!(cluster.ask(replica, &["GET", &key]).text(), "newer");
 }
 
-/// With this node timeout no election begins while a node stands still.
+/// With this node timeout no election begins while a node is paused.
 const PATIENT: [&str; 2] = ["--cluster-node-timeout", "60000"];
 
 #[test]
@@ -242,7 +243,7 @@ fn a_master_whose_lease_is_back_only_for_a_moment_keeps_its_replica_in_sync() {
         let reply = cluster.ask(0, &["EXISTS", &other_key]);
         reply.is_error_code("CLUSTERDOWN").then(|| reply.to_string())
     });
-    // The moment in which it must not drop its replica.
+    // During this time the master must not drop its replica from the in-sync set.
     std::thread::sleep(Duration::from_millis(300));
     cluster.kill9(0);
     cluster.resume(replica);

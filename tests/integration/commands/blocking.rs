@@ -73,7 +73,7 @@ fn a_moved_element_wakes_the_client_blocked_on_its_new_key() {
             server.ask(&mut other, "DEL old older");
             server.ask(&mut other, args);
             drop(other.call(&["PEXPIRE", key, "1"]));
-            // Time alone expires the key. To ask whether it has would remove it.
+            // Sleep until the key has expired. Polling the key would remove it.
             std::thread::sleep(Duration::from_millis(5));
             server.ask(&mut other, "RPUSH source fresh");
             server.record_next(key, &mut moves);
@@ -251,10 +251,10 @@ fn requests_behind_a_blocked_one_wait_and_a_closed_client_takes_no_element() {
     });
 }
 
-/// A client that has disconnected, or was killed, gets nothing that comes after that, even if its worker has
-/// not noticed. The worker cannot notice here, because it sleeps from before the client leaves until after
-/// the element has come. The node gives its connections to its two workers in turn, so that the element comes
-/// by the other one.
+/// A client that has disconnected, or was killed, gets no element that is pushed later, even if its worker
+/// has not noticed. The worker cannot notice here, because it sleeps from before the client leaves until
+/// after the element has come. The node gives its connections to its two workers in turn, so the other worker
+/// handles the push.
 #[test]
 fn an_element_that_comes_after_a_blocked_client_has_left_is_for_the_next_one() {
     let node = Node::temporary(SUITE.binary, &["--io-threads", "2"]);
@@ -313,9 +313,9 @@ fn a_push_and_the_blocked_move_it_serves_survive_a_crash_together() {
     assert_eq!(list(&mut client, "out"), Reply::Array(vec![Reply::Bulk(b"a".to_vec())]));
 }
 
-/// Workers wait at a queue while its master hands over, and later is killed. Every acknowledged job is done
-/// once. Only a job that had just been taken when the master was killed may be lost together with its answer:
-/// at most one for each worker.
+/// Job workers block on a queue while its master first hands over, and is later killed. Every acknowledged
+/// job is done once. Only a job that had just been taken when the master was killed may be lost together with
+/// its answer: at most one for each worker.
 #[test]
 fn jobs_are_done_once_through_a_handover_and_a_killed_master() {
     const WORKERS: usize = 3;

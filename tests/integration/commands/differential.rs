@@ -29,7 +29,7 @@ use crate::BINARY;
 
 /// The first seed of a run without a seed or a time.
 const FIRST_SEED: u64 = 1;
-/// The number of its sequences: ten seconds.
+/// The number of sequences in an ordinary run. They take about ten seconds.
 const SEQUENCES: u64 = 120;
 /// The same for `.ci/long`: two minutes on two cores.
 const LONG_SEQUENCES: u64 = 600;
@@ -38,12 +38,12 @@ const LONG_SEQUENCES: u64 = 600;
 const PAIRS: u64 = 2;
 /// The run ends when this many differences were found.
 const SHOWN: usize = 8;
-/// How long a sequence that shows a difference is shortened.
+/// Time limit for shrinking a sequence that shows a difference.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Commands that no sequence has. Their answers are random, or depend on replicas or on another server.
 /// Payloads of DUMP are exchanged in a test of their own.
 const LEFT_OUT: [&str; 6] = ["randomkey", "wait", "waitaof", "migrate", "dump", "restore"];
-/// Commands of every usual run beside the data commands.
+/// Commands that every ordinary run must try, besides the data commands.
 const TRANSACTIONS_AND_SCRIPTS: [&str; 6] = ["watch", "exec", "discard", "eval", "eval_ro", "fcall"];
 
 /// The sequences of a run.
@@ -100,7 +100,7 @@ impl Run {
     }
 }
 
-/// Commands that need a certain group or entry, so that random sequences seldom get more than an error.
+/// Plays commands that need a specific group or entry, and so mostly fail in random sequences.
 fn play_rare_commands(pair: &mut Pair) {
     let commands = [
         "XADD y 1-1 a 1",
@@ -118,8 +118,8 @@ fn play_rare_commands(pair: &mut Pair) {
     }
 }
 
-/// Why the node may differ at the end of this shortest sequence. Unlike the differences in `same.rs`, these
-/// depend on earlier steps, or leave the servers with other data.
+/// The known reason, if any, for the difference at the end of the shrunk sequence `steps`. Unlike the
+/// differences in `same.rs`, these depend on earlier steps, or leave the servers with different data.
 fn known_reason(steps: &str, difference: &Difference) -> Option<&'static str> {
     const NO_NUMBER: &str = "One or more scores can't be converted";
     let (steps, Difference { ours, theirs, .. }) = (steps.to_lowercase(), difference);
@@ -128,7 +128,7 @@ fn known_reason(steps: &str, difference: &Difference) -> Option<&'static str> {
     if ours == "NullArray" && steps.contains("xsetid") {
         Some("WATCH notices XSETID")
     } else if theirs.contains(NO_NUMBER) && !ours.contains(NO_NUMBER) {
-        // The tests of SORT's handler compare with Redis 7.0 which other texts are no numbers.
+        // Other non-numeric texts are compared with Redis 7.0 in the tests of SORT's handler.
         Some("SORT takes an empty text for 0, as Redis 7.0 does")
     } else if difference.asked.to_lowercase().contains("lex") && has_several_scores(&steps) {
         Some("a range by members is undefined if their scores differ")
@@ -139,7 +139,8 @@ fn known_reason(steps: &str, difference: &Difference) -> Option<&'static str> {
     }
 }
 
-/// Whether a ZADD gives a score other than 0 to a member of a set for ranges by members.
+/// Whether a ZADD gives a score other than 0 to a member of a `q` key. These keys are for BYLEX ranges, which
+/// need equal scores.
 fn has_several_scores(steps: &str) -> bool {
     let mut additions = steps.lines().filter_map(|step| step.split_once("zadd q"));
     additions.any(|(_, rest)| rest.split(' ').skip(1).step_by(2).any(|score| score != "0"))
@@ -167,7 +168,8 @@ fn assert_everything_was_tried(played: &[Played]) {
     assert!(played.iter().any(|played| played.pair.restarts > 0), "no node was killed");
 }
 
-/// The newest peers if both are there, because holdfast follows now one and now the other.
+/// The newest Redis and Valkey if both are installed, because holdfast follows Redis in some details and
+/// Valkey in others. Otherwise the installed redis-server.
 fn chosen_peers() -> Vec<Peer> {
     let recent: Vec<Peer> = peers::newest().into_iter().filter(Peer::is_recent).collect();
     if recent.len() == 2 { recent } else { peers::installed_redis().into_iter().collect() }

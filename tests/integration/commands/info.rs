@@ -34,7 +34,7 @@ fn stats<const N: usize>(client: &mut Client, names: [&str; N]) -> [f64; N] {
     })
 }
 
-/// Waits until the field is above 0. `work` is done before each look.
+/// Waits until the field is above 0. `work` runs before each poll.
 fn wait_for(client: &mut Client, name: &str, mut work: impl FnMut()) {
     wait_until(&format!("{name} to be above 0"), || {
         work();

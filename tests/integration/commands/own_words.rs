@@ -13,7 +13,7 @@ use holdfast_test_support::skip::skip_test;
 
 use crate::BINARY;
 
-/// So many equal words in a row are no accident.
+/// This many equal words in a row count as copied.
 const RUN: usize = 8;
 
 /// The words of a text in lower case. Line breaks, comment marks and punctuation do not count.

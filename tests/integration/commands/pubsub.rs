@@ -157,7 +157,7 @@ fn messages_reach_all_nodes_but_not_before_earlier_writes_are_acknowledged() {
         );
         subscribers[client].set_timeout(TIMEOUT);
     }
-    // Messages that must not be sent yet may take no more memory than requests that have not run yet.
+    // Messages that are held back have the same memory limit as requests that have not run yet.
     let (mut flood, message) = (cluster.client(master), "x".repeat(1 << 20));
     flood.send(&["SET", &key, "v"]).expect("sent");
     let is_disconnected = (0..400).any(|_| flood.send(&["PUBLISH", "quiet", &message]).is_err());
@@ -202,7 +202,7 @@ fn shard_channel_messages_reach_all_nodes_of_the_shard() {
     queues.call(&["MULTI"]);
     queues.call(&["SSUBSCRIBE", &channel]);
     assert_eq!(queues.call(&["EXEC"]).array().remove(0).array()[0].text(), "ssubscribe");
-    // PUBLISH to a channel of the same name does not reach them.
+    // PUBLISH to a channel of the same name does not reach the subscribers of the shard channel.
     cluster.ask(master, &["PUBLISH", &channel, "aside"]);
     cluster.ask(master, &["SPUBLISH", &channel, "last"]);
     for subscriber in &mut subscribers {

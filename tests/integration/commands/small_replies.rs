@@ -1,4 +1,5 @@
-//! Details in which applications and the test suites of clients have met other answers than Redis's.
+//! Details in which applications and the test suites of client libraries once found replies that differed
+//! from Redis's.
 
 use holdfast_harness::client::encode;
 use holdfast_harness::process::Node;
@@ -55,7 +56,7 @@ fn approximate_trimming_removes_as_many_entries_as_in_redis() {
         add(&format!("s{bytes}"), 1..61, bytes);
         assert_eq!(other.say(&format!("XTRIM s{bytes} MAXLEN ~ 1")), removed, "{bytes} bytes");
     }
-    // Deleted entries make no room in their node.
+    // Deleting entries frees no room in their stream node (the block that `XTRIM ~` removes as a whole).
     add("s", 1..101, 1);
     other.say("XDEL s 2-1 3-1");
     add("s", 101..111, 1);

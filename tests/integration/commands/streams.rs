@@ -251,7 +251,8 @@ fn no_event_is_lost_or_handled_twice_when_the_master_is_killed() {
                         let mut done = Vec::new();
                         while !is_over.load(Ordering::SeqCst) {
                             let Some(mut client) = connect() else { continue };
-                            // Read first what this consumer had when its connection broke.
+                            // First read the entries that were pending for this consumer when its connection
+                            // broke.
                             let mut from = "0";
                             while !is_over.load(Ordering::SeqCst) {
                                 let args = [

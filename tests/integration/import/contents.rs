@@ -1,5 +1,5 @@
-//! The whole contents of servers, as clients see it. It is read with plain commands, and shares no code with
-//! the comparison of `holdfast import`.
+//! The whole contents of servers, as clients see them. This module reads them with plain commands, and shares
+//! no code with the comparison of `holdfast import`.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +43,7 @@ fn value(client: &mut Client, key: &[u8], details: Details) -> String {
     let kind = ask("TYPE", &[]).flat();
     let mut parts: Vec<String> = match kind.as_str() {
         "string" => match bytes(&ask("GET", &[])) {
-            // Without the count that it may have stored.
+            // Skip the header of a HyperLogLog, which may hold a cached count.
             sketch if sketch.starts_with(b"HYLL") && sketch.len() > 16 => {
                 vec![sketch[16..].escape_ascii().to_string()]
             }
@@ -122,7 +122,7 @@ fn contents(masters: &[&Node], details: Details) -> Contents {
     all
 }
 
-/// Waits until the masters of two sides have the same. Returns the number of keys and libraries.
+/// Waits until the masters of two sides have the same contents. Returns the number of keys and libraries.
 pub fn assert_same(what: &str, one: &[&Node], other: &[&Node], details: Details) -> usize {
     let mut count = 0;
     wait_for(what, TIMEOUT, || {

@@ -18,7 +18,7 @@ fn url(node: &Node) -> String {
     format!("redis://{}", node.address())
 }
 
-/// The list has each number once, and at least those that were acknowledged.
+/// Asserts that the list has each number once, including all acknowledged numbers.
 fn assert_numbered(masters: &[&Node], acknowledged: u64) {
     let lists = masters.iter().map(|master| master.say("LRANGE list 0 -1"));
     let list = lists.into_iter().find(|list| !list.starts_with("MOVED")).unwrap();
@@ -66,7 +66,7 @@ fn nothing_is_lost_or_doubled_when_the_import_the_link_a_master_and_the_source_f
     let (writer, from) = (Writer::start(&[source.port], false), url(&source));
     let start =
         |cluster: &ClusterUnderTest| Import::start(&from, &cluster.nodes[cluster.running()[0]], &LONG_PAUSE);
-    // Killed during the copy, and at any later moment.
+    // The import is killed during the copy, and at any later moment.
     for round in 0..8 {
         let running = start(&cluster);
         std::thread::sleep(std::time::Duration::from_millis(30 << (round % 5)));
@@ -115,7 +115,7 @@ fn a_cluster_is_followed_through_a_failover_and_a_moving_slot() {
     source.restart(master);
     source.wait_until_whole();
     writer.wait_for_more();
-    // The import has got over the failover.
+    // Check that the import still works after the failover.
     let marker = source.key_served_by(replica, "marker");
     wait_for_answer(&source.nodes[replica], &format!("SET {marker} there"), "OK");
     wait_for_answer(&target, &format!("GET {marker}"), "there");
@@ -186,7 +186,7 @@ fn source_and_target_never_both_take_writes_whenever_the_import_is_stopped() {
         std::thread::sleep(std::time::Duration::from_micros(
             rng.u64(..if round % 2 == 0 { 20_000 } else { 1 }),
         ));
-        // One that only stands still goes on after another has switched.
+        // An import that gets SIGSTOP is resumed below, after a second import has made the switch.
         running.signal(if round % 3 == 1 { "STOP" } else { "KILL" });
         let is_open = target.say("DEL nothing") == "0";
         assert!(

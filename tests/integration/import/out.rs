@@ -48,7 +48,7 @@ fn each_server_follows_random_commands_with_one_file() {
             &format!("psync_replica0:ip=127.0.0.1,port={},state=online", psync_replica.port),
         );
         assert_eq!(node.say("WAIT 1 1"), "0");
-        // A field that expires must not cost a server that does not know of that the rest of the transaction.
+        // A psync replica that does not support HEXPIRE must still apply the rest of the transaction.
         let script = "redis.call('FLUSHALL') redis.call('HSET', 'h', 'f', 1)";
         node.client().call(&["EVAL", script, "0"]);
         assert_same("a flush", &[&node], &[&psync_replica], details);
@@ -78,7 +78,8 @@ fn psync_replicas_of_a_shard_go_on_after_failovers_without_a_new_file() {
         cluster.wait_caught_up(master, replica);
         cluster.kill9(master);
         cluster.wait_until_promoted(replica);
-        // The first keeps its address, at which a replica is now. The others are sent to the new master.
+        // The first psync replica keeps following the old master, which returns as a replica. The others are
+        // pointed at the new master.
         if index > 0 {
             follow(psync_replica, &cluster.nodes[replica]);
         }
@@ -116,13 +117,13 @@ fn a_psync_replica_that_has_more_than_the_new_master_gets_a_new_file() {
     follow(&psync_replica, &set.nodes[0]);
     set.nodes[0].say("SET k 1");
     set.wait_caught_up(0, 1);
-    // The replica goes its own way.
+    // The replica leaves the replica set, and its history diverges.
     set.stop(1);
     set.nodes[1].add_options(&["--replica-set", "", "--service-port", "0", "--sentinel-port", "0"]);
     set.restart(1);
     let (old, new) = (&set.nodes[0], &set.nodes[1]);
     assert_eq!(new.say("REPLICAOF NO ONE"), "OK");
-    // The same number of bytes in both streams.
+    // Both streams reach the same offset, with different writes.
     assert_eq!([old.say("SET a 1"), new.say("SET b 1"), new.say("SET c 1")], ["OK"; 3]);
     wait_for_answer(&psync_replica, "GET a", "1");
     follow(&psync_replica, new);
@@ -192,7 +193,8 @@ fn a_psync_replica_gets_a_new_file_from_a_node_that_was_restored_and_nothing_wit
     psync_replica.signal(libc::SIGSTOP);
     shell(&node, "rm -r $0; mv $0.backup $0");
     node.start();
-    // Its stream has a PING for each note, which the node has not written this time.
+    // Each note in the log becomes a PING in the psync stream. The restored node has not written the same
+    // notes this time.
     for command in ["ACL SETUSER other", "SET b 1", "SET c 1"] {
         node.say(command);
     }

@@ -16,7 +16,7 @@ use crate::BINARY;
 
 const PAGE: &str = include_str!("../../../docs/moving.md");
 
-/// Follows the page, and knows which of its commands it has run.
+/// Runs the commands of docs/moving.md, and records which ones it has run.
 struct Reader {
     operator: Operator,
     directory: std::path::PathBuf,
@@ -26,7 +26,7 @@ struct Reader {
 }
 
 impl Reader {
-    /// The shell for the only command that has this text.
+    /// A shell that runs the document's only command that contains `part`.
     fn shell(&self, part: &str) -> Command {
         let [line] = commands().filter(|line| line.contains(part)).collect::<Vec<_>>()[..] else {
             panic!("{part:?} is not in one command")

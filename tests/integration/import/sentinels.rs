@@ -1,4 +1,4 @@
-//! From real servers with three real Sentinels into a replica set.
+//! Imports from real servers with three real Sentinels into a replica set.
 
 use std::fs::File;
 use std::process::{Command, Stdio};
@@ -104,7 +104,7 @@ fn sidekiq_moves_in_as_the_recipe_says_although_both_sides_fail_over() {
     };
     wait_for_more_jobs();
 
-    // The source's own failover may lose jobs. Those after it count.
+    // The source's own failover may lose jobs. Only jobs sent after it are checked.
     wait_for_answer(&old.sentinels[0], "SENTINEL FAILOVER main", "OK");
     let named = || old.sentinels[0].say("SENTINEL GET-MASTER-ADDR-BY-NAME main");
     let first = format!("127.0.0.1 {}", old.servers[0].port);
@@ -135,7 +135,8 @@ fn sidekiq_moves_in_as_the_recipe_says_although_both_sides_fail_over() {
     wait_for_more_jobs();
     drop(producer.0.stdin.take());
     assert!(producer.0.wait().unwrap().success());
-    // Redis refuses a write at the fence before it looks at the pause. The recipe says so.
+    // Redis checks the fence (NOREPLICAS) before the client pause, so some writes may be refused. The recipe
+    // says so.
     let refused = failures().split_off(failed_before);
     assert!(refused.iter().all(|line| line.contains("NOREPLICAS")), "{refused:?}");
 

@@ -25,10 +25,10 @@ use crate::tool::holdfast;
 
 pub const SUITE: Suite = crate::suite("moving");
 pub const TIMEOUT: Duration = Duration::from_secs(90);
-/// Without a delay before a replica's copy.
+/// Options for a source server. It starts a replica's full sync without a delay.
 pub const SOURCE_OPTIONS: &[&str] =
     &["--save", "", "--repl-diskless-sync-delay", "0", "--repl-backlog-size", "64mb"];
-/// Slow machines do not compare in a second.
+/// A slow machine needs more than the default second to compare source and target at the switch.
 pub const LONG_PAUSE: [&str; 2] = ["--max-pause", "20s"];
 
 /// Debian's Redis, and the newest Redis and Valkey, as far as they are installed.
@@ -88,8 +88,8 @@ pub fn wait_for_answer(node: &Node, command: &str, part: &str) {
     });
 }
 
-/// Sends the random commands of a seed, with those that this peer has, except for steps with one of these
-/// texts.
+/// Sends the random sequence for `seed`, made of commands that `peer` supports. Skips steps that match a
+/// pattern in `left_out`.
 pub fn play(node: &Node, peer: &Peer, seed: u64, left_out: &[&str]) {
     let mut clients: Vec<Client> = (0..CLIENTS).map(|_| node.client()).collect();
     clients[0].call(&["FUNCTION", "LOAD", "REPLACE", &library()]);
@@ -122,7 +122,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Writes to these servers; `is_cluster`: only with keys of one slot at a time.
+    /// Starts writing to the servers at `ports`. With `is_cluster`, each command uses keys of only one slot.
     pub fn start(ports: &[u16], is_cluster: bool) -> Self {
         const WRITE: &str = "local n = redis.call('INCR', KEYS[1]) redis.call('RPUSH', KEYS[2], n) \
             redis.call('XADD', KEYS[3], '*', 'n', n) redis.call('PEXPIRE', KEYS[1], 1000000 + n) return n";

@@ -148,7 +148,7 @@ fn each_incident_gives_its_alert_and_no_other() {
     secret.cluster.nodes[3].add_options(&["--cluster-secret", "the secret of another cluster"]);
     secret.cluster.restart(3);
     assert!(memory.0.client().call(&["CONFIG", "SET", "maxmemory", "1mb"]).is_ok());
-    // A file is in the way of the folder.
+    // The archive's folder cannot be created, because its parent is a file.
     let nowhere = format!("file://{}/archive", path("ca.crt"));
     assert!(behind.0.client().call(&["CONFIG", "SET", "archive", &nowhere]).is_ok());
     assert!(behind.0.client().call(&["SET", "key", "value"]).is_ok());
@@ -190,7 +190,8 @@ fn each_incident_gives_its_alert_and_no_other() {
         for alert in firing.iter().filter(|alert| seen.insert((*alert).clone())) {
             println!("{alert} after {:.0?}", began.elapsed());
         }
-        // No other one is on its way either. This machine's disk may really be slow.
+        // No other alert may be pending either, except HoldfastDiskSlow: this machine's disk may really be
+        // slow.
         let all = alerts(&prometheus, "ALERTS{alertname!=\"HoldfastDiskSlow\"}");
         (firing != wanted || all != wanted).then(|| format!("{firing:?} fire, of {all:?}"))
     });

@@ -96,7 +96,7 @@ fn the_page_asks_without_a_command_and_sees_what_holds_clients_up() {
     client.set_timeout(TIMEOUT);
     client.send(&["EVAL", "while true do end", "0"]).expect("it is sent");
     wait_for_state("BUSY: a script has run");
-    // If this gets the script's own worker, the script ends at its limit.
+    // If this connection lands on the script's own worker, the script runs until its time limit instead.
     let mut killer = TcpStream::connect(cluster.nodes[1].address()).expect("the port is open");
     killer.write_all(b"SCRIPT KILL\r\n").expect("it is sent");
     client.read().expect("the script ends");
@@ -134,7 +134,7 @@ fn commands_are_counted_and_nothing_of_a_client_is_shown() {
     }
     let check = format!("curl -s --noproxy '*' 127.0.0.1:{port}/metrics | promtool check metrics");
     let said = text_of(&Command::new("sh").args(["-c", &check]).output().expect("sh starts"));
-    // The names of redis_exporter stay as they are.
+    // Ignore complaints about `redis_` metrics: they keep the names that redis_exporter uses.
     assert!(said.lines().all(|line| line.is_empty() || line.starts_with("redis_")), "{said}");
 }
 

@@ -64,7 +64,7 @@ fn the_page_follows_a_failover_and_says_when_it_knows_nothing() {
 
     cluster.restart(0);
     wait_for_text(&browser, &["✓ OK", &format!("replica {master} ✓ in sync")]);
-    // A zone is any text.
+    // A zone may be any text, so the page must escape it.
     cluster.stop(0);
     cluster.nodes[0].add_options(&["--cluster-zone", "<b>x"]);
     cluster.restart(0);

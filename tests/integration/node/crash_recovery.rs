@@ -1,5 +1,5 @@
 //! A node is killed at random moments while clients write. Every acknowledged write must be there, and the
-//! data must be those of a model, with at most the one command more that was in flight.
+//! data must match a model, apart from the one command that was in flight.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -50,8 +50,8 @@ impl Writer {
         }
     }
 
-    /// Checks that the node holds what the model holds, with or without the open command. Afterwards the
-    /// model holds the same.
+    /// Checks that the node holds what the model holds, with or without the unanswered command. Then updates
+    /// the model to match the node.
     fn check(&mut self, client: &mut Client, prefix: &str, round: usize) {
         let found = Model::read(client, prefix);
         if let Some(args) = self.open.take()

@@ -18,7 +18,8 @@ use holdfast_test_support::files::{copy, files, flip};
 use crate::tool::{holdfast, succeeded, tool};
 
 const SUITE: Suite = crate::suite("damage_repair");
-/// A log of many segments, which all stay: no checkpoint unless a test asks for it, and no scrub.
+/// Options for a log of many segments, none of which is removed: no checkpoint unless a test asks for it, and
+/// no scrub.
 const OPTIONS: &[&str] = &[
     "--wal-segment-size",
     "1mb",

@@ -57,8 +57,8 @@ fn a_copy_that_is_started_beside_its_node_takes_part_in_nothing_and_older_direct
     assert_eq!(get(&cluster, master), "new");
     cluster.kill9(6);
 
-    // The cluster cannot know that the first copy is older. Its node has started again since the second one
-    // was made.
+    // In the first round the cluster cannot tell that the copy is outdated. In the second round it can,
+    // because the node has restarted since the copy was made.
     for older in older {
         cluster.kill9_all();
         std::fs::remove_dir_all(&original).unwrap();
@@ -79,15 +79,15 @@ fn a_copy_that_is_started_beside_its_node_takes_part_in_nothing_and_older_direct
     assert_eq!(value_in(&original.join("set-aside/node"), &key), "old", "nothing is thrown away");
 }
 
-/// No node shows how far it believes another one's log to be durable. But within a node timeout it has heard
-/// from that node, or takes it for dead.
+/// Waits until the other nodes know how far this node's log is durable. They do not report that, so this
+/// sleeps for a node timeout. By then they have heard from the node, or consider it dead.
 fn let_others_hear_of_the_log(directory: &Path) {
     wait_until_log_is_durable(directory);
     std::thread::sleep(NODE_TIMEOUT);
 }
 
-/// A snapshot of a running node has the same starts as the node itself. Only the others remember how far its
-/// log went.
+/// A snapshot of a running node records the same starts as the node, so it does not look outdated. Only the
+/// other nodes remember how far its log went.
 #[test]
 fn a_snapshot_of_a_lone_master_leads_only_when_an_operator_accepts_the_loss() {
     let mut cluster = ClusterUnderTest::formed(SUITE, "snapshot", &[]);
@@ -112,7 +112,7 @@ fn a_snapshot_of_a_lone_master_leads_only_when_an_operator_accepts_the_loss() {
     std::fs::remove_dir_all(&directory).unwrap();
     std::fs::rename(&snapshot, &directory).unwrap();
     cluster.restart(0);
-    // Time in which it must not begin to serve.
+    // During this time the node must not begin to serve.
     std::thread::sleep(NODE_TIMEOUT);
     assert_ne!(get(&cluster, 0), "old", "the replica has a newer value");
     cluster.restart(replica);
@@ -296,7 +296,7 @@ fn the_last_copy_of_slots_is_not_removed_by_a_command_and_a_lost_node_that_is_ba
         (value != "value").then_some(value)
     });
 
-    // What operations.md says for a shard that is lost for good. The node was not lost.
+    // Follow operations.md for a shard that is lost for good, although this node is not really lost.
     cluster.kill9(replica);
     let slots = cluster_view::nodes(cluster.nodes[witness].port).unwrap();
     let lost = slots.iter().find(|node| has_slot(node, slot_of(&key))).unwrap();

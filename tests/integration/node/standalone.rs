@@ -135,11 +135,11 @@ fn a_transaction_runs_whole_or_not_at_all_when_a_watched_key_changes() {
     two.call(&["INCR", "watched"]);
     assert_eq!(one.call(&["EXEC"]), Reply::Null);
     assert_eq!(one.call(&["GET", "counter"]), Reply::Null);
-    // A field expires that no client accesses. That counts as a change only if it happens after WATCH.
+    // A field expires while no client accesses it. That counts as a change only if it happens after WATCH.
     assert!(one.call(&["DEBUG", "SET-ACTIVE-EXPIRE", "0"]).is_ok());
     one.call(&["HSET", "hash", "stays", "1"]);
     for (expires_before, expected) in [(true, "1"), (false, "null")] {
-        // Longer than the field lives. To ask whether it has expired would remove it.
+        // Sleep until the field has expired. Polling the field would remove it.
         let pause = || std::thread::sleep(Duration::from_millis(130));
         wait_until("WATCH comes on the intended side of the expiry", || {
             let began = Instant::now();
@@ -339,7 +339,7 @@ fn keys_are_evicted_at_maxmemory_only_with_an_eviction_policy() {
 
 #[test]
 fn an_lfu_policy_evicts_the_keys_that_are_used_seldom() {
-    // With this factor every use counts.
+    // With this factor every access increments the LFU counter.
     let options = ["--maxmemory-policy", "allkeys-lfu", "--lfu-log-factor", "0"];
     let node = Node::temporary(BINARY, &options);
     let mut client = node.client();
@@ -374,9 +374,9 @@ fn restore_sets_how_often_and_when_a_key_was_used() {
         assert!(client.call(&args).is_ok());
         client.call(&["OBJECT", option, key]).integer()
     };
-    // It falls by 1 when a minute ends.
+    // The LFU counter decays by 1 when a minute ends.
     assert!((99..=100).contains(&restore("often", "FREQ", "100")));
-    // The node has not run for so long.
+    // This idle time is longer than the node's uptime.
     assert!((1000..1100).contains(&restore("old", "IDLETIME", "1000")));
     assert!(client.call(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]).is_ok());
     assert!(client.call(&["OBJECT", "FREQ", "often"]).is_error_code("ERR"));
@@ -440,7 +440,7 @@ fn only_a_large_node_may_use_huge_pages() {
     }
     let node = Node::temporary(BINARY, &[]);
     assert!(!may_use_them(&node.pid().to_string()));
-    // Memory that holds only zeros may never be touched.
+    // Fill the values with ones, because pages that hold only zeros might never become resident.
     let mut client = node.client();
     client.call(&["SETRANGE", "zeros", "10000000", "x"]);
     for number in 0..30 {

@@ -22,8 +22,8 @@ fn example(name: &str) -> String {
     path.to_str().expect("the repository's path is text").to_owned()
 }
 
-/// Runs a program. When this count of its key has reached `enough`, the key's master is killed. Returns the
-/// lines that the program prints.
+/// Runs a program. `count` is a command and a key. When its reply reaches `enough`, the key's master is
+/// killed. Returns the lines that the program prints.
 fn lines_despite_killed_master(program: &mut Command, count: [&str; 2], enough: i64) -> Vec<String> {
     let mut cluster = CLUSTERS.lend();
     // A replica that has only just come back would not take over.

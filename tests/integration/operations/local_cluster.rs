@@ -79,7 +79,7 @@ fn up_starts_a_cluster_and_starts_it_again_with_its_data() {
     cluster.kill(gone);
     let text = succeeded(&holdfast(&[&["up", "--detach"], &options[..]].concat()));
     assert!(text.contains(&format!("5 nodes run already; started: {gone}")), "{text}");
-    // `up` also starts a node again that still runs when `up` looks, and ends before it answers.
+    // `up` also restarts a node that is still running when `up` checks, but exits before it answers.
     let going = first_port + 3;
     cluster.signal(going, "-STOP");
     cluster.kill(gone);

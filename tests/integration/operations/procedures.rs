@@ -225,7 +225,7 @@ fn import_copies_long_keys_in_chunks_and_changes_nothing_when_some_are_missing()
     assert_eq!(to.call(&["PTTL", "long"]).integer(), -1);
     assert!(to.call(&["GET", "text"]).text() == text, "the text has changed");
     assert!((1..=3_600_000).contains(&to.call(&["PTTL", "text"]).integer()));
-    // Only what the cancelled import has left is there besides, until it expires.
+    // The only other key is the temporary key of the cancelled import, which will expire.
     assert_eq!(to.call(&["DBSIZE"]).integer(), 3);
 }
 
@@ -291,7 +291,8 @@ fn backups_of_replicas_restore_flushed_keys() {
     let told: Vec<String> = shards.iter().map(import).collect();
     holdfast_harness::mixed_keys::assert_all_there(&mut connect(&addresses), "kept", 0..300);
 
-    // The key of one set came before the members in the other shards, that of the other one after them.
+    // The key `early` was imported before the set's members in the other shards, and the key `late` after
+    // them.
     let count = |master, name: &str| cluster.ask(master, &["ZCARD", name]);
     assert!(
         told[0].contains("parts are missing") && told[0].contains("import the backup of the shard"),
@@ -308,7 +309,7 @@ fn backups_of_replicas_restore_flushed_keys() {
         cluster.ask(first, &["ZRANGE", &early, "-1", "-1"]).flat()
     );
 
-    // A part that no backup has.
+    // Simulate a part that no backup has.
     assert!(cluster.ask(first, &["HF.ZRESTORE", &early, "PART", "7", "BEGIN", "REPLACE"]).is_ok());
     assert!(count(first, &early).is_error_code("ERR"));
     assert!(cluster.ask(first, &["HF.ZRESTORE", &early, "ACCEPTLOSS"]).is_ok());

@@ -14,7 +14,7 @@ use holdfast_test_support::wait::{TIMEOUT, wait_for};
 const SUITE: Suite = crate::suite("remedies");
 const DOCUMENTS: [&str; 2] =
     [include_str!("../../../docs/failure-modes.md"), include_str!("../../../docs/operations.md")];
-/// A log of many segments, which all stay.
+/// Options for a log of many segments, none of which is removed.
 const SEGMENTS: [&str; 6] =
     ["--wal-segment-size", "1mb", "--checkpoint-log-size", "1gb", "--scrub-rate", "0"];
 
@@ -208,7 +208,7 @@ fn a_node_that_cannot_join_does_so_when_its_secret_its_directory_or_its_address_
 
     cluster.nodes[3].add_options(&["--cluster-announce-ip", "127.0.0.9"]);
     cluster.restart(3);
-    // Its answer would come only after a minute.
+    // Do not wait for the reply to MEET, which would take a minute.
     let mut waiting = cluster.client(3);
     waiting.send(&["CLUSTER", "MEET", "127.0.0.1", &cluster.nodes[0].port.to_string()]).expect("it is sent");
     cluster.wait_until("the node to be admitted", TIMEOUT, || {

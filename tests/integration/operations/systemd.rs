@@ -38,7 +38,7 @@ impl Supervisor {
         node
     }
 
-    /// Whether the node reports this within this time.
+    /// Whether the node reports `what` within `timeout`.
     fn is_notified(&self, what: &str, timeout: Duration) -> bool {
         let deadline = Instant::now() + timeout;
         let mut buffer = [0; 4096];
@@ -76,7 +76,7 @@ fn the_watchdog_is_not_notified_while_a_worker_hangs() {
         supervisor.discard_notifications();
         !supervisor.is_notified("WATCHDOG=1", WATCHDOG * 2)
     };
-    // When the whole machine has stood still for a moment, the node begins to count anew.
+    // Try three times: when the whole machine stalls for a moment, the node restarts its timer for hangs.
     assert!((0..3).any(is_silent), "alive although a worker hangs\n{}", node.log());
     assert!(node.log().contains("who=\"worker-"), "the log must name the worker\n{}", node.log());
     assert!(client.read().expect("it wakes up").is_ok());
@@ -90,7 +90,7 @@ fn the_watchdog_is_notified_while_a_worker_runs_a_long_command() {
     assert!(supervisor.is_notified("READY=1", TIMEOUT), "{}", node.log());
     let mut client = node.client();
     client.send(&["EVAL", "while true do end", "0"]).expect("sent");
-    // Without progress a thread is late after half of the watchdog's time.
+    // A thread that reports no progress would count as hung after half of the watchdog's time.
     std::thread::sleep(WATCHDOG * 2);
     supervisor.discard_notifications();
     assert!(supervisor.is_notified("WATCHDOG=1", WATCHDOG * 2), "{}", node.log());

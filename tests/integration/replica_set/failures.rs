@@ -1,4 +1,4 @@
-//! When members die or fall silent, a request has its true answer or a closed connection.
+//! When members die or fall silent, a request either gets its correct answer, or its connection is closed.
 
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -118,7 +118,7 @@ fn a_member_that_is_cut_off_closes_its_port_and_its_clients_are_given_nothing() 
     set.pause(2);
     let mut operator = set.client(0);
     send(&mut operator, "ACL SETUSER nobody");
-    // Its reply waits for a replica, and so for ever.
+    // The reply to this write would wait for ever, because both replicas are paused.
     send(&mut own, "SET k v");
     assert_closed(&mut own);
     set.wait_until("the port to close", TIMEOUT, || {

@@ -121,7 +121,7 @@ fn a_lone_node_whose_queue_is_empty_serves_at_once() {
     set.restart(0);
     assert_eq!(set.service_client(0).say("LPUSH queue job"), "1");
 
-    // As when the line `replica-set` is lost from its file.
+    // Simulate that the line `replica-set` was lost from the node's configuration file.
     set.stop(0);
     let port = holdfast_harness::ports::free_port();
     let _reader = Node::started(SUITE.binary, &set.directory_of(0), &["--metrics-port", &port.to_string()]);

@@ -1,4 +1,4 @@
-//! A planned failover is invisible: connections move to the new master with all that they have.
+//! A planned failover is invisible: connections move to the new master with all their state.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -100,7 +100,8 @@ fn sessions_move_with_all_that_they_have() {
         let list = say(&mut admin, "CLIENT LIST");
         (list.matches("flags=b").count() < 9).then_some(list)
     });
-    // From the first member's own clients to forwarded ones and back, and from one link to another.
+    // These handovers turn direct sessions into forwarded ones and back, and move forwarded ones to another
+    // link.
     for successor in [1, 2, 0] {
         set.wait_until("the handover", TIMEOUT, || {
             Some(say(&mut operators[successor], "CLUSTER FAILOVER")).filter(|reply| reply != "OK")
@@ -168,7 +169,7 @@ fn busy_clients_get_no_error_miss_no_message_and_run_nothing_twice() {
     set.assert_no_errors_logged();
 }
 
-/// More than the sockets and the link take from a master whose client does not read, bytes.
+/// More bytes than the sockets and the forwarding link can buffer for a client that does not read.
 const STALLING_BYTES: usize = 6 << 20;
 
 /// Asks for a reply that keeps the session with its master until the client reads.
@@ -208,7 +209,7 @@ fn a_successor_takes_no_client_for_idle_and_expires_no_key_behind_a_subscribers_
         let count = info_number(set.nodes[1].address(), "expired_keys").ok();
         (count != Some(1)).then(|| format!("{count:?}"))
     });
-    // It is told, or its closed connection says that it may have missed something.
+    // The subscriber either gets the event, or is disconnected and so knows that it may have missed one.
     let mut heard = || {
         slow.read()?;
         slow.try_call(&["PING"])
@@ -247,7 +248,7 @@ fn a_message_that_waits_for_a_slow_replica_reaches_the_subscribers_of_the_succes
         });
         let is_acknowledged = publisher.read().and_then(|_| publisher.read()).is_ok();
         say(&mut set.service_client(successor), "PUBLISH news second");
-        // On a busy machine it may come too late, and is disconnected.
+        // On a busy machine the subscriber's session may move too late, and is then disconnected.
         if let (true, Ok(message)) = (is_acknowledged, subscriber.read()) {
             assert_eq!(message.flat(), "message news first", "round {round}");
         }
@@ -263,7 +264,7 @@ fn a_subscriber_gets_nothing_that_another_member_passes_on() {
     let set = ReplicaSet::formed(SUITE, "passed-on", &[]);
     let [mut moving, mut staying] = [set.service_client(0), set.client(0)];
     [&mut moving, &mut staying].into_iter().for_each(|it| dialogue(it, &[("SUBSCRIBE news", "subscribe")]));
-    // As a former master's message does that comes late, when the subscriber has got it there already.
+    // Simulate a late message from a former master, where the subscriber would have received it already.
     set.ask(1, &["PUBLISH", "news", "passed-on"]);
     assert_eq!(staying.read().unwrap().flat(), "message news passed-on");
     set.ask(0, &["PUBLISH", "news", "own"]);
@@ -313,7 +314,7 @@ fn a_successor_does_not_wait_for_a_subscriber_that_has_disconnected() {
 #[test]
 fn a_member_that_stops_answers_every_request_that_has_run() {
     let mut set = ReplicaSet::formed(SUITE, "stops", &[]);
-    // The master, then a member that forwards.
+    // Member 0 is the master in the first round, and forwards in the second.
     for member in [0, 0] {
         let (mut stays, mut blocked) = (set.service_client(1), set.service_client(member));
         dialogue(&mut stays, &[("FLUSHALL", "OK")]);
@@ -400,7 +401,8 @@ fn is_closed_within_a_task(mut client: Client, phase: u32, working: &AtomicUsize
 #[test]
 fn a_member_that_stops_closes_busy_clients_in_their_longest_pauses() {
     let mut set = ReplicaSet::formed(SUITE, "pauses", &[]);
-    // A busy machine makes pauses within tasks, too. Closes at any moment would hit nine of twelve clients.
+    // A busy machine makes pauses within tasks, too. Closing at random moments would hit nine of twelve
+    // clients within a task.
     let were_spared = (0..8).any(|_| {
         let (working, member) = (&AtomicUsize::new(0), (set.wait_until_settled() + 1) % 3);
         let clients: Vec<Client> = (0..12).map(|_| set.service_client(member)).collect();

@@ -10,7 +10,8 @@ use holdfast_test_support::wait::TIMEOUT;
 use super::SUITE;
 use crate::tool::{assert_has, tool};
 
-/// What a node says that does not start with these further options. They are taken back afterwards.
+/// Starts the node with the extra `options`, which it must refuse, and returns what it logs. Then adds the
+/// options `back` to undo them.
 fn refusal_at_start(node: &mut Node, options: &[&str], back: &[&str]) -> String {
     let before = node.log().len();
     node.add_options(options);
@@ -244,7 +245,7 @@ fn tools_say_what_members_lack_and_one_that_stops_waits_for_a_slow_master() {
     {
         assert_has(&tool(&command).unwrap_err(), &["run holdfast cluster create"]);
     }
-    // As an old Redis would that starts while the port is closed.
+    // Occupy the service port while it is closed, as an old Redis might.
     let other_program = std::net::TcpListener::bind(set.service_address(2)).expect("the port is closed");
     set.form();
     assert_has(&status(), &["PROBLEM", &format!("{}: it has databases 16, others have 32", all[1])]);
@@ -259,7 +260,7 @@ fn tools_say_what_members_lack_and_one_that_stops_waits_for_a_slow_master() {
     drop(other_program);
     until_readyz_says("ok");
 
-    // A replica that went without the decision would leave the writes waiting for it.
+    // A stopping replica must wait until it is out of the in-sync set. Otherwise writes would wait for it.
     let before = set.nodes[1].log().len();
     set.pause(0);
     set.nodes[1].signal(libc::SIGTERM);
@@ -270,7 +271,7 @@ fn tools_say_what_members_lack_and_one_that_stops_waits_for_a_slow_master() {
             .is_some_and(|(_, rest)| rest.lines().skip(1).any(|line| line.contains("checkpoint")));
         (!is_done).then_some(log)
     });
-    // Time in which it must not give up on its master.
+    // During this time the replica must not give up on its master.
     std::thread::sleep(std::time::Duration::from_secs(2));
     set.resume(0);
     assert!(set.nodes[1].wait().success());
@@ -284,7 +285,7 @@ fn create_succeeds_again_only_when_all_members_are_well() {
     limit("3");
     std::thread::scope(|scope| {
         let create = scope.spawn(|| tool(&format!("cluster create {}", set.addresses().join(" "))));
-        // Time in which it must not end.
+        // During this time `cluster create` must not finish.
         std::thread::sleep(std::time::Duration::from_secs(1));
         assert!(!create.is_finished());
         limit("0");

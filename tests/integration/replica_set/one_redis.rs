@@ -163,7 +163,7 @@ fn tls_certificates_permissions_and_the_clients_address_reach_the_master() {
     let log = say(&mut set.client(0), "ACL LOG");
     assert!(log.contains(&format!("laddr={} ", set.service_address(1))), "{log}");
 
-    // redis-cli would connect again without a word, but with another id.
+    // redis-cli would reconnect silently, but its client id would change.
     let mut moving = cli().stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let (mut input, mut output) =
         (moving.stdin.take().unwrap(), BufReader::new(moving.stdout.take().unwrap()));

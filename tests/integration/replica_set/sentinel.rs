@@ -90,7 +90,7 @@ fn every_member_answers_as_a_sentinel_through_a_handover_and_an_election() {
     await_answer(&set, &mut asking, &["SENTINEL", "SENTINELS", NAME], &["flags s_down,sentinel"]);
     assert!(asking.call(&["SENTINEL", "CKQUORUM", NAME]).flat().starts_with("OK 2 usable"));
 
-    // It comes back with only its own port, and with a host name.
+    // The member comes back with only its own port, and with a host name.
     set.nodes[second].add_options(&["--service-port", "0", "--sentinel-port", "0"]);
     set.nodes[second].add_options(&["--cluster-announce-hostname", "localhost"]);
     set.restart(second);

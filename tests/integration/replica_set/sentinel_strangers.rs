@@ -54,7 +54,7 @@ fn check_limits(set: &ReplicaSet) {
         assert_eq!(subscriber.call(&["SUBSCRIBE", &number.to_string()]).is_error_code("ERR"), number == 64);
     }
 
-    // This one asks and never reads. The node stops reading, too, and then closes the connection.
+    // This client asks and never reads. The node stops reading, too, and then closes the connection.
     let mut deaf = TcpStream::connect(address).expect("a connection");
     deaf.set_write_timeout(Some(Duration::from_secs(60))).expect("a socket option");
     let questions = encode(&["SENTINEL", "MASTERS"]).repeat(1000);
@@ -62,7 +62,7 @@ fn check_limits(set: &ReplicaSet) {
         (0..2000).find_map(|_| deaf.write_all(&questions).err()).expect("it takes questions without end");
     assert_ne!(error.kind(), std::io::ErrorKind::WouldBlock, "a client that does not read stays connected");
 
-    // More idle connections than `maxclients` keep neither questions nor the clients of the data out.
+    // More idle connections than `maxclients` must lock out neither Sentinel queries nor data clients.
     let crowd: Vec<Client> = (0..150).map(|_| sentinel(set, 0)).collect();
     assert!(sentinel(set, 0).call(&MASTER).flat().contains("flags master"));
     assert!(set.ask(0, &["SET", "key", "value"]).is_ok());

@@ -1,5 +1,5 @@
-//! Lua scripts: what Redis does not promise. After a crash either all changes of a script are there or none,
-//! and no script stops the node.
+//! Guarantees for Lua scripts that Redis does not give. After a crash either all changes of a script are
+//! there or none, and no script stops the node.
 
 use std::time::{Duration, Instant};
 
@@ -113,7 +113,7 @@ fn script_show_returns_the_text_of_a_known_script() {
     assert!(client.call(&["SCRIPT", "SHOW", &sha]).is_error_code("NOSCRIPT"));
 }
 
-/// Scripts take slots as they go, in any order, beside commands over several slots. No client waits for ever,
+/// Scripts lock slots as they go, in any order, beside commands over several slots. No client waits for ever,
 /// and each script is executed as a whole.
 #[test]
 fn scripts_with_undeclared_keys_do_not_deadlock() {
@@ -214,8 +214,7 @@ fn no_script_stops_the_node() {
         "local t, l = {}, {} for i = 1, 1e6 do t[i] = 1 end for i = 1, 9000 do l[i] = t end setmetatable(t, {__lt = table.maxn}) table.sort(l)",
         "local t = {} for i = 1, 1e6 do t[i] = i end
          table.sort(t, string.gmatch(string.rep(string.rep('b', 40) .. 'xc', 1e6), 'b*b*c'))",
-        // Lua's sort needs as many steps as the square of the length for this order: whatever it takes as the
-        // middle is the second smallest.
+        // This order makes Lua's quicksort quadratic: each pivot is the second smallest element.
         "local t, last = {}, 1e6 for i = 1, last do t[i] = i end
          for first = last - 5, 1, -2 do
              local middle = math.floor((first + last) / 2)
@@ -242,7 +241,7 @@ fn no_script_stops_the_node() {
         "return struct.unpack('>!8i8', 'x', 9007199254740991)",
         "return string.find(string.rep('a', 200000), '(' .. string.rep('a?', 100000) .. ')')",
         "return ('x'):gsub(string.rep('x?', 100000), '')",
-        // Searches for a long pattern where hardly any of Lua's nested calls in C is left.
+        // Searches for a long pattern when Lua's limit of nested C calls is almost reached.
         "local calls, text, pattern = 0, string.rep('a', 3000), string.rep('a*', 999)
          local function nest(match)
              calls = calls + 1
@@ -310,8 +309,8 @@ fn no_script_stops_the_node() {
     assert!(node.resident_kib() < 2 << 20, "{} KiB", node.resident_kib());
 }
 
-/// Lua's own hash leaves out most characters of long texts. Then each of these is compared with all others,
-/// for a minute.
+/// Stock Lua's string hash skips most characters of a long string. With it, these strings would collide, and
+/// the script would take a minute.
 #[test]
 fn a_script_reads_many_long_texts_that_differ_in_a_few_characters() {
     let node = Node::temporary(SUITE.binary, &["--busy-reply-threshold", "10000"]);

@@ -22,7 +22,7 @@ fn a_key_rule_without_permissions_is_refused() {
         for rule in ["%", "%~", "%~key", "(%)", "(%~ +get)", "%X~key"] {
             assert!(client.call(&["ACL", "SETUSER", "app", rule]).is_error_code("ERR"), "{rule}");
         }
-        // Without a pattern it may be taken or refused, but the user can still be shown.
+        // A rule without a pattern may be accepted or refused, but ACL LIST must still work.
         for rule in ["%R", "%RW", "(%W)"] {
             client.call(&["ACL", "SETUSER", "app", rule]);
             assert!(client.call(&["ACL", "LIST"]).flat().contains("default"));

@@ -136,7 +136,7 @@ fn a_revoked_node_loses_its_open_connections_and_the_others_go_on() {
     wait_for_keys(2, 1);
     wait_until_linked(&cluster, &[0, 1, 2]);
 
-    // An older list comes first, as when lists are appended.
+    // An older revocation list comes first in the file, as when lists are appended.
     let script = "ca() { openssl ca -config ca.conf -cert ca.crt -keyfile ca.key \"$@\"; }
         ca -gencrl -out old.crl; ca -revoke 2.crt; ca -gencrl -out new.crl
         cat ca.crt old.crl new.crl > new.pem; mv new.pem trusted.pem";

@@ -171,7 +171,7 @@ fn a_peer_that_sends_its_hello_byte_by_byte_is_disconnected() {
         if stream.write_all(&[byte]).is_err() {
             break;
         }
-        // At this pace, 400 bytes take twice the time that a hello has.
+        // At this pace, 400 bytes take twice the time limit for a hello.
         assert!(sent < 400, "the connection is still open");
         std::thread::sleep(Duration::from_millis(50));
     }
@@ -304,7 +304,7 @@ fn without_a_cluster_secret_the_password_guards_the_bus_and_can_be_changed_on_on
     let id = cluster.id(0);
     assert!(cluster.ask(1, &["CLUSTER", "REPLICATE", &id]).is_ok());
     let mut passwords = ["", ""];
-    // By restarts with another configuration, from no password to one to another; then at run time.
+    // Set a first password and then a second one by restarts, and a third one at run time.
     for (password, by_restart) in [("first", true), ("second", true), ("third", false)] {
         for node in [1, 0] {
             if by_restart {

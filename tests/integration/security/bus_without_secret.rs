@@ -13,7 +13,7 @@ const ADMIN: &str = "admin on >admin-password ~* &* +@all";
 
 fn as_admin(node: &Node, command: &str) -> String {
     let mut client = node.client();
-    // It fails while there is no such user. Then `default` has all permissions.
+    // AUTH fails while there is no such user. Then `default` has all permissions.
     client.say("AUTH admin admin-password");
     client.say(command)
 }

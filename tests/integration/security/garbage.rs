@@ -101,8 +101,7 @@ fn random_garbage_on_the_data_port_affects_no_other_client() {
     let mut bystander = node.client();
     let mut rng = fastrand::Rng::with_seed(11);
     let mut before = 0;
-    // After the first 1,000 rounds, 60 MB follow, so that a node that does not free what it has read shows
-    // it.
+    // After the first 1,000 rounds, 60 MB follow, so that a leak of the received bytes would be visible.
     for round in 0..3000 {
         if round == 1000 {
             // By now the node has the memory that it needs for this many clients at a time.

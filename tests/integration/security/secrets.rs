@@ -84,12 +84,12 @@ fn data_archive_and_backup_are_their_owners_alone_whatever_the_umask() {
         [&data, &archive, &backup].into_iter().flat_map(|top| all_within(top)).filter(is_open).collect();
     assert!(open.is_empty(), "{open:?}");
 
-    // As `cp -r` leaves it.
+    // Make the folder readable by others, as `cp -r` would.
     std::fs::set_permissions(data.join("wal"), PermissionsExt::from_mode(0o755)).expect("it is ours");
     node.start();
     assert!(!is_open(&data.join("wal")));
 
-    // So root must not leave files in the directory of another user's node.
+    // Files are private to their owner, so root must not create any in the directory of another user's node.
     node.terminate();
     if std::os::unix::fs::chown(data.join("node"), Some(65534), None).is_ok() {
         for args in [["salvage", "--accept-loss", &dir], ["cluster", "recover", &dir]] {

@@ -28,7 +28,7 @@ enum CancelledAt {
 #[derive(PartialEq, Eq, Debug)]
 enum Outcome {
     Cancelled,
-    /// It was too late.
+    /// The cancellation came too late.
     Moved,
 }
 
@@ -66,7 +66,8 @@ impl CancelledAt {
         Some(if cancelled == 0 { Outcome::Moved } else { Outcome::Cancelled })
     }
 
-    /// The steps that this node shows before the end. The target does not know at which one the source is.
+    /// The steps that this node shows before the end. The target does not know which step the source has
+    /// reached.
     fn steps(self) -> &'static [&'static str] {
         match self {
             Self::Source => &STEPS[..4],
@@ -127,7 +128,8 @@ fn a_migration_cancelled_at_any_step_leaves_everything_at_the_source_and_can_beg
                 }
                 wait_for_end(&cluster, from);
             }
-            // When the slots are being handed over, it may be too late each time. Then the reply has said so.
+            // When the slots are being handed over, every cancellation may come too late. Then the reply has
+            // said so.
             assert!(is_cancelled || step == "failover", "{at:?}: no migration was cancelled at {step}");
             println!("{at:?} at {step}: cancelled: {is_cancelled}");
             let (from, to) = two_masters(&cluster, first);

@@ -56,8 +56,7 @@ impl Victim {
     }
 }
 
-/// All pairs of a step and a victim. Every five of them, from the first on, have each step and each victim
-/// once.
+/// All pairs of a step and a victim. Each consecutive group of five has each step and each victim once.
 fn steps_and_victims(seed: u64) -> Vec<(&'static str, Victim)> {
     let mut victims = VICTIMS;
     fastrand::Rng::with_seed(seed).shuffle(&mut victims);
@@ -189,7 +188,8 @@ fn a_shard_joins_nodes_are_killed_at_any_step_of_a_migration_and_the_shard_leave
     }
     remove_shard(&mut cluster, &clients, new);
     // A node that was killed cannot answer. Until another one leads, a client that asks for its slots may get
-    // this error, and has to ask again. So do clients that still know a node that has left the cluster.
+    // this error, and has to ask again. The same happens to clients that still know a node that has left the
+    // cluster.
     let errors = clients.observed.errors();
     println!("errors: {errors:#?}");
     assert!(errors.keys().all(|text| text.starts_with("CLUSTERDOWN ")), "{errors:#?}\n{}", cluster.logs());

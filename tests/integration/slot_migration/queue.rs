@@ -123,7 +123,8 @@ fn a_reshard_takes_few_migrations_loses_no_write_and_leaves_a_master_that_can_be
     let writers = BackgroundWriters::start(&cluster.ports(), 2, &tag);
 
     run_tool(&cluster, "redis-cli", &reshard_args(&cluster, from, new, SLOTS));
-    // Each master's CLUSTER NODES waits for the last slots, also at a master that only was told of them.
+    // CLUSTER NODES waits until the last slots have moved, even on a master that is neither source nor
+    // target.
     assert_eq!(cluster.master_of_slot(other, SLOTS as u16 - 1), new);
     assert_eq!(slot_count(&cluster, new), SLOTS);
     let migrations = migrations_seen_by(&mut cluster.client(from)).len();
@@ -228,7 +229,7 @@ fn valkey_cli_moves_slots_atomically() {
     );
     assert_eq!(wait_for_end(&cluster, from).0, "success");
     assert_eq!(migrations_seen_by(&mut cluster.client(from))[0]["slot_ranges"], "7000-7000");
-    // The arguments above are those of this tool. Debian has no version with the option.
+    // valkey-cli sends the arguments used above. Debian has no version of it that migrates slots atomically.
     let program = "/opt/valkey/bin/valkey-cli";
     if !Path::new(program).exists() {
         return;

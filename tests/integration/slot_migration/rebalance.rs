@@ -49,7 +49,7 @@ fn holdfast_rebalances_slots_under_load_and_draws_what_it_does() {
         row.to_owned()
     };
     assert_ne!(row("now    "), row("then   "), "{text}");
-    // One slot more or less, by which master has the odd one.
+    // The count varies by one, depending on which master has the leftover slot.
     let is_done = |count: &&str| text.contains(&format!("{count} slots were moved"));
     let count = ["999", "1000"].into_iter().find(is_done).expect("the tool says how many slots it has moved");
     assert!(text.contains(&format!(" of {count} slots, ")), "no progress was drawn: {text}");

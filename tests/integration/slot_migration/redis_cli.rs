@@ -133,7 +133,7 @@ fn redis_cli_imports_keys_of_every_type_from_a_redis_server() {
             router.call(&command.split(' ').collect::<Vec<_>>()).expect("the cluster answers")
         };
         let mut differences = sample_data::differences(replies, ask);
-        // MIGRATE sends how long a key still lives, so its end moves by the time of the transfer.
+        // MIGRATE sends a key's time to live, so the expiry time shifts by the duration of the transfer.
         differences.retain(|line| !line.starts_with("PEXPIRETIME "));
         differences
     };

@@ -207,8 +207,8 @@ impl CommandGenerator {
         format!("{kind}{}", self.rng.u8(..4)).into_bytes()
     }
 
-    /// An entry's ID: most often one of the last entries, or for a new one (`is_new`) the newest or slightly
-    /// more.
+    /// An entry's ID: most often one of the last entries, or, for a new entry (`is_new`), the newest ID or a
+    /// slightly higher one.
     fn entry_id(&mut self, is_new: bool) -> Vec<u8> {
         self.newest_entry += u64::from(is_new && self.rng.bool());
         let back = if is_new { 0 } else { self.rng.u64(..40).min(self.newest_entry) };

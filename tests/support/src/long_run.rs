@@ -1,4 +1,4 @@
-//! Tests that take long. An ordinary run has them shorter, or ignores them (`#[ignore]`, with the reason);
+//! Tests that take long. An ordinary run shortens them, or ignores them (`#[ignore]`, with the reason);
 //! `.ci/long` runs them in full.
 
 /// Whether tests run in full: with `HOLDFAST_TEST_LONG=1` in the environment, as `.ci/long` sets it.

@@ -1,8 +1,8 @@
 //! Makes a Lua script from any bytes. Random text is hardly ever valid Lua, so the bytes choose the rules of
 //! a grammar instead.
 //!
-//! In a rule, `$` and a letter stand for one of the rules that `rules` has for the letter. The first rule
-//! of each list leads to an end; it is taken when the bytes are used up, or when rules are nested deeply.
+//! In a rule, `$` and a letter stand for one of the rules that `rules` has for the letter. The first rule of
+//! each list ends the recursion; it is taken when the bytes are used up, or when rules are nested deeply.
 
 const DEPTH_MAX: usize = 7;
 

@@ -98,8 +98,8 @@ fn unify_scores(reply: &mut Reply) {
     }
 }
 
-/// Removes the fields of XINFO that Redis 7.0 lacks or counts otherwise, because the installed redis-server
-/// may be as old. Since 7.2 a group also has consumers that have never received an entry.
+/// Removes the fields of XINFO that Redis 7.0 lacks or counts differently, because the installed redis-server
+/// may be 7.0. Since 7.2 a group also has consumers that have never received an entry.
 fn forget_newer_fields(reply: &mut Reply) {
     const NEWER: [&str; 7] = ["consumers", "entries-read", "lag", "nacked-count", "idmp-", "pids-", "iids-"];
     let Some(elements) = reply.elements() else { return };

@@ -10,9 +10,9 @@ use std::path::PathBuf;
 /// version that writes them.
 const ADD: &str = "HOLDFAST_ADD_SAMPLES";
 
-/// The bytes that a line holds; more of them continue in the next line.
+/// Bytes per line of a sample.
 const LINE_BYTES: usize = 64;
-/// As many equal bytes are written as one of them and their number.
+/// A run of at least this many equal bytes is written as one byte and a count.
 const EQUAL_BYTES: usize = 16;
 
 /// A sample's name and its bytes.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 /// How long a test waits for something that must happen. Only a failing test waits this long.
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Waits until `complaint` returns `None`. Until then it says what is missing.
+/// Waits until `complaint` returns `None`. Until then, `complaint` returns a text that says what is missing.
 ///
 /// # Panics
 /// When it still returns a complaint after `timeout`.

@@ -1,4 +1,4 @@
-//! Queues of jobs and of messages. Their applications note what happens to each
+//! Queues of jobs and of messages. The applications record what happens to each job or message
 //! ([`crate::applications::ledger`]).
 
 use super::programs::Application;

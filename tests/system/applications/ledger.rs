@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-/// Fewer jobs say little.
+/// A run with fewer jobs than this proves too little.
 const JOBS_MIN: usize = 200;
 
 /// What happened to the jobs that did not go well.
@@ -19,8 +19,8 @@ struct Complaints<'a> {
     done_too_often: Vec<(&'a str, Vec<&'a str>)>,
 }
 
-/// Asserts that every queued job was done, and none more often than its library's rules allow. So many jobs
-/// may be missing that the library itself loses when a server dies.
+/// Asserts that every queued job was done, and none more often than its library's rules allow. Up to
+/// `lost_max` jobs may be missing, because the library itself loses that many when a server dies.
 pub fn judge(ledger: &str, lost_max: usize) {
     let queued = ledger.lines().filter(|line| line.starts_with("queued ")).count();
     let Complaints { lost, done_too_often } = complaints(ledger);

@@ -1,7 +1,7 @@
 //! Applications that people run on Redis, from the package registries. They work unchanged while a server is
 //! killed in the middle of their work: the master of a cluster that `holdfast up` has started, or, for a
 //! library that knows no cluster, a single node that comes back at once. Their programs are in
-//! `tests/clients`. These count everything by numbers of their own.
+//! `tests/clients`. These programs number and count their work themselves.
 
 use crate::BINARY;
 /// Judges what applications note about their jobs.

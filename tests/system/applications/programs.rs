@@ -1,4 +1,5 @@
-//! Installs applications, runs their programs from `tests/clients`, and kills a server when these ask for it.
+//! Installs applications, runs their programs from `tests/clients`, and kills a server when a program asks
+//! for that.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -16,7 +17,7 @@ use tempfile::TempDir;
 
 use super::{BINARY, NODE_PACKAGES, NODE_REDIS, PYTHON_PACKAGES, TARGET, ledger};
 
-/// Programs that hang end after so many seconds. So none outlives a killed test for long.
+/// Programs that hang end after this many seconds. So none outlives a killed test for long.
 const TIMEOUT_S: &str = "120";
 /// The same for programs that run until the test stops them.
 const STEADY_TIMEOUT_S: &str = "900";
@@ -149,7 +150,7 @@ impl Application {
         text
     }
 
-    /// Gives its programs this variable.
+    /// Sets an environment variable for the application's programs.
     pub fn set_variable(&mut self, name: &'static str, value: impl ToString) {
         self.environment.push((name, value.to_string().into()));
     }

@@ -27,8 +27,8 @@ struct Library {
     install: fn() -> Option<Application>,
     sender: &'static str,
     worker: &'static [&'static str],
-    /// So many jobs can be on their way to the worker when a member fails, which the library does not fetch
-    /// again within the test.
+    /// The most jobs that may be lost when a member fails. They are on their way to the worker, and the
+    /// library does not fetch them again within the test.
     lost_max: usize,
 }
 
@@ -48,7 +48,7 @@ const LIBRARIES: [Library; 4] = [
         worker: &["-m", "celery", "-A", "with_celery", "worker"],
         lost_max: 1,
     },
-    // Such a job stays in a list, where RQ finds it after some minutes.
+    // A lost job stays in a list, where RQ finds it after some minutes.
     Library {
         name: "RQ",
         install: Application::in_python,
@@ -81,7 +81,7 @@ struct Queue {
     worker: Steady,
     application: Application,
     workers_ended: usize,
-    /// What was found after earlier faults.
+    /// The totals as of the last call of `judge`.
     judged: Outcome,
 }
 
@@ -94,7 +94,7 @@ struct Outcome {
 }
 
 impl Queue {
-    /// Also starts a worker that has ended again, as service managers do.
+    /// Reads the ledger. Also restarts the worker if it has ended, as service managers do.
     fn ledger(&mut self) -> Ledger {
         assert!(!self.sender.has_ended(), "the sender of {} has ended", self.name);
         if self.worker.has_ended() {
@@ -114,7 +114,8 @@ impl Queue {
         ledger
     }
 
-    /// What has happened since the last judgement, to the first `count` acknowledged jobs.
+    /// Returns the outcome since the last `judge`, and the total. Only the first `count` acknowledged jobs
+    /// can count as lost.
     fn outcome(&mut self, count: usize) -> (Outcome, Outcome) {
         let (ledger, before) = (self.ledger(), self.judged);
         let all = Outcome {
@@ -268,7 +269,8 @@ fn job_queues_go_on_through_handovers_a_rolling_restart_and_a_kill() {
         trial.await_new_jobs();
     }
     trial.judge("a rolling restart", |library, outcome| {
-        // A request can cross the close. RQ's worker ends then, and may be in the middle of taking a job.
+        // A request can race with the close of its connection. RQ's worker ends then, and may be in the
+        // middle of taking a job.
         let stranded_max = if library.name == "RQ" { outcome.workers_ended } else { 0 };
         outcome.lost <= stranded_max && outcome.run_twice == 0
     });

@@ -1,5 +1,5 @@
 //! Numbers at the ends of their ranges are answered as redis-server answers them. Hits, misses and refusals
-//! are counted as there.
+//! are counted as in Redis.
 
 use holdfast_harness::client::{Client, Reply};
 use holdfast_test_support::long_run::is_long_run;
@@ -71,7 +71,7 @@ fn extreme_numbers_are_answered_as_redis_answers_them() {
         // An ID below 1 is refused, as by CLIENT KILL.
         "CLIENT LIST ID",
     ];
-    // A member that forwards does not look at numbers, and each write would wait for it.
+    // Only a long run includes a forwarding member: it does not parse numbers, and it slows down each write.
     let servers = if is_long_run() { servers(&[]) } else { servers_of(&[Kind::Lone, Kind::Redis], &[]) };
     compare(&servers, GRAMMAR, OWN);
 }
@@ -86,7 +86,7 @@ fn extreme_numbers_in_cluster_commands_are_answered_as_redis_answers_them() {
 }
 
 /// Tries every template with the numbers of [`EXTREMES`], alone and in a transaction, and compares the
-/// replies. Those to templates that begin with a text of `own` may differ.
+/// replies. Replies may differ for templates that begin with an entry of `own`.
 fn compare(servers: &[Server], grammar: &str, own: &[&str]) {
     let mut clients: Vec<Client> = servers.iter().map(|server| server.client()).collect();
     let mut different = Vec::new();
@@ -129,7 +129,7 @@ fn compare(servers: &[Server], grammar: &str, own: &[&str]) {
                 let last = servers.iter().zip(&replies).next_back().filter(|(last, _)| last.is_redis());
                 let Some((_, redis)) = last.filter(|_| !is_own) else { continue };
                 for (server, ours) in servers.iter().zip(&replies) {
-                    // There WAIT counts a replica.
+                    // In a replica set, WAIT counts one replica.
                     let has_replica = server.kind == Kind::Forwarded && template.starts_with("WAIT");
                     if !has_replica && !are_alike(ours, redis) {
                         different.push(format!("{}: {args:?}: {ours} instead of {redis}", server.name()));

@@ -12,7 +12,7 @@ use holdfast_test_support::wait::wait_for;
 
 use crate::BINARY;
 
-/// How long something may take that is done at once on an idle machine.
+/// Timeout for steps that are instant on an idle machine.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The options of both members. A master that a case keeps busy for seconds is not to be replaced.
@@ -112,7 +112,7 @@ impl Server {
         self.kind == Kind::Redis
     }
 
-    /// For messages.
+    /// The server's name in messages.
     pub fn name(&self) -> &'static str {
         match self.kind {
             Kind::Lone => "holdfast",
@@ -136,7 +136,7 @@ impl Server {
         Client::connect(self.address).expect("the port accepts connections")
     }
 
-    /// A connection without a protocol.
+    /// A raw TCP connection.
     pub fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(self.address).expect("the port accepts connections");
         stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout can be set");
@@ -156,7 +156,8 @@ impl Server {
         }
     }
 
-    /// The connections to its port that its process has not closed. Linux shows the others without an inode.
+    /// Number of connections to the server's port that the server has not closed. Linux lists closed ones
+    /// with inode 0.
     fn open_sockets(&self) -> usize {
         const LISTENS: &str = "0A";
         let (table, port) =

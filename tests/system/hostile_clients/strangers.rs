@@ -76,7 +76,7 @@ fn passwords_are_in_neither_slow_log_nor_process_list_nor_log() {
     let mut slow_logs = Vec::new();
     for server in servers(&secrets) {
         let mut client = server.client();
-        // A replica set was formed by commands.
+        // Reset the slow log, which may hold the commands that formed the replica set.
         assert!(client.call(&["AUTH", "geheim1"]).is_ok() && client.call(&["SLOWLOG", "RESET"]).is_ok());
         for args in [
             &["AUTH", "geheim1"][..],

@@ -23,13 +23,13 @@ use crate::BINARY;
 
 mod operator_errors;
 
-/// The machines' names and cgroups are those of the process, so its tests take turns.
+/// The machines' names and cgroups are per process, so the tests of one process take turns.
 static MACHINES: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
 
 /// How long the nodes may take to answer, a failover on a busy machine included.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// How long something may take that needs a minute by itself (such as the watchdog's time and what follows),
-/// on a busy machine.
+/// Timeout on a busy machine for steps that normally take a minute, such as a watchdog timeout and its
+/// consequences.
 const LONG: Duration = Duration::from_secs(240);
 /// What clients may notice.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -110,8 +110,8 @@ fn from_the_package_to_tls_users_and_alerts_and_the_data_outlast_the_package() {
         checked.starts_with("OK ") && checked.contains(":7101") && checked.ends_with("\nOK"),
         "{checked}"
     );
-    // The machines cannot install it, having no way to Debian. It reads the files that the package has
-    // brought.
+    // Prometheus runs on the host, because the machines cannot reach Debian's packages. It reads the files
+    // that holdfast's package has installed.
     let prometheus =
         Prometheus::start(&testbed.machines[0].root().join("usr/share/holdfast/monitoring/prometheus.yml"));
     wait_until("all nodes are scraped, and are safe", || {
@@ -313,7 +313,7 @@ impl Scenario {
             wait_until("it says what it waits for", || {
                 testbed.property(node, "StatusText").is_ok_and(|text| text == waits)
             });
-            // Time in which it must not report that it is ready.
+            // During this time the node must not report that it is ready.
             std::thread::sleep(Duration::from_secs(2));
             let state = testbed.property(node, "ActiveState").expect("systemctl answers");
             assert_eq!(state, "activating", "a node that is cut off is not ready");
@@ -363,7 +363,7 @@ impl Scenario {
             }
         });
         for node in Testbed::nodes() {
-            // The program from before would be marked as deleted.
+            // If a node still ran the old program, `readlink` would show it as deleted.
             let runs = "readlink /proc/$(systemctl show --value --property=MainPID %)/exe; dpkg-query --show holdfast";
             assert_eq!(self.testbed.on(node, runs).expect("it runs"), "/usr/bin/holdfast\nholdfast\t1.0.1");
         }

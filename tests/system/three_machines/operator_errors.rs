@@ -54,7 +54,7 @@ impl Scenario {
         });
     }
 
-    /// As containers that come back with their old disks.
+    /// All machines come back with their old disks and new addresses, as containers do.
     pub(super) fn give_all_machines_new_addresses(&mut self) {
         let testbed = &self.testbed;
         for node in Testbed::nodes() {

@@ -33,8 +33,8 @@ pub fn dead_links(files: &Files) -> Vec<Finding> {
     findings
 }
 
-/// Messages of failure-modes.md and procedures of operations.md that the list of remedies lacks, and lines of
-/// that list whose message or test is gone.
+/// Finds messages of failure-modes.md and procedures of operations.md that are missing from the list of
+/// remedies. Also finds lines of that list whose message or test is gone.
 pub fn remedies_without_a_test(files: &Files, sources: &[Source]) -> Vec<Finding> {
     const LIST: &str = "tests/tidy/remedies.txt";
     let (messages, procedures) = ("docs/failure-modes.md", "docs/operations.md");
@@ -123,7 +123,7 @@ pub fn dead_paths(files: &Files, sources: &[Source]) -> Vec<Finding> {
             let is_own = |file: &String| {
                 file.strip_suffix(name).is_some_and(|rest| rest.is_empty() || rest.ends_with('/'))
             };
-            // What begins with a point or a bracket is relative or a pattern.
+            // A name that begins with a dot or a bracket is a relative path or a pattern.
             if is_path && name.starts_with(char::is_alphanumeric) && !files.keys().any(is_own) {
                 let text = format!("there is no file {name}: name the one that is meant");
                 findings.push(Finding::new(path, line, text));
@@ -189,7 +189,7 @@ fn links_need_a_file_and_its_heading() {
 
 #[test]
 fn texts_name_only_what_is_there() {
-    // With other slashes, so that this file's own texts name nothing that is missing.
+    // Paths are written with `|` for `/`, so that the check does not report them in this file.
     let path = |text: &str| -> &'static str { text.replace('|', "/").leak() };
     let document = (path("docs|c.md").to_owned(), "`src/b.rs`, b.rs, a/src/b.rs. `c.rs`");
     let files = Files::from([("a/src/b.rs".to_owned(), ""), document]);

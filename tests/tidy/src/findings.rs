@@ -6,17 +6,17 @@
 pub struct Finding {
     /// File, line, what is wrong, and what to do.
     pub text: String,
-    /// What an exception for it names: a file, and something in it.
+    /// The key by which an exception matches this finding: a file, and an item in it.
     pub key: (String, String),
 }
 
 impl Finding {
-    /// A fault in a line of a file, which stands for itself.
+    /// A finding at `line` of `file`. Its key names only the file.
     pub fn new(file: &str, line: usize, text: impl std::fmt::Display) -> Self {
         Self { text: format!("{file}:{line}: {text}"), key: (file.to_owned(), String::new()) }
     }
 
-    /// The same, excepted as `what` in `file`.
+    /// Sets the key, so that an exception for `what` in `file` matches this finding.
     pub fn excepted_as(self, file: &str, what: &str) -> Self {
         Self { key: (file.to_owned(), what.to_owned()), ..self }
     }

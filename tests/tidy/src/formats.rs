@@ -1,9 +1,9 @@
 //! Formats and their document: each file whose head says `FORMAT:` has a row in docs/formats.md, with a test
 //! and a hash. So a format does not change without its document.
 //!
-//! The hash covers the drawing in the file's head, and the types and constants in the code. Functions do not
-//! count: nearly every commit to these files has changed one, and few have changed the bytes. When a function
-//! writes other bytes, the row's test fails. White space and other comments never count.
+//! The hash covers the drawing in the file's head, and the types and constants in the code. Functions are not
+//! hashed: nearly every commit to these files has changed one, and few have changed the bytes. When a
+//! function writes other bytes, the row's test fails. White space and other comments are not hashed either.
 
 use std::collections::BTreeSet;
 
@@ -66,7 +66,7 @@ pub fn check(sources: &[Source], document: &str) -> (Vec<Finding>, String) {
     (findings, lines.join("\n") + "\n")
 }
 
-/// The rows of all tables that have the [`COLUMNS`]: the number of the line, and the places of these columns.
+/// The rows of all tables that have the [`COLUMNS`]: the line number, and the indexes of these columns.
 fn rows(document: &str) -> Vec<(usize, [usize; 3])> {
     let (mut rows, mut columns) = (Vec::new(), None);
     for (index, line) in document.lines().enumerate() {

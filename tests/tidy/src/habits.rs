@@ -40,7 +40,7 @@ pub fn lints_without_a_reason(sources: &[Source]) -> Vec<Finding> {
 pub fn unsafe_without_a_proof(sources: &[Source]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for source in sources {
-        // The last line of the last comment, and whether it is a proof.
+        // The last line of the last comment, and whether it is a safety comment.
         let (mut comment, mut is_proof) = (0, false);
         for pair in source.tokens.windows(2) {
             let [token, next] = pair else { continue };

@@ -35,7 +35,7 @@ impl Package {
         self.manifest.iter().find(is_name).map_or("", |(_, _, name, _)| name)
     }
 
-    /// The files that its libraries and programs begin with; tests, examples and benchmarks are not among
+    /// The crate roots of the package's libraries and programs; tests, examples and benchmarks are not among
     /// them.
     pub fn roots(&self, files: &Files) -> BTreeSet<String> {
         let usual = ["src/lib.rs", "src/main.rs"].into_iter();
@@ -89,7 +89,7 @@ pub fn packages_against_the_order(packages: &[Package]) -> Vec<Finding> {
 struct Import<'m> {
     from: usize,
     path: &'m Named,
-    /// The modules on the way; the last one has what is imported.
+    /// The modules that the path passes through; the last one has the imported item.
     passed: Vec<usize>,
 }
 
@@ -104,8 +104,8 @@ fn imports(modules: &Modules) -> Vec<Import<'_>> {
     imports
 }
 
-/// Where an import leads to a module that the common parent lists below the importing one, in a list in layer
-/// order: the parent, the importing module, the imported one.
+/// Detects an import from a higher layer: the common parent, whose list is in layer order, lists the imported
+/// module after the importing one. Returns the parent, the importing module and the imported one.
 fn against_the_order<'m>(modules: &'m Modules, import: &Import<'_>) -> Option<[&'m Module; 3]> {
     let own = modules.ancestry(import.from);
     import.passed.iter().find_map(|there| {
@@ -138,7 +138,7 @@ pub fn imports_against_the_order(modules: &Modules) -> Vec<Finding> {
     findings.into_values().collect()
 }
 
-/// Groups of files that import each other in a circle. Imports against the layer order do not count: they are
+/// Groups of files that import each other in a cycle. Imports against the layer order do not count: they are
 /// findings already. A `pub use` of a module's own child does not count either, because a module that uses
 /// the name is counted as using the child.
 pub fn circles(modules: &Modules) -> Vec<Finding> {

@@ -28,7 +28,7 @@ mod platform;
 mod formats;
 /// Links and names of files in texts.
 mod documents;
-/// Heads, reasons, proofs and sizes.
+/// Module docs, reasons for lint exceptions, safety comments, and sizes of files.
 mod habits;
 
 use std::sync::LazyLock;

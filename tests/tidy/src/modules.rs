@@ -8,7 +8,7 @@ use crate::tokens::{Kind, Token};
 
 /// A module of a crate.
 pub struct Module {
-    /// As code of the crate writes it: `crate::log::append`.
+    /// The module's path within its crate: `crate::log::append`.
     pub name: String,
     /// The file that holds it.
     pub file: String,
@@ -63,7 +63,7 @@ struct Part<'s> {
 }
 
 impl Modules {
-    /// Reads the crates whose libraries or programs begin with these files.
+    /// Reads the crates whose root files are `roots`.
     pub fn read(sources: &[Source], roots: impl IntoIterator<Item = String>) -> Self {
         let sources = sources.iter().map(|source| (&*source.path, source)).collect();
         let mut modules = Self { all: Vec::new() };
@@ -161,10 +161,12 @@ impl Modules {
         own
     }
 
-    /// The module that has what a path means, and the modules on the way there, through re-exports, too.
-    /// `None` for a path to another crate, and for one that begins with an item of the module itself.
+    /// Resolves the path `parts` in module `from`, following re-exports. Returns the module that has the
+    /// item, and the modules on the way there. `None` for a path to another crate, and for one that begins
+    /// with an item of the module itself.
     pub fn find(&self, from: usize, parts: &[&str]) -> Option<Found> {
-        // Imports of imports end after a few steps; a name like `anyhow::anyhow` would not.
+        // Limit the depth: real chains of imports are short, but a name like `anyhow::anyhow` would loop for
+        // ever.
         self.find_within(from, parts, 8)
     }
 
@@ -201,7 +203,8 @@ impl Modules {
         Some(Found { passed, is_module: true })
     }
 
-    /// Where a name leads that a module imports. The import `asked` does not explain itself.
+    /// Resolves `name` through the imports of `module`. Skips the import `asked`, which is the one being
+    /// resolved.
     fn imported(&self, module: usize, name: &str, asked: &[&str], steps: usize) -> Option<Found> {
         let steps = steps.checked_sub(1)?;
         let imports =

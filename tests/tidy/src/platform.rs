@@ -8,8 +8,8 @@ use crate::modules::Modules;
 #[cfg(test)]
 use crate::source::Source;
 
-/// Paths of other crates, and what to use instead; `None` for those that are allowed. The longest one that
-/// fits counts.
+/// Paths of other crates, and what to use instead; `None` for those that are allowed. The longest matching
+/// path applies.
 const PATHS: &[(&str, Option<&str>)] = &[
     ("std::fs", FILES),
     ("std::hash::RandomState", RANDOM),
@@ -23,7 +23,7 @@ const PATHS: &[(&str, Option<&str>)] = &[
     ("std::process", PROCESS),
     ("std::process::ExitCode", None),
     ("std::thread", THREADS),
-    // They tell about the calling thread and change nothing.
+    // These two only query the calling thread.
     ("std::thread::current", None),
     ("std::thread::panicking", None),
     ("std::time::Instant", CLOCK),
@@ -62,8 +62,8 @@ const RANDOM: Option<&str> = Some("take random numbers as an argument, or use th
 const PROCESS: Option<&str> = Some("have the platform module do it");
 const SYSTEM: Option<&str> = Some("system calls belong to the platform module");
 
-/// Code that bypasses the platform modules, once for each file and path. All crates of a node count; tools
-/// and tests need no simulation.
+/// Code that bypasses the platform modules, once for each file and path. All crates of a node are checked;
+/// tools and tests need no simulation.
 pub fn bypasses(modules: &Modules) -> Vec<Finding> {
     let is_platform = |module: &usize| modules.all[*module].name == "crate::platform";
     let mut findings = BTreeMap::new();
@@ -90,7 +90,7 @@ pub fn bypasses(modules: &Modules) -> Vec<Finding> {
     findings.into_values().collect()
 }
 
-/// The entry of [`PATHS`] that counts for a path.
+/// The entry of [`PATHS`] that applies to a path.
 fn rule(full: &str) -> Option<(&'static str, Option<&'static str>)> {
     let fits = |(path, _): &&(&str, _)| {
         full.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))

@@ -141,8 +141,8 @@ pub fn group(code: &[Token]) -> usize {
     code.len()
 }
 
-/// The items of a file that say what its data are made of: constants, types, macros' calls, with their
-/// attributes; no functions and no imports.
+/// The items of a file that define data: constants, types and macro calls, with their attributes; no
+/// functions and no imports.
 pub fn declarations(code: &[Token]) -> Vec<Token> {
     let (mut kept, mut at) = (Vec::new(), 0);
     while at < code.len() {

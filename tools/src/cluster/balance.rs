@@ -213,8 +213,8 @@ fn follow_a_master(
     Ok(())
 }
 
-/// Whether a node knows this many nodes, and reports that their cluster serves. Its own cluster of one node
-/// may serve, too.
+/// Whether `node` knows at least `node_count` nodes, and reports that the cluster serves. The count is needed
+/// because the node may also serve as a cluster of one, before it joins.
 fn serves(node: &mut NodeClient, node_count: usize) -> Result<bool> {
     let is_ok = node.fields(&["CLUSTER", "INFO"])?.get("cluster_state").is_some_and(|state| state == "ok");
     Ok(is_ok && node.cluster_nodes()?.len() >= node_count)

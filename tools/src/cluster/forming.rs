@@ -189,7 +189,8 @@ fn state_of(nodes: &mut [NodeToJoin]) -> Result<ClusterState> {
     Ok(ClusterState::of(&info, lines, answers))
 }
 
-/// Waits until all nodes are healthy and vote. A replica has no timeout as long as its number of keys grows.
+/// Waits until all nodes are healthy and the voters are chosen. The timeout is extended while the replicas'
+/// number of keys grows.
 pub(super) fn wait_until_safe(nodes: &mut [NodeToJoin]) -> Result<ClusterState> {
     let voters = (nodes.len().min(VOTERS) - 1) | 1;
     let began = Instant::now();

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! An item is a command of the stream, or a transaction. It becomes a fixed series of steps, each for one
-//! master. A master at a position has applied its steps of all items before `offset`, and those before `step`
-//! of the item there. `database` is the one that is selected before this item.
+//! master. A master at a position has applied its steps of all items before `offset`. Of the item at
+//! `offset`, it has applied its steps before `step`. `database` is the one that is selected before this item.
 
 use std::sync::Arc;
 
@@ -45,7 +45,7 @@ impl Position {
         format!("{} {} {} {}", self.id, self.offset, self.step, self.database)
     }
 
-    /// Positions of one stream are in this order.
+    /// The sort key for positions of one stream.
     pub fn order(&self) -> (u64, u64) {
         (self.offset, self.step)
     }

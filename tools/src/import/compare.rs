@@ -36,7 +36,8 @@ const SAMPLE_KEYS: usize = 1000;
 const CLOCKS_MS: u64 = 5000;
 /// The pass pauses while this many differing keys are waiting to be compared again.
 const DOUBTS_MAX: usize = 100_000;
-/// A key counts as different when neither side has changed for this long while the stream was running.
+/// A differing key is reported once it has been unchanged on both sides for this long while the stream was
+/// running.
 const SETTLED: Duration = Duration::from_secs(3);
 
 /// Keys of one shard of the source and one database.

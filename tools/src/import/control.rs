@@ -90,8 +90,8 @@ fn report_switch(target: &Arc<Target>, first: &mut Master) -> Result<()> {
     }
 }
 
-/// Empties and opens the target, and lifts a fence left by an interrupted switch. `source` returns the
-/// servers of this name with their login.
+/// Empties and opens the target, and lifts a fence left by an interrupted switch. `source` maps the source's
+/// name, as stored at the target, to its servers and their login.
 pub(super) fn cancel(target: &Arc<Target>, source: impl FnOnce(&str) -> Result<Servers>) -> Result<()> {
     let state = target.masters()[0].change(&["CANCEL"])?;
     if state.get("phase") != "cancelled" {

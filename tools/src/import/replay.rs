@@ -133,7 +133,8 @@ impl Replay {
     /// Copies all of a file. Returns the database that is selected after it.
     ///
     /// # Errors
-    /// Among others, when the file has module keys that `--without` does not cover. They are counted first.
+    /// For example when the file has module keys that `--without` does not cover. All of them are counted
+    /// before the error is returned.
     pub fn load(&mut self, file: &mut FileReader<impl Read>, is_wanted: impl Fn() -> bool) -> Result<u64> {
         let (mut selected, mut refused) = (0, BTreeMap::new());
         while let Some(item) = file.next_item()? {

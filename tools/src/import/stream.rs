@@ -40,7 +40,7 @@ pub(super) struct Status {
     pub heard: Option<Instant>,
     /// Why the stream receives nothing now.
     pub trouble: Option<String>,
-    /// The offset after the file.
+    /// The offset at which the stream continues after the RDB file.
     start: u64,
 }
 

@@ -127,7 +127,8 @@ impl Target {
         self.servers.connect(&self.layout.masters[0])?.call(&["HF.IMPORT", "STATE"]).map(State)
     }
 
-    /// Sends the same request to all masters in order. The first decides a race of switch and `--cancel`.
+    /// Sends the same request to all masters in order. The first master decides a race between a switch and
+    /// `--cancel`.
     pub fn change_all(self: &Arc<Self>, args: &[&str]) -> Result<Vec<State>> {
         self.masters().iter_mut().map(|master| master.change(args)).collect()
     }

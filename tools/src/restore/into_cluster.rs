@@ -79,7 +79,7 @@ struct Sender {
     missing: u64,
     existing: u64,
     expired: u64,
-    /// Keys that are missing because they were written again since, and then deleted or expired.
+    /// Number of missing keys that were written again after the accident, and then deleted or expired.
     ended_again: u64,
     locks: u64,
     /// Some of the keys that exist.
@@ -409,8 +409,8 @@ impl Sender {
             };
             copy_part(&mut read, target.database(set.database)?, &set.name, part, replaces).map(drop)
         })?;
-        // The remaining parts had no members. One that has its open key is an empty part; one without it is
-        // in an excluded shard.
+        // No members were read for the remaining parts. A part whose `open_key` was found is empty. Any other
+        // part is in an excluded shard.
         let mut lacking = BTreeSet::new();
         for (set, part) in parts.into_values() {
             if opened.contains(&set.directory.open_key(part)) {

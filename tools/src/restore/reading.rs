@@ -109,7 +109,7 @@ pub(super) trait Source {
     /// shown the sets. It may get other keys, too.
     fn read_parts(&self, parts: &[(Directory, usize)], each: EachKey<'_>) -> Result<()>;
 
-    /// The databases from this one on that have wanted keys.
+    /// The databases numbered `first` or higher that have wanted keys.
     fn databases_from(&self, first: u8) -> Result<BTreeSet<u8>>;
 
     /// Whether all keys are wanted.
@@ -123,7 +123,7 @@ pub(super) struct Reading {
     pub wanted: Wanted,
     /// Only keys of these databases are wanted; empty: of all.
     pub databases: Vec<u8>,
-    /// How many databases its nodes had, if that is known.
+    /// How many databases the archived cluster's nodes had, if that is known.
     pub database_count: Option<u16>,
     pub memory_bytes: u64,
 }

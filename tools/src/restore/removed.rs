@@ -1,5 +1,6 @@
-//! Finds the keys that an accident has removed. Each shard's log is replayed up to the accident, and through
-//! it mutation by mutation, so every key has the value that it had when it was removed.
+//! Finds the keys that an accident has removed. Each shard's log is replayed up to the accident. The
+//! accident's own records are replayed one mutation at a time, so every key has the value that it had when it
+//! was removed.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -116,7 +117,7 @@ impl<'c> Replay<'c> {
         })
     }
 
-    /// Adds the keys removed from these slots to `found`. If a key is removed twice, the later value counts.
+    /// Adds the keys removed from these slots to `found`. If a key is removed twice, the later value wins.
     fn replay(
         &self,
         catalog: &Catalog,
@@ -177,7 +178,7 @@ impl Removed {
 }
 
 impl<'c> Accident<'c> {
-    /// Finds the records. `writer` is a [`writer_word`]; with `None` all writers count.
+    /// Finds the records. `writer` is a [`writer_word`]; `None` matches all writers.
     pub(super) fn find(
         catalog: &'c Catalog,
         (kind, places, writer): (Kind, &[Place], Option<String>),

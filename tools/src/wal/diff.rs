@@ -24,7 +24,8 @@ use crate::archives::DEFAULT_NODE;
 use crate::login::Login;
 use crate::print::{Colour, Painter, counted, grouped, quoted, table};
 
-/// Approximate memory limit for per-key counts. Deleted keys are still added up to twice this.
+/// Approximate memory limit for per-key counts. Deleted keys are still recorded until twice this limit is
+/// reached.
 const KEYS_BYTES_MAX: usize = 256 << 20;
 /// Bytes that a counted key takes besides its name.
 const KEY_BYTES: usize = 128;

@@ -56,7 +56,7 @@ pub(super) fn verify(directory: &Path, out: &mut dyn Write) -> Result<()> {
     Ok(())
 }
 
-/// Checks the whole log of an archive, and checks by the listing that no image is missing.
+/// Checks the whole log of an archive, and uses the archive's listing to check that no image is missing.
 pub(super) fn verify_archive(archive: &Archive, out: &mut dyn Write) -> Result<()> {
     let mut count = 0;
     for (catalog, timeline) in archive

@@ -25,9 +25,10 @@ const REPEAT_READY_MS: u64 = 100;
 pub struct ReplicaSide {
     /// The shard that this node tries to lead, and since when.
     asked: Option<(ShardId, u64)>,
-    /// When this node last gave up. A handover that is committed late is not taken up again.
+    /// When this node last gave up. If its handover is committed after that, it aborts the handover.
     gave_up_ms: Option<u64>,
-    /// The shard config has shown this node's handover. If the handover disappears, it was aborted.
+    /// This node has seen its handover in the shard config. If the handover disappears from there, it was
+    /// aborted.
     has_begun: bool,
     ready: Option<(Epoch, LogPoint)>,
 }
@@ -53,9 +54,10 @@ pub fn may_fail_over(registry: &Registry, me: NodeId) -> Result<(ShardId, &Shard
     Ok((shard, shard_config))
 }
 
-/// The handover with which the master `me` leaves. The successor is one of the replicas for which `positions`
-/// returns healthy positions. Members of the in-sync set come first, because they catch up soonest; among
-/// those the freshest is chosen. A replica outside the set has caught up, too, when it is promoted.
+/// The change that begins a handover from the master `me`. The successor is a replica whose report in
+/// `positions` says that it can write and has all data. Members of the in-sync set come first, because they
+/// catch up soonest; among those the freshest is chosen. A replica outside the set is safe too, because it is
+/// promoted only after it has caught up.
 pub fn handover_to_best_replica(
     registry: &Registry,
     me: NodeId,
@@ -84,9 +86,9 @@ pub fn handover_to_best_replica(
     Ok(Change::BeginHandover { shard, expected: shard_config.expected(), to })
 }
 
-/// The election with which the master `me` leaves at once, because it cannot write its log. The successor is
-/// the freshest healthy member of the in-sync set. It has every acknowledged write, so there is nothing to
-/// wait for.
+/// The change that begins an election to replace the master `me` at once, because `me` cannot write its log.
+/// The successor is the freshest healthy member of the in-sync set. It has every acknowledged write, so there
+/// is nothing to wait for.
 pub fn election_when_log_fails(
     registry: &Registry,
     me: NodeId,
@@ -154,8 +156,8 @@ impl ReplicaSide {
             return ReplicaStep::GaveUp(shard);
         }
         if mine.is_some() && self.asked.is_none() {
-            // Another node began this handover (the metadata leader spreads masters, or the master stops),
-            // unless this node asked for it and has given up since.
+            // Either another node began this handover (to rebalance masters, or because the master stops), or
+            // it is this node's own request, committed after this node gave up (`is_late`).
             let is_late = self.gave_up_ms.is_some_and(|then| now_ms.saturating_sub(then) < HANDOVER_MS_MAX);
             self.asked = Some((shard, if is_late { now_ms.saturating_sub(HANDOVER_MS_MAX) } else { now_ms }));
         }
@@ -181,8 +183,8 @@ impl ReplicaSide {
 
     fn has_caught_up(&self, epoch: Epoch, shard: ShardId, positions: Option<LogReport>) -> bool {
         let Some(end) = self.ready.filter(|(of, _)| *of == epoch).map(|(_, end)| end) else { return false };
-        // A client's long read may keep this node from applying what its log has. Meanwhile it could not
-        // serve as master.
+        // Also require `applied_lsn`: a client's long read may delay applying the log, and until then this
+        // node could not serve as master.
         let has_all = |at: LogReport| at.written >= end && at.applied_lsn >= end.lsn;
         positions.is_some_and(|at| at.shard == shard && at.whole && has_all(at))
     }
@@ -312,7 +314,8 @@ impl MasterSide {
                     None => MasterStep::Wait,
                 }
             }
-            // An election replaced the handover. Until it is over this master may acknowledge nothing either.
+            // An election replaced the handover. Writes stay held, because this master must not acknowledge
+            // any during the election.
             (Some(_), Some(Pending::Election { .. }), _) => MasterStep::Wait,
             (Some(held), _, _) => {
                 self.held = None;

@@ -1,22 +1,21 @@
 //! Decides whether this node may serve now. A master serves only while it has a lease. After a start, or
-//! after it was in a minority, a node serves only once its registry is as new as those of the voters. The
-//! full-coverage rule comes last.
+//! after it was in a minority, a node serves only once its registry is as new as those of the voters.
+//! `cluster-require-full-coverage` is checked last.
 //!
 //! A master has a lease while a majority of the voters has answered pings that it sent less than a lease time
 //! (`durations.rs`) ago by its own clock. A voter that knows of an election grants the old master no more
 //! leases, and tells the metadata leader when it granted the last one. No member is promoted before a
-//! majority of the voters has granted nothing for an eighth longer than a lease time by *their* clocks, or
-//! the old master itself says that it has stopped. Any two majorities share a voter, so two masters never
-//! serve at once, as long as clocks' rates differ by less than an eighth. The clocks may show different
-//! times. While voters change, a promotion needs majorities of both sets, until no master relies on the
-//! former one.
+//! majority of the voters has granted nothing for 9/8 of the lease time by *their* clocks, or the old master
+//! itself says that it has stopped. Any two majorities share a voter, so two masters never serve at once, as
+//! long as clocks' rates differ by less than an eighth. The clocks may show different times. While voters
+//! change, a promotion needs majorities of both sets, until no master holds a lease from the former voters.
 //!
 //! For the same reason it does not matter why an election began. When the voters wrongly declare a master
 //! dead, its clients have to wait for a moment, but there is never a second master.
 //!
 //! A change of voters interrupts no master. Leases that the former voters granted stay valid until they run
-//! out, and meanwhile the master asks the new voters. The former voters therefore count until all such leases
-//! have run out.
+//! out, and meanwhile the master asks the new voters. So a promotion also needs a majority of the former
+//! voters until all such leases have run out.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -59,7 +58,7 @@ pub fn may_grant(registry: &Registry, asking: &Header) -> bool {
     let Some((_, shard_config)) = registry.shard_of(asking.sender) else { return false };
     let is_master = shard_config.master == asking.sender;
     if asking.registry_version < registry.voters_version {
-        // The sender may count on voters that were replaced.
+        // The sender does not know the newest voters, so it might build its majority from replaced ones.
         return false;
     }
     if is_master && matches!(shard_config.pending, Some(Pending::Election { .. })) {
@@ -129,9 +128,9 @@ pub struct VoterChange {
 }
 
 impl VoterChange {
-    /// The next step, if it is time for it. The metadata leader has to ask repeatedly. `voting` are Raft's
-    /// own voters. The former voters count until Raft has followed, so that there are never more than two
-    /// sets of voters.
+    /// The change to propose now, if any. The metadata leader calls this repeatedly. `voting` is Raft's own
+    /// set of voters. The former voters are retired only when `voting` equals the registry's voters, so that
+    /// there are never more than two sets of voters.
     pub fn next_step(
         &mut self,
         detector: &Detector<'_>,
@@ -161,8 +160,8 @@ impl VoterChange {
     }
 }
 
-/// Whether this node may serve. `caught_up` says that its registry has been as new as the voters' since it
-/// was last in a minority.
+/// State that decides whether this node may serve. `caught_up` is set when its registry has caught up with
+/// the voters', and cleared when the node is in a minority.
 #[derive(Clone, Debug, Default)]
 pub struct Lease {
     caught_up: bool,
@@ -184,7 +183,7 @@ impl Lease {
         self.carried_until_ms = self.until_ms(detector, table);
     }
 
-    /// Restarts the count of time without a lease, because this node could not have had one so far.
+    /// Restarts the timer for the time without a lease. Called while this node cannot get a lease yet.
     pub fn wait_anew(&mut self) {
         self.needed_since_ms = None;
     }

@@ -10,9 +10,9 @@ use crate::registry::shard_config::ShardConfig;
 /// Why a master does not lead before an election has chosen it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Doubt {
-    /// Its slot images are damaged, or are from before its last start.
+    /// The master's slot images are damaged, or come from an older copy of its directory.
     Damaged,
-    /// Its log may have lost its end: the machine was booted, or the directory was copied.
+    /// The master's log may have lost its tail: the machine was rebooted, or the directory was copied.
     Untrusted,
 }
 
@@ -22,18 +22,19 @@ pub fn is_elected(shard_config: &ShardConfig, log: &LogReport) -> bool {
     log.fence == shard_config.epoch && log.written.epoch < shard_config.epoch
 }
 
-/// Checks that the shard config's master, which has this log, may begin the shard config's epoch.
+/// Checks that the master may begin to lead at `shard_config.epoch`. `log` describes the master's own log.
 ///
 /// # Errors
 /// When an election has to come first.
 pub fn may_begin_epoch(shard: ShardId, shard_config: &ShardConfig, log: &LogReport) -> Result<(), Doubt> {
     let is_elected = is_elected(shard_config, log);
-    // Outdated data win an election only when an operator has accepted the loss.
+    // An elected node may lead with outdated data: it can only have won because an operator accepted the
+    // loss.
     if log.damaged && log.shard == shard && !(is_elected && log.outdated) {
         return Err(Doubt::Damaged);
     }
-    // A master that is alone in sync needs an election, too. It wins at once, unless the metadata leader
-    // knows that its directory is outdated.
+    // An untrusted master with replicas needs an election even if it is the only in-sync member. It wins at
+    // once, unless the metadata leader knows that its directory is outdated.
     if log.trusted || is_elected || shard_config.replicas.is_empty() { Ok(()) } else { Err(Doubt::Untrusted) }
 }
 

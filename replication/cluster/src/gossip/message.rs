@@ -27,7 +27,8 @@ pub struct LogReport {
     /// The log and the images together hold the shard's whole data: no full copy is half done. A node without
     /// the whole data is never promoted.
     pub whole: bool,
-    /// The data are not whole only because they are outdated, so the log's end still says how new they are.
+    /// `whole` is false only because the directory is an older copy. So `written` still shows how new the
+    /// data are.
     pub outdated: bool,
     /// Its slot images are damaged or outdated, and not in memory. Only the node itself knows this: messages
     /// do not carry it.
@@ -43,13 +44,13 @@ pub struct LogReport {
     pub can_write: bool,
 }
 
-/// How far a node's log was durable, as reported to another node.
+/// The position up to which a node's log was durable, as reported to another node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct SyncedLog {
     /// The shard whose log it was.
     pub shard: ShardId,
-    /// The end of the synced part, with the epoch of the whole log. That epoch's first record may not have
-    /// been synced.
+    /// The durable LSN, paired with the epoch of the log's last written record. That epoch may begin above
+    /// the durable LSN.
     pub end: LogPoint,
 }
 
@@ -71,7 +72,7 @@ impl LogReport {
     /// How fresh this member's data are, for comparisons: where its log ends, and among equals how much of
     /// the log it has applied. A member that has applied more can lead sooner.
     pub fn freshness(&self) -> (LogPoint, Lsn) {
-        // What is applied may be ahead of what is written.
+        // Records can be applied before they are written, so cap `applied_lsn` at the written LSN.
         (self.written, self.applied_lsn.min(self.written.lsn))
     }
 }
@@ -94,7 +95,7 @@ pub struct Header {
     pub cluster: ClusterId,
     /// The sender.
     pub sender: NodeId,
-    /// The number of the sender's present start.
+    /// Identifies the sender's current process start.
     pub incarnation: Incarnation,
     /// Version of the sender's registry ([`crate::Registry::version`]).
     pub registry_version: u64,
@@ -113,10 +114,10 @@ pub struct Header {
     /// On a pong: the token of the answered ping, when the sender grants the receiver a lease. The lease
     /// counts from when that ping was sent ([`crate::election::lease`]).
     pub grants: Option<u64>,
-    /// On a pong: an earlier start of the receiver reported its log durable up to here, and the present start
-    /// reports less.
+    /// On a pong: the durable position that the receiver reported before its restart, if its log is now
+    /// shorter than that.
     pub remembers: Option<LogPoint>,
-    /// Version of the users that the sender uses ([`crate::registry::stored_users`]).
+    /// Version of the ACL users on the sender ([`crate::registry::stored_users`]).
     pub users_version: u64,
     /// On a pong: the token of the answered ping, when the sender is a voter and knows no newer users than
     /// the receiver ([`crate::machine::users_lease`]).
@@ -208,7 +209,8 @@ pub enum Body {
         /// Milliseconds since the voter last granted the old master a lease.
         idle_ms: u64,
     },
-    /// The sender's address, and those of members that it found away from their registry address.
+    /// The sender's address, and the addresses of members that it found somewhere other than the registry
+    /// says.
     Addresses(Vec<Whereabouts>),
     /// During an election a voter passes on the newest header of a member that the metadata leader does not
     /// hear.

@@ -9,7 +9,7 @@ pub mod view;
 pub mod random;
 /// When each other member was last heard, and what it reported.
 pub mod node_table;
-/// PFAIL, reports and how long they count, FAIL by a majority of voters, and how these are cleared.
+/// PFAIL, reports and how long they stay valid, FAIL by a majority of voters, and how these are cleared.
 pub mod failure_detector;
 /// Which nodes to ping now, and what to tell them about others.
 pub(crate) mod pings;

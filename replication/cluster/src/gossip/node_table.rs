@@ -24,9 +24,10 @@ pub struct Peer {
     /// When the last answered ping was sent. The member received that ping, so it was alive at this time or
     /// later.
     pub answered_ms: Option<u64>,
-    /// When the latest ping was sent whose answer grants this node a lease. The lease counts from this time.
+    /// Send time of the latest ping that the member answered with a lease grant. The lease runs from this
+    /// time.
     pub lease_since_ms: Option<u64>,
-    /// When the latest ping was sent whose answer confirms this node's users.
+    /// Send time of the latest ping whose answer confirmed that this node's ACL users are up to date.
     pub users_confirmed_ms: Option<u64>,
     /// When this node last granted the member a lease.
     pub grant_given_ms: Option<u64>,
@@ -54,10 +55,11 @@ pub struct Peer {
     pub connected: bool,
     /// The header of its last message; `None` before the first one.
     pub header: Option<Header>,
-    /// Where the member's log ended before its restart, until the log reaches that point again. While this is
-    /// set, its directory is outdated, or a power cut took the log's end.
+    /// The end of the member's log before its restart; cleared when the log reaches that point again. If set,
+    /// the member's directory is outdated, or it lost the log's tail in a power cut.
     pub lacks: Option<(ShardId, LogPoint)>,
-    /// As `lacks`, for the synced part. A power cut cannot lose that, so the directory is outdated.
+    /// Like `lacks`, but for the durable end of the log. A power cut cannot lose synced records, so if this
+    /// is set, the directory is outdated.
     pub lacks_synced: Option<SyncedLog>,
 }
 
@@ -129,9 +131,10 @@ impl Peer {
         self.health() == Health::Failed && !self.answered_within(now_ms, timeout_ms)
     }
 
-    /// Whether the member may be a voter of the metadata group. A non-voter must answer, or be heard by other
-    /// nodes: the path to it may be cut, and then its side of the cut needs the vote. A voter keeps its vote
-    /// until it reports that it cannot vote, a majority agrees that its process has ended, or it is lost.
+    /// Whether the member may be a voter of the metadata group. A non-voter qualifies if it answers this
+    /// node, or if other nodes hear it: then only the link between the two may be cut, and the nodes beyond
+    /// that cut need a voter. A voter keeps its vote until it reports that it cannot vote, a majority agrees
+    /// that its process has ended, or `is_lost` holds.
     pub fn can_vote(&self, now_ms: u64, timeout_ms: u64) -> bool {
         let says_so = self.header.as_ref().is_none_or(|header| header.can_vote);
         let has_ended = self.failed_ms.is_some() && self.refused_ms.is_some();
@@ -224,7 +227,7 @@ impl NodeTable {
         Some((*self.ids.get(index)?, self.peers.get(index)?))
     }
 
-    /// The entry at an index, to change.
+    /// Mutable version of `at`.
     pub fn at_mut(&mut self, index: usize) -> Option<(NodeId, &mut Peer)> {
         Some((*self.ids.get(index)?, self.peers.get_mut(index)?))
     }
@@ -239,7 +242,7 @@ impl NodeTable {
         self.index_of(node).map(|at| &self.peers[at])
     }
 
-    /// The entry of `node`, to change.
+    /// Mutable version of `get`.
     pub fn get_mut(&mut self, node: NodeId) -> Option<&mut Peer> {
         self.index_of(node).map(|at| &mut self.peers[at])
     }
@@ -256,7 +259,7 @@ impl NodeTable {
         self.ids.iter().copied().zip(&self.peers)
     }
 
-    /// All entries, by id, to change.
+    /// Mutable version of `iter`.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (NodeId, &mut Peer)> {
         self.ids.iter().copied().zip(&mut self.peers)
     }
@@ -275,8 +278,8 @@ impl NodeTable {
         peer.take_header(header);
     }
 
-    /// Records a header that a voter has passed on. It is no sign that this node and the header's sender
-    /// reach each other.
+    /// Records a header that a voter has passed on. This does not show that this node and the header's sender
+    /// can reach each other.
     pub fn record_passed_on(&mut self, header: &Header, now_ms: u64) {
         let Some(peer) = self.get_mut(header.sender) else { return };
         peer.passed_on_ms = Some(now_ms);
@@ -290,7 +293,7 @@ impl NodeTable {
         peer.last_ping_ms = now_ms;
     }
 
-    /// The health of `node`; [`Health::Fine`] when it is not in the table, as this node itself.
+    /// The health of `node`; [`Health::Fine`] when it is not in the table (this node itself never is).
     pub fn health(&self, node: NodeId) -> Health {
         self.get(node).map(Peer::health).unwrap_or_default()
     }

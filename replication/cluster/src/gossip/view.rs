@@ -1,5 +1,6 @@
 //! The data behind CLUSTER NODES, SLOTS, SHARDS and INFO, and the routing of a slot's commands: immutable
-//! snapshots of the registry and of the nodes' liveness. Data, no text; it decides nothing.
+//! snapshots of the registry and of the nodes' liveness. This module formats no replies and makes no
+//! decisions.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -265,7 +266,7 @@ pub struct ClusterStats {
 pub struct View {
     /// The registry from which the snapshot was made.
     pub registry: Arc<Registry>,
-    /// Where commands go. The same data as in the previous view while nothing in it has changed.
+    /// Where commands go. Shared with the previous view if the routes have not changed.
     pub routes: Arc<Routes>,
     /// The nodes, ascending by id.
     pub nodes: Vec<NodeView>,
@@ -331,7 +332,7 @@ impl View {
         Self { registry, routes, nodes, shards, stats, leader, taken_ms: now_ms }
     }
 
-    /// The view before any message was received: `me` is in no cluster, or in that of `registry`.
+    /// The view before any message was received. `me` need not be a member of `registry`.
     pub fn initial(me: NodeId, registry: &Arc<Registry>) -> Self {
         let routes = Arc::new(Routes::new(me, registry, |_| Health::Fine, Some(DownReason::NotJoined)));
         Self::new(registry, &routes, |_| Liveness::default(), Default::default(), None, 0)

@@ -1,7 +1,7 @@
 //! A master's part in keeping its shard's in-sync set: which members its writes wait for, and what it asks of
 //! the metadata group. The shard config decides which members are in the set. A proposal with an unknown
-//! outcome can take effect at any time until the shard config's generation moves. Until then the master acts
-//! as if it already had.
+//! outcome can take effect at any time until the shard config's generation changes. Until then the master
+//! must allow for it having taken effect already.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
@@ -77,8 +77,8 @@ impl InSyncKeeper {
         (self.write_ack, self.generation) = (write_ack, generation);
     }
 
-    /// Whether elections are sure to promote only members of the set. Otherwise `write-ack in-sync` would
-    /// promise too much, and nothing is acknowledged under it.
+    /// Whether elections are sure to promote only members of the set. If not, a failover could lose writes,
+    /// so a master with `write-ack in-sync` acknowledges nothing.
     pub fn binds_elections(&self) -> bool {
         self.write_ack == WriteAck::InSync && !self.may_be_local
     }
@@ -112,8 +112,8 @@ impl InSyncKeeper {
         }
     }
 
-    /// The change that a master under `write-ack local` proposes: any member may be promoted. Otherwise an
-    /// election would wait for members of a set that the master does not maintain.
+    /// Plans to record `write-ack local` in the shard config, so that any member may be promoted. Otherwise
+    /// an election would wait for members of a set that the master does not maintain.
     pub fn plan_local(&mut self) -> Option<SetChange> {
         let is_news = self.write_ack != WriteAck::Local;
         self.may_be_local |= is_news;
@@ -121,7 +121,7 @@ impl InSyncKeeper {
     }
 
     /// The change of the set to ask for now, if any. From here on [`Self::commit_limit`] takes it into
-    /// account. The new rule has to be in force before the caller asks [`Self::may_ask`].
+    /// account. The caller must put the new commit limit in force before it calls [`Self::may_ask`].
     pub fn plan(&mut self, replicas: &[ReplicaState], lag_max_ms: u64) -> Option<SetChange> {
         if !self.binds_elections() {
             return Some(SetChange::WriteAck(WriteAck::InSync));
@@ -140,8 +140,8 @@ impl InSyncKeeper {
     }
 
     /// Whether the master may propose `change` yet. `replicas` must be those with which it was planned. A
-    /// master that is to be the only member must first have all acknowledged writes on its disk, because no
-    /// other member vouches for them afterwards. A replica that is to be added must first have all
+    /// master that is to be the only member must first have all acknowledged writes on its disk, because
+    /// afterwards no other member is sure to have them. A replica that is to be added must first have all
     /// acknowledged writes; some may date from before the commit rule took the replica into account.
     pub fn may_ask(&self, change: &SetChange, replicas: &[ReplicaState], durable_lsn: Lsn) -> bool {
         match change {
@@ -224,7 +224,8 @@ mod tests {
         let nothing = CommitLimit::Written { others: Lsn::ZERO };
         let mut keeper = keeper(&[1, 2]);
         assert_eq!(keeper.plan_local(), Some(SetChange::WriteAck(WriteAck::Local)));
-        // `in-sync` again. The proposal is still on its way, and would take effect at any time.
+        // The master switches back to `in-sync`, but its proposal of `local` may still take effect at any
+        // time.
         assert_eq!(rule(&keeper, true, false), nothing);
         let again = Some(SetChange::WriteAck(WriteAck::InSync));
         assert_eq!(keeper.plan(&[replica(2, 0, true)], 1000), again);

@@ -31,7 +31,7 @@ pub struct Ack {
 }
 
 impl Ack {
-    /// The end that counts: the synced one when `durable`, else the written one.
+    /// `durable_lsn` if `durable`, otherwise `written_lsn`.
     pub fn at(&self, durable: bool) -> Lsn {
         if durable { self.durable_lsn } else { self.written_lsn }
     }
@@ -133,9 +133,9 @@ pub enum SetChange {
 }
 
 /// The change to ask for now, if any: first replicas that lag are dropped, then replicas that are ready are
-/// added. A ready replica may still lack acknowledged writes. Under a steady load it always does, as long as
-/// writes do not wait for it. Writes already wait for the replicas in `joining`, and these stay ready for as
-/// long as a member would stay in the set.
+/// added. A ready replica may still lack acknowledged writes: under steady load it always does, until writes
+/// wait for it. A replica is ready if it is steady and lags by at most half of `lag_max_ms`. Replicas in
+/// `joining`, for which writes already wait, may lag by the full `lag_max_ms`, like members of the set.
 pub fn next_set(
     current: &BTreeSet<NodeId>,
     joining: &BTreeSet<NodeId>,

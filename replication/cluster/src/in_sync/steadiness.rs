@@ -14,7 +14,7 @@ const STEADY_MS: u64 = 300;
 const STEADY_DOUBLED_MAX: u32 = 4;
 /// A drop is forgotten when the replica was not dropped again for this long.
 const DROPS_MS: u64 = 60_000;
-/// A replica may join the in-sync set if its last acknowledgement came within this share of
+/// A replica may join the in-sync set if its last acknowledgement took at most this fraction of
 /// `replica-lag-max`. Three quarters, because a replica with `appendfsync everysec` takes a second when the
 /// master waits for its disk.
 const ACK_SHARE_OF_LAG_MAX: (u64, u64) = (3, 4);

@@ -44,7 +44,7 @@ pub enum Action {
         role: Role,
     },
     /// An election at `epoch` is under way in this node's shard. Accept no more frames of an older epoch, and
-    /// send no more acknowledgements of one, neither to a master nor to a client. Once that is certain, pass
+    /// acknowledge no more writes of an older epoch, to a master or to a client. Once that is certain, pass
     /// in [`crate::Input::Log`] with `fence` at least `epoch`.
     Fence {
         /// The shard.
@@ -68,7 +68,7 @@ pub enum Action {
         /// The shard.
         shard: ShardId,
     },
-    /// This node is now a member of another cluster. Leave its own metadata group, drop that group's log, and
+    /// This node is now a member of another cluster. Leave the old metadata group, drop that group's log, and
     /// become a learner of the new group. Pass in nothing but ticks and messages until the new registry
     /// arrives, or [`crate::Input::JoinFailed`].
     Join {
@@ -127,10 +127,10 @@ pub enum Work {
     AskWhetherForgotten,
 }
 
-/// The result of [`Work`]. Pass in the newest registry before it.
+/// The result of [`Work`]. The driver must pass in the newest registry before it passes in this result.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Done {
-    /// The change was made, or not, or that is not known.
+    /// The outcome of the proposal, or the reason why it failed or its outcome is unknown.
     Decided(Result<Outcome, ProposalError>),
     /// The incarnation of the node that answered; `None` if it did not answer.
     Probed(Option<Incarnation>),

@@ -53,8 +53,8 @@ pub enum Event {
         /// The shard.
         shard: ShardId,
     },
-    /// This node is a master that cannot write its log. It asks for an election that a certain in-sync
-    /// replica is to win.
+    /// This node is a master that cannot write its log. It asks for an election with the in-sync replica `to`
+    /// as the only candidate.
     CannotWriteLog {
         /// The shard.
         shard: ShardId,
@@ -128,7 +128,7 @@ pub enum Event {
         master: NodeId,
         /// The end of the new master's log, as last reported.
         kept: Option<LogPoint>,
-        /// The members of the in-sync set before, with the ends of their logs as last reported.
+        /// The members of the previous in-sync set, with the ends of their logs as last reported.
         in_sync: Vec<(NodeId, Option<LogPoint>)>,
     },
     /// A node became a member.

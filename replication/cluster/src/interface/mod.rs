@@ -47,8 +47,8 @@ pub struct Settings {
     /// `cluster-rebalance-masters`. Only the setting of the metadata leader has an effect.
     pub rebalance_masters: bool,
     /// `cluster-rebalance-slots-delay`: for how long the cluster has to be healthy, and no other slots may
-    /// have moved, before slots move by themselves. `None`: they do not (`cluster-rebalance-slots no`). Only
-    /// the setting of the metadata leader has an effect.
+    /// have moved, before slots move by themselves. `None`: no automatic rebalancing
+    /// (`cluster-rebalance-slots no`). Only the setting of the metadata leader has an effect.
     pub rebalance_slots_after_ms: Option<u64>,
     /// `cluster-migration-barrier`: how many replicas a master keeps when one of them moves to a master that
     /// has none. `None`: none of them moves (`cluster-allow-replica-migration no`).
@@ -90,11 +90,11 @@ pub struct OwnRecord {
     pub address: NodeAddress,
     /// `cluster-zone`; when it is empty, the address is the zone.
     pub zone: Zone,
-    /// The number of this start.
+    /// Identifies this process start.
     pub incarnation: Incarnation,
     /// `cluster-replica-no-failover`.
     pub no_failover: bool,
-    /// The starts that this one follows ([`crate::StartClaim::follows`]).
+    /// The earlier incarnations of this data directory ([`crate::StartClaim::follows`]).
     pub follows: Vec<Incarnation>,
 }
 
@@ -118,8 +118,8 @@ pub enum Input {
     Received {
         /// The message.
         message: Box<Message>,
-        /// The address from which the connection came. It replaces an address that the sender does not know
-        /// itself.
+        /// The address from which the connection came. Used as the sender's address if the sender does not
+        /// know its own.
         from_ip: Option<String>,
     },
     /// The gossip connection to a node came up or went down. CLUSTER NODES shows it, and
@@ -223,12 +223,13 @@ pub struct Outputs {
     /// What the driver has to carry out.
     pub actions: Vec<Action>,
     /// Changes to propose to the metadata group through its leader. The registry shows whether they were
-    /// accepted. A refusal means that another proposal came first. A second later the core proposes again
-    /// what is still needed.
+    /// accepted. A refusal means that another proposal came first. After a second the core repeats any change
+    /// that is still needed.
     pub propose: Vec<Change>,
     /// Gossip connections to drop and dial anew before anything is sent: they may be dead without an error.
     pub reconnect: Vec<NodeId>,
-    /// Addresses that members report for themselves or others. Each must be proved by a hello.
+    /// Addresses that members report for themselves or others. The driver must verify each one with a
+    /// handshake (hello).
     pub found: Vec<Whereabouts>,
     /// Messages to send.
     pub send: Vec<Send>,
@@ -237,7 +238,7 @@ pub struct Outputs {
     /// Until when this node may serve as master, by the driver's clock. The server compares it with the time
     /// at which a read was done.
     pub lease_until_ms: u64,
-    /// Until when this node may rely on the users of its registry, by the same clock.
+    /// Until when this node may treat the ACL users in its registry as current, by the driver's clock.
     pub users_known_until_ms: u64,
     /// Most voters do not answer this node. It should not lead the metadata group then, because it would
     /// notice no failure.

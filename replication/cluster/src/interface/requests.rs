@@ -22,7 +22,7 @@ pub enum AdminRequest {
     /// Propose this change to the metadata group. A change that removes a copy of the data (CLUSTER FORGET,
     /// CLUSTER REPLICATE) is proposed only when the cluster can spare that node.
     Change(Change),
-    /// CLUSTER MEET. The core tries for the node timeout, or until no attempt can succeed.
+    /// CLUSTER MEET. The core retries until a time limit, or until an error shows that retrying is useless.
     Meet(Target),
     /// CLUSTER FAILOVER, or a master's request to be replaced. The answer says whether the failover begins.
     Failover(Failover),
@@ -35,7 +35,7 @@ pub enum AdminRequest {
     LeaveInSyncSet,
     /// This node is about to stop: have another one vote in its place, if one can.
     PassVoteOn,
-    /// Answer when no node uses an older version of the users any more.
+    /// Wait until no node uses ACL users older than `version` any more.
     AwaitUsers {
         /// The version of the users that the metadata group has committed.
         version: u64,
@@ -96,7 +96,7 @@ pub enum AdminError {
     Refused(Refusal),
     /// The metadata group has not made the change.
     NotMade(ProposalError),
-    /// CLUSTER MEET: nothing answers there.
+    /// CLUSTER MEET: no node answers at the target address.
     NoAnswer(Target),
     /// This node was reset, or removed from its cluster, before the request was done.
     StartedAgain,
@@ -112,7 +112,7 @@ pub enum AdminError {
     MasterDoesNotAnswer,
     /// This replica's master has not had it dropped from the in-sync set.
     StillInSync,
-    /// The metadata group could decide nothing more without this node.
+    /// The metadata group would lose its majority if the node `of` left.
     VoteNeeded {
         /// The node that is to leave.
         of: NodeId,

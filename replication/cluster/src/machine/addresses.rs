@@ -18,7 +18,8 @@ const TOLD_AT_ONCE: usize = 5;
 const ADDRESSES_MAX: usize = 100;
 
 impl Cluster {
-    /// Stores the members found away from their registry address, and tells a few random nodes.
+    /// Stores the new addresses of members that are not where the registry says, and sends them to a few
+    /// random nodes.
     pub(super) fn on_moved(&mut self, now_ms: u64, moved: Vec<Whereabouts>, out: &mut Outputs) {
         self.moved = moved;
         if self.moved.is_empty() {

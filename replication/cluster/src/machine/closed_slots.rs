@@ -21,7 +21,8 @@ impl Cluster {
     }
 
     pub(super) fn on_closed_to_join(&mut self, now_ms: u64, done: &Done, out: &mut Outputs) {
-        // If this node has a key after all, it asks the other one to join instead.
+        // If the closed slots turn out to hold a key, this node cannot join, and asks the other node to join
+        // it instead.
         self.holds_keys = !matches!(done, Done::SlotsClosed(contents) if !contents.hold_keys);
         self.closed_slots.to_join = if self.holds_keys { ToJoin::Open } else { ToJoin::ClosedAndEmpty };
         self.send_meets(now_ms, out);

@@ -3,7 +3,8 @@
 //!
 //! 1. RESET closes the slots, and looks at what they hold.
 //! 2. Another member must have the node's data, and must answer now.
-//! 3. Other nodes vote in its place, if the metadata group needs its vote. Then go back to stage 1.
+//! 3. If the metadata group needs the node's vote, the vote moves to another node, and the departure restarts
+//!    at stage 1.
 //! 4. The change is proposed.
 //!
 //! A node that is being reset gives up its lease, because its successor does not wait for the lease to
@@ -67,8 +68,8 @@ impl Cluster {
         self.departures.iter().any(|departure| matches!(departure.goal, Goal::Reset { .. }))
     }
 
-    /// This node is out of its cluster, so a reset only waits for the new start. Returns whether the reset
-    /// wants a new id.
+    /// Notes that this node has left its cluster, and moves a pending reset to `Stage::StartingAgain`.
+    /// Returns whether it is a hard reset, which takes a new node id.
     pub(super) fn note_reset_has_left(&mut self) -> bool {
         for departure in &mut self.departures {
             if let Goal::Reset { hard } = departure.goal {
@@ -79,7 +80,8 @@ impl Cluster {
         false
     }
 
-    /// Ends all departures after an attempt to start again. A reset gets `of_reset`; the others fail.
+    /// Ends all departures after an attempt to found a new cluster. A reset is answered with `of_reset`; the
+    /// others fail.
     pub(super) fn end_departures(&mut self, of_reset: &Answer, out: &mut Outputs) {
         for Departure { stage, ticket, .. } in self.departures.drain(..) {
             match stage {
@@ -121,7 +123,7 @@ impl Cluster {
         }
     }
 
-    /// Stages that wait for the time or for the registry.
+    /// Advances a departure whose stage waits for a timer or for the registry.
     fn look_again(&mut self, now_ms: u64, departure: &mut Departure, out: &mut Outputs) -> Progress {
         match departure.stage {
             Stage::Pause { until_ms } if now_ms >= until_ms => self.attempt(now_ms, departure, out),
@@ -136,7 +138,7 @@ impl Cluster {
         }
     }
 
-    /// Stages that wait for the driver.
+    /// Advances a departure whose stage waited for a job of the driver.
     fn on_work_done(
         &mut self,
         now_ms: u64,
@@ -199,8 +201,9 @@ impl Cluster {
                 if departure.is_undecided {
                     return self.propose_departure(departure, out);
                 }
-                // All is checked again whenever the shard has changed: a member that has started again may
-                // have lost the end of its log, and this node may have become master.
+                // The removal expects the current shard config, so any change of the shard repeats all
+                // checks: a restarted member may have lost its log's tail, or this node may have become
+                // master.
                 departure.removal = Some(removal(&registry, self.me));
                 departure.stage = Stage::ClosingSlots { is_master: registry.is_master(self.me) };
                 departure.job = Some(self.close_slots(out));
@@ -239,8 +242,8 @@ impl Cluster {
         }
     }
 
-    /// Checks that a reset throws away nothing that only this node has. What a replica has is at its master,
-    /// too.
+    /// Checks that a reset throws away nothing that only this node has. A replica's keys are also on its
+    /// master.
     fn check_contents(&self, is_master: bool, contents: SlotContents) -> Result<(), AdminError> {
         // The keys of damaged images are in the directory and not in memory.
         let is_damaged = self.positions.is_some_and(|log| log.damaged);
@@ -263,7 +266,7 @@ impl Cluster {
         let complete: Vec<NodeId> =
             others.clone().filter(|other| self.has_copy_of(now_ms, leaving, *other)).collect();
         if complete.is_empty() && now_ms < departure.since_ms + MEMBER_TIMEOUT_MS {
-            // Ping them, because their last reports may be from before a handover.
+            // Ping the other members, because their last reports may be from before a handover.
             for other in others {
                 if other != self.me {
                     self.send_ping(now_ms, other, out);
@@ -306,7 +309,7 @@ impl Cluster {
         Continue(())
     }
 
-    /// Whether this start of a node is the one that the registry has.
+    /// Whether `start` is the incarnation that the registry has for `node`.
     fn is_recorded(&self, node: NodeId, start: Option<Incarnation>) -> bool {
         self.registry.nodes.get(&node).is_some_and(|record| Some(record.incarnation) == start)
     }
@@ -331,8 +334,8 @@ impl Cluster {
     }
 
     /// Continues when the metadata group does not need the leaving node's vote, or when no other node is
-    /// alive. Otherwise moves the vote first, or the rest could never elect a leader again: a cluster of two
-    /// nodes has one voter.
+    /// alive. Otherwise moves the vote first, because the remaining nodes could never elect a leader again: a
+    /// cluster of two nodes has one voter.
     fn move_vote(&mut self, now_ms: u64, departure: &mut Departure, out: &mut Outputs) -> Progress {
         let (registry, leaving) = (self.registry.clone(), departure.leaving(self.me));
         let lives = |node: NodeId| node != leaving && self.table.health(node) == Health::Fine;
@@ -370,7 +373,8 @@ impl Cluster {
     }
 
     /// Continues when this replica is out of the in-sync set. While the master does not answer, the replica
-    /// joins no other shard: the master may come back without what its disk had not synced.
+    /// must not join another shard: the master may come back without its unsynced records, and then needs the
+    /// replica's copy.
     fn leave_in_sync_set(&mut self, now_ms: u64, departure: &mut Departure, out: &mut Outputs) -> Progress {
         if !is_replica_in_sync(&self.registry, self.me) {
             return self.propose_departure(departure, out);
@@ -401,7 +405,8 @@ impl Cluster {
         Break(End::Propose(change))
     }
 
-    /// Ends with this error. A reset first asks whether it has only failed because the node is out already.
+    /// Ends the departure with `error`. A reset first asks other members whether the cluster has already
+    /// forgotten this node, which would explain the error.
     fn give_up(&mut self, departure: &mut Departure, error: AdminError, out: &mut Outputs) -> Progress {
         let Goal::Reset { .. } = departure.goal else { return failed(error) };
         departure.stage = Stage::AskingWhetherForgotten(error);

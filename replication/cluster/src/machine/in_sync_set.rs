@@ -1,6 +1,6 @@
-//! Decides when a master proposes a change of the in-sync set. The change itself is planned beside the log
-//! stream ([`crate::in_sync::keeper`]), because the rule for acknowledging writes has to follow the plan
-//! before the change is proposed.
+//! Decides when a master proposes a change of the in-sync set. The change itself is planned by the log stream
+//! ([`crate::in_sync::keeper`]), because the rule for acknowledging writes has to follow the plan before the
+//! change is proposed.
 
 use super::Cluster;
 use crate::in_sync::OutOfSyncReason;
@@ -10,8 +10,9 @@ use crate::interface::actions::{Action, Work};
 use crate::interface::events::Event;
 use crate::registry::change::Change;
 
-/// A master drops a lagging replica only after it has held its lease this long without a break. That is
-/// longer than a lease can outlast a brief reconnection.
+/// A master drops a lagging replica only after it has held its lease without a break for this long, or for
+/// `replica-lag-max` if that is shorter. A master that was cut off and got one lease in a brief reconnection
+/// must not qualify.
 const STEADY_LEASE_MS: u64 = 2000;
 
 impl Cluster {
@@ -40,8 +41,8 @@ impl Cluster {
             return;
         }
         let why = |node| why_dropped.get(node).copied().unwrap_or(OutOfSyncReason::Left);
-        // The replicas may be silent because nothing reaches this node, or reached it until a moment ago.
-        // Alone in the set, it could not be replaced.
+        // The replicas may seem silent only because this master is cut off, or was until a moment ago. If it
+        // dropped them all, no replica could replace it.
         let has_lease = now_ms < self.lease_until_ms(now_ms);
         let steady_ms = self.settings.replica_lag_max_ms.min(STEADY_LEASE_MS);
         let is_steady = now_ms - self.in_sync_set.without_lease_ms >= steady_ms;

@@ -27,7 +27,7 @@ use crate::slots::slot_balance::SlotBalance;
 
 /// How often the spread of the voters and the standbys are checked.
 const VOTERS_EVERY_MS: u64 = 1000;
-/// A header that a voter has passed on counts for this long. The voter repeats it at every tick while it
+/// A header that a voter has passed on stays valid for this long. The voter repeats it at every tick while it
 /// hears the member.
 const PASSED_ON_VALID_MS: u64 = 500;
 
@@ -189,9 +189,9 @@ impl Cluster {
         }
     }
 
-    /// On a voter: relays to the metadata leader the reports of election members that the leader suspects,
-    /// because the path between them may be cut. Some voter hears both: the leader reaches a majority, and so
-    /// does a member that can lead.
+    /// On a voter, during an election: relays to the metadata leader the reports of shard members that the
+    /// leader suspects, because the link between leader and member may be cut. At least one voter hears both,
+    /// since the leader reaches a majority, and so does any member that can lead.
     pub(super) fn pass_on_reports(&mut self, now_ms: u64, out: &mut Outputs) {
         let registry = self.registry.clone();
         let Some(leader) = self.leader.filter(|leader| *leader != self.me && self.table.i_vote()) else {
@@ -323,7 +323,7 @@ impl Cluster {
         let lately_ms = VOTERS_EVERY_MS + 8 * self.registry.nodes.len() as u64;
         let is_heard = |id| self.table.get(id).is_none_or(|peer| peer.heard_within(now_ms, lately_ms));
         let may_spread = self.registry.voters.iter().all(|id| is_heard(*id) && self.can_vote(now_ms, *id));
-        // Do not move a vote from a running node to one that may have just died.
+        // When votes move only for a better spread, skip nodes not heard lately: they may have just died.
         let can_vote = |id| self.can_vote(now_ms, id) && (!may_spread || is_heard(id));
         desired_voters(&self.registry, can_vote, may_spread)
     }
@@ -373,8 +373,9 @@ impl Cluster {
     }
 }
 
-/// Distrusts the master's log if an in-sync replica's is longer, even one that has not answered yet. The
-/// master's directory was then replaced by an older one, which may lack acknowledged writes.
+/// Marks the master's log as untrusted if an in-sync replica has a longer one, even if that replica has not
+/// answered the election yet. The master's directory was then replaced by an older one, which may lack
+/// acknowledged writes.
 fn distrust_older_master(election: &Election<'_>, members: &mut [MemberState]) {
     let shard_config = election.shard_config;
     let log_of =

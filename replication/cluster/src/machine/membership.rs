@@ -1,5 +1,5 @@
-//! A node that is in no cluster founds one of its own: after CLUSTER RESET, and when it was forgotten, also
-//! while it was away.
+//! A node that is in no cluster founds one of its own: after CLUSTER RESET, or after its cluster has
+//! forgotten it, even if it was offline then.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -15,7 +15,8 @@ use crate::interface::{GroupPart, Outputs};
 use crate::registry::Registry;
 use crate::registry::change::Outcome;
 
-/// Whether `is_so` has held for longer than `ms`. `since_ms` stores when it began, and is reset on `true`.
+/// Whether `is_so` has been true for longer than `ms`. `since_ms` stores since when, and is cleared when the
+/// result is `true`.
 fn lasts(is_so: bool, since_ms: &mut Option<u64>, now_ms: u64, ms: u64) -> bool {
     *since_ms = since_ms.or(Some(now_ms)).filter(|_| is_so);
     since_ms.take_if(|since_ms| now_ms - *since_ms > ms).is_some()
@@ -74,8 +75,8 @@ impl Cluster {
         out: &mut Outputs,
     ) {
         (self.membership, self.closed_slots) = (Membership::default(), ClosedSlots::default());
-        // The keys were quarantined, and a MEET may come before the next tick says so. A join checks the
-        // slots itself.
+        // The keys were quarantined, and a MEET may arrive before the next `Input::HoldsKeys`. Clearing the
+        // flag is safe, because a join checks the slots again.
         self.holds_keys = false;
         self.end_departures(&Ok(Outcome::Done), out);
         self.fail_meets(&AdminError::StartedAgain, out);

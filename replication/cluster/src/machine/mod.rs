@@ -38,7 +38,7 @@ mod closed_slots;
 mod departures;
 mod in_sync_set;
 mod membership;
-/// When a change of the users may be answered, and how long a node may rely on its own.
+/// When an ACL change may be answered, and how long a node may treat its ACL users as current.
 pub(crate) mod users_lease;
 mod on_request;
 mod users;
@@ -67,8 +67,8 @@ pub struct Cluster {
     can_vote: bool,
     /// This node is about to stop, and takes no vote any more.
     is_stopping: bool,
-    /// When this core started. It does not know which leases an earlier start of this node granted, so their
-    /// time counts from here.
+    /// When this core started. It does not know which leases an earlier start of this node granted, so it
+    /// assumes that the last one was granted at this time.
     started_ms: Option<u64>,
     /// Added to the clock to make the tokens of pings, so that answers to an earlier start of this node match
     /// none of them.
@@ -106,7 +106,8 @@ pub struct Cluster {
     /// The shard config names this node master at this epoch, but an election must come first.
     needs_election: Option<(ShardId, Epoch)>,
     positions: Option<LogReport>,
-    /// What the previous start of this node knew of the logs of nodes that this start has not heard yet.
+    /// Durable log positions of other nodes, saved before this node's restart. An entry is removed when that
+    /// node is heard.
     remembered: BTreeMap<NodeId, SyncedLog>,
     /// The furthest durable position that voters remember of this node's log.
     had_synced: Option<SyncedLog>,
@@ -121,14 +122,15 @@ pub struct Cluster {
     welcoming: BTreeMap<NodeId, (Target, u64)>,
     /// This process runs on a copy of a running node's directory.
     is_copy: bool,
-    /// Since when the registry has had this start of the node.
+    /// Since when the registry has had this node's current incarnation.
     recorded_ms: Option<u64>,
     /// Since when this node has delayed recording its start.
     unrecorded_ms: Option<u64>,
     reported_role: Option<(ShardId, Epoch, Role)>,
     reported_fence: Option<(ShardId, Epoch)>,
     reported_down: Option<Option<DownReason>>,
-    /// Since when this node has been in its cluster without serving; `None` once that is worth a warning.
+    /// Start of the startup phase, in which not serving is normal. `None` afterwards: then not serving is
+    /// logged as a warning.
     starting_since_ms: Option<u64>,
     /// At the last check this node was the master of slots and had a lease.
     had_lease: bool,
@@ -252,7 +254,7 @@ impl Cluster {
             Input::Registry(registry) => self.on_registry(now_ms, registry, &mut out),
             Input::Leader(leader) => {
                 if leader.is_some() && leader != self.leader {
-                    // What was proposed while another node led, or none, may have got lost.
+                    // Proposals made under the previous leader, or without a leader, may have been lost.
                     self.proposed.clear();
                 }
                 self.leader = leader;
@@ -302,8 +304,8 @@ impl Cluster {
         out
     }
 
-    /// Whether most voters have not answered this node for half the node timeout. Always false for that long
-    /// after a start.
+    /// Whether most voters have not answered this node for half the node timeout. Always false during the
+    /// first half node timeout after a start.
     fn is_cut_off(&self, now_ms: u64) -> bool {
         let detector = detector(&self.registry, self, now_ms);
         let ran_ms = self.started_ms.map_or(0, |started_ms| now_ms.saturating_sub(started_ms));
@@ -434,7 +436,8 @@ impl Cluster {
 
     fn send_meets(&mut self, now_ms: u64, out: &mut Outputs) {
         if self.is_copy {
-            // A copy has no links, so its meetings would time out, and the error would blame the network.
+            // A process on a copied directory has no connections, so its MEETs would time out, and the error
+            // would blame the network.
             let refused = |target| Event::MeetFailed { target, refusal: Some(Refusal::IdTaken) };
             out.events.extend(self.joining.end_meetings().map(refused));
         }
@@ -490,7 +493,7 @@ impl Cluster {
         }
     }
 
-    /// Whether the registry knows of this start of the node. Until then the node leads nothing and serves
+    /// Whether the registry has this node's current incarnation. Until then the node leads nothing and serves
     /// nothing.
     fn start_is_recorded(&self) -> bool {
         let record = self.registry.nodes.get(&self.me);
@@ -531,8 +534,8 @@ impl Cluster {
         let body = Body::Pong(reports);
         let mut header = self.header(now_ms);
         header.remembers = self.table.get(node).and_then(|peer| Some(peer.lacks_synced?.end));
-        // A registry with this start is newer than any that an earlier start had. So this voter knows every
-        // election that the earlier start knew.
+        // Grant only once the registry has this incarnation. Such a registry is newer than any that this
+        // voter had before its restart, so it shows every election that the voter knew of then.
         let may_vote = self.registry.voters.contains(&self.me) && self.start_is_recorded();
         header.confirms_users =
             Some(asking.ping_token).filter(|_| may_vote && self.users_lease.may_confirm(asking));
@@ -546,7 +549,7 @@ impl Cluster {
         out.send.push(Send { to: Destination::Node(node), message: Message { header, body } });
     }
 
-    /// Records what a voter's pong grants and confirms. Both count from when the answered ping was sent.
+    /// Records what a voter's pong grants and confirms. Both leases run from when the answered ping was sent.
     fn on_grants(&mut self, now_ms: u64, pong: &Header) {
         let is_mine =
             |sent_ms: &u64| self.started_ms.is_some_and(|started| (started..=now_ms).contains(sent_ms));
@@ -580,8 +583,8 @@ impl Cluster {
         }
     }
 
-    /// Reports whether clients are served. Not serving is no warning during the first node timeout after a
-    /// start, or in a new cluster whose slots were never all assigned.
+    /// Reports whether clients are served. Not serving causes no warning during the first node timeout after
+    /// a start, or in a new cluster whose slots were never all assigned.
     fn report_serving(&mut self, now_ms: u64, down: Option<DownReason>, out: &mut Outputs) {
         let timeout_ms = self.node_timeout_ms();
         let start_ends = |since_ms: &mut u64| match down {

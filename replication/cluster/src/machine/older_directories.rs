@@ -1,7 +1,8 @@
-//! Detects a data directory that was restored from an older snapshot. A snapshot of a running node has the
-//! same starts as the node, so only the log shows its age. A master with replicas in sync compares its log
-//! with theirs. A master that is alone in sync relies on the voters: they remember how much of its log was on
-//! its disk, also across their own restarts, and report that in their answer to its first ping.
+//! Detects a data directory that was restored from an older snapshot. A snapshot of a running node records
+//! the same incarnations as the node, so only the log shows that it is older. A master with replicas in sync
+//! compares its log with theirs. A master that is alone in sync relies on the voters: they remember how much
+//! of its log was on its disk, also across their own restarts, and report that in their answer to its first
+//! ping.
 
 use alloc::collections::BTreeMap;
 
@@ -19,8 +20,8 @@ use crate::registry::change::Change;
 const COMPARE_LOGS_MS: u64 = 2000;
 
 impl Cluster {
-    /// What a voter has to remember through its own restart ([`crate::Input::Remembered`]): the logs of the
-    /// masters that are alone in sync.
+    /// What a voter has to remember through its own restart ([`crate::Input::Remembered`]): the durable log
+    /// position of each master that is the only member of its in-sync set.
     pub fn to_remember(&self) -> BTreeMap<NodeId, SyncedLog> {
         let lone = self
             .registry
@@ -59,10 +60,11 @@ impl Cluster {
         lacks && self.settings.compares_logs && is_in_sync()
     }
 
-    /// Whether this master should delay recording its new start. If its directory is outdated, an election
-    /// has to begin first, so that the newer directory can come back
-    /// (`ShardConfig::last_acknowledging_start`). The delay is bounded: safety does not depend on it, and
-    /// other nodes may reach this one only once it is recorded.
+    /// Whether this master should delay recording its new incarnation. If its directory is outdated, an
+    /// election has to begin first. The election saves the previous incarnation, so that the newer directory
+    /// is still accepted if it is put back (`ShardConfig::last_acknowledging_start`). The delay is bounded:
+    /// safety does not depend on it, and other nodes might be unable to reach this node until its incarnation
+    /// is recorded.
     pub(super) fn delays_own_start(&mut self, now_ms: u64, out: &mut Outputs) -> bool {
         let registry = self.registry.clone();
         let (Some((shard, shard_config)), Some(mine)) =

@@ -224,7 +224,8 @@ impl Cluster {
     }
 
     /// Whether this node can give up its cluster and join another one. The master of a replica set cannot,
-    /// even without keys: its queue may be empty just now, and it has functions and tokens of locks.
+    /// even without keys: it may hold a job queue that is empty just now, and it also stores functions and
+    /// lock tokens.
     pub(super) fn may_join(&self) -> bool {
         let has_slots = |(shard, _)| self.registry.slots.of_shard(shard).next().is_some();
         self.registry.nodes.len() == 1

@@ -20,7 +20,8 @@ use crate::registry::shard_config::Pending;
 impl Cluster {
     pub(super) fn on_registry(&mut self, now_ms: u64, registry: Arc<Registry>, out: &mut Outputs) {
         let same_cluster = registry.cluster == self.registry.cluster;
-        // Another registry of the same version replaces one that was found to be wrong.
+        // Accept a registry with the same version but different contents: it replaces one that was found to
+        // be wrong.
         let is_known = registry.version == self.registry.version
             && (Arc::ptr_eq(&registry, &self.registry) || registry == self.registry);
         let is_old = registry.version < self.registry.version || is_known;
@@ -93,8 +94,8 @@ impl Cluster {
     }
 
     /// Whether the registry has this node in the shard whose data it holds. A node that was reset and joins
-    /// its old cluster again reads the group's log from the beginning. There it finds how it left the last
-    /// time, which must not count as a new removal.
+    /// its old cluster again reads the group's log from the beginning. There it finds its own earlier
+    /// removal, which it must not mistake for a new one.
     pub(super) fn is_in_shard_of_its_data(&self) -> bool {
         let shard = self.registry.nodes.get(&self.me).map(|record| record.shard);
         shard.is_some() && shard == self.positions.map(|positions| positions.shard)
@@ -148,8 +149,9 @@ impl Cluster {
         // that this record gave it. A replica waits too: its previous start may have reported positions for
         // an election, and only a registry with the new start is sure to show every such election.
         //
-        // A node does not begin to lead during an election. It has reported for the election how far its log
-        // goes, and that it serves nothing. It may also have reported that the end of its log is missing.
+        // A node does not begin to lead during an election. The election relies on the node's report of where
+        // its log ends, and that it serves nothing. It may also have reported that the end of its log is
+        // missing.
         let is_electing = matches!(shard_config.pending, Some(Pending::Election { .. }));
         let may_begin = self.start_is_recorded()
             && (role != Role::Master || !is_electing && self.has_newest_log(now_ms, out));

@@ -28,8 +28,8 @@ impl Cluster {
         let registry = self.registry.clone();
         let Some((shard, shard_config)) = registry.shard_of(self.me) else { return };
         let Some(Pending::Election { epoch, .. }) = shard_config.pending else { return };
-        // Two changes are reported at once: this node has stopped serving, and later its whole log is
-        // durable. A member that will be alone in sync does not win before the second.
+        // Two events are reported without delay: that this node is fenced, and later that its whole log is
+        // durable. A member that will be the only one in sync cannot win before the second report.
         let progress =
             |at: LogReport| (at.fence >= epoch, at.fence >= epoch && at.durable_lsn >= at.written.lsn);
         let is_news =

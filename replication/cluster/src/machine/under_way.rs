@@ -72,7 +72,7 @@ pub struct ClosedSlots {
     pub to_join: ToJoin,
 }
 
-/// How far the slots are closed for joining another cluster.
+/// Progress of closing the slots before this node asks to join another cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum ToJoin {
     #[default]

@@ -1,4 +1,4 @@
-//! Answers changes of the users, and keeps this node's own users confirmed. The rules are in
+//! Answers requests that change the ACL users, and renews this node's users lease. The rules are in
 //! [`crate::machine::users_lease`].
 
 use alloc::collections::BTreeSet;
@@ -13,7 +13,7 @@ use crate::registry::Registry;
 use crate::registry::change::Outcome;
 
 impl Cluster {
-    /// Until when this node may rely on its users.
+    /// Until when this node may treat its ACL users as current.
     pub fn users_known_until_ms(&self) -> u64 {
         self.users_lease.until_ms(&self.registry)
     }

@@ -1,14 +1,15 @@
-//! When a change of the users may be answered: once no node applies the old rules any more.
+//! The users lease. A change of the ACL users is answered only when no node applies the old ACL rules any
+//! more.
 //!
-//! A voter that answers a ping also confirms that its sender has the newest users that the voter knows. A
-//! node relies on its users for one node timeout from the moment when it sent pings that a majority of the
-//! voters has confirmed. After that it serves no data.
+//! A voter's pong confirms the pinging node's users if they are at least as new as the voter's. With
+//! confirmations from a majority of the voters, a node may use its users for one node timeout, measured from
+//! when it sent the pings. After that it serves no data.
 //!
 //! So the node that has made a change waits, for each other node, until one of these is true:
-//! * That node has shown the new version.
-//! * A majority of the voters has the new version, and has confirmed nothing else to that node for an eighth
-//!   longer than a node timeout. Voters report how long a suspected node has been silent, so one that has
-//!   been gone for long delays nothing.
+//! * That node has reported the new version.
+//! * A majority of the voters has the new version, and has not confirmed an older one to that node for 9/8 of
+//!   the node timeout. Voters report how long a suspected node has been silent, so one that has been gone for
+//!   long delays nothing.
 //!
 //! The node timeout is used, and not the much shorter lease of a master, because every node pings the voters
 //! often enough for it anyway. The price: a change is slow just after a node has fallen silent.
@@ -30,17 +31,20 @@ const ASK_AGAIN_MS: u64 = 200;
 /// The first pause between pings while waiting for other nodes. It doubles each time.
 const FIRST_PAUSE_MS: u64 = 4;
 
-/// For how long this node may rely on its users, and what it confirms to others as a voter.
+/// Tracks until when this node may treat its ACL users as current and, on a voter, which other nodes get a
+/// confirmation.
 #[derive(Clone, Debug, Default)]
 pub struct UsersLease {
     until_ms: u64,
     /// Another node has shown that the cluster has users, which this node's registry may lack.
     has_heard_of_users: bool,
-    /// Nothing is confirmed to a node with an older registry than this.
+    /// A node gets a confirmation only if its registry has at least this version.
     needed_version: u64,
-    /// Until then other nodes may rely on former voters, or on a former node timeout.
+    /// Until this time other nodes may hold a users lease from the former voters, or one based on a former
+    /// node timeout.
     former_until_ms: u64,
-    /// Until then a node that was removed from the cluster, and does not know it, may rely on its users.
+    /// Until this time a node that was removed from the cluster, and does not know it, may still hold a users
+    /// lease.
     removed_until_ms: u64,
 }
 
@@ -79,8 +83,8 @@ impl UsersLease {
         self.has_heard_of_users |= header.users_version > 0;
     }
 
-    /// Counts the confirmations again. This node's start must be recorded: before that its registry may be
-    /// older than one that it has shown.
+    /// Extends the lease from the voters' latest confirmations. Call it only once this node's incarnation is
+    /// recorded: before that, its registry may be older than one that it reported before the restart.
     pub fn renew(&mut self, detector: &Detector<'_>, table: &NodeTable) {
         let of_voter = |voter: NodeId| match voter == detector.me {
             true => Some(detector.now_ms),
@@ -129,7 +133,7 @@ pub struct UsersWait {
     shown_ms: BTreeMap<NodeId, u64>,
     /// By (reporter, suspect): when the reporter, which had the version, last heard the suspect.
     heard_ms: BTreeMap<(NodeId, NodeId), u64>,
-    /// When the nodes that are missing are asked again.
+    /// When to ping again the nodes that have not reported `version` yet.
     pub ask_at_ms: u64,
 }
 
@@ -146,7 +150,8 @@ impl UsersWait {
             return;
         }
         self.shown_ms.entry(header.sender).or_insert(now_ms);
-        // A node that was never heard may have been heard by an earlier start of the sender.
+        // Skip reports that say "never heard": the sender may have heard that node before the sender's own
+        // restart.
         for report in reports.iter().filter(|report| report.suspected && report.idle_ms != u64::MAX) {
             self.heard_ms
                 .entry((header.sender, report.node))

@@ -8,8 +8,7 @@ use crate::registry::Registry;
 use crate::registry::change::Change;
 use crate::registry::shard_config::ShardConfig;
 
-/// The shard config of a replica's shard, if the replica has a copy that counts: the shard has slots, and the
-/// replica is in sync.
+/// The config of the shard of `node`, if `node` is an in-sync replica and the shard owns slots.
 pub fn shard_config_of_copy(registry: &Registry, node: NodeId) -> Option<&ShardConfig> {
     let (shard, shard_config) = registry.shard_of(node)?;
     let counts =
@@ -17,9 +16,9 @@ pub fn shard_config_of_copy(registry: &Registry, node: NodeId) -> Option<&ShardC
     counts.then_some(shard_config)
 }
 
-/// Whether a member has reported under the shard's present epoch that it has all data. When a master starts
-/// again, a new epoch begins. Its log may have lost its end in the restart. Then it does not lead, and an
-/// election finds the member that has more.
+/// Whether a member has reported under the shard's present epoch that it has all data. Older reports are
+/// ignored, because a master's restart begins a new epoch and may have cost it the tail of its log. In that
+/// case it does not lead, and an election finds the member with the longer log.
 pub fn has_everything(reported: Option<LogReport>, shard_config: &ShardConfig) -> bool {
     reported.is_some_and(|at| at.whole && at.trusted && at.fence >= shard_config.epoch)
 }

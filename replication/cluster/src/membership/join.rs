@@ -1,6 +1,6 @@
 //! CLUSTER MEET: decides which of two nodes joins the other's cluster, and keeps track of the handshake. A
-//! node that is alone and holds no keys can give up its cluster. Two clusters that both have more than that
-//! are never merged.
+//! node that is alone and holds no keys can give up its cluster. Two clusters that each have several nodes,
+//! or keys, are never merged.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -13,7 +13,8 @@ use crate::registry::change::{NodeRecord, Refusal};
 
 /// A node that cannot be reached is tried for the node timeout, but at least for this long.
 const UNREACHED_MS_MIN: u64 = 5000;
-/// The minimum time limit while no attempt has failed. The peer may be slow, and a join takes a dozen syncs.
+/// While no connection attempt has failed, a MEET gets at least this long. The peer may be slow, and a join
+/// takes a dozen fsyncs.
 const MEET_MS_MIN: u64 = 50_000;
 /// An unanswered Meet is repeated after this time.
 const REPEAT_MEET_MS: u64 = 500;
@@ -51,8 +52,8 @@ struct NewCluster {
     failed_ms: Option<u64>,
 }
 
-/// A meeting after which a cluster has admitted this node. It succeeds when this node finds itself in that
-/// cluster's registry.
+/// A MEET in which the other cluster has already admitted this node. The MEET succeeds when this node finds
+/// itself in that cluster's registry.
 #[derive(Clone, Debug)]
 struct Admission {
     target: Target,
@@ -109,7 +110,7 @@ impl Joining {
         self.joining.is_some()
     }
 
-    /// Whether the driver could not join the cluster that admitted this node. It is told to try again.
+    /// Whether the driver has failed to join the cluster that admitted this node. The core makes it retry.
     pub fn has_failed(&self) -> bool {
         self.joining.as_ref().is_some_and(|new| new.failed_ms.is_some())
     }
@@ -121,8 +122,8 @@ impl Joining {
         }
     }
 
-    /// The cluster that the driver has to be told to join again, with members to contact. The cluster has
-    /// admitted this node, so there is no way back.
+    /// If a failed join is due for a retry, returns the cluster and the members to contact. The join cannot
+    /// be abandoned, because the cluster has already admitted this node.
     pub fn due_again(&mut self, now_ms: u64) -> Option<(ClusterId, Vec<NodeRecord>)> {
         let new = self.joining.as_mut()?;
         new.failed_ms.take_if(|then| now_ms.saturating_sub(*then) >= JOIN_AGAIN_MS)?;
@@ -147,8 +148,8 @@ impl Joining {
         due
     }
 
-    /// Removes the meetings whose time is up. Returns their targets, each with the reason why it could not be
-    /// reached, if it could not.
+    /// Removes the meetings whose time is up. Returns their targets, each with the reason for the failure if
+    /// one is known.
     pub fn expired(&mut self, now_ms: u64, timeout_ms: u64) -> Vec<(Target, Option<Refusal>)> {
         let limit_ms = timeout_ms.max(MEET_MS_MIN);
         let is_over = |m: &mut Meeting| {
@@ -218,8 +219,8 @@ impl Joining {
             return Verdict::Ignore;
         }
         match (request.may_join, i_may_join) {
-            // This node may be about to join another cluster, so it admits no node. The exception are two
-            // nodes that meet each other: the one with the higher id joins, and the one with the lower id
+            // This node may be about to join another cluster, so it admits no node. The exception is when two
+            // nodes send each other a MEET: the one with the higher id joins, and the one with the lower id
             // admits it.
             (true, true) if !self.meetings.is_empty() => {
                 let mutual = matches!(self.meetings.as_slice(), [only] if only.target == *sender);

@@ -1,5 +1,5 @@
-//! Decides which nodes may join and leave, and tells a node from a copy of its directory. Modules in layer
-//! order, lowest first.
+//! Decides which nodes may join and leave, and distinguishes a node from a process that runs on a copy of its
+//! directory. Modules in layer order, lowest first.
 
 /// Checks whether the cluster can spare a node that is to leave.
 pub(crate) mod departure;
@@ -7,5 +7,5 @@ pub(crate) mod departure;
 pub(crate) mod replica_migration;
 /// CLUSTER MEET: decides which node joins the other's cluster.
 pub mod join;
-/// Node identity: tells a node from copies of its directory.
+/// Node identity: distinguishes a node from processes that run on copies of its directory.
 pub(crate) mod starts;

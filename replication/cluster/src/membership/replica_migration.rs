@@ -34,7 +34,7 @@ impl ReplicaMigration {
 
 /// The master without a replica that `me` should move to; `None` when there is no such master, or when
 /// another replica should go. `is_up_to_date` tells whether a replica is alive and has what its master
-/// acknowledged. The master that gives a replica away keeps at least `barrier` of these.
+/// acknowledged. The master that gives a replica away keeps at least `barrier` up-to-date replicas.
 pub fn new_master_for(
     registry: &Registry,
     me: NodeId,

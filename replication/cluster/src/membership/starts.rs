@@ -1,7 +1,7 @@
-//! Node identity. Every start of a node has a random number ([`Incarnation`]), and names the starts that it
-//! follows. So a copy of a node's directory that is started beside the node, and a directory that was
-//! restored from an older copy, are told apart from the node itself. All members judge each connection by
-//! [`KnownStart::judge`]; a refused start takes no part in the cluster.
+//! Node identity. Every *start* (process run) of a node has a number ([`Incarnation`]), and lists the earlier
+//! starts of its data directory. This exposes two kinds of impostor: a process started on a copy of a running
+//! node's directory, and one started on a directory restored from an older copy. All members judge each
+//! connection by [`KnownStart::judge`]; a refused start takes no part in the cluster.
 //!
 //! [`Incarnation`]: holdfast_ids::Incarnation
 //! [`KnownStart::judge`]: crate::membership::starts::KnownStart::judge
@@ -53,7 +53,7 @@ pub struct KnownStart {
     /// When it was last heard, or when this member began to listen.
     heard_ms: u64,
     refused_ms: Option<u64>,
-    /// Another start that claims to be this node, and since when.
+    /// Another start that claims the same node id, and since when.
     asking: Option<(Incarnation, u64)>,
 }
 
@@ -84,13 +84,13 @@ impl KnownStart {
         self.has_moved &= self.present != record.incarnation;
     }
 
-    /// Whether this is the start that counts as the node.
+    /// Whether `start` is the start that this member accepts as the node.
     pub fn is_present(&self, start: Incarnation) -> bool {
         self.present == start
     }
 
-    /// Notes a message of the present start. What others report of the node does not count: they may already
-    /// deal with another start.
+    /// Notes a message of the present start. Other members' reports of the node are ignored: they may refer
+    /// to a different start.
     pub fn note_heard(&mut self, at_ms: u64) {
         self.heard_ms = self.heard_ms.max(at_ms);
     }
@@ -107,10 +107,10 @@ impl KnownStart {
             && now_ms.saturating_sub(self.heard_ms) > timeout_ms / 4
     }
 
-    /// Decides whether a process at `place` is the node. A start at the place of the present one is a new
-    /// start of the same node, because only one process can have the port. A start elsewhere has to wait
-    /// until the present one is known to have ended. If the present one is heard meanwhile, the other is a
-    /// copy.
+    /// Decides whether the process at address `place` is the node. A new start at the address of the accepted
+    /// start (`present`) is a restart, because only one process can bind the port. A start at another address
+    /// has to wait until `present` is known to have ended. If `present` is heard meanwhile, the new start is
+    /// a copy.
     pub fn judge(&mut self, claim: &StartClaim, place: &Target, now_ms: u64, timeout_ms: u64) -> Verdict {
         let address = &self.record.address;
         let is_recorded = !self.has_moved && place.bus_port == address.bus_port && place.ip == address.ip;
@@ -132,7 +132,8 @@ impl KnownStart {
             }
             let has_ended = self.refused_ms.is_some_and(|at| at > self.heard_ms)
                 && now_ms.saturating_sub(self.heard_ms) > ENDED_AFTER_MS;
-            // Count silence from the claim: before it, the present start may not have been pinged.
+            // Measure silence from the time of the claim: before that, this member might not have pinged
+            // `present`.
             if !has_ended && now_ms.saturating_sub(self.heard_ms.max(since_ms)) <= timeout_ms {
                 return Verdict::Unclear;
             }
@@ -162,7 +163,8 @@ mod tests {
         StartClaim { incarnation: Incarnation(incarnation), follows }
     }
 
-    /// Node 1 as a member knows it: its start 50 is recorded. Returns its place and another one, too.
+    /// Node 1 as a member knows it: its start 50 is recorded. Also returns its address and a second,
+    /// different address.
     fn known() -> (KnownStart, Target, Target) {
         let mut record = cluster(3, 1).nodes[&node_id(1)].clone();
         record.incarnation = Incarnation(50);

@@ -33,7 +33,7 @@ pub struct NodeAddress {
 pub struct SetMember {
     /// The name of the replica set (`replica-set`).
     pub name: String,
-    /// The port that leads to the master; 0 for none.
+    /// The port whose clients are forwarded to the master (`service-port`); 0 for none.
     pub service_port: u16,
     /// The port that answers as a Sentinel; 0 for none.
     pub sentinel_port: u16,
@@ -73,7 +73,7 @@ pub struct NodeRecord {
     pub zone: Zone,
     /// The shard it belongs to.
     pub shard: ShardId,
-    /// The number of the node's present start.
+    /// Identifies the node's current process start.
     pub incarnation: Incarnation,
     /// The node never becomes master by election (`cluster-replica-no-failover yes`).
     pub no_failover: bool,
@@ -121,15 +121,15 @@ pub enum Change {
         /// The node that received the command. It may forget neither itself nor its master.
         by: NodeId,
     },
-    /// A node leaves the cluster, however late this is committed. A replica takes its place; without one its
-    /// slots become unassigned.
+    /// Removes a node from the cluster unconditionally, even if the change is committed long after it was
+    /// proposed. A replica takes its place; without one its slots become unassigned.
     ResetNode {
         /// The node that leaves; it holds no keys.
         node: NodeId,
     },
     /// CLUSTER RESET: as [`Self::ResetNode`], but only while the shard config of the node's shard is as it
-    /// was when the node had closed its slots. So the node can tell when the proposal is void, and
-    /// acknowledges no writes before that.
+    /// was when the node had closed its slots. So the node can tell when the proposal can no longer take
+    /// effect, and it acknowledges no writes until then.
     LeaveCluster {
         /// The node that leaves; it holds no keys, or it is a replica.
         node: NodeId,
@@ -151,7 +151,7 @@ pub enum Change {
         incarnation: Incarnation,
         /// Its present `cluster-replica-no-failover`.
         no_failover: bool,
-        /// The starts that this one follows ([`crate::StartClaim::follows`]).
+        /// The earlier incarnations of its data directory ([`crate::StartClaim::follows`]).
         follows: Vec<Incarnation>,
     },
     /// CLUSTER ADDSLOTS, ADDSLOTSRANGE: assigns all of the slots or none.
@@ -261,17 +261,17 @@ pub enum Change {
     /// Records that enough members know the newest voters, so that a master that does not know them gets no
     /// lease from the former voters. From then on Raft's membership follows.
     ConfirmVoters {
-        /// The change of voters that is known
+        /// The change of voters that is being confirmed
         /// ([`Registry::voters_version`](crate::Registry::voters_version)).
         voters_version: u64,
     },
-    /// Stops counting the former voters, because no master can hold a lease from them any more.
+    /// Clears `Registry::former_voters`, because no master can hold a lease from them any more.
     RetireFormerVoters {
         /// The change of voters that is finished by this
         /// ([`Registry::voters_version`](crate::Registry::voters_version)).
         voters_version: u64,
     },
-    /// Records by which `write-ack` the shard's master acknowledges, which decides who may be promoted.
+    /// Records the `write-ack` setting of the shard's master. It decides which members may be promoted.
     SetWriteAck {
         /// The shard.
         shard: ShardId,
@@ -330,8 +330,8 @@ pub enum Change {
         /// The node.
         node: NodeId,
     },
-    /// The cluster uses newer rules from here on. Proposed once every member has said that it knows them
-    /// ([`Registry::rules`](crate::Registry::rules)).
+    /// Switches the registry to a newer version of its rules. Proposed once every member has said that it
+    /// supports that version ([`Registry::rules`](crate::Registry::rules)).
     BeginRules {
         /// The number of the new rules.
         rules: u32,
@@ -456,9 +456,9 @@ pub enum Refusal {
         /// The addresses of these members.
         members: Vec<String>,
     },
-    /// CLUSTER FAILOVER TAKEOVER ACCEPT-LOSS given to a member that has less than another one.
+    /// CLUSTER FAILOVER TAKEOVER ACCEPT-LOSS given to a member while another member has a fresher log.
     FresherMember {
-        /// The other one's address.
+        /// The address of the fresher member.
         address: String,
     },
     /// CLUSTER FAILOVER TAKEOVER ACCEPT-LOSS given to the master that leads.
@@ -488,11 +488,11 @@ pub enum Refusal {
     },
     /// Slots of a replica set were to be divided, moved or removed.
     ReplicaSetKeepsSlots,
-    /// A witness was to get slots, a master or a replica.
+    /// The change would give a witness slots, make it a replica, or give it a replica.
     WitnessHoldsNoData,
-    /// A member that has slots, a master or replicas reported that it is a witness.
+    /// A member declared itself a witness, although its shard has slots or other members.
     WitnessWithData,
-    /// CLUSTER REPLICATE in a replica set, with another member than its master.
+    /// CLUSTER REPLICATE in a replica set named a member other than the set's master.
     ReplicateOtherMember,
 }
 

@@ -17,7 +17,7 @@ const STEPS_MAX: usize = 1000;
 /// The changes that bring a registry of version `since` up to date.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RegistryDelta {
-    /// The version to which this is the difference; 0: `changed` is the whole registry.
+    /// The base version of this delta; 0: `changed` is the whole registry.
     pub since: u64,
     /// The newest registry, reduced to the nodes (with their reported durations), shards and slots that have
     /// changed since. It includes the users' rules only if one of them has changed.

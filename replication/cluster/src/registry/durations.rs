@@ -3,9 +3,9 @@
 //! cluster uses the longest. So a rolling restart that changes a value changes it once for the whole cluster,
 //! not node by node.
 //!
-//! A change of the lease's length is treated as a change of voters to the same voters. Until no master can
-//! hold a lease of the former length any more, masters count on the shorter of the two lengths, and a
-//! successor waits for the longer one.
+//! A change of the lease's length goes through the same steps as a change of voters, although the voters stay
+//! the same. While a master may still hold a lease of the former length, masters use the shorter of the two
+//! lengths, and a successor waits for the longer one.
 //!
 //! Members that run the previous version cannot read these values. Until every member has reported, each node
 //! uses its own configured node timeout, and a lease lasts eight tenths of it, as in that version.
@@ -69,7 +69,8 @@ impl ClusterDurations {
         self.in_force.map_or(own_ms, |durations| durations.node_timeout_ms)
     }
 
-    /// How long a master may count on a lease: while the length changes, the shorter of the two.
+    /// How long a master may use a lease. During a change of the length, this is the shorter of the old and
+    /// the new length.
     pub fn lease_ms(&self, node_timeout_ms: u64) -> u64 {
         let lease_ms = self.in_force.map_or_else(|| lease_by_timeout(node_timeout_ms), Durations::lease);
         self.former_lease_ms.map_or(lease_ms, |former_ms| lease_ms.min(former_ms))

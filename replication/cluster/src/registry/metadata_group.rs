@@ -90,8 +90,8 @@ impl Registry {
         Ok(Outcome::Done)
     }
 
-    /// Puts the reported node timeout and lease time in force. A lease of another length is treated as a
-    /// change of voters: the voters that may have granted a lease of the former length count until it has run
+    /// Puts the reported node timeout and lease time in force. A new lease length is treated as a change of
+    /// voters: the current voters are kept in `former_voters` until all leases of the old length have run
     /// out.
     pub(super) fn update_durations(&mut self) {
         if self.durations.update_in_force(&self.nodes, self.former_voters.is_empty()) {

@@ -2,7 +2,7 @@
 //! `apply` is deterministic and uses no clock, so that all nodes that applied the same changes hold equal
 //! registries. It alone decides whether a change takes effect; openraft only puts the changes in one order.
 
-/// What a process says about its start, and whether that start continues another one.
+/// The incarnation that a process claims, and whether it descends from the recorded one.
 pub(crate) mod start_claim;
 /// The node timeout and the lease time of the whole cluster.
 pub mod durations;
@@ -69,16 +69,17 @@ pub struct Registry {
     /// The voters before the last change of voters. They are cleared once no master can hold a lease from
     /// them any more; until then a promotion needs a majority of both sets.
     pub former_voters: BTreeSet<NodeId>,
-    /// Enough members know the newest voters that a master that does not know them gets no new lease from the
-    /// former voters ([`crate::election::lease`]). Until then Raft's membership stays unchanged, so that the
-    /// group cannot continue without a majority of the former voters before their leases are sure to end.
+    /// Enough members know of the last change of voters, so a master that missed it gets no new lease from
+    /// the former voters ([`crate::election::lease`]). Raft's membership changes only after that. Otherwise
+    /// the group could go on without a majority of the former voters while they still grant leases.
     pub voters_confirmed: bool,
     /// The registry's version as of the last change of voters. Voters grant no lease to a node whose registry
     /// is older.
     pub voters_version: u64,
-    /// The rules by which changes are applied and written. All members must apply a change in the same way,
-    /// and older versions cannot read what newer ones would write. So newer rules begin with a change of
-    /// their own ([`Change::BeginRules`]), which is proposed once every member has said that it knows them.
+    /// The version of the rules by which changes are applied and encoded. All members must apply a change in
+    /// the same way, and older versions cannot read what newer ones would write. So newer rules begin with a
+    /// change of their own ([`Change::BeginRules`]), which is proposed once every member has said that it
+    /// knows them.
     pub rules: u32,
     /// The cluster's node timeout and lease time.
     pub durations: ClusterDurations,
@@ -139,8 +140,8 @@ impl Registry {
         self.voters.len() / 2 + 1
     }
 
-    /// Whether the nodes for which `is_one` holds are more than half of the voters, and of the former voters
-    /// while those count.
+    /// Whether `is_one` holds for a majority of the voters, and also for a majority of `former_voters` if
+    /// there are any.
     pub fn is_majority(&self, is_one: impl Fn(&NodeId) -> bool) -> bool {
         let has_majority = |of: &BTreeSet<NodeId>| of.iter().filter(|id| is_one(id)).count() > of.len() / 2;
         has_majority(&self.voters) && (self.former_voters.is_empty() || has_majority(&self.former_voters))
@@ -259,7 +260,8 @@ impl Registry {
         self.nodes.get(&node).ok_or(Refusal::UnknownNode(node))
     }
 
-    /// Begins an election with `begin`. Unless it replaces another one, records the in-sync members' starts.
+    /// Begins an election with `begin`. Also records the in-sync members' incarnations, unless an election
+    /// was already under way.
     fn with_election(
         &mut self,
         shard: ShardId,

@@ -5,7 +5,7 @@
 //! The result cannot be as safe as a majority's decision, because it is unknown what the lost nodes decided
 //! later and what they acknowledged without a survivor. The survivors become a cluster with a new id, so that
 //! a lost node that returns is a stranger. Every shard gets an epoch that the lost nodes cannot have reached.
-//! Each shard is led by a member that has every acknowledged write, as far as is known and if one is left.
+//! Where possible, each shard's master is a survivor from its last known in-sync set.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -83,7 +83,7 @@ pub fn recover(known: &Registry, me: NodeId, kept: &BTreeSet<NodeId>, cluster: C
     registry.version += EPOCH_LEAP;
     registry.nodes.retain(|node, _| kept.contains(node));
     registry.voters = BTreeSet::from([me]);
-    // Lost nodes count for no majority any more.
+    // No promotion may wait for a majority of the former voters, which may be lost.
     registry.former_voters.clear();
     registry.voters_version = 0;
     registry.durations.keep_only(&registry.nodes);
@@ -154,7 +154,7 @@ fn shard_config_after(
         unclean_failover: shard_config.unclean_failover,
         unclean_epoch: shard_config.unclean_epoch,
         generation: shard_config.generation,
-        // The lost voters may have decided later migrations.
+        // The old list may be wrong: the lost voters may have committed later migrations.
         moved: Vec::new(),
     }
 }

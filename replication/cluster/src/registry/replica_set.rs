@@ -5,7 +5,8 @@
 //! * A witness is the only member of a shard without slots. So no log is streamed to it, and no election has
 //!   it as a candidate.
 //!
-//! Slots are balanced, and replicas migrate, only between shards that have slots. So neither happens here.
+//! Slots are balanced, and replicas migrate, only between shards that have slots. So neither happens in a
+//! replica set.
 
 use alloc::string::String;
 
@@ -22,8 +23,9 @@ impl Registry {
 
     /// Checks that a member may continue with the `replica-set` and `witness` of this address.
     ///
-    /// Only a node that is alone may change its `replica-set`. A cluster with some of the slots cannot become
-    /// a replica set. A replica set with slots cannot become a cluster, which would hide its other databases.
+    /// Only a node that is alone may change its `replica-set`. A cluster in which only some of the slots are
+    /// assigned cannot become a replica set. A replica set with slots cannot become a cluster, which would
+    /// hide its other databases.
     ///
     /// # Errors
     /// `OtherReplicaSet` or `WitnessWithData` when it may not.
@@ -61,7 +63,7 @@ impl Registry {
             Change::Replicate { node, master, .. } if is_witness(node) || is_witness(master) => {
                 Err(Refusal::WitnessHoldsNoData)
             }
-            // A replica would give up its copy for an empty one.
+            // `master` has no slots, so the node would replace its data with an empty data set.
             Change::Replicate { master, .. }
                 if self.slots.assigned() > 0 && self.is_master(*master) && !self.serves_slots(*master) =>
             {

@@ -130,9 +130,9 @@ impl ShardConfig {
         matches!(self.pending, Some(Pending::Election { .. }))
     }
 
-    /// During an election: the last start of this member of the in-sync set that can have acknowledged a
-    /// write. Later starts were fenced from their beginning. So the directory of this start has all that the
-    /// member has acknowledged, even if the node has run on an older one since.
+    /// During an election: the last incarnation of the in-sync member `node` that can have acknowledged a
+    /// write. Later incarnations were fenced from their beginning. So that incarnation's directory has every
+    /// write that the member acknowledged, even if the node has since run on an older directory.
     pub fn last_acknowledging_start(&self, node: NodeId) -> Option<Incarnation> {
         self.incarnations.get(&node).copied().filter(|_| self.is_electing())
     }
@@ -241,8 +241,8 @@ impl ShardConfig {
                 // has followed the new master.
                 self.in_sync.remove(&old);
             } else {
-                // The old master answers its clients as soon as the new one has everything. The other members
-                // may lack the end of the log.
+                // In a handover the old master acknowledges its last writes once the new master has them. The
+                // other members may lack these writes, so they leave the set.
                 self.in_sync = BTreeSet::from([old]);
             }
             self.in_sync.insert(winner);
@@ -288,8 +288,8 @@ impl ShardConfig {
         Ok(())
     }
 
-    /// Records the `write-ack` by which the master acknowledges. Recording the same again voids earlier
-    /// proposals about it.
+    /// Records the master's `write-ack` setting. Recording the same value again voids earlier proposals about
+    /// it.
     pub fn set_write_ack(&mut self, shard: ShardId, write_ack: WriteAck) -> Result<(), Refusal> {
         if self.pending.is_some() {
             return Err(Refusal::ElectionUnderWay(shard));

@@ -1,5 +1,6 @@
-//! Which shard owns which slots, as the fewest possible ranges in slot order, so that equal ownership is
-//! equal data. The table knows no nodes; a shard config names the node that serves the shard.
+//! Which shard owns which slots, as the fewest possible ranges in slot order, so that two tables with the
+//! same ownership compare equal. The table knows no nodes; a shard config names the node that serves the
+//! shard.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -65,7 +66,7 @@ impl SlotTable {
         SlotRange::fold(SlotId::all().filter(|slot| self.owner(*slot) != other.owner(*slot)))
     }
 
-    /// A table of these slots only, and those of them that have no owner.
+    /// Returns this table restricted to `slots`, and the ranges in `slots` that have no owner.
     pub fn part(&self, slots: impl Iterator<Item = SlotRange>) -> (Self, Vec<SlotRange>) {
         let slots: BTreeSet<SlotId> = slots.flat_map(SlotRange::slots).collect();
         let (owned, free): (Vec<_>, Vec<_>) = slots.into_iter().partition(|slot| self.owner(*slot).is_some());

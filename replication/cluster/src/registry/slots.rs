@@ -35,8 +35,8 @@ impl Registry {
         has_moved && self.slots.owner(slot).is_some_and(|owner| owner != shard)
     }
 
-    /// Changes the owner of slots without their keys. Whatever keys a shard has in them may be the only copy
-    /// from now on.
+    /// Changes the owner of `slots` without migrating their keys. Also removes them from every shard's
+    /// `moved` list, because keys that a shard still has in them may now be the only copy.
     pub(super) fn set_by_hand(&mut self, slots: &[SlotRange], owner: Option<ShardId>) {
         self.slots.set(slots, owner);
         for shard_config in self.shards.values_mut().filter(|shard_config| !shard_config.moved.is_empty()) {

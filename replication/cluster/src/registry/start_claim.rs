@@ -1,5 +1,5 @@
-//! What a process says about its start, and whether that start continues another one. `starts` has the rules
-//! that also need to know where the node was last heard.
+//! The incarnation that a process claims, and whether it descends from the recorded one.
+//! `membership/starts.rs` has the rules that also need to know where the node was last heard.
 
 use alloc::vec::Vec;
 
@@ -10,7 +10,8 @@ use holdfast_ids::Incarnation;
 pub struct StartClaim {
     /// The number of this start.
     pub incarnation: Incarnation,
-    /// The starts before it, newest first, back to the last that was known to be recorded.
+    /// The earlier starts of the same data directory, newest first, back to the last one known to be in the
+    /// registry.
     pub follows: Vec<Incarnation>,
 }
 

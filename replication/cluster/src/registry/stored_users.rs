@@ -19,14 +19,15 @@ pub struct StoredUsers {
 /// A change of some users.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct UsersChange {
-    /// The version that the proposer saw. The change is void if there is another one by now.
+    /// The version of the users that the proposer saw. The change is refused if the version has changed
+    /// since.
     pub based_on: u64,
     /// The new rules of each user that changes; `None` deletes it.
     pub users: BTreeMap<String, Option<String>>,
 }
 
 impl StoredUsers {
-    /// The change after which there are exactly the users of `wanted`.
+    /// The change that turns the stored users into exactly `wanted`.
     pub fn change_to(&self, wanted: &UserRules) -> UsersChange {
         let deleted = self.rules.keys().filter(|name| !wanted.contains_key(*name)).map(|name| (name, None));
         let changed = wanted.iter().filter(|(name, rules)| self.rules.get(*name) != Some(rules));

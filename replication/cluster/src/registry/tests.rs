@@ -199,7 +199,7 @@ fn a_node_leaves_only_while_the_shard_config_of_its_shard_is_as_it_was() {
         check_invariants(&r);
         assert!(refusal(&mut r, change).contains("Unknown node"), "it has left already");
     }
-    // Another proposal voids it, and so does a new start of the node.
+    // Another proposal voids the removal, and so does a restart of the node.
     let voiding = crate::slots::outcome::voiding_change(&before, shard_id(1)).unwrap();
     let NodeRecord { address, zone, .. } = record(1, "a");
     let incarnation = Incarnation(2);

@@ -159,7 +159,8 @@ fn a_node_is_forgotten_when_the_need_for_its_vote_ends_by_itself() {
         let mut w = World::with(master_or_replica, 1);
         w.propose(1, Change::UnassignSlots { slots: [slots(3276, 6551)].into() });
         w.run(100);
-        // Without connections no other voter counts, and no vote can move.
+        // Before `link_all` the other voters do not appear to be alive, so the vote is needed and cannot
+        // move.
         w.command(by, asked(forget(2, by)));
         w.run(300);
         assert!(w.answers.is_empty());

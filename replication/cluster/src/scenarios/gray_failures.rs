@@ -2,9 +2,9 @@
 
 use super::*;
 
-/// Each path between master 1 and another voter is whole, cut in one direction, or cut in both. A voter that
-/// the master reaches in both directions lets it serve, and any other voter suspects it. So either it has a
-/// majority, or it is replaced.
+/// Each path between master 1 and another voter is intact, cut in one direction, or cut in both. A voter that
+/// the master reaches in both directions lets it serve, and any other voter suspects it. So the master either
+/// has a lease from a majority, or is replaced.
 #[test]
 fn whatever_paths_of_a_master_are_cut_one_node_serves_its_slots() {
     for cuts in 0..256_u32 {

@@ -46,7 +46,7 @@ mod creating;
 mod elections;
 /// Which members may take over with `write-ack in-sync`, and what happens when none of them can be reached.
 mod in_sync_set;
-/// A node's log goes back in time.
+/// A node's directory is replaced by an older copy.
 mod older_data;
 /// At every moment at most one node serves a slot.
 mod one_master;

@@ -80,7 +80,7 @@ fn an_older_master_does_not_win_because_its_replica_hears_of_the_election_late()
     assert_eq!(w.master_of(2, 1), 5);
 }
 
-/// This holds even when all nodes restart and the master itself then leads the metadata group.
+/// Also covers the case where all nodes restart and the master itself then leads the metadata group.
 #[test]
 fn an_older_directory_of_a_master_without_replicas_leads_only_when_an_operator_accepts_the_loss() {
     for (master, all_start_again) in [(1, true), (2, true), (2, false)] {

@@ -31,7 +31,7 @@ enum Changing {
     Durations,
 }
 
-/// Returns how often a master was succeeded.
+/// Returns how often the master changed.
 fn count_successions_under_faults(changing: Changing) -> u64 {
     let (mut successions, mut changes) = (0, 0);
     for seed in 0..40 {

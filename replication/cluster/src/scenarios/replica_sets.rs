@@ -108,8 +108,8 @@ fn only_a_node_that_is_alone_changes_its_replica_set_and_only_if_no_keys_get_out
     }
 }
 
-/// The statements at the head of `registry/replica_set.rs`, after random changes of every kind that bears on
-/// them.
+/// Checks the invariants listed at the top of `registry/replica_set.rs` after random changes of every
+/// relevant kind.
 #[test]
 fn no_order_of_changes_divides_a_replica_set_or_gives_its_witness_data() {
     let mut with_witness_and_slots = 0;

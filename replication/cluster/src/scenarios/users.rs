@@ -23,7 +23,8 @@ fn change(w: &mut World, n: u8) -> u64 {
     took_ms
 }
 
-/// The nodes that rely on users before this version. Frozen ones count: they may wake at any moment.
+/// The nodes that still use ACL users older than `version`. Frozen nodes are included: they may wake at any
+/// moment.
 fn going_by_older(w: &World, version: u64) -> Vec<u8> {
     let relies_on_older = |n: &u8| {
         !w.is_down(*n)

@@ -48,7 +48,7 @@ fn a_node_whose_raft_has_stopped_loses_its_vote() {
 }
 
 /// Four nodes have three voters. The first election after the change needs to know when the leases of the
-/// former voters end, and two of these cannot say it any more.
+/// former voters end, but two of the former voters are dead and cannot report that.
 #[test]
 fn an_election_ends_although_most_of_the_former_voters_are_dead() {
     for after_ms in (0..80).step_by(8) {

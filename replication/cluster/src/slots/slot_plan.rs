@@ -1,5 +1,5 @@
 //! Which slots move so that each master has its share. `holdfast cluster rebalance` carries out the whole
-//! plan, `cluster-rebalance-slots` the beginning of it. Pure.
+//! plan; `cluster-rebalance-slots` carries out only its first slots. Pure.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -15,8 +15,8 @@ pub struct PlannedMigration {
     pub slots: Vec<u16>,
 }
 
-/// The fewest migrations after which each master has its share. `masters` has the slots of each, ascending,
-/// and its weight. A source gives its last slots. At least one weight has to be above 0.
+/// The fewest migrations after which each master has its share. `masters` has each master's slots, ascending,
+/// and its weight. A source gives away its highest slots. At least one weight has to be above 0.
 pub fn plan(masters: &[(&[u16], f64)]) -> Vec<PlannedMigration> {
     let total: usize = masters.iter().map(|(slots, _)| slots.len()).sum();
     let weights: f64 = masters.iter().map(|(_, weight)| weight).sum();

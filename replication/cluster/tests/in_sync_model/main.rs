@@ -89,7 +89,7 @@ fn show(state: &State, members: u8) -> String {
     )
 }
 
-/// The same, and `write-ack` changes twice at run time.
+/// Extends `model` so that `write-ack` may change twice at run time.
 fn with_switches(mut model: Model) -> Model {
     model.budget.switches = 2;
     model

@@ -18,8 +18,8 @@ use crate::state::{
 
 /// The id of the modelled shard.
 pub const SHARD: ShardId = ShardId([9; 20]);
-/// The generation of the shard config now, and the one that a proposer has seen when the shard config has
-/// changed since.
+/// The model has only two generations of the shard config: `NOW` is the current one, `BEFORE` is any older
+/// one.
 const NOW: u64 = 1;
 const BEFORE: u64 = 0;
 const LAG_MAX_MS: u64 = 1000;
@@ -198,7 +198,7 @@ pub fn new_set(change: &SetChange, now: Set) -> Set {
 }
 
 /// What the metadata leader decides about the election under way. `flip` reverses the order of the members'
-/// ids, which decide between equals.
+/// ids, which break ties.
 pub fn decide(
     state: &State,
     members: u8,
@@ -242,7 +242,7 @@ pub fn decide(
     })
 }
 
-/// Whether the shard config's master, which is this node, may begin its epoch without an election.
+/// Whether `node`, the master in `shard_config`, may begin its epoch without an election.
 pub fn may_begin(shard_config: &ModelConfig, members: u8, node: &Node) -> bool {
     let Node { log, disk, trusted, whole, .. } = *node;
     let own = ReportedPositions { epoch: log.epoch(), len: log.len(), disk, trusted, whole, is_old: false };

@@ -115,7 +115,8 @@ pub struct MasterState {
     pub has_lease: bool,
     /// It holds writes for the handover at this epoch.
     pub held: u8,
-    /// From here on the state of its `InSyncKeeper`: first the in-sync set.
+    /// The in-sync set as this master knows it. The fields from here to `acknowledged` model its
+    /// `InSyncKeeper`.
     pub in_sync: Set,
     /// The shard config has not changed since this master last read it.
     pub is_current: bool,
@@ -193,7 +194,7 @@ pub struct Proposal {
 /// The most proposals that can be under way.
 const PROPOSALS_MAX: usize = 4;
 
-/// How often each kind of event may happen. In a state: how often it still may.
+/// How often each kind of event may happen. In a `State` it holds the remaining counts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Budget {
     pub writes: u8,
@@ -214,9 +215,9 @@ pub struct State {
     pub nodes: [Node; MEMBERS_MAX],
     pub shard_config: ModelConfig,
     pub proposals: [Option<Proposal>; PROPOSALS_MAX],
-    /// The longest log of which clients were told.
+    /// The longest log that was acknowledged to clients.
     pub acked: Log,
-    /// Clients were told of two logs that diverge.
+    /// Two diverging logs were both acknowledged to clients.
     pub has_diverged: bool,
     pub left: Budget,
 }
@@ -250,7 +251,7 @@ impl State {
         &mut self.nodes[usize::from(member)]
     }
 
-    /// Sends a proposal; `None` when too many are under way, or this one is already.
+    /// Sends a proposal; `None` when too many are under way, or an equal one is.
     pub fn propose(&mut self, change: Change) -> Option<()> {
         let shard_config = self.shard_config;
         let pending = match shard_config.pending {

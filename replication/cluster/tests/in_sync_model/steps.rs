@@ -28,7 +28,8 @@ pub enum Protection {
     LoneMasterDurable,
     /// An election's winner that will be the only member of the set has its whole log on its disk.
     SuccessorDurable,
-    /// A replica that is only about to be added does not count as a second member.
+    /// A master that is the only member of the set still waits for its disk while a replica is only being
+    /// added.
     JoinerNotCounted,
     /// A promotion is void when a member has started again since it was proposed.
     RestartVoidsPromotion,
@@ -42,8 +43,8 @@ pub enum Protection {
     Confirm,
     /// A master acknowledges under `write-ack in-sync` only while the shard config says so.
     WriteAckRecorded,
-    /// A master that has asked to have `local` recorded counts that as done until the shard config has
-    /// changed.
+    /// A master that has proposed `write-ack local` assumes that it may be recorded, until the shard config
+    /// changes.
     LocalMayBeRecorded,
 }
 
@@ -121,8 +122,7 @@ pub enum Step {
     BeginElection(Option<u8>),
     /// A member learns of the election, stops if it is master, and reports its positions.
     Report(u8),
-    /// The metadata leader decides with what it knows. Ids decide between equals; `flip` reverses their
-    /// order.
+    /// The metadata leader decides with what it knows. Ids break ties; `flip` reverses their order.
     Decide {
         flip: bool,
     },
@@ -292,8 +292,8 @@ impl Model {
         Some(Epoch(u64::from(state.shard_config.newest) + 1))
     }
 
-    /// Whether a copy may be lost now. A shard survives the loss of one copy at a time, so it has to be well
-    /// again before the next one.
+    /// Whether a copy may be lost now. A shard survives the loss of one copy at a time, so it must have
+    /// recovered from one loss before the next.
     fn may_lose(&self, state: &State) -> bool {
         let has_all = |n: u8| {
             let node = &state.nodes[usize::from(n)];
@@ -415,7 +415,7 @@ impl Model {
                 let shard_config = s.shard_config;
                 let node = s.node(n);
                 node.is_local = !node.is_local;
-                // What was told under `local` is promised from the moment at which it is committed under
+                // A write acknowledged under `local` must survive only once it is also committed under
                 // `in-sync`.
                 node.lead.iter_mut().for_each(|lead| lead.answered = 0);
                 let leads = shard_config.master == n
@@ -545,7 +545,8 @@ impl Model {
             };
             lead.read_shard_config(&shard_config);
             if lead.held != 0 {
-                // It answers its held writes as soon as the successor leads, which has all of them.
+                // The old master acknowledges its held writes as soon as the successor leads, because the
+                // successor has them all.
                 lead.acknowledged = node.log.len();
             }
             lead.has_lease = true;
@@ -575,7 +576,7 @@ impl Model {
         lead.begin(node.log.len(), &shard_config);
         node.lead = Some(lead);
         if node.is_local {
-            // From here on its shard promises nothing.
+            // Under a master with `write-ack local`, no earlier write is guaranteed to survive any more.
             s.acked = Log::default();
         }
         Self::disconnect(s, n);

@@ -39,7 +39,8 @@ struct Entry {
     answers: bool,
     /// Where it last proved its id to this node.
     proved_at: Option<SocketAddr>,
-    /// The entry only has the source address of the node's last connection, which may change.
+    /// The address is only the source of the node's last incoming connection, so a later connection may
+    /// replace it.
     is_seen: bool,
 }
 
@@ -128,9 +129,9 @@ impl AddressBook {
         }
     }
 
-    /// Notes that a node is unreachable at `place`, so that its next address is tried. Returns whether it
-    /// last answered there (or never has): only then does a refused connection show that its process has
-    /// ended.
+    /// Notes that a node is unreachable at `place`, so that its next address is tried. Returns whether
+    /// `place` is where the node last answered, or the node has never answered: only then does a refused
+    /// connection show that its process has ended.
     pub fn note_failure(&self, node: NodeId, place: SocketAddr) -> bool {
         let mut book = self.0.write();
         let Some(entry) = book.get_mut(&node) else { return true };

@@ -27,7 +27,7 @@ pub struct Common {
     pub connection_list: ConnectionList,
     /// Refused hellos that were logged already.
     pub refusals: Mutex<Refusals>,
-    /// The places for connections that have not proved the secret yet.
+    /// Limits the number of connections that have not proved the secret yet.
     pub pending_hellos: PendingHellos,
     /// The task that reads each peer's gossip, whichever listener accepted it. A newer connection replaces an
     /// older one, which may be dead without this node noticing.

@@ -56,8 +56,8 @@ impl ConnectError {
         }
     }
 
-    /// Whether another attempt would fail in the same way: no process listens there, or this node and the one
-    /// there do not fit together.
+    /// Whether another attempt would fail in the same way: no process listens there, the wrong node answers,
+    /// the peer fails to prove the secret, or TLS settings or versions are incompatible.
     pub fn is_final(&self) -> bool {
         use HelloError::{Myself, Secret, Tls, Version};
         self.is_refusal()
@@ -66,10 +66,10 @@ impl ConnectError {
 }
 
 /// Connects and does the hello. `dialed` is the node that should answer, if that is known. Returns the
-/// connection with this node's own address on it.
+/// connection and its local address.
 ///
 /// # Errors
-/// When no node answers, or one that does not know the secret, or another one than `dialed`.
+/// When no node answers, or the node that answers does not know the secret or is not `dialed`.
 pub async fn connect(
     identity: &Identity,
     address: SocketAddr,

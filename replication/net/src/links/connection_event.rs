@@ -27,7 +27,7 @@ pub enum ConnectionEvent {
         /// This node's own address on the connection.
         local: Option<SocketAddr>,
     },
-    /// A node has proved its id at an address that was dialed for another node, or for any.
+    /// A node has proved its id at an address where another node, or no particular node, was expected.
     Found {
         /// The node.
         node: NodeId,
@@ -45,7 +45,8 @@ pub enum ConnectionEvent {
         /// The address of that node's bus.
         address: SocketAddr,
     },
-    /// A member rejects this process as not being the node whose directory it has.
+    /// A member does not accept this process as the node that it claims to be, for example because its
+    /// directory is a copy.
     NotTaken {
         /// Why.
         verdict: Verdict,

@@ -29,7 +29,7 @@ impl SharedIdentity {
         self.0.lock().node = node;
     }
 
-    /// Replaces this node's start, after its directory was found to be outdated.
+    /// Replaces this node's `StartClaim`, after its directory was found to be outdated.
     pub fn set_start(&self, start: StartClaim) {
         self.0.lock().start = start;
     }

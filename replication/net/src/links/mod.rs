@@ -15,7 +15,7 @@ pub mod connect;
 pub mod peer_error;
 /// Lists the connections that are up, for CLUSTER LINKS.
 pub mod connection_list;
-/// Decides which connections may be in their hello at once.
+/// Limits how many connections may be in the handshake (hello) at once.
 pub(crate) mod pending_hellos;
 /// Events that the connections send to the driver.
 pub(crate) mod connection_event;

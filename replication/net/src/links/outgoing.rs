@@ -18,8 +18,8 @@ use crate::wire::hello::HelloError;
 
 /// At most this many messages wait; further ones are dropped.
 const QUEUE_LENGTH: usize = 64;
-/// First pause after a failed dial; it doubles up to the longest. A node that comes back receives answers
-/// only when the others have dialed it again, and it serves nothing until a majority has answered.
+/// First pause after a failed dial; it doubles up to `BACKOFF_MAX_MS`. A node that comes back receives
+/// answers only when the others have dialed it again, and it serves nothing until a majority has answered.
 const BACKOFF_MS: u64 = 50;
 const BACKOFF_MAX_MS: u64 = 200;
 /// A connection that ended is dialed again after at most this time.

@@ -1,6 +1,6 @@
-//! Limits the connections that have not proved the secret yet. When all places are taken, a new connection
-//! does not wait: another one that is still in its hello is closed in its place. So an attacker cannot keep a
-//! node out by connecting and staying silent.
+//! Limits the connections that have not proved the secret yet. At the limit, a new connection does not wait:
+//! another connection that is still in its hello is closed instead. So an attacker cannot keep a node out by
+//! connecting and staying silent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -17,7 +17,7 @@ const HELLOS_MAX: usize = 256;
 /// A connection in its hello.
 struct PendingHello {
     from: IpAddr,
-    /// Dropping this tells the connection that it lost its place.
+    /// Dropping this tells the connection that it was evicted.
     _keeps: oneshot::Sender<()>,
 }
 
@@ -30,14 +30,14 @@ struct Inner {
     proved: BTreeSet<IpAddr>,
 }
 
-/// The places for hellos, shared by all listeners of a node.
+/// The connections that are in their hello, shared by all listeners of a node.
 #[derive(Clone)]
 pub struct PendingHellos {
     inner: Arc<Mutex<Inner>>,
     members: AddressBook,
 }
 
-/// One connection's place. Dropping it frees the place.
+/// One connection's entry in `PendingHellos`. Dropping it removes the entry.
 pub struct HelloPlace {
     pending_hellos: PendingHellos,
     number: u64,
@@ -50,8 +50,8 @@ impl PendingHellos {
         Self { inner: Arc::default(), members }
     }
 
-    /// Gives a place to a new connection from this address, and takes one away from another connection if
-    /// there are too many.
+    /// Registers a new connection from the address `from`, and evicts a connection if there are more than
+    /// `HELLOS_MAX`.
     pub fn enter(&self, from: IpAddr) -> HelloPlace {
         let (keeps, lost) = oneshot::channel();
         let mut inner = self.inner.lock();
@@ -83,13 +83,13 @@ impl PendingHellos {
 }
 
 impl HelloPlace {
-    /// Returns when the connection has lost its place to another one.
+    /// Returns when this connection has been evicted to make room for another.
     pub async fn lost(&mut self) {
         // The sender never sends: the channel ends when it is dropped.
         (&mut self.lost).await.ok();
     }
 
-    /// Notes that a node at this address has proved the secret, and frees the place.
+    /// Notes that a node at this address has proved the secret, and removes the entry.
     pub fn proved(self, from: IpAddr) {
         self.pending_hellos.inner.lock().proved.insert(from);
     }

@@ -172,7 +172,7 @@ async fn a_newer_gossip_connection_replaces_one_that_another_listener_accepted()
 async fn an_address_that_cannot_be_reached_is_reported_and_whether_that_is_final() {
     let (mut one, two) = (node(1, "s").await, node(2, "another").await);
     let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    // A node with another secret hangs up, as one does that is stopping.
+    // A wrong secret is not a final error: the listener just hangs up, which a stopping node does too.
     for (to, final_error) in [(closed, true), (two.address, false), (one.address, true)] {
         let message = one.message(1);
         one.links.send_to_address(to, message);
@@ -280,7 +280,7 @@ async fn a_wrong_secret_is_logged_once_per_peer_not_per_attempt() {
             assert!(matches!(refused, Err(connect::ConnectError::Hello { .. })));
         }
         wait_until("it is logged", || warnings.load(Ordering::Relaxed) >= expected).await;
-        // Time in which no more must be logged.
+        // Wait a little, to check that nothing more is logged.
         platform::sleep_ms(50).await;
         assert_eq!(warnings.load(Ordering::Relaxed), expected, "node {claimed} with secret {secret:?}");
     }

@@ -122,7 +122,8 @@ pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     tokio::task::spawn_blocking(work)
 }
 
-/// Blocks until `what` is done. For work inside [`spawn_blocking`] that must wait for tasks of the bus.
+/// Blocks until the future `what` is done. For work inside [`spawn_blocking`] that must wait for tasks of the
+/// bus.
 ///
 /// # Errors
 /// When the calling thread belongs to no runtime.

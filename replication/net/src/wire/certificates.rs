@@ -125,7 +125,8 @@ impl TlsSetup {
 pub struct Certificates(Option<Arc<ArcSwap<TlsSetup>>>);
 
 impl Certificates {
-    /// Follows `setup`. When that is replaced, open connections check their peers again.
+    /// Uses the current value of `setup`. When the value is replaced, open connections check their peers
+    /// again.
     pub fn following(setup: Arc<ArcSwap<TlsSetup>>) -> Self {
         Self(Some(setup))
     }
@@ -173,7 +174,7 @@ impl PeerCheck {
         let Some(Authorities { roots, revoked }) = &self.authorities else { return Ok(()) };
         let certificate = EndEntityCert::try_from(certificate).map_err(refusal)?;
         let verify = |lists: &[&CertRevocationList<'_>]| {
-            // An authority need not have a list.
+            // An authority need not have a revocation list.
             let revocation = RevocationOptionsBuilder::new(lists)
                 .ok()
                 .map(|options| options.with_status_policy(UnknownStatusPolicy::Allow).build());
@@ -184,7 +185,7 @@ impl PeerCheck {
                 .map_err(refusal)
         };
         verify(&[])?;
-        // One by one, because webpki reads only the first list of each authority.
+        // Check the revocation lists one by one, because webpki reads only the first list of each authority.
         revoked.iter().try_for_each(|list| verify(&[list]))
     }
 }

@@ -161,8 +161,8 @@ impl FrameCodec {
         self.kind
     }
 
-    /// Checks what is known before the body has arrived. Returns the length of the whole frame, or `None`
-    /// while too few bytes are there.
+    /// Validates the frame header before the body has arrived. Returns the length of the whole frame, or
+    /// `None` while too few bytes are there.
     fn check_head(&self, bytes: &[u8]) -> Result<Option<usize>, FrameError> {
         let Some(length) = number_at(bytes, LENGTH) else { return Ok(None) };
         let length = length as usize;

@@ -29,7 +29,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Self { stream, codec: FrameCodec::new(kind), unread: BytesMut::new(), received_bytes: 0 }
     }
 
-    /// Reads the same connection as one of another kind from the next frame on.
+    /// Switches the reader to frames of `kind`, from the next frame on.
     pub fn for_kind(self, kind: FrameKind) -> Self {
         Self { codec: FrameCodec::new(kind), ..self }
     }
@@ -91,7 +91,7 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         Self { stream, codec: FrameCodec::new(kind), framed: BytesMut::new() }
     }
 
-    /// Writes the same connection as one of another kind from the next frame on.
+    /// Switches the writer to frames of `kind`, from the next frame on.
     pub fn for_kind(self, kind: FrameKind) -> Self {
         Self { codec: FrameCodec::new(kind), ..self }
     }
@@ -121,8 +121,8 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         .await
     }
 
-    /// Runs `work` and sends `sign` every `period_ms` until it is done, so that the peer does not consider
-    /// this busy node dead.
+    /// Runs `work` and sends the heartbeat `sign` every `period_ms` until it is done, so that the peer does
+    /// not consider this busy node dead.
     ///
     /// # Errors
     /// When the connection fails; the work is dropped then.
@@ -221,7 +221,7 @@ mod tests {
                 assert_eq!(reader.next().await.unwrap().unwrap(), &b"busy"[..]);
             }
         };
-        // The work is done when three signs have arrived.
+        // The work is done when three heartbeats have arrived.
         writer.send_until(signs, b"busy", 5).await.unwrap();
     }
 

@@ -9,8 +9,8 @@
 //! ```
 //!
 //! Variants are written by name and fields by position: new ones go to the end. A node that receives a
-//! message it does not know closes the connection, as it does for a message out of turn. So a question that
-//! older nodes do not know needs no version of its own.
+//! message it does not know closes the connection, as it does for a message out of turn. So a new kind of
+//! request needs no new protocol version.
 
 use std::borrow::Cow;
 
@@ -105,7 +105,7 @@ pub enum Message<'a> {
     },
     /// The sender ends the connection.
     Refused {
-        /// Why, for the receiver's log.
+        /// The reason, for the receiver's log file.
         reason: String,
     },
     /// Sent in place of Follow to any member of the shard, master or not: asks for the records of its log

@@ -14,7 +14,7 @@ pub mod frame_io;
 pub mod member_key;
 /// The secrets that nodes prove to know.
 pub mod secrets;
-/// What this node knows of the starts of the other members.
+/// What this node knows of the other members' incarnations.
 pub mod start_book;
 /// FORMAT: the hello that starts every connection: which node is at each end, and proof that both know the
 /// secret.

@@ -1,6 +1,7 @@
 //! FORMAT: the registry, its changes and its deltas, as the metadata group's log, snapshots and connections
-//! hold them. MessagePack; variants are written by name and fields by position: new ones go to the end. What
-//! older members cannot read is written only once the cluster uses rules that have it ([`Registry::rules`]).
+//! hold them. MessagePack; variants are written by name and fields by position: new ones go to the end. A new
+//! variant or field is written only once the cluster has switched to a rules version that includes it
+//! ([`Registry::rules`]).
 //!
 //! [`Registry::rules`]: holdfast_cluster::Registry::rules
 
@@ -200,7 +201,7 @@ enum ChangeDef {
         #[serde(with = "super::pack")]
         node: NodeId,
     },
-    /// It is proposed only when every member knows the rules.
+    /// Proposed only when every member supports the version `rules`.
     BeginRules {
         #[serde(deserialize_with = "known_rules")]
         rules: u32,

@@ -26,14 +26,15 @@ const OF_PASSWORD: &[u8] = b"holdfast bus: password\0";
 /// Returns the password that lets a node join at this moment, if there is one. It may be empty.
 pub type JoinPassword = Arc<dyn Fn() -> Option<String> + Send + Sync>;
 
-/// What the configuration says about secrets. With the default a node talks to no other.
+/// The configured secrets. The default value has none, so a node with it can connect to no other node.
 #[derive(Clone, Default)]
 pub struct Secrets {
     /// `cluster-secret`.
     pub current: Option<Vec<u8>>,
     /// The secret that `current` replaces. Nodes that know only this one can still connect, both ways.
     pub previous: Option<Vec<u8>>,
-    /// Set if the member key and the password count: there is no `cluster-secret`, or was none until now.
+    /// Set if the member key and the join password are accepted: there is no `cluster-secret`, or it is just
+    /// being introduced.
     pub join_password: Option<JoinPassword>,
 }
 
@@ -49,13 +50,13 @@ impl Debug for Secrets {
     }
 }
 
-/// The cluster that a node is in, as its hello tells it.
+/// A node's cluster, as stated in its hello.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
 pub struct Membership {
     /// The cluster.
     #[serde(with = "super::pack")]
     pub cluster: ClusterId,
-    /// Its key. A cluster that was founded with `cluster-secret` has none.
+    /// The cluster's member key. A cluster that was founded with `cluster-secret` has none.
     pub key: Option<MemberKey>,
 }
 
@@ -74,7 +75,7 @@ struct Shared {
 }
 
 impl SharedSecrets {
-    /// Shares these secrets.
+    /// Wraps the `configured` secrets for sharing between tasks.
     pub fn new(configured: Secrets) -> Self {
         let (membership, users_known_until_ms, informed) = Default::default();
         Self(Arc::new(Shared { configured, membership, users_known_until_ms, informed }))
@@ -85,19 +86,20 @@ impl SharedSecrets {
         self.0.configured.current.is_some()
     }
 
-    /// Whether the member key and the password count.
+    /// Whether the member key and the join password are accepted as secrets.
     pub fn uses_member_key(&self) -> bool {
         self.0.configured.join_password.is_some()
     }
 
-    /// All secrets that count at this moment, the best one first.
+    /// All secrets that are valid at this moment, in order of preference.
     pub fn all(&self) -> Vec<Vec<u8>> {
         let Secrets { current, previous, join_password } = &self.0.configured;
         let mut all: Vec<Vec<u8>> = current.iter().chain(previous).cloned().collect();
         if let Some(join_password) = join_password {
             let key = self.membership().key;
             all.extend(key.map(|key| key.0.to_vec()));
-            // Without a key the members need the password to learn the users at all.
+            // Without a member key, always accept the password: members need it to connect and learn the
+            // current users.
             if key.is_none() || platform::now_ms() < self.0.users_known_until_ms.load(Ordering::Acquire) {
                 all.extend(join_password().map(|password| [OF_PASSWORD, password.as_bytes()].concat()));
             }
@@ -130,7 +132,7 @@ impl SharedSecrets {
         }
     }
 
-    /// How many of these members may know only a secret that is being replaced.
+    /// How many of `members` may know only a secret that is being replaced.
     pub fn count_uninformed(&self, members: impl Iterator<Item = NodeId>) -> usize {
         let is_replacing = self.0.configured.previous.is_some() || self.uses_member_key();
         let informed = self.0.informed.lock();

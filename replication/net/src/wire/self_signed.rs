@@ -1,5 +1,6 @@
-//! The certificate of a node that has none from the operator. TLS needs one, but it proves nothing. Its key
-//! is Ed25519, whose signatures all have one length, so a simulation sends as many bytes in each run.
+//! A self-signed certificate for a node that has none from the operator. TLS needs a certificate, but this
+//! one proves nothing. The key is Ed25519, whose signatures have a fixed length, so a simulation sends the
+//! same number of bytes in each run.
 
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use rustls::Error;
@@ -15,7 +16,7 @@ const GENERALIZED_TIME: u8 = 0x18;
 const SEQUENCE: u8 = 0x30;
 const SET: u8 = 0x31;
 
-// Whole elements (RFC 5280, RFC 8410).
+// Complete, pre-encoded DER elements (RFC 5280, RFC 8410).
 const VERSION_3: &[u8] = &[0xa0, 3, 2, 1, 2];
 const SERIAL_NUMBER_1: &[u8] = &[2, 1, 1];
 const ED25519: &[u8] = &[SEQUENCE, 5, 6, 3, 0x2b, 0x65, 0x70];
@@ -35,7 +36,7 @@ pub(super) fn self_signed() -> Result<(CertificateDer<'static>, PrivateKeyDer<'s
     Ok((der(SEQUENCE, &[&signed, ED25519, &signature]).into(), PrivateKeyDer::Pkcs8(pkcs8.into())))
 }
 
-/// An element of DER with these contents.
+/// Encodes a DER element from `tag` and the concatenated `contents`.
 fn der(tag: u8, contents: &[&[u8]]) -> Vec<u8> {
     let contents = contents.concat();
     let length = u8::try_from(contents.len()).expect("the whole certificate has less than 256 bytes");

@@ -30,7 +30,7 @@ use super::body::{self, BodyError};
 pub struct Record<'a> {
     /// Its slot.
     pub slot: u16,
-    /// Its number within the slot.
+    /// The record's slot sequence number.
     pub sequence: u64,
     /// Its mutations, as the log holds them.
     #[serde(borrow, with = "serde_bytes")]
@@ -68,7 +68,7 @@ pub enum Message<'a> {
         #[serde(borrow)]
         records: Vec<Record<'a>>,
     },
-    /// Asks the target to answer when everything sent so far is committed there.
+    /// Asks the target to answer when everything sent so far is committed there. Named `Mark` on the wire.
     #[serde(rename = "Mark")]
     Barrier {
         /// Number of the barrier.
@@ -94,7 +94,7 @@ pub enum Message<'a> {
         /// For each slot, a number above all fencing tokens given out for it.
         tokens: Vec<(u16, i64)>,
     },
-    /// The target has everything in the slots, committed. From now on commands for them wait there.
+    /// The target has committed all data of the slots. From now on it holds back commands for them.
     Ready {
         /// Number of the [`Message::Last`] that this answers.
         number: u64,

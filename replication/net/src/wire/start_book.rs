@@ -1,5 +1,5 @@
-//! What this node knows of the starts of the other members. All connections share one book: each side of a
-//! hello looks up whether the other one is the node that it claims to be, and not a copy of it
+//! Tracks the current start (incarnation) of each other member. All connections share one `StartBook`. In a
+//! hello, each side uses it to check that the peer is the node that it claims to be, and not a copy of it
 //! ([`holdfast_cluster::KnownStart`]).
 
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
 
-/// What a node's data directory says about its newest start.
+/// The node's newest start, as recorded in its data directory.
 pub fn own_start(directory: &Identity) -> StartClaim {
     StartClaim { incarnation: directory.incarnation, follows: directory.earlier.iter().collect() }
 }
@@ -31,7 +31,7 @@ struct Inner {
 pub struct StartBook(Arc<Mutex<Inner>>);
 
 impl StartBook {
-    /// Follows the registry's nodes. `timeout_ms` is the node timeout as this node is configured.
+    /// Updates the book from the registry's nodes. `timeout_ms` is this node's configured node timeout.
     pub fn follow(&self, registry: &Registry, timeout_ms: u64) {
         let (mut inner, now_ms) = (self.0.lock(), platform::now_ms());
         inner.timeout_ms = registry.durations.node_timeout_ms(timeout_ms);
@@ -42,8 +42,8 @@ impl StartBook {
         }
     }
 
-    /// Whether the process at `place` is the node. Every node outside the registry is welcome: it may want to
-    /// join.
+    /// Decides whether the process at address `place` really is `node`. A node that is not in the registry is
+    /// always accepted: it may want to join.
     pub fn judge(&self, node: NodeId, claim: &StartClaim, place: &Target) -> Verdict {
         let (mut inner, now_ms) = (self.0.lock(), platform::now_ms());
         let timeout_ms = if sabotage::is_on(Switch::CopyTakesPlace) { 0 } else { inner.timeout_ms };
@@ -51,13 +51,14 @@ impl StartBook {
         known.map_or(Verdict::Welcome, |known| known.judge(claim, place, now_ms, timeout_ms))
     }
 
-    /// Whether this start still counts as the node. Another one may have taken its place while a connection
-    /// was open.
+    /// Whether `start` is still the accepted incarnation of `node`. Another incarnation may have replaced it
+    /// while a connection was open.
     pub fn is_present(&self, node: NodeId, start: Incarnation) -> bool {
         self.0.lock().nodes.get(&node).is_none_or(|known| known.is_present(start))
     }
 
-    /// Notes a message from this start of a node. Returns whether the start still counts as the node.
+    /// Notes a message from incarnation `start` of `node`. Returns whether that incarnation is still
+    /// accepted.
     pub fn note_heard(&self, node: NodeId, start: Incarnation) -> bool {
         let mut inner = self.0.lock();
         let Some(known) = inner.nodes.get_mut(&node) else { return true };

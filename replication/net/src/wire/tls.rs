@@ -1,10 +1,11 @@
 //! TLS 1.3 on the two halves of a connection. rustls does all of the protocol; this module moves its bytes.
 //!
-//! The halves stay apart, unlike those of tokio-rustls: a connection can move to another runtime, and either
-//! half can be dropped alone. Each write becomes one system call, and one record if it fits into one.
+//! The read and write halves are independent, unlike those of tokio-rustls: a connection can move to another
+//! runtime, and either half can be dropped alone. Each write becomes one system call, and one record if it
+//! fits into one.
 //!
-//! No `close_notify` is sent or demanded. Frames carry their length, and no message means anything by being
-//! the last one.
+//! No `close_notify` is sent or required. Truncation is harmless: frames carry their length, and the end of
+//! the stream has no meaning in the protocol.
 
 use std::io::{self, BufRead, ErrorKind, Write};
 use std::net::Ipv4Addr;
@@ -20,8 +21,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use crate::wire::certificates::{self, Certificates, TlsSetup};
 
-/// The first size of the buffer for reading. It doubles while reads fill it, so only busy connections have a
-/// large one.
+/// Initial size of the read buffer. It doubles while reads fill it, so only busy connections have a large
+/// one.
 const READ_BYTES_MIN: usize = 2 << 10;
 /// At most this many bytes are read or encrypted at a time.
 const CHUNK_BYTES_MAX: usize = 256 << 10;
@@ -29,7 +30,7 @@ const CHUNK_BYTES_MAX: usize = 256 << 10;
 /// The halves of a connection whose TLS handshake is done.
 pub type Halves<R, W> = (TlsReader<R>, TlsWriter<W>);
 
-/// The dialer's side of the handshake. Its last message leaves with the first write.
+/// The dialer's side of the handshake. The last handshake message is sent with the first write.
 ///
 /// # Errors
 /// When the connection fails. [`ErrorKind::InvalidData`] contains a [`rustls::Error`].
@@ -71,7 +72,7 @@ async fn handshake<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         }
         let processed = session.lock().process(&mut reader.encrypted);
         if let Err(error) = processed {
-            // The alert tells the other side why, if it still reads.
+            // Send the TLS alert, which tells the peer why the handshake failed.
             writer.send_own_messages().await.ok();
             return Err(error);
         }
@@ -88,7 +89,7 @@ fn invalid(error: rustls::Error) -> io::Error {
 struct Session {
     tls: Connection,
     certificates: Certificates,
-    /// The setup that has accepted the peer's certificate last.
+    /// The `TlsSetup` against which the peer's certificate was last verified.
     accepted_by: Arc<TlsSetup>,
     began: UnixTime,
 }
@@ -148,7 +149,7 @@ impl<R: AsyncRead + Unpin> TlsReader<R> {
         session.tls.export_keying_material([0; 32], b"EXPORTER-Channel-Binding", Some(&[])).map_err(invalid)
     }
 
-    /// Takes the socket out. Returns it with a function that makes the reader again from its replacement.
+    /// Returns the socket, and a function that rebuilds the reader around a replacement socket.
     pub fn into_parts(self) -> (R, impl FnOnce(R) -> Self) {
         let Self { socket, session, encrypted, room } = self;
         (socket, move |socket| Self { socket, session, encrypted, room })
@@ -193,12 +194,12 @@ impl<R: AsyncRead + Unpin> AsyncRead for TlsReader<R> {
     }
 }
 
-/// The sending half. What was written last reaches the socket only with a flush.
+/// The sending half. The last bytes written may stay buffered until a flush.
 #[derive(Debug)]
 pub struct TlsWriter<W> {
     socket: W,
     session: Arc<Mutex<Session>>,
-    /// Records for the socket, which has taken the first `sent` bytes of them.
+    /// Outgoing TLS records. The first `sent` bytes are already written to the socket.
     encrypted: Vec<u8>,
     sent: usize,
 }
@@ -209,7 +210,7 @@ impl<W: AsyncWrite + Unpin> TlsWriter<W> {
         &self.socket
     }
 
-    /// Takes the socket out. Returns it with a function that makes the writer again from its replacement.
+    /// Returns the socket, and a function that rebuilds the writer around a replacement socket.
     pub fn into_parts(self) -> (W, impl FnOnce(W) -> Self) {
         let Self { socket, session, encrypted, sent } = self;
         (socket, move |socket| Self { socket, session, encrypted, sent })

@@ -24,7 +24,7 @@ pub struct Cost {
 /// What all nodes sent while nothing changed.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Idle {
-    /// For how long.
+    /// Duration of the measurement.
     pub ms: u64,
     /// Messages of gossip, with the masters' leases.
     pub gossip_messages: u64,
@@ -41,13 +41,13 @@ pub struct Stats {
     pub nodes: usize,
     /// Members of the metadata group.
     pub in_group: usize,
-    /// Nothing changes.
+    /// Traffic while nothing changes.
     pub idle: Idle,
-    /// A master gives its shard a new epoch.
+    /// Cost of one change: a master gives its shard a new epoch.
     pub change: Cost,
-    /// The process of a master has ended, and a replica takes over.
+    /// Cost of a failover after a master's process has ended.
     pub failover: Cost,
-    /// A node joins.
+    /// Cost of adding a node.
     pub join: Cost,
     /// The same change if every node were a member of the group.
     pub change_without_sync: Cost,
@@ -74,7 +74,8 @@ pub fn measure_changes(count: usize, timeout_ms: u64, seed: u64) -> Stats {
     Stats { nodes: count, in_group, idle, change, failover, join, change_without_sync, join_without_sync }
 }
 
-/// A change and a joining node, without gossip: it would not matter, because no message is lost.
+/// Measures one change and one join, without running gossip. Gossip would not affect the result, because no
+/// message is lost.
 fn changes_alone(records: &[NodeRecord], registry: &Registry, timeout_ms: u64, seed: u64) -> (Cost, Cost) {
     let mut group = Group::start(records, registry, timeout_ms, seed);
     let master = master_besides_leader(&group, records);
@@ -92,7 +93,7 @@ fn changes_alone(records: &[NodeRecord], registry: &Registry, timeout_ms: u64, s
     (change, join)
 }
 
-/// Has something begin, and waits until every node's registry shows that it is done.
+/// Calls `begin`, and measures the cost until `is_done` holds for every node's registry.
 fn cost(group: &mut Group, begin: impl FnOnce(&mut Group), is_done: impl Fn(&Registry) -> bool) -> Cost {
     for _ in 0..SETTLING_MS {
         group.pass_millisecond();
@@ -103,8 +104,8 @@ fn cost(group: &mut Group, begin: impl FnOnce(&mut Group), is_done: impl Fn(&Reg
     Cost { sent: group.take_sent(), ms }
 }
 
-/// The number of a master that does not lead the metadata group. It is not the last one, whose epoch is the
-/// newest already.
+/// The index of the first master that does not lead the metadata group. That is never the last master, which
+/// has the newest epoch already.
 fn master_besides_leader(group: &Group, records: &[NodeRecord]) -> usize {
     let leader = group.leader();
     let mut masters = 0..records.len() / 2;

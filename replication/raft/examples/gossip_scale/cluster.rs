@@ -69,8 +69,8 @@ pub fn registry(records: &[NodeRecord]) -> Registry {
     registry
 }
 
-/// The same, and all members have reported their durations, the masters own the slots, and the metadata group
-/// is complete.
+/// As `registry`, but in addition all members have reported their durations, the masters own the slots, and
+/// the metadata group is complete.
 pub fn serving_registry(records: &[NodeRecord], node_timeout_ms: u64) -> Registry {
     let mut registry = registry(records);
     let mut done = |change: Change| {

@@ -52,12 +52,13 @@ struct Member {
 /// The group and registry sync.
 pub struct Group {
     sim: Sim<'static>,
-    /// Start tasks on the machines.
+    /// For each machine, a channel that starts tasks on it.
     machines: BTreeMap<IpAddr, mpsc::UnboundedSender<Task>>,
     members: Vec<Member>,
     /// What nodes have learned in the present millisecond.
     news: Rc<RefCell<Vec<(usize, GroupState)>>>,
-    /// A node that joins through another one, which does not know yet that it was admitted.
+    /// A pending join: the joining node, and the member through which it joins. Cleared when that member sees
+    /// the admission.
     joining: Option<(usize, usize)>,
     node_timeout_ms: u64,
     system: Rc<System>,
@@ -66,7 +67,7 @@ pub struct Group {
 }
 
 impl Group {
-    /// Starts all nodes of a cluster that was stopped when it had this registry. Returns when all of them
+    /// Restarts all nodes of a stopped cluster whose last registry was `registry`. Returns when all of them
     /// know the new leader.
     ///
     /// # Panics
@@ -138,7 +139,7 @@ impl Group {
         self.members.iter().find_map(|member| member.state.leader).expect("the group has a leader")
     }
 
-    /// Whether this is so for every running node, as far as it knows.
+    /// Whether `is_so` holds for the `GroupState` of every running node.
     pub fn all_know(&self, is_so: impl Fn(&GroupState) -> bool) -> bool {
         let mut running = self.members.iter().filter(|member| member.requests.is_some());
         running.all(|member| is_so(&member.state))
@@ -166,8 +167,8 @@ impl Group {
         self.request(node, Request::Propose(change));
     }
 
-    /// A node without a cluster joins this one through a member. That member has it admitted, and then tells
-    /// it whom it can ask.
+    /// Starts `node` and joins it to this cluster. The member `through` proposes its admission, and then
+    /// gives it the seed nodes.
     pub fn join(&mut self, through: usize, node: NodeRecord) {
         let joining = self.start_node(node.clone(), None);
         self.joining = Some((joining, through));

@@ -1,5 +1,5 @@
-//! Measures one size of cluster: traffic without failures, the time until killed nodes are detected, a cut in
-//! two and its repair.
+//! Measures one size of cluster: traffic without failures, the time until killed nodes are detected, and a
+//! network partition (a "cut") and its repair.
 
 use crate::world::{Traffic, World};
 

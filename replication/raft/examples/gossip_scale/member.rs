@@ -23,7 +23,7 @@ use tokio::task::LocalSet;
 
 /// `cluster-secret`
 const SECRET: &str = "a secret of this world";
-/// The term in which the cluster was before it was stopped, and its leader then, which is no node.
+/// The Raft term and leader id from before the cluster was stopped. The id belongs to no real node.
 const LAST_TERM: u64 = 7;
 const LAST_LEADER: u64 = 1;
 /// At most this many events of connections wait.
@@ -36,7 +36,7 @@ pub struct Past {
 }
 
 impl Past {
-    /// The cluster was stopped when it had this registry.
+    /// The stored state of a stopped cluster whose last registry was `registry`.
     pub fn new(registry: &Registry) -> Self {
         let last = LogId::new(CommittedLeaderId::new(LAST_TERM, LAST_LEADER), registry.version);
         let members = registry.nodes.keys().filter(|node| registry.is_in_group(**node));
@@ -48,8 +48,8 @@ impl Past {
         Self { registry: Arc::new(registry.clone()), snapshot }
     }
 
-    /// Writes it to the disk of a node: what Raft has brought to a member of the group, and what another node
-    /// was told.
+    /// Writes this state to the disk of `node`: a Raft snapshot for a member of the group, a synced registry
+    /// for any other node.
     async fn write(&self, directory: &Path, node: NodeId) -> Result<(), GroupError> {
         let mut store = LogStore::open(directory, BootId::default())?;
         let group = Group { cluster: self.registry.cluster, founder: false };
@@ -64,15 +64,15 @@ impl Past {
     }
 }
 
-/// What the rest of the node asks of its part in the group.
+/// A request from the rest of the node to its `MetadataGroup`.
 pub enum Request {
     /// The cluster core proposes a change.
     Propose(Change),
     /// A gossip message arrived. This is its header.
     Gossip(Box<Header>),
-    /// The host of this node refuses connections.
+    /// The given node's host refuses connections, so its process has ended.
     Ended(NodeId),
-    /// This cluster has admitted the node. These members can be asked for the registry.
+    /// The given cluster has admitted this node. The listed members can be asked for the registry.
     Join(ClusterId, Vec<NodeRecord>),
 }
 
@@ -82,7 +82,7 @@ pub struct Start {
     pub record: NodeRecord,
     /// Where it keeps the group's log.
     pub directory: PathBuf,
-    /// What it has there; `None` for a node that was in no cluster.
+    /// The initial contents of `directory`; `None` for a node that was in no cluster.
     pub past: Option<Rc<Past>>,
     /// `cluster-node-timeout`
     pub node_timeout_ms: u64,

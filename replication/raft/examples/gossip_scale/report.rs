@@ -134,7 +134,7 @@ fn cpu(counted: &Traffic, nodes: usize) -> String {
     format!("{:.2}", counted.cpu.as_secs_f64() * 1000.0 / seconds / nodes as f64)
 }
 
-/// Runs this program.
+/// The command line that runs this program.
 const COMMAND: &str = "cargo run --release -p holdfast-raft --features simulation --example gossip-scale";
 
 const HEAD: &str = "\
@@ -195,7 +195,7 @@ has the result, the number of messages, their bytes, and the bytes that the meta
 for comparison.
 ";
 
-/// In place of the table.
+/// Placeholder text for a table that has not been measured.
 pub const NOT_MEASURED: &str = "Not measured yet: run the command above.\n";
 
 const CHANGES_FOOT: &str = "

@@ -21,7 +21,7 @@ pub struct Frames {
     pub bytes: u64,
 }
 
-/// The system of all nodes.
+/// The simulated operating system, shared by all nodes.
 pub struct System {
     random: RefCell<Random>,
     /// The time at which a node last read the clock, µs.
@@ -62,7 +62,8 @@ impl System {
 
 impl World for System {
     fn monotonic_us(&self) -> u64 {
-        // The clock belongs to the machine whose tasks run. Between two steps there is none.
+        // The clock belongs to the simulated machine that is running. Between two simulation steps no machine
+        // runs.
         if Handle::try_current().is_ok()
             && let Some(elapsed) = turmoil::sim_elapsed()
         {

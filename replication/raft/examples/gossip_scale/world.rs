@@ -135,7 +135,7 @@ impl World {
         world
     }
 
-    /// Whether this node is a voter.
+    /// Whether `node` is a voter.
     pub fn votes(&self, node: usize) -> bool {
         self.registry.voters.contains(&self.nodes[node].record.id)
     }
@@ -251,8 +251,8 @@ impl World {
     /// Ends the measurement and returns what was counted.
     pub fn counted(&mut self) -> Traffic {
         let mut counted = self.counting.take().unwrap_or_default();
-        // On a busy machine this thread had the processor only for a part of the time, inside `step` as well
-        // as outside.
+        // `step` was timed by the wall clock. On a busy machine this thread ran for only a share of that
+        // time, so scale by that share.
         let (since, cpu) = self.counting_since;
         let share = (cpu_time() - cpu).as_secs_f64() / since.elapsed().as_secs_f64().max(1e-9);
         counted.cpu = counted.cpu.mul_f64(share.min(1.0));
@@ -361,7 +361,8 @@ impl World {
         if self.group.is_some() {
             let positions = &mut self.nodes[node].positions;
             positions.fence = positions.fence.max(*epoch);
-            // A node that is fenced syncs its log. A winner without a second member in sync has to.
+            // A fenced node syncs its log. A winner that is alone in the in-sync set needs that to be
+            // promoted.
             positions.durable_lsn = positions.written.lsn;
             self.report_positions(node);
         }

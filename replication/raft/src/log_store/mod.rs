@@ -10,7 +10,7 @@
 //! | Entry | an entry; one at the same index is replaced |
 //! | Truncate | entries from this index on are void |
 //! | Purge | entries up to this one are in the snapshot |
-//! | Snapshot | the registry after the entry it names; the newest counts |
+//! | Snapshot | the registry after the entry it names; the newest one is used |
 //! | Committed | entries up to this one are committed (a hint: it may lag) |
 //! | Fed | the registry as received by registry sync: the difference to the record before, or all of it |
 //! | State | all of the above as of now; snapshot, entries and the synced registry follow in the same group of records. Everything before it may be released |
@@ -196,8 +196,8 @@ impl State {
         }
     }
 
-    /// Drops the synced registry once Raft has delivered everything up to this entry, unless the synced one
-    /// is newer.
+    /// Called when Raft has delivered everything up to `upto`. Drops the synced registry unless it is newer
+    /// than that.
     fn drop_synced(&mut self, upto: Option<LogId<u64>>) {
         if upto.is_some() && self.synced.as_ref().is_some_and(|synced| synced.entry <= upto) {
             self.synced = None;
@@ -224,7 +224,8 @@ impl State {
     }
 
     /// Keeps a restarted leader from resuming as leader, which openraft would allow. Its directory may be an
-    /// older copy, and it would then replace committed entries. The others elect it only if it has them.
+    /// older copy, and it would then replace committed entries. The others re-elect it only if it has all
+    /// committed entries.
     fn give_up_lead(&mut self) {
         if self.has_other_voters()
             && let Some(vote) = &mut self.vote
@@ -233,7 +234,7 @@ impl State {
         }
     }
 
-    /// The first missing entry between others. Raft checks only the last entry, so it would not notice a
+    /// The index of the first gap in the entries. Raft checks only the last entry, so it would not notice a
     /// hole.
     fn first_hole(&self) -> Option<u64> {
         let first = self.purged.map(|purged| purged.index + 1).or(self.entries.keys().next().copied())?;
@@ -241,8 +242,8 @@ impl State {
     }
 }
 
-/// What an operator can do, if the error itself does not say it. This log is not repaired, because the other
-/// nodes hold everything in it.
+/// Advice for the operator, if `error` has none of its own. This log is not repaired, because the other nodes
+/// hold everything in it.
 fn advice(error: &OpenError) -> &'static str {
     match error {
         OpenError::Corrupt { .. } | OpenError::Header { source: HeaderFault::Damaged(_), .. } => {
@@ -258,7 +259,7 @@ pub enum LogStoreError {
     /// Its files are damaged or cannot be read.
     #[error("the metadata group's log: {0}{advice}", advice = advice(.0))]
     Open(#[from] OpenError),
-    /// An entry between others is missing.
+    /// The entries have a gap.
     #[error("{path}: the metadata group's log has no entry {missing}, but later ones; restore the directory, or \
              move the node's whole directory away and add the node, empty, as a new replica", path = path.display())]
     Hole {
@@ -279,8 +280,8 @@ pub enum LogStoreError {
 struct Inner {
     log: Arc<Log>,
     state: Mutex<State>,
-    /// Locked during a write, so that records become durable in the order in which they are written. Counts
-    /// how many groups' logs have begun since this log was opened.
+    /// Locked during a write, so that records become durable in the order in which they are written. The
+    /// value counts how often a new group was begun since this log was opened.
     writing: tokio::sync::Mutex<u64>,
     /// Notified when a snapshot is durable or will never be.
     snapshots: tokio::sync::Notify,
@@ -304,7 +305,7 @@ impl LogStore {
     /// Opens the log in `directory`. Begins a new one if the directory is empty.
     ///
     /// # Errors
-    /// When the log is damaged or cannot be read. The error names the place.
+    /// When the log is damaged or cannot be read. The error says where.
     pub fn open(directory: &Path, boot: BootId) -> Result<Self, LogStoreError> {
         holdfast_storage::platform::files::create_dir_all(directory)
             .map_err(|source| OpenError::Io { path: directory.to_owned(), source })?;
@@ -473,7 +474,7 @@ impl LogStore {
         self.inner.state.lock().skips_until = index;
     }
 
-    /// The times of this log's disk.
+    /// The measured write and sync times of this log's disk.
     pub fn disk(&self) -> &DiskTime {
         &self.inner.disk
     }
@@ -484,7 +485,7 @@ impl LogStore {
         self.inner.snapshots.notify_waiters();
     }
 
-    /// Waits until the newest snapshot contains this entry. Raft drops entries while the snapshot that
+    /// Waits until the newest snapshot contains the entry `upto`. Raft drops entries while the snapshot that
     /// contains them may still be on its way to the disk.
     async fn wait_for_snapshot(&self, upto: LogId<u64>) -> io::Result<()> {
         loop {

@@ -51,7 +51,7 @@ pub struct RaftMember {
 }
 
 impl RaftMember {
-    /// The member with this id.
+    /// The Raft member for `node`.
     pub fn new(node: NodeId) -> Self {
         Self { id: node.0 }
     }
@@ -135,7 +135,7 @@ pub enum Question {
     MayStand,
     /// The newest rules that the asked member knows ([`Registry::rules`]).
     NewestRules,
-    /// Whether the cluster has forgotten the node since the registry had this version.
+    /// Whether the cluster has forgotten `node` since registry version `version`.
     WasForgotten {
         /// The node that asks.
         #[serde(with = "holdfast_net::wire::pack")]

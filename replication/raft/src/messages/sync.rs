@@ -1,10 +1,10 @@
-//! FORMAT: how a node outside the metadata group gets the registry from a member of the group. It says what
-//! it has ([`Having`]), and gets what is new ([`News`]), as a request and an answer of [`crate::messages`].
-//! Such a node stores the same deltas in its metadata log.
+//! FORMAT: how a node outside the metadata group gets the registry from a member of the group. The node sends
+//! its current state ([`Having`]) and gets the changes since then ([`News`]). These are a request and an
+//! answer of [`crate::messages`]. Such a node stores the same deltas in its metadata log.
 //!
-//! Registries are compared by their digest: XXH3 (64 bits) of the bytes that a snapshot has of them. Under
-//! the same rules ([`Registry::rules`]) all versions write the same bytes. Where they do not, a node gets the
-//! whole registry at each change.
+//! Registries are compared by their digest: XXH3 (64 bits) of their snapshot encoding. Under the same rules
+//! ([`Registry::rules`]) all holdfast versions write the same bytes. If the bytes differ anyway, a node gets
+//! the whole registry at each change.
 
 use std::collections::BTreeSet;
 
@@ -16,17 +16,17 @@ use openraft::LogId;
 use serde::{Deserialize, Serialize, Serializer};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// What the asking node has.
+/// The asking node's current state.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Having {
     /// The version of its registry; 0: it needs the whole registry.
     pub version: u64,
     /// The digest of its registry.
     pub digest: u64,
-    /// The leader of the metadata group, as it was last told.
+    /// The leader of the metadata group, according to the last answer.
     #[serde(with = "holdfast_net::wire::pack")]
     pub leader: Option<NodeId>,
-    /// The nodes whose votes count, as it was last told.
+    /// The group's current voters, according to the last answer.
     #[serde(with = "holdfast_net::wire::pack")]
     pub voting: BTreeSet<NodeId>,
 }
@@ -41,11 +41,11 @@ pub struct News {
     pub digest: u64,
     /// The newest entry of the group's log that is in the registry.
     pub entry: Option<LogId<u64>>,
-    /// The leader of the group; `None` if the answering node has not heard from one lately. Then `voting`
-    /// says nothing either.
+    /// The leader of the group; `None` if the answering node has not heard from one lately. Then `voting` is
+    /// meaningless too.
     #[serde(with = "holdfast_net::wire::pack")]
     pub leader: Option<NodeId>,
-    /// The nodes whose votes count.
+    /// The group's current voters.
     #[serde(with = "holdfast_net::wire::pack")]
     pub voting: BTreeSet<NodeId>,
 }

@@ -1,7 +1,7 @@
 //! Syncs this node's registry while the node is outside the metadata group: asks members of the group for
 //! news, publishes the answers, and keeps the registry on disk. After a restart it begins with the copy on
-//! its disk, which may be old: the voters grant no lease to a master that does not know its shard's newest
-//! state.
+//! its disk, which may be old. That is safe: the voters grant no lease to a master that does not know its
+//! shard's newest state.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::settings::Settings;
 /// The version of another node's registry, as its gossip says.
 type Heard = (NodeId, u64);
 
-/// A question to a member of the group. Ends with the connection, which can be used again, and the answer.
+/// A pending request to a member of the group. Resolves to the `MemberClient`, for reuse, and the answer.
 type Asking = Pin<Box<dyn Future<Output = (MemberClient, Result<Answer, RequestError>)> + Send>>;
 
 /// State that registry sync shares with the rest of this run.
@@ -64,8 +64,8 @@ impl SyncClient {
         }
     }
 
-    /// The answer to a node that has `having`; `None` while nothing is new for it. `leader` is the leader of
-    /// which this node has heard lately.
+    /// The answer to a node whose state is `having`; `None` while that node is up to date. `leader` is the
+    /// leader of which this node has heard lately.
     pub fn news_for(&self, having: &Having, leader: Option<NodeId>) -> Option<News> {
         self.sync_source.lock().news_for(having, &self.newest(leader))
     }

@@ -1,7 +1,7 @@
-//! Decides for a node outside the metadata group which member of it to ask for news, and checks what it is
-//! told. The node asks one member, its sync source, again and again. The sync source answers as soon as
-//! something has changed. Gossip shows whether other nodes have a newer registry: a node that stays behind
-//! asks the node that has it, and changes its sync source.
+//! Decides which member of the metadata group a node outside the group asks for news, and checks the answers.
+//! The node asks one member, its sync source, again and again. The sync source answers as soon as something
+//! has changed. Gossip shows whether other nodes have a newer registry: a node that stays behind asks the
+//! node that has it, and changes its sync source.
 //!
 //! This module has no socket and no clock. A node in the group uses it, too, but asks no other node while
 //! Raft keeps it current.
@@ -22,7 +22,7 @@ use crate::settings::Settings;
 const BEHIND_MS: u64 = 200;
 /// Pause after a question that was not answered.
 const RETRY_MS: u64 = 100;
-/// While this node waits for no answer, it decides again after this time at the latest.
+/// While no request is pending, the next decision is made after this time at the latest.
 const IDLE_MS: u64 = 60_000;
 
 /// What this node knows when it decides.
@@ -38,7 +38,7 @@ pub struct Situation<'a> {
 /// What to do next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Next {
-    /// Ask this node for news. An earlier question is void.
+    /// Ask the given node for news, and abandon any pending question.
     Ask(NodeId),
     /// Wait for the answer to the present question, for at most this time.
     Await {
@@ -77,7 +77,7 @@ pub struct SyncSchedule {
     asked: Option<Asked>,
     /// The node that answered last, if it is a member of the group.
     sync_source: Option<NodeId>,
-    /// The node that failed to answer last, or too late.
+    /// The last node that failed to answer, or answered too late.
     avoided: Option<NodeId>,
     ahead: Option<Ahead>,
     not_before_ms: u64,
@@ -116,7 +116,7 @@ impl SyncSchedule {
         self.times_wrong
     }
 
-    /// Notes that `node` has a registry of this version, as its gossip says.
+    /// Notes from gossip that `node` has registry version `version`.
     pub fn on_gossip(&mut self, now_ms: u64, node: NodeId, version: u64) {
         self.ahead.get_or_insert(Ahead { node, version, since_ms: now_ms });
     }
@@ -187,7 +187,8 @@ impl SyncSchedule {
         let registry = delta.and_then(|delta| delta.apply_to(&newest.state.registry));
         let is_older = |registry: &Registry| registry.version < newest.state.registry.version;
         if let Some(registry) = registry.filter(|registry| !is_older(registry)) {
-            // A whole registry needs no check. Its digest may differ if another version encodes it.
+            // A whole registry needs no check. Its digest may differ if the sender runs another holdfast
+            // version.
             self.is_wrong = !is_whole && digest(&registry) != wanted;
             if self.is_wrong {
                 self.times_wrong += 1;

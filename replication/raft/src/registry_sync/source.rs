@@ -19,7 +19,7 @@ pub struct SyncSource {
 }
 
 impl SyncSource {
-    /// What is new for a node that has `having`; `None` while nothing is.
+    /// The news for a node whose state is `having`; `None` while that node is up to date.
     pub fn news_for(&mut self, having: &Having, newest: &Decided) -> Option<News> {
         let GroupState { registry, leader, voting, .. } = &newest.state;
         self.follow(registry);

@@ -79,7 +79,7 @@ enum Parcel {
     Decided(Decided),
     Question(Having),
     News(Box<News>),
-    /// The asked node is older or not there.
+    /// The asked node runs an older version, or is down.
     Failure,
     Gossip(u64),
 }
@@ -100,13 +100,13 @@ struct World {
     lost: usize,
     twice: usize,
     gossips: bool,
-    /// Each delta lacks a record.
+    /// Injected fault: each delta lacks a record.
     leaves_out: bool,
     questions: usize,
 }
 
 impl World {
-    /// All nodes know the registry.
+    /// A world in which all nodes have the current registry.
     fn new(seed: u64) -> Self {
         let registry = founded();
         let node = |at: usize| Node {
@@ -150,7 +150,7 @@ impl World {
         Decided { state, entry: Some(entry) }
     }
 
-    /// The group commits a change, or only has another leader.
+    /// Commits `change` in the group. With `None` only the leader changes.
     fn commit(&mut self, change: Option<Change>) {
         if let Some(change) = change {
             self.registry.apply(&change);
@@ -342,7 +342,7 @@ fn every_change_and_every_new_leader_reaches_all_nodes_at_once_without_gossip() 
 #[test]
 fn nodes_that_stay_behind_change_their_source() {
     let mut world = World::new(2);
-    // Two silent members and one that refuses connections: most nodes have to change.
+    // Two silent members and one that refuses connections: most nodes have to change their sync source.
     [1, 3, 4].into_iter().for_each(|member| world.stop(member));
     world.commit_any();
     let took_ms = world.run_until_equal(5000);

@@ -50,7 +50,7 @@ async fn a_dead_leader_is_replaced_and_does_not_unseat_the_new_one_when_it_retur
         if (term(&others[0]), others[0].group_state().leader) == (before, leader) {
             return;
         }
-        // A busy machine can unseat the leader as well, so it is tried again.
+        // A busy machine can unseat the leader as well, so repeat the attempt.
         home = Some(back.stop().await);
         others[0].commit_change().await;
     }
@@ -170,7 +170,7 @@ async fn a_member_that_joins_late_publishes_no_registry_of_the_past() {
     assert!(first.nodes.contains_key(&two.id()), "it has published version {}", first.version);
 }
 
-/// A registry of the past lacks the node, which would conclude that it was forgotten.
+/// An old registry lacks the joining node, so the node would conclude that it was forgotten.
 #[tokio::test(flavor = "current_thread")]
 async fn a_member_that_is_stopped_while_it_joins_starts_with_no_registry_of_the_past() {
     let (one, two) = (fresh(1).await, fresh(2).await);
@@ -360,7 +360,7 @@ async fn a_voter_that_receives_nothing_does_not_unseat_the_leader_of_the_others(
     leader.commit_change().await;
 }
 
-/// The path between them is cut, and both reach the third voter.
+/// The path between the node and the leader is cut, but both reach the third voter.
 #[tokio::test(flavor = "current_thread")]
 async fn a_node_that_does_not_reach_the_leader_proposes_and_learns_through_another_voter() {
     let (leader, mut others) = split(group_of(3).await);

@@ -187,7 +187,7 @@ impl Node {
     }
 }
 
-/// Whether the registry has refused that a node forgets itself.
+/// Whether `error` is the registry's refusal to let a node forget itself.
 fn is_forgetting_oneself(error: &ProposalError) -> bool {
     matches!(error, ProposalError::Refused(why) if why.starts_with("ERR I tried hard"))
 }
@@ -218,7 +218,8 @@ async fn group_of(count: u8) -> Vec<Node> {
     nodes
 }
 
-/// Lets Raft follow the registry's voters. The core of the leader does that when enough members know them.
+/// Proposes `ConfirmVoters`, so that Raft adopts the registry's voters. Normally the leader's cluster core
+/// does that once enough members know the new voters.
 async fn confirm_voters(node: &Node) {
     wait_until("the voters are confirmed", async || {
         let voters_version = node.registry().voters_version;

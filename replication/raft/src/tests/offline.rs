@@ -74,7 +74,7 @@ async fn two_survivors_of_five_form_a_new_group_that_the_lost_nodes_do_not_join(
         returned.push(home.open().await);
     }
     survivors[0].commit_change().await;
-    // Time in which they must not disturb it.
+    // During this time the returned nodes must not disturb the new group.
     platform::sleep_ms(2 * NODE_TIMEOUT_MS).await;
     wait_until_equal(&[&survivors[0], &survivors[1]]).await;
     assert_eq!(members(&survivors[0]), 2);

@@ -136,7 +136,7 @@ async fn a_node_that_was_killed_while_it_joined_asks_the_nodes_that_it_was_told_
     let add = Change::AddNode { node: six.record(), epoch: Epoch::ZERO, claims: Vec::new() };
     let home = six.stop().await;
     done(&nodes[0], add).await;
-    // It is no standby, so the leader sends it nothing.
+    // The node is not a standby, so the leader sends it nothing.
     let six = home.open().await;
     wait_until("it knows that it is a member", async || six.registry().nodes.contains_key(&id(6))).await;
     six.bump().await.unwrap();
@@ -158,7 +158,7 @@ async fn the_survivor_outside_the_group_knows_enough_to_recover_the_cluster() {
     for node in nodes {
         node.stop().await;
     }
-    // It starts with what it knew, and waits.
+    // The node starts with its stored registry, and waits.
     let five = home.open().await;
     assert_eq!(five.registry(), before);
     assert_eq!(five.bump().await, Err(ProposalError::NoLeader));

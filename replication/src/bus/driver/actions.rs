@@ -33,8 +33,9 @@ impl Driver {
             Action::OpenSlots => self.pass_on(RoleAction::Reopen),
             Action::AskToLeaveInSyncSet => self.stream.member.leave_requested.notify_waiters(),
             Action::PlanInSyncSet { lag_max_ms, away_max_ms } => {
-                // Allow for slow disks: without the replica a write would wait for this node's equally slow
-                // disk. A record may just miss one sync of the replica, and then needs the next.
+                // Allow for slow disks: dropping the replica would gain nothing, because a write would still
+                // wait for this node's equally slow disk. A record may just miss one sync of the replica, and
+                // then has to wait for the next.
                 let log = self.store.log();
                 let waits_for_disks = log.fsync_policy() == FsyncPolicy::Always;
                 let lag_max_ms = lag_max_ms + if waits_for_disks { 3 * log.slow_sync_ms() } else { 0 };
@@ -102,8 +103,9 @@ impl Driver {
     }
 }
 
-/// Reports whether any slot holds keys or is migrating. The slots must be closed. No migration begins then.
-/// Each slot is inspected, because the total key count lacks the keys of slots that have only just arrived.
+/// Reports whether any slot holds keys or is migrating. The slots must be closed, so that no migration can
+/// begin. Each slot is inspected, because the total key count lacks the keys of slots that have only just
+/// arrived.
 pub(super) fn contents(store: &Store) -> SlotContents {
     let any = |is_so: fn(&Slot) -> bool| SlotId::all().any(|id| store.slots().with(id, |slot| is_so(slot)));
     SlotContents {

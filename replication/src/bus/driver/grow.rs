@@ -1,6 +1,6 @@
 //! A lone node's first start as a member. It founds a cluster that continues its log. In a replica set it
-//! also takes all slots, so that its clients are served at once. A node that has never taken a write does
-//! not: it may be one of several that `holdfast cluster create` is about to form.
+//! also takes all slots, so that its clients are served at once. A node that has never had a write takes no
+//! slots: it may be one of several that `holdfast cluster create` is about to form.
 
 use holdfast_cluster::interface::OwnRecord;
 use holdfast_cluster::registry::change::Change;
@@ -18,7 +18,8 @@ pub(super) fn is_of_lone_node(store: &Store, myself: &OwnRecord) -> bool {
         && (store.log().epoch() > Epoch::ZERO || takes_slots(store, myself))
 }
 
-/// Whether the node takes all slots. Deleted keys count too: a queue may happen to be empty at the restart.
+/// Whether the node takes all slots: it is a data member of a replica set, and has ever had a write. It need
+/// not hold keys now: an application's queue may happen to be empty at the restart.
 fn takes_slots(store: &Store, myself: &OwnRecord) -> bool {
     let is_written =
         |id| store.slots().with(id, |slot| slot.sequence() > SlotSequence(0) || slot.holds_keys());

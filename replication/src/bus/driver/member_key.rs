@@ -15,7 +15,7 @@ use holdfast_storage::store::Store;
 use super::Driver;
 use crate::bus::config::StartError;
 
-/// The key in this node's directory, if it uses one.
+/// The member key stored in this node's directory, if the node uses a member key.
 pub(super) fn kept_key(me: &SharedIdentity, store: &Store) -> Result<Option<MemberKey>, StartError> {
     if !me.identity().secrets.uses_member_key() {
         return Ok(None);

@@ -108,7 +108,7 @@ pub struct Driver {
     remembered_logs: watch::Sender<RememberedLogs>,
     /// The registry has recorded this start, and the data directory says so or is about to.
     is_start_noted: bool,
-    /// Set when the directory is found outdated: the incarnations that its data come from.
+    /// Set when the data directory turns out to be outdated: the incarnations that wrote its data.
     starts_of_data: Vec<Incarnation>,
     look_ups: LookUps,
     last_slow_tick_ms: u64,
@@ -116,7 +116,7 @@ pub struct Driver {
     next_tick_ms: u64,
 }
 
-/// The registry as the cluster core gets it.
+/// The registry to pass to the cluster core: `registry` itself, unless a sabotage switch alters it.
 fn as_the_core_sees(registry: Arc<Registry>) -> Arc<Registry> {
     if !sabotage::is_on(Switch::PromotionOutsideInSyncSet) {
         return registry;
@@ -192,8 +192,8 @@ impl Driver {
         }
     }
 
-    /// Whether this node can act as a voter. A hanging shard log counts too: the same disk will block Raft's
-    /// next write.
+    /// Whether this node can act as a voter. A hanging shard log also rules that out: the same disk will
+    /// block Raft's next write.
     fn can_vote(&self) -> bool {
         let disk_hangs = self.group.has_hanging_disk() || self.stream.member.has_hanging_disk();
         !disk_hangs && !self.group_state.borrow().has_stopped
@@ -208,8 +208,8 @@ impl Driver {
     }
 
     fn remember_logs(&self) {
-        // Before this start is recorded, the registry may be an old one, in which other masters are alone in
-        // sync.
+        // Until this start is recorded, the registry may be outdated and wrong about which masters are alone
+        // in their in-sync set.
         if self.is_start_noted {
             let logs = self.cluster.to_remember();
             if *self.remembered_logs.borrow() != logs {

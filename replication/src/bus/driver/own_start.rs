@@ -61,8 +61,8 @@ impl Driver {
         platform::spawn(async move { drop(platform::spawn_blocking(work).await) });
     }
 
-    /// The only voter of a cluster needs no other node to lead, so no node would tell it that it is a copy.
-    /// It therefore looks for the original, at the address that the registry has.
+    /// Checks whether this node's original still runs at its registry address. A cluster's only voter must do
+    /// this itself: it can lead without any other node, so no node would tell it that it is a copy.
     pub(super) async fn look_for_original(&mut self, registry: &Registry) {
         let identity = self.me.identity();
         let recorded = self.book.of(identity.node);
@@ -120,11 +120,11 @@ impl Driver {
         }
     }
 
-    /// Continues as the successor of the `recorded` start. The data count as damaged. The metadata group's
-    /// local state is discarded, because its votes may be outdated too.
+    /// Continues as the successor of the `recorded` start. The local data are treated as damaged. The
+    /// metadata group's local state is discarded, because its votes may be outdated too.
     async fn follow_later_start(&mut self, recorded: Incarnation) -> Result<(), StartError> {
         let Some(cluster) = self.group.cluster() else { return Ok(()) };
-        // If this process has led until now, it stops.
+        // If this process has been master until now, the fence ends that.
         let (shard, epoch) = (self.store.shard_id(), self.stream.member.fence());
         self.stream.actions.send(RoleAction::Fence { shard, epoch }).map_err(|_| ended())?;
         if self.store.is_complete() {

@@ -64,7 +64,7 @@ async fn open_with(store: Arc<Store>, directory: tempfile::TempDir, node_timeout
     Opened { driver, handle, _directory: directory }
 }
 
-/// Runs the driver until `work` is done, for at most this time.
+/// Runs the driver until `work` is done, for at most `within_ms`.
 async fn run<T>(driver: Driver, within_ms: u64, work: impl Future<Output = T>) -> T {
     tokio::select! {
         () = driver.run() => panic!("the driver has ended"),

@@ -32,10 +32,10 @@ pub(super) const PAUSE_MS: u64 = 50;
 pub(super) const TIMEOUT_MS: u64 = 3000;
 /// Pause between two checks while nothing has changed.
 const IDLE_MS: u64 = 60_000;
-/// Pause after old keys could not be quarantined, because each try writes them all.
+/// Pause after old keys could not be quarantined, because each attempt writes all of the keys again.
 const QUARANTINE_RETRY_MS: u64 = 10_000;
 
-/// A decision of the metadata group proves for this long that the group works.
+/// After a decision, the metadata group is assumed to be available for this long.
 const JUST_DECIDED_MS: u64 = 1000;
 
 /// A proposal of this node that the metadata group has decided.
@@ -101,7 +101,8 @@ impl MigrationContext {
         registry.nodes.get(&node).map_or_else(|| node.to_string(), |record| record.address.shown())
     }
 
-    /// Proposes a change to the metadata group. Returns when this node's commands are routed by it.
+    /// Proposes a change to the metadata group. Returns when this node's routing of commands reflects the
+    /// change.
     pub async fn propose(&self, change: Change) -> Result<Outcome, RequestFailure> {
         *self.last_decision.lock() = None;
         let (asked_ms, leader) = (platform::now_ms(), self.group_state.borrow().leader);
@@ -131,7 +132,7 @@ impl MigrationContext {
     }
 
     /// Proposes `change`, which gives the slots to the shard `to`. Returns when their owner is decided and
-    /// this node's commands are routed by it. `own` is as for [`Self::have_moved`].
+    /// this node's routing reflects that. `own` is as for [`Self::have_moved`].
     ///
     /// # Errors
     /// When the slots have not moved, and `change` cannot move them any more.
@@ -143,12 +144,13 @@ impl MigrationContext {
         own: &(ShardId, Expected),
     ) -> Result<(), RequestFailure> {
         let answer = self.propose(change).await;
-        // Only the registry tells whether the slots have moved, whatever the answer is. A change can be made
-        // long before this node has the new registry: its disk may hang, or its sync source may. And a
-        // refused change may have been made by an earlier attempt.
+        // Only the registry tells whether the slots have moved, whatever the answer is. A change can be
+        // committed long before this node has the new registry, if this node's disk or its sync source hangs.
+        // And a refused change may have been committed by an earlier attempt.
         let have_moved = self.have_moved(slots, to, own).await;
         self.wait_for_routes().await;
-        // If the change was made, but another shard has the slots now, they have moved on.
+        // If the change was committed but a third shard owns the slots now, they have moved again since. That
+        // is a success too.
         if have_moved { Ok(()) } else { answer.map(drop) }
     }
 
@@ -177,7 +179,7 @@ impl MigrationContext {
         }
     }
 
-    /// Waits until this node's commands are routed by the registry as it is now, or by a newer one.
+    /// Waits until this node routes commands by the current registry, or by a newer one.
     pub async fn wait_for_routes(&self) {
         let newest = self.registry();
         let is_older = || {
@@ -220,7 +222,7 @@ impl MigrationContext {
     }
 
     /// Ends interrupted migrations, and migrations whose records were lost in an unclean failover. Returns
-    /// the number of slots that the interrupted ones have left empty.
+    /// the number of slots that interrupted migrations have left empty.
     fn finish_migrations(&self) -> Result<usize, MigrationError> {
         let (store, registry) = (&self.member.store, self.registry());
         let (emptied, shard) = (finish_old_migrations(store, &|slot| self.owner_of(slot))?, store.shard_id());

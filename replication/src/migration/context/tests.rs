@@ -1,4 +1,4 @@
-//! The metadata group gives slots away, and the node that has asked for it hears of it late.
+//! Tests in which the metadata group moves slots, and the node that proposed the move learns of it late.
 
 use std::pin::pin;
 
@@ -54,10 +54,10 @@ fn state(registry: &Arc<Registry>) -> GroupState {
     GroupState { registry: registry.clone(), ..GroupState::default() }
 }
 
-/// What a node has for slot migrations. The test plays the driver and the metadata group.
+/// One node's `MigrationContext` and its inputs. The test plays the driver and the metadata group.
 pub(crate) struct Fixture {
     pub(crate) context: MigrationContext,
-    /// What is asked of the driver.
+    /// The requests sent to the driver.
     pub(crate) requested: RequestReceiver,
     pub(crate) mastership: watch::Sender<Option<Mastership>>,
     decisions: watch::Sender<GroupState>,
@@ -66,7 +66,7 @@ pub(crate) struct Fixture {
 }
 
 impl Fixture {
-    /// A fixture for node `me`, which knows this registry and leads nothing yet.
+    /// A fixture for node `me`, which knows `registry` and leads nothing yet.
     pub(crate) fn of(me: u8, registry: &Arc<Registry>) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path(), StoreConfig::default()).unwrap().0;
@@ -93,7 +93,7 @@ impl Fixture {
         Self { context, requested, mastership, decisions, _requests: requests, _directory: directory }
     }
 
-    /// The node learns of this registry.
+    /// Publishes `registry` to the node.
     fn publish(&self, registry: &Arc<Registry>) {
         self.decisions.send_replace(state(registry));
         let me = self.context.me.identity().node;

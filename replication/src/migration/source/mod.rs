@@ -25,8 +25,8 @@ use crate::requests::RequestFailure;
 use crate::status::migrations::{Migration, MigrationName, MigrationRequest, MigrationStage};
 use crate::stream::sender::Mastership;
 
-/// Slots with about this many bytes of memory are moved together. The log since the beginning of their copy
-/// is kept.
+/// Slots are moved in parts of about this many bytes of memory. While a part moves, the log since the start
+/// of its copy must be kept.
 const PART_BYTES: usize = 1 << 30;
 /// Bytes of log that are read at once.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -51,8 +51,8 @@ const SENDING_MS_MAX: u64 = 500;
 /// The slots are closed only if the metadata group has just decided a proposal within this time. Each attempt
 /// allows this much more than the one before.
 const DECISION_MS: u64 = 200;
-/// A decision may take longer by this many of the target's answer times: it needs a new connection to the
-/// leader, and two syncs.
+/// Extra time allowed for a decision, as a multiple of the target's answer time. A decision needs a new
+/// connection to the leader, and two syncs.
 const DECISION_ANSWERS: u64 = 8;
 /// At most this many attempts to close the slots, with this pause between them.
 const CLOSINGS_MAX: u64 = 10;
@@ -83,8 +83,8 @@ impl MigrationRunner {
         Self { context, sender }
     }
 
-    /// Queues and lists a migration of slots of this node's shard. The returned future only waits for the
-    /// result: the slots have moved, or why they have not.
+    /// Queues and lists a migration of slots of this node's shard. The migration runs even if the returned
+    /// future is not polled; the future only delivers the result.
     pub fn add(&self, request: MigrationRequest) -> impl Future<Output = Result<(), RequestFailure>> + use<> {
         let from = self.context.me.identity().node;
         self.context.status.migrations.add(Migration::new(
@@ -329,7 +329,7 @@ impl OutgoingMigration<'_> {
     }
 
     /// Copies the slots and changes their owner. When this returns, the owner is decided, and this node's
-    /// commands are routed by it.
+    /// routing reflects that.
     async fn copy_and_hand_over(
         &mut self,
         name: MigrationName,
@@ -351,17 +351,17 @@ impl OutgoingMigration<'_> {
         let mut at = self.catch_up(start_lsn, &cancellations).await?;
         let mut fastest_sync_ms = u64::MAX;
         for closing in 1.. {
-            // Everything older must be on the target's disk before this node drops it.
+            // Everything sent so far must be on the target's disk before this node drops its copy.
             let (asked, store) = (departure.clone(), self.context.member.store.clone());
             let tokens = by_number(platform::spawn_blocking(move || asked.tokens(&store)).await?);
             fastest_sync_ms =
                 fastest_sync_ms.min(self.send_barrier(|number| Message::Near { number, tokens }).await?);
-            // One slow sync may be an exception.
+            // A single slow sync may be an outlier, so the first attempt ignores the sync time.
             let answer_ms = if closing == 1 { self.fastest_ms.unwrap_or(0) } else { fastest_sync_ms };
-            // The target waits for two node timeouts.
+            // Capped, because the target gives up after two node timeouts of silence.
             let slow_ms = (DECISION_ANSWERS * answer_ms).min(self.context.node_timeout_ms);
-            // Once the change of owner is proposed, clients wait until it is decided, however long that
-            // takes.
+            // First check that the metadata group responds: once the change of owner is proposed, clients
+            // wait until it is decided, however long that takes.
             let group_decides = closing == 1 && self.context.has_just_decided(DECISION_MS + slow_ms)
                 || self.context.group_decides(DECISION_MS * closing + slow_ms).await;
             at = self.catch_up(at, &cancellations).await?;
@@ -398,8 +398,8 @@ impl OutgoingMigration<'_> {
         Ok(())
     }
 
-    /// Sends an image of each slot, each as of its own moment. The records since before the first image then
-    /// bring all slots to one state.
+    /// Sends an image of each slot. The images are taken at different times; replaying the records from
+    /// before the first image then makes all slots consistent.
     async fn send_images(&mut self, cancellations: &watch::Receiver<u64>) -> Result<(), SourceError> {
         let mut builder = ImageBuilder::new(Compression::Lz4);
         let (store, slots) = (self.context.member.store.clone(), self.slots.to_vec());
@@ -605,8 +605,9 @@ async fn end(
     have_moved: bool,
 ) -> Result<(), SourceError> {
     let (store, group_state) = (context.member.store.clone(), context.group_state.clone());
-    // Called under the slot's lock. The target's shard has received these keys, even if the slot has moved on
-    // to a third shard since. They stay only if an operator has unassigned the slot or given it back.
+    // Called under the slot's lock. The target's shard has received the keys, so they are deleted here even
+    // if the slot has moved on to a third shard since. They are kept only if an operator has unassigned the
+    // slot or given it back.
     let has_gone = move |slot| {
         let owner = group_state.borrow().registry.slots.owner(slot);
         have_moved && owner.is_some_and(|owner| owner != own)

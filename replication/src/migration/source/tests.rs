@@ -1,4 +1,4 @@
-//! When slots are closed, and what stays of them at the old master.
+//! Tests when the source closes slots, and which of their data remain at the old master.
 
 use holdfast_net::platform::TcpListener;
 use holdfast_net::wire::hello::{self, Identity};
@@ -44,7 +44,7 @@ async fn take_all(listener: TcpListener, round_trip_ms: u64) {
     }
 }
 
-/// A migration of `slots()` from node 1 to a target that answers after this time.
+/// A migration of `slots()` from node 1 to a target that answers after the given delay.
 async fn migration_of<'a>(
     fixture: &'a Fixture,
     ranges: &'a [SlotRange],

@@ -24,7 +24,7 @@ use crate::status::migrations::{Migration, MigrationName, MigrationRequest, Migr
 use crate::stream::sender::Mastership;
 
 /// At most this many bytes of this shard's log may be uncommitted while slots arrive, so that clients' writes
-/// do not wait behind more.
+/// do not queue behind a large backlog.
 const UNCOMMITTED_BYTES_MAX: u64 = 1 << 20;
 /// Clients that ask this node for the slots wait at most this long until everything that has arrived is
 /// committed. Then they are redirected to the source.
@@ -33,7 +33,8 @@ const UNCOMMITTED_MS_MAX: u64 = 50;
 /// Redirecting them gains nothing: the source has closed the slots, or knows the decision already and would
 /// redirect them back until they give up.
 const UNDECIDED_MS_MAX: u64 = 500;
-/// The source may be silent for this many node timeouts, since it may wait for the metadata group for one.
+/// The source may be silent for this many node timeouts, since it may spend one node timeout waiting for the
+/// metadata group.
 const TIMEOUTS_OF_SILENCE: u64 = 2;
 
 /// Why slots were not received.
@@ -81,7 +82,8 @@ struct IncomingMigration<'a> {
     /// Set when this node has told the source that it has everything: its shard, with the shard config at
     /// that moment.
     agreed: Option<(ShardId, Expected)>,
-    /// Until when clients wait here; `None` while they are sent to the source.
+    /// Until when commands for the slots are held at this node; `None` while they are redirected to the
+    /// source.
     held_until_ms: Option<u64>,
     /// Changes when a client cancels the migrations to this node.
     cancellations: watch::Receiver<u64>,
@@ -238,9 +240,9 @@ async fn wait_for_mastership(context: &MigrationContext, shard: ShardId) -> Opti
     }
 }
 
-/// Hides the slots. If they are still migrating, waits briefly for that migration to end. It may go the other
-/// way, or come from the same source over a broken connection, in which case this shard may end up owning the
-/// slots.
+/// Hides the slots from clients. If an earlier migration of them is still running, waits briefly for it to
+/// end. That migration may be outgoing. It may also be an incoming one whose connection broke, in which case
+/// this shard may end up owning the slots.
 async fn begin(
     context: &MigrationContext,
     from: ShardId,
@@ -264,7 +266,8 @@ async fn begin(
 }
 
 impl IncomingMigration<'_> {
-    /// Receives messages until the slots belong to this shard. After an error they may still be given to it.
+    /// Receives messages until the slots belong to this shard. Even after an error, the registry may still
+    /// give the slots to this shard.
     async fn run(&mut self, reader: &mut BusReader, writer: &mut BusWriter) -> Result<(), TargetError> {
         writer.send(&Message::Accepted.encode()?).await?;
         let (mut mastership, mut group_state) =
@@ -334,7 +337,7 @@ impl IncomingMigration<'_> {
         }
     }
 
-    /// For how long clients may still wait here.
+    /// How much longer commands for the slots may be held at this node.
     fn held_ms(&self) -> u64 {
         self.held_until_ms.map_or(0, |until_ms| until_ms.saturating_sub(platform::now_ms()))
     }
@@ -349,7 +352,7 @@ impl IncomingMigration<'_> {
         self.arrival.iter().for_each(|arrival| arrival.reopen(&self.context.member.store));
     }
 
-    /// Writes what a message contains, on a thread that may wait.
+    /// Writes a message's contents to the log, on a thread that may block.
     async fn write(&mut self, body: Bytes) -> Result<AfterWrite, TargetError> {
         if self.agreed.is_some() {
             // The source serves the slots again, so no proposal to move them is under way any more.
@@ -402,7 +405,7 @@ impl IncomingMigration<'_> {
         };
         let store = self.context.member.store.clone();
         if have_moved {
-            // Until the slots are opened, no command may take them as empty.
+            // Until the slots are opened, commands are held, so that none sees the slots as empty.
             self.arrival.iter().for_each(|arrival| arrival.hold(&store));
         }
         self.context.wait_for_routes().await;

@@ -1,4 +1,4 @@
-//! Offers that come late, and how long clients wait here for slots that are coming in.
+//! Tests late offers, and how long the target holds commands for incoming slots.
 
 use holdfast_cluster::registry::Registry;
 use holdfast_net::links::connect::connect;
@@ -16,7 +16,7 @@ fn ids() -> Vec<SlotId> {
     slots().iter().flat_map(|range| range.slots()).collect()
 }
 
-/// Slots that begin to move to node 2.
+/// Begins an incoming migration of `slots` at node 2.
 async fn incoming<'a>(
     fixture: &'a Fixture,
     registry: &Registry,

@@ -49,7 +49,7 @@ pub struct FollowTarget {
     pub epoch: Epoch,
 }
 
-/// State that every replica of this node uses.
+/// State shared by every `LogReceiver` that this node starts.
 pub struct ReceiverContext {
     /// This node.
     pub me: SharedIdentity,
@@ -139,8 +139,8 @@ impl LogReceiver {
     }
 }
 
-/// The pause after this many copies in a row have failed. A disk that is too small for the data stays so
-/// until an operator acts, and each copy costs the master and the network as much as a good one.
+/// The backoff after `failed_copies` full copies in a row have failed. A disk that is too small for the data
+/// stays so until an operator acts, and each copy costs the master and the network as much as a good one.
 fn pause_before_copy_ms(failed_copies: u32) -> u64 {
     match failed_copies {
         0 => 0,
@@ -157,7 +157,7 @@ struct FollowTask {
     applying: Option<Applying>,
     /// The error that was logged last. The same error is not logged again as a warning.
     last_logged: Option<String>,
-    /// Since when the master has not been followed, after an error.
+    /// Since when errors have kept this replica from following the master.
     failing_since_ms: Option<u64>,
     /// Copies that have failed since the last one was complete.
     failed_copies: u32,
@@ -169,7 +169,7 @@ struct Stopped;
 /// Work on another thread, which applies received records.
 type Applying = JoinHandle<Result<(), ReplayError>>;
 
-/// Waits for this work; for ever if there is none.
+/// Waits until `work` ends. Never returns if it is `None`.
 async fn end_of(work: &mut Option<Applying>) -> Result<Result<(), ReplayError>, JoinError> {
     let Some(running) = work else { return std::future::pending().await };
     let applied = running.await;
@@ -234,8 +234,8 @@ impl FollowTask {
         }
     }
 
-    /// Throws the data away, because they do not fit what the master has sent. Then the master sends
-    /// everything.
+    /// Discards the local data, because the master's records do not apply to them. The master then sends
+    /// everything again.
     async fn on_mismatch(&mut self, error: ReplayError) -> FollowError {
         tracing::warn!(%error, "the data do not match the log; they are thrown away and copied from the master");
         match self.start_over().await {
@@ -354,7 +354,8 @@ impl FollowTask {
                 data_port: self.context.data_port,
             };
         }
-        // Report an empty log: outdated data are quarantined whole, so no master counts as behind them.
+        // For outdated data, report an empty log. They will be quarantined as a whole, so the master must not
+        // be judged to be behind them.
         let is_outdated = store.directory().identity().outdated;
         let end = if is_outdated { LogPoint::default() } else { self.context.member.written() };
         // With damaged images only a full copy helps, and this `first_lsn` makes the master send one. The
@@ -429,7 +430,7 @@ impl FollowTask {
                 return Err(PeerError::Silent(silent_ms).into());
             }
             let (ack, now_ms) = (self.ack(), platform::now_ms());
-            // An unchanged acknowledgement is a sign of life.
+            // Repeat an unchanged acknowledgement as a heartbeat.
             let is_due = now_ms.saturating_sub(last_sent_ms) >= heartbeat_ms;
             if !is_agreed {
                 if is_due {
@@ -468,8 +469,8 @@ impl FollowTask {
             }
         }
         if self.has_other_data() && !matches!(message, Message::Refused { .. } | Message::CopyBegins { .. }) {
-            // Only now that the master has accepted: the peer may be following this node, and then both would
-            // end up without data.
+            // Discard the other shard's data only now that the master has accepted this replica. Before that,
+            // the peer might have been following this node, and both would end up without data.
             self.start_over().await?;
         }
         let needs_images = self.context.member.store.is_damaged();
@@ -510,8 +511,8 @@ impl FollowTask {
         }
     }
 
-    /// A log that has everything that was acknowledged to clients is complete again, even if it lost its end
-    /// before.
+    /// Marks the log as trusted once it reaches `master_end`. It then has every acknowledged write, even if
+    /// it lost its tail earlier.
     async fn trust_if_complete(&self, master_end: Lsn) -> Result<(), FollowError> {
         let member = self.context.member.clone();
         if !member.is_trusted() && member.store.is_complete() && member.written().lsn >= master_end {

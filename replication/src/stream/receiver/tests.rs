@@ -1,4 +1,4 @@
-//! State of the replica that no message shows.
+//! Tests of replica state that is not visible in any message.
 
 use holdfast_cluster::gossip::view::View;
 use holdfast_cluster::registry::Registry;

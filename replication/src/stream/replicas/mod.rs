@@ -29,11 +29,11 @@ const LEAVES_MS: u64 = 10_000;
 /// The log positions that a replica acknowledged last.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ReplicaProgress {
-    /// End of what was handed to its kernel.
+    /// The LSN up to which the replica has written its log to the kernel.
     pub written: Lsn,
-    /// End of what is on its disk.
+    /// The LSN up to which the replica's log is on disk.
     pub durable: Lsn,
-    /// End of what is applied to its slots.
+    /// The LSN up to which the replica has applied its log.
     pub applied: Lsn,
 }
 
@@ -55,12 +55,13 @@ struct Replica {
     unacked: Option<(Lsn, u64)>,
     /// How long its last outstanding acknowledgement took; `None` before the first on this connection.
     last_ack_took_ms: Option<u64>,
-    /// It has all images of a full copy, but not yet the log up to this LSN, which was written meanwhile.
+    /// The replica has all images of a full copy, but not yet the log up to this LSN, which was written
+    /// meanwhile.
     completes_copy_at: Option<Lsn>,
-    /// It was told to truncate its log at this LSN, or to discard it (zero). An acknowledgement beyond this
-    /// LSN is stale.
+    /// The replica was told to truncate its log at this LSN, or to discard it (zero). An acknowledgement
+    /// beyond this LSN is stale.
     truncates_at: Option<Lsn>,
-    /// The number of its connection. The late end of an older connection says nothing about a newer one.
+    /// The number of the replica's current connection. It lets late events of an older connection be ignored.
     connection: u64,
     /// The replica announced its departure, and counts as leaving until this time.
     leaves_until_ms: u64,
@@ -99,7 +100,7 @@ pub enum ReplicationRole {
     Undecided,
     /// This node is a replica itself. Its clients are shown everything that its log holds.
     Replica,
-    /// This node is their master, with this id.
+    /// This node is the master. Holds this node's id.
     Master(NodeId),
 }
 
@@ -188,7 +189,8 @@ impl Replicas {
         state.replicas.retain(|node, _| members.contains(node));
         let dropped: Vec<NodeId> = state.keeper.in_sync.difference(in_sync).copied().collect();
         for &node in &dropped {
-            // A dropped replica has to be steady again before it may rejoin.
+            // A dropped replica has to stream steadily for a while again before it may rejoin the in-sync
+            // set.
             if let Some(replica) = state.replicas.get_mut(&node) {
                 replica.since_ms = platform::now_ms();
             }
@@ -232,7 +234,8 @@ impl Replicas {
         self.state.lock().keeper.note_acknowledged(end);
     }
 
-    /// End of everything that was acknowledged to clients. Only a log that has all of it is complete.
+    /// The LSN up to which writes were acknowledged to clients. A log is complete only if it reaches this
+    /// LSN.
     pub fn acknowledged_lsn(&self) -> Lsn {
         let acknowledged_lsn = self.state.lock().keeper.acknowledged_lsn;
         acknowledged_lsn.max(self.store.log().positions().committed_lsn())
@@ -325,7 +328,7 @@ impl Replicas {
         self.begin(node, Stage::Copying(start_lsn), ReplicaProgress::default(), Some(Lsn::ZERO))
     }
 
-    /// Counts a message of this length that is sent to a replica.
+    /// Adds `bytes` to the count of bytes sent to replicas.
     pub fn count_sent(&self, bytes: usize) {
         self.status.stream_sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
@@ -471,7 +474,7 @@ impl Replicas {
         self.status.set_replicas(infos.collect());
     }
 
-    /// Notes since when each replica owes an acknowledgement of something written here.
+    /// Notes, for each replica, since when it has had unacknowledged log bytes.
     fn note_unacked(&self, state: &mut State) {
         if !matches!(state.role, ReplicationRole::Master(_)) {
             return;

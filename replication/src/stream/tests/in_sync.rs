@@ -34,7 +34,7 @@ async fn master_of(replicas: &[u8], in_sync: &[u8]) -> Node {
     master
 }
 
-/// Such a master with some data, and node 2 as its in-sync replica. Both have the same data.
+/// A master as from `master_of`, with some data, and node 2 as its in-sync replica. Both have the same data.
 async fn master_and_replica() -> (Node, Node) {
     let master = master_of(&[2], &[1, 2]).await;
     let mut replica = node(2, 1 << 30).await;
@@ -179,7 +179,7 @@ async fn a_replica_that_dropped_its_data_is_untrusted_until_it_has_all_of_them_a
     wait_until("it has everything", || is_trusted(&replica)).await;
     replica.run_action(RoleAction::Fence { shard: SHARD, epoch: Epoch(2) }).await;
     replica.store.restart_as_empty_member(replica.id, SHARD, Lsn::ZERO, Vec::new()).unwrap();
-    // As it is when the master's log is sent from its beginning.
+    // The store is marked complete like this when the master's log is streamed from its beginning.
     replica.store.mark_complete().unwrap();
     assert!(!is_trusted(&replica), "it could win an election with a part of the data");
     replica.follows(&master, 2).await;
@@ -290,7 +290,7 @@ async fn a_reset_does_not_wait_for_a_checkpoint_that_waits_for_former_members() 
     let store = master.store.clone();
     let checkpoint = tokio::task::spawn_blocking(move || store.checkpoint());
     wait_until("the checkpoint has begun", || master.store.checkpoint_stats().running).await;
-    // Time in which it must not end, because it waits for node 2.
+    // During this time the checkpoint must not end, because it waits for node 2.
     platform::sleep_ms(100).await;
     let (done, is_done) = tokio::sync::oneshot::channel();
     master.actions.send(RoleAction::Reset { node: master.id, shard: SHARD, done }).unwrap();
@@ -299,7 +299,7 @@ async fn a_reset_does_not_wait_for_a_checkpoint_that_waits_for_former_members() 
     assert!(checkpoint.await.unwrap().is_err(), "its images would be of data that are gone");
 }
 
-/// Two threads: if the replica's log waited for the read, the test would stand still with it.
+/// Needs two threads: with one, a replica that blocked on the read would block the test too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_are_acknowledged_while_a_client_of_an_in_sync_replica_reads_for_long() {
     let (master, replica) = master_and_replica().await;
@@ -326,7 +326,7 @@ async fn what_a_replica_still_receives_while_it_becomes_master_is_applied_before
     master.set("key1", "new");
     let (at, mut records) = (replica.end(), Vec::new());
     master.store.log().read_chunk(at, 1 << 20, &mut records).unwrap();
-    // The connection to the master has ended. Another thread still works on what came last.
+    // The connection to the master has ended. Another thread is still processing the last message.
     let (begun, begins) = std::sync::mpsc::channel();
     let (go_on, goes_on) = std::sync::mpsc::channel::<()>();
     let member = replica.member.clone();

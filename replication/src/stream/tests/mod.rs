@@ -52,7 +52,7 @@ async fn wait_until(what: &str, is_so: impl Fn() -> bool) {
     platform::within_ms(TIMEOUT_MS, waiting).await.unwrap_or_else(|| panic!("not in time: {what}"));
 }
 
-/// Small segments. `retain_bytes` of log are kept for replicas that are away.
+/// Opens a store with small segments. `retain_bytes` of log are kept for replicas that are away.
 fn store_at(path: &Path, retain_bytes: u64) -> Arc<Store> {
     let log = LogConfig {
         segment_size: 64 << 10,
@@ -188,7 +188,7 @@ impl Node {
         assert_eq!(self.store.digest(), master.store.digest());
     }
 
-    /// A connection to the master on which the test itself speaks for this node.
+    /// A connection to the master on which the test sends messages in this node's name.
     async fn raw_connection_to(&self, master: &Node) -> BusConnection {
         let identity = self.me.identity();
         let address = master.book.bus_of(master.id).unwrap();
@@ -391,7 +391,7 @@ async fn acknowledgements_of_another_epoch_are_ignored() {
         let ack = Message::Ack { epoch, written: 900, durable: 900, applied: 900 };
         connection.writer.send(&ack.encode().unwrap()).await.unwrap();
         wait_until("it is counted", || master.status.replicas()[0].written_lsn >= Lsn(counted)).await;
-        // Time in which one of another epoch must not be counted.
+        // During this time an acknowledgement of another epoch must not be counted.
         platform::sleep_ms(100).await;
         assert_eq!(master.status.replicas()[0].written_lsn, Lsn(counted), "acknowledged under epoch {epoch}");
     }

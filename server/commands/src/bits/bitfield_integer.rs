@@ -61,7 +61,7 @@ impl IntegerType {
         }
     }
 
-    /// The number that the lowest bits contain. Bits above the type's size are ignored.
+    /// Decodes the lowest bits of `bits` as a number of this type. Bits above the type's size are ignored.
     fn number(self, bits: u64) -> i64 {
         let unused = 64 - self.bits;
         match self.is_signed {
@@ -70,9 +70,9 @@ impl IntegerType {
         }
     }
 
-    /// The number that SET stores for `number`. As in Redis, a negative number is read as a very large one if
-    /// the type has no sign. The same happens if the type has fewer than 64 bits and the number is more than
-    /// 2^63 - 1 below the type's highest number.
+    /// The value that SET takes `number` to mean, before overflow handling. As in Redis, a negative number is
+    /// read as a very large one if the type has no sign. The same happens if the type has fewer than 64 bits
+    /// and the number is more than 2^63 - 1 below the type's highest number.
     pub fn given(self, number: i64) -> i128 {
         let lowest = self.limits().end() - i128::from(i64::MAX);
         let is_low = self.bits < 64 && i128::from(number) < lowest;

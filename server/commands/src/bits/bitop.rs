@@ -78,7 +78,7 @@ impl Operation {
     }
 }
 
-/// Changes as many bytes of the block as `other` has.
+/// Combines `other` into `block` with `rule`, byte by byte. Bytes beyond the end of `other` are unchanged.
 fn merge(block: &mut [u8], other: &[u8], rule: impl Fn(u8, u8) -> u8) {
     block.iter_mut().zip(other).for_each(|(byte, other)| *byte = rule(*byte, *other));
 }
@@ -125,7 +125,7 @@ fn needed<'a>(operation: Operation, keys: &[&'a [u8]]) -> Vec<&'a [u8]> {
         let mut counts: HashMap<&[u8], usize> = HashMap::new();
         keys.iter().for_each(|&key| *counts.entry(key).or_default() += 1);
         // For XOR a string cancels itself out when it is named an even number of times, and for ONE when it
-        // is named more than once. To name it twice has the same effect.
+        // is named more than once. So such a key is listed exactly twice, which gives the same result.
         let cancels =
             |count: usize| if operation == Operation::Xor { count.is_multiple_of(2) } else { count > 1 };
         let again: Vec<_> = needed.iter().copied().filter(|key| cancels(counts[key])).collect();

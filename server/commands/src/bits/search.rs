@@ -82,7 +82,7 @@ pub fn bitpos(context: &mut DataContext<'_, '_>) -> CommandResult {
     let (range, has_end) = (unit.range(start, end.unwrap_or(-1), bytes.len()), end.is_some());
     let index = match first(bytes, range.clone(), wanted) {
         Some(index) => index as i64,
-        // Without an end, the zeros after the string count, too.
+        // Without an `end` argument, the string is treated as padded with zero bits.
         None if !wanted && !has_end && !range.is_empty() => range.end as i64,
         None => -1,
     };
@@ -110,7 +110,7 @@ fn count(bytes: &[u8], range: Range<usize>) -> usize {
     in_words + in_rest + head.chain(tail).filter(|index| is_set(bytes, *index)).count()
 }
 
-/// Position of the first bit in the range that is set, or that is not set, as `wanted` says.
+/// Position of the first bit in `range` that equals `wanted`.
 fn first(bytes: &[u8], range: Range<usize>, wanted: bool) -> Option<usize> {
     let (mut head, whole, mut tail) = parts(range);
     let is_wanted = |index: &usize| is_set(bytes, *index) == wanted;

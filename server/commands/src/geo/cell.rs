@@ -92,7 +92,7 @@ impl Cell {
         Self { column, row, steps }
     }
 
-    /// The cell `columns` to the east and `rows` to the north. After the last column or row comes the first.
+    /// The cell `columns` to the east and `rows` to the north. Columns and rows wrap around.
     pub fn neighbour(self, columns: i32, rows: i32) -> Self {
         let moved = |number: u32, by: i32| match by {
             0 => number,

@@ -63,11 +63,11 @@ enum Origin {
 #[derive(Default)]
 pub struct GeoQuery<'a> {
     center: Option<(Origin, GeoPosition)>,
-    /// The form, and the length of its unit in metres.
+    /// The form of the search area, and the length of its unit in metres.
     form: Option<(Form, f64)>,
     /// Whether the farthest members come first. `None` when the client did not ask for an order.
     descending: Option<bool>,
-    /// Most members to return.
+    /// Maximum number of members to return.
     pub count: Option<usize>,
     /// ANY: the first members found within the area suffice; they need not be the nearest.
     pub any: bool,

@@ -76,7 +76,8 @@ impl Shape {
         let edges = self.edges();
         let mut steps = self.steps();
         let (middle, fewest_steps) = match self.form {
-            // The centre of a wide polygon can be far outside it, so that its cells must be much larger.
+            // The centre of a wide polygon can lie far outside it. So use the nearest point of its bounding
+            // box, and allow much larger cells.
             Form::Polygon(_) => (edges.nearest_to(self.center), 1),
             _ => (self.center, (steps - 1).max(1)),
         };
@@ -103,7 +104,7 @@ impl Shape {
         cells
     }
 
-    /// How often the earth must be halved until a cell is about as large as the area.
+    /// The grid precision (number of halvings) at which a cell is about as large as the search area.
     fn steps(&self) -> u32 {
         const WIDE_CELLS: f64 = 66.0;
         const WIDER_CELLS: f64 = 80.0;
@@ -164,7 +165,8 @@ struct Edges {
 }
 
 impl Edges {
-    /// The nearest position within the edges, but not on the grid's last edges, which belong to no cell.
+    /// Clamps `position` to these edges. The result is never on the grid's eastern or northern edge, which
+    /// belong to no cell.
     fn nearest_to(&self, position: GeoPosition) -> GeoPosition {
         const MARGIN: f64 = 1e-7;
         GeoPosition {

@@ -33,7 +33,7 @@ fn persist(data: &mut LockedSlots<'_>, key: &[u8], fields: &[&[u8]]) {
     data.mutate(&Mutation::FieldsExpireAt { key: key.into(), at_ms: 0, fields });
 }
 
-/// The fields that a command changes. Each is here only once, even if the command names it several times.
+/// The fields that a command changes. Each is listed only once, even if the command names it several times.
 #[derive(Default)]
 struct DistinctFields<'f> {
     in_order: Vec<&'f [u8]>,
@@ -55,7 +55,7 @@ impl<'f> DistinctFields<'f> {
 
 type ArgSlice<'r, 'a> = &'r [&'a [u8]];
 
-/// Splits the arguments from `arguments[first]` on: what stands before `FIELDS numfields`, and the fields
+/// Splits the arguments from `arguments[first]` on: the options before `FIELDS numfields`, and the fields
 /// after it. A field takes `width` arguments.
 fn around_fields<'r, 'a>(
     arguments: &'r [&'a [u8]],
@@ -104,8 +104,8 @@ pub fn hpexpireat(context: &mut DataContext<'_, '_>) -> CommandResult {
     expire(context, "hpexpireat", 1, true)
 }
 
-/// Replies for each field: 2 when it is deleted at once, 1 when its expiry time is set, 0 when the condition
-/// forbids that, -2 when there is no such field.
+/// Sets the fields' expiry time. Replies for each field: 2 when it is deleted at once, 1 when its expiry time
+/// is set, 0 when the condition forbids that, -2 when there is no such field.
 fn expire(
     context: &mut DataContext<'_, '_>,
     command: &'static str,
@@ -125,7 +125,7 @@ fn expire(
     let mut changed = DistinctFields::default();
     reply.array(fields.len());
     for &field in fields {
-        // If the same command has already changed the field, its new state counts.
+        // If the same command has already changed the field, use its new state.
         let is_changed = changed.contains(field);
         let expiry_ms = |hash: LiveHash<'_>| match is_changed {
             true => Some(at_ms.unsigned_abs()),

@@ -47,7 +47,7 @@ pub fn hrandfield(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Chooses different fields. Every choice is equally likely.
+/// Chooses distinct fields, uniformly at random.
 fn distinct(hash: LiveHash<'_>, size: SampleSize, rng: &mut fastrand::Rng, pairs: &mut Pairs<'_, '_>) {
     let length = hash.len();
     let count = size.count.min(length);
@@ -58,7 +58,7 @@ fn distinct(hash: LiveHash<'_>, size: SampleSize, rng: &mut fastrand::Rng, pairs
         let all: Vec<_> = hash.iter().collect();
         distinct_indexes(length, count, rng).into_iter().for_each(|index| pairs.push(all[index]));
     } else {
-        // At most a third of the fields are wanted, so most random fields are new.
+        // At most a third of the fields are wanted, so a random draw rarely repeats a field.
         let mut seen = HashSet::with_capacity(count);
         while seen.len() < count {
             let (field, value) = hash.random(rng);

@@ -65,7 +65,7 @@ fn changed_ranges(before: &[u8], after: &[u8], gap: usize) -> Option<Vec<Range<u
     Some(ranges)
 }
 
-/// Writes the whole value, or only these ranges of it.
+/// Writes the whole `value`, or only its `ranges` if they are given.
 fn write(data: &mut LockedSlots<'_>, key: &[u8], value: &[u8], ranges: Option<&[Range<usize>]>) {
     let Some(ranges) = ranges else {
         data.mutate(&Mutation::SetString { key: key.into(), value: value.into(), expiry: Expiry::Keep });
@@ -104,7 +104,8 @@ pub fn pfcount(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// The count of a string that is a sketch. Servers may store the same sketch as different bytes.
+/// The estimated count of `string`; `None` if it is not a valid sketch. Compare sketches by this count:
+/// servers may store the same sketch as different bytes.
 pub fn count_of(string: StringRef<'_>) -> Option<u64> {
     Sketch::read(string).and_then(|sketch| sketch.count()).ok()
 }

@@ -38,7 +38,7 @@ fn is_sketch(bytes: &[u8]) -> bool {
         }
 }
 
-/// The bytes of the string. They are copied when they are first changed.
+/// A HyperLogLog, as the bytes of its string. Copy-on-write.
 pub struct Sketch<'a>(Cow<'a, [u8]>);
 
 fn corrupted() -> CommandError {
@@ -114,7 +114,7 @@ impl<'a> Sketch<'a> {
         self.raise(index, rank)
     }
 
-    /// Raises a register to this rank. Returns whether that has changed it: it may have a higher rank
+    /// Raises register `index` to `rank`. Returns `false` if the register had that rank or a higher one
     /// already.
     pub fn raise(&mut self, index: usize, rank: u8) -> CommandResult<bool> {
         if !self.is_dense() {

@@ -52,7 +52,7 @@ pub fn runs(bytes: &[u8]) -> impl Iterator<Item = Run> {
     })
 }
 
-/// Appends a run. One with a rank can have at most four registers.
+/// Appends a run. If `rank` is not 0, `registers` must not exceed four.
 pub fn append(bytes: &mut Vec<u8>, rank: u8, registers: usize) {
     match (rank, registers) {
         (_, 0) => {}
@@ -80,8 +80,8 @@ pub enum Raised {
     Corrupted,
 }
 
-/// Raises a register to this rank, [`RANK_MAX`] at most. The runs begin at `start`, and `bytes` may grow to
-/// `bytes_max`.
+/// Raises register `index` to `rank`, which must not exceed [`RANK_MAX`]. The runs begin at `start`, and
+/// `bytes` may grow to `bytes_max`.
 pub fn raise(bytes: &mut Vec<u8>, start: usize, index: usize, rank: u8, bytes_max: usize) -> Raised {
     let (mut offset, mut previous, mut first) = (start, start, 0);
     let run = loop {
@@ -125,7 +125,7 @@ fn join(bytes: &mut Vec<u8>, mut offset: usize) {
     }
 }
 
-/// Number of registers with each rank. `None` when the number of all registers is wrong.
+/// Number of registers with each rank. `None` when the runs do not add up to `REGISTERS`.
 pub fn histogram(bytes: &[u8]) -> Option<Histogram> {
     let mut histogram = [0; 64];
     let mut registers = 0;

@@ -14,7 +14,7 @@ fn random_sketches_have_the_bytes_and_counts_of_redis() {
     compare_random(templates::SKETCHES, DUMPS, 0..4, 3000);
 }
 
-/// A sketch with this form, and these bytes after its header.
+/// A sketch with the encoding byte `form`, and with `registers` after its header.
 fn sketch(form: char, registers: &str) -> String {
     format!("HYLL{form}{}{registers}", "\0".repeat(11))
 }

@@ -92,8 +92,8 @@ impl Condition {
         Ok(this)
     }
 
-    /// Whether the expiry time may change from `before_ms` to `at_ms`. No expiry time counts as later than
-    /// any other.
+    /// Whether the expiry time may change from `before_ms` to `at_ms`. For GT and LT, a key without an expiry
+    /// time counts as expiring infinitely late.
     pub fn allows(&self, before_ms: Option<u64>, at_ms: i64) -> bool {
         let before_ms = before_ms.map(|ms| i64::try_from(ms).unwrap_or(i64::MAX));
         !(self.none_before && before_ms.is_some()

@@ -1,6 +1,5 @@
 //! Commands that work on all slots: KEYS SCAN RANDOMKEY DBSIZE FLUSHALL FLUSHDB SWAPDB. FLUSHALL, FLUSHDB and
-//! SWAPDB hold all slots. The others hold none outside a transaction: each slot is locked only while it is
-//! read.
+//! SWAPDB lock all slots at once. Outside a transaction, the others lock each slot only while they read it.
 
 use holdfast_ids::{SLOT_COUNT, SlotId};
 use holdfast_protocol::command_table::arguments::{cursor, is, within};

@@ -17,7 +17,7 @@ pub fn dump(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Types and helpers that the blocking commands share.
+/// The options of RESTORE.
 #[derive(Default)]
 struct RestoreOptions {
     replaces: bool,

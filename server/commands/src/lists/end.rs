@@ -1,4 +1,4 @@
-//! Reads the end of a list that a command works on.
+//! Parses the LEFT or RIGHT argument of list commands.
 
 use holdfast_protocol::command_table::arguments::is;
 use holdfast_protocol::command_table::errors::CommandError;

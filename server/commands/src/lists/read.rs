@@ -52,9 +52,9 @@ struct LposOptions {
     /// The match to begin with, counted from 1.
     rank: u64,
     from_tail: bool,
-    /// Most matches to return; 0 for all. `None`: a single match, which is not in an array.
+    /// Maximum number of matches to return; 0 for all. `None`: a single match, which is not in an array.
     count: Option<u64>,
-    /// Most elements to examine; 0 for all.
+    /// Maximum number of elements to examine; 0 for all.
     max_length: u64,
 }
 

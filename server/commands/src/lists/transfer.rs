@@ -45,8 +45,8 @@ pub fn transfer(
     let element = element.expect("a list is never empty").to_vec();
     reply.bulk(&element);
     if source == destination && (list.len() == 1 || from == to) {
-        // The element stays where it is. Popping it would delete a list that has no other, and the key's
-        // expiry time with it.
+        // The element stays where it is. Popping a list's only element would delete the key, and its expiry
+        // time with it.
         return Ok(true);
     }
     data.mutate_all(&[

@@ -47,7 +47,7 @@ mod tests {
 
     use super::*;
 
-    /// Members that count how often one of them was looked up.
+    /// A test set that counts its lookups.
     struct Counted(Vec<Vec<u8>>, Cell<usize>);
 
     impl Counted {

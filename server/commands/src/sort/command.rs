@@ -13,11 +13,11 @@ use super::pattern::{Pattern, hold_slots};
 use super::query::SortQuery;
 use crate::context::{CommandResult, DataContext, whole};
 
-/// Most values that one command may return or store. Many elements times many GET options would take too
-/// long.
+/// Maximum number of values that one command may return or store. Many elements times many GET options would
+/// take too long.
 const VALUES_MAX: usize = 1 << 26;
-/// Most bytes of values found by GET that one command may store. GET may find the same large value for every
-/// element.
+/// Maximum total size of the values found by GET that one command may store. GET may find the same large
+/// value for every element.
 const STORED_BYTES_MAX: usize = 512 << 20;
 
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC|DESC] [ALPHA] [STORE destination]`
@@ -100,7 +100,7 @@ fn wanted(data: &mut LockedSlots<'_>, key: &[u8], query: &mut SortQuery<'_>) -> 
 }
 
 /// The positions of the elements to load: all if they must be sorted, otherwise those that remain after
-/// LIMIT. These are counted from the end at which the result begins.
+/// LIMIT. With DESC, LIMIT counts from the last element.
 fn needed(query: &SortQuery<'_>, length: usize) -> Range<usize> {
     let range = query.range(length);
     match (query.is_sorted(), query.descending) {

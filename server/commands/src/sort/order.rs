@@ -10,8 +10,8 @@ use holdfast_storage::slots::LockedSlots;
 use super::query::SortQuery;
 use crate::context::CommandResult;
 
-/// Sorts the elements. Those with equal numbers are ordered by their bytes, those with equal texts keep their
-/// order.
+/// Sorts the elements. Elements with equal numeric weights are ordered by their bytes. With ALPHA, elements
+/// with equal weights keep their order.
 ///
 /// # Errors
 /// When a weight is not a number.

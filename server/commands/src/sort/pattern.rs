@@ -66,8 +66,9 @@ impl<'a> Pattern<'a> {
     }
 }
 
-/// Whether the command may read keys that it names by patterns. It then locks their slots while it holds
-/// others. Meanwhile no other command may hold a slot and wait for another one, or both could wait for ever.
+/// Whether the command may read keys that it names by patterns. Such a command locks their slots while it
+/// already holds other slots. To avoid a deadlock, no other command may meanwhile hold a slot and wait for
+/// another one.
 pub fn may_read_other_keys(arguments: Arguments<'_>) -> bool {
     arguments.iter().skip(2).any(|word| word.contains(&b'*'))
 }

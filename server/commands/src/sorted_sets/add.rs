@@ -90,7 +90,7 @@ impl AddOptions {
     }
 }
 
-/// What ZADD is going to do. It is complete before anything is changed.
+/// The planned effect of ZADD. It is computed in full before anything is changed.
 #[derive(Default)]
 struct Outcome<'a> {
     /// The members to change with their new scores, in the request's order.

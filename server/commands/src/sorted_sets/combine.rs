@@ -138,7 +138,7 @@ fn zero_for_nan(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-/// What one key holds. The members of a plain set have the score 1.
+/// The value of one source key. The members of a plain set have the score 1.
 #[derive(Clone, Copy)]
 enum Subject<'s> {
     Missing,
@@ -273,7 +273,8 @@ impl<'s> CombineQuery<'s> {
     /// sum, through rounding.
     fn join_repeated(&mut self, keys: &[&[u8]]) {
         let mut places = HashMap::new();
-        // Each source with its lowest weight, paired with its highest. For SUM and COUNT both are the total.
+        // One entry per key: its source with the key's lowest weight, and the key's highest weight. For SUM
+        // and COUNT both are the sum of its weights.
         let mut joined: Vec<(Source<'s>, f64)> = Vec::new();
         for (key, source) in keys.iter().zip(&self.sources) {
             let place = *places.entry(*key).or_insert(joined.len());
@@ -304,7 +305,7 @@ impl<'s> CombineQuery<'s> {
             Operation::Difference => self.difference(),
         };
         entries.sort_unstable_by(|(score, member), (other_score, other_member)| {
-            // No score is NaN. As in Redis, -0 and 0 are equal, so that the members decide.
+            // No score is NaN. As in Redis, -0 and 0 are equal, so the tie is broken by member.
             score.partial_cmp(other_score).expect("no score is NaN").then_with(|| member.cmp(other_member))
         });
         entries

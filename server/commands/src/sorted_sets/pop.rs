@@ -43,7 +43,7 @@ fn pop(context: &mut DataContext<'_, '_>, end: End) -> CommandResult {
     Ok(())
 }
 
-/// Replies with `count` members from the end, and removes them. The set must have that many.
+/// Replies with `count` members from the given `end`, and removes them. The set must have that many.
 fn take(
     data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,

@@ -39,7 +39,7 @@ pub fn zrandmember(context: &mut DataContext<'_, '_>) -> CommandResult {
         }
     } else if sample.count >= set.len() {
         pairs::begin(reply, set.len(), with_scores);
-        // In Redis the highest come first.
+        // As in Redis, the members are returned in descending order.
         set.iter_rev_from(set.len() - 1)
             .for_each(|(member, score)| pairs::member(reply, member, score, with_scores));
     } else {

@@ -66,7 +66,7 @@ pub fn stored(score: f64) -> f64 {
     score + 0.0
 }
 
-/// Replaces whatever `key` holds by a sorted set of these entries. Without entries, deletes the key.
+/// Replaces whatever `key` holds by a sorted set of `entries`. Without entries, deletes the key.
 pub fn replace(data: &mut LockedSlots<'_>, key: &[u8], mut entries: Vec<(f64, Bin<'_>)>) {
     entries.iter_mut().for_each(|(score, _)| *score = stored(*score));
     let is_empty = entries.is_empty();
@@ -100,7 +100,7 @@ enum Order {
     Lex,
 }
 
-/// What the command's name determines. Options determine the rest.
+/// The range options that the command's name implies. The arguments supply the rest.
 #[derive(Clone, Copy, Default)]
 pub struct RangeVariant {
     order: Option<Order>,
@@ -127,9 +127,9 @@ impl RangeVariant {
 pub enum Interval<'a> {
     /// The members with these ranks, in the order of the reply.
     Rank {
-        /// The first one; counted from the end, when negative.
+        /// The first rank; counted from the end, when negative.
         start: i64,
-        /// The last one; counted from the end, when negative.
+        /// The last rank; counted from the end, when negative.
         stop: i64,
     },
     /// The members in a range of scores.
@@ -146,9 +146,9 @@ pub struct RangeQuery<'a> {
     pub reverse: bool,
     /// Whether the scores are shown.
     pub with_scores: bool,
-    /// How many members of the range are left out in front. A negative number leaves out all.
+    /// LIMIT's offset: how many members of the range are skipped. A negative number skips all.
     pub offset: i64,
-    /// How many are shown at most. A negative number means no limit.
+    /// LIMIT's count: the maximum number of members to return. A negative number means no limit.
     pub limit: i64,
 }
 

@@ -13,7 +13,7 @@ use super::idempotency::Message;
 use super::ids::{id, id_of_new, reply_id};
 use crate::context::{CommandResult, DataContext, TypedValues};
 
-/// The arguments of IDMP, or of IDMPAUTO, which has no name for the message.
+/// The arguments of IDMP (producer and message ID), or of IDMPAUTO (producer only).
 #[derive(Clone, Copy)]
 struct Sender<'a> {
     producer: &'a [u8],

@@ -28,7 +28,7 @@ pub(super) enum References {
 }
 
 impl References {
-    /// The choice that this word stands for; `None` when it is another word.
+    /// Parses KEEPREF, DELREF or ACKED; `None` for any other word.
     pub(super) fn of(word: &[u8]) -> Option<Self> {
         match () {
             () if is(word, "KEEPREF") => Some(Self::Keep),
@@ -102,7 +102,7 @@ fn pending_of(stream: &Stream, ids: &BTreeSet<StreamId>) -> PendingIds {
     groups
 }
 
-/// Deletes these entries as far as `references` allows. Returns the result for each.
+/// Deletes the given entries as far as `references` allows. Returns the result for each.
 fn delete(
     data: &mut LockedSlots<'_>,
     key: &[u8],
@@ -164,7 +164,8 @@ impl Trim {
     pub(super) fn apply(self, data: &mut LockedSlots<'_>, key: &[u8]) -> CommandResult<u64> {
         let Some(stream) = data.stream(key)? else { return Ok(0) };
         let most = self.limit.filter(|limit| *limit > 0).unwrap_or(u64::MAX);
-        // The entries before the first reference are removed at once, the others one by one.
+        // With ACKED, the entries before the first one that a group refers to are trimmed in one step. Later
+        // entries are deleted one by one.
         let first = (self.references == References::Acknowledged).then(|| first_reference(stream)).flatten();
         let (count, others) = match (first, self.keep) {
             (None, keep) if self.references == References::Keep => {

@@ -9,8 +9,8 @@ use holdfast_storage::types::stream::Counters;
 use super::ids::{id, id_or_end};
 use crate::context::{CommandResult, DataContext, TypedValues};
 
-/// Longest name of a group or a consumer in bytes. Each log record about them contains the names, so a longer
-/// name would cost a multiple of its length.
+/// Longest name of a group or a consumer in bytes. Every log record about a group or consumer repeats its
+/// name, so a long name is logged many times.
 const NAME_BYTES_MAX: usize = 64 << 10;
 
 /// Checks the length of names of groups and consumers.

@@ -1,6 +1,6 @@
 //! XADD's options IDMP and IDMPAUTO, XIDMPRECORD and XCFGSET: a producer may send a message again, and the
-//! stream gets no second entry. A message's name is logged in one record with its entry, so every node that
-//! has the entry knows the name, too.
+//! stream gets no second entry. A message's name (its idempotent ID) is logged in one record with its entry,
+//! so every node that has the entry knows the name, too.
 
 use std::borrow::Cow;
 
@@ -48,7 +48,7 @@ pub(super) struct Message<'a> {
 }
 
 impl<'a> Message<'a> {
-    /// A message with this name. Without one, it is named after its fields and values.
+    /// A message of `producer`. If `name` is `None` (IDMPAUTO), the digest of `fields` is used as its name.
     pub(super) fn new(
         producer: &'a [u8],
         name: Option<&'a [u8]>,

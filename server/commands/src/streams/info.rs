@@ -12,7 +12,7 @@ use super::idempotency::retention_of;
 use super::ids::{reply_entry, reply_id};
 use crate::context::{CommandResult, DataContext, TypedValues};
 
-/// Entries that XINFO STREAM FULL shows if the client gives no number.
+/// Default COUNT of XINFO STREAM FULL.
 const FULL_COUNT: usize = 10;
 
 /// `XINFO STREAM key [FULL [COUNT count]]`, XINFO GROUPS key, XINFO CONSUMERS key group, XINFO HELP

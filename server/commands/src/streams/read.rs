@@ -1,4 +1,4 @@
-//! XREAD and XREADGROUP: read new entries, and wait for them if the client wants that.
+//! XREAD and XREADGROUP: read new entries, and with BLOCK wait for them.
 
 use holdfast_protocol::command_table::arguments::{OptionReader, integer_or};
 use holdfast_protocol::command_table::errors::CommandError;
@@ -121,7 +121,7 @@ enum ReadFrom {
     After(StreamId),
     /// `>`: the entries that no consumer of the group has received yet.
     New,
-    /// The entries after this one that the consumer has received and not acknowledged.
+    /// The consumer's pending (received but unacknowledged) entries after this ID.
     Pending(StreamId),
 }
 
@@ -286,7 +286,8 @@ fn reply_with_history(reply: &mut ReplyWriter<'_>, entry: &StreamEntry<'_>, idle
     reply.integer(deliveries);
 }
 
-/// Replies with the entries that no consumer has received yet, and before them with those that CLAIM takes.
+/// Replies first with the idle pending entries that CLAIM takes, then with the entries that no consumer has
+/// received yet.
 fn read_new(
     data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
@@ -339,8 +340,8 @@ fn read_new(
     Ok(shown > 0)
 }
 
-/// Creates the consumer if this is its first command, even if there is no entry for it. Notes that it was
-/// seen.
+/// Creates the consumer if this is its first command, even if no entry is delivered to it. Updates its seen
+/// time.
 pub fn create_consumer(
     data: &mut LockedSlots<'_>,
     key: &[u8],
@@ -354,7 +355,7 @@ pub fn create_consumer(
     note_consumer_seen(data, key, (group, consumer), false)
 }
 
-/// Notes that a consumer was seen now, and whether it received something. This is not logged.
+/// Updates a consumer's seen time, and with `gets_something` also its active time. This is not logged.
 pub fn note_consumer_seen(
     data: &LockedSlots<'_>,
     key: &[u8],

@@ -20,7 +20,7 @@ trait Number: Copy {
     fn extremes() -> [Self; 2];
     fn parse(text: &[u8]) -> Option<Self>;
     fn is_below(self, other: Self) -> bool;
-    /// The sum. When it is too large or too small: the type's limit on that side, and `false`.
+    /// Saturating addition. The flag is `false` if the sum had to be clamped to the type's range.
     fn plus(self, increment: Self) -> (Self, bool);
     /// The difference. `None` when it does not fit in the type.
     fn minus(self, other: Self) -> Option<Self>;
@@ -85,7 +85,7 @@ fn refused(text: &'static str) -> CommandError {
     CommandError::Text(text.into())
 }
 
-/// Reads a number. The error calls it `name`.
+/// Parses a number. `name` identifies the argument in the error message.
 fn read<N: Number>(name: &str, text: &[u8]) -> CommandResult<N> {
     N::parse(text).ok_or_else(|| CommandError::Text(format!("ERR {name} is {}", N::NOT_VALID).into()))
 }
@@ -207,7 +207,8 @@ impl<'a> IncrexArguments<'a> {
 
 /// `INCREX key [BYINT increment|BYFLOAT increment] [LBOUND lowest] [UBOUND highest] [SATURATE] [EX seconds|PX
 /// milliseconds|EXAT time|PXAT time-ms|PERSIST] [ENX]`: replies with the new number, and with what was added
-/// to it. If the result would be out of bounds, the number does not change, and 0 was added.
+/// to it. If the result would be out of bounds, the number does not change, and the reply reports an
+/// increment of 0.
 pub fn increx(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];

@@ -75,8 +75,8 @@ pub enum ValueCondition<'a> {
 }
 
 impl<'a> ValueCondition<'a> {
-    /// Parses a condition: `word`, and the next one of `rest`. `None` when `word` is not a condition, or
-    /// nothing follows.
+    /// Parses the condition keyword `word`, and takes its operand from `rest`. `None` when `word` is not a
+    /// condition, or nothing follows.
     pub fn read(word: &[u8], rest: &mut impl Iterator<Item = &'a [u8]>) -> Option<Self> {
         let kind = match () {
             () if is(word, "ifeq") => Self::Equal,
@@ -88,7 +88,7 @@ impl<'a> ValueCondition<'a> {
         rest.next().map(kind)
     }
 
-    /// Whether the condition is true for a key with this value. `None`: the key is missing.
+    /// Whether the condition holds for the key's value `present`, which is `None` if the key is missing.
     ///
     /// # Errors
     /// When a digest has the wrong length. As in Redis, that is not checked when the key is missing.
@@ -116,7 +116,7 @@ pub enum AllowedOptions {
     Set,
     /// NX XX KEEPTTL EX PX EXAT PXAT
     MsetEx,
-    /// PERSIST EX PX EXAT PXAT; also those of INCREX
+    /// PERSIST EX PX EXAT PXAT. INCREX accepts the same expiry options.
     GetEx,
 }
 
@@ -167,7 +167,7 @@ impl<'a> SetOptions<'a> {
         if allowed == AllowedOptions::Set
             && let Some(condition) = ValueCondition::read(word, rest)
         {
-            // Like a time, a condition may be given again, and then the last one counts.
+            // Like an expiry option, the same kind of condition may be repeated, and the last one wins.
             let is_alike = |earlier: ValueCondition<'a>| discriminant(&earlier) == discriminant(&condition);
             return !self.only_new
                 && !self.only_existing

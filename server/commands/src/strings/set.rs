@@ -54,8 +54,8 @@ fn expiry_after(
     })
 }
 
-/// Sets the key. If the expiry time has already passed, deletes the key, so that no replica has to decide
-/// that.
+/// Sets the key. If the expiry time has already passed, deletes the key instead, so that replicas need not
+/// check the time themselves.
 fn store(data: &mut LockedSlots<'_>, key: &[u8], value: &[u8], expiry: Expiry) {
     match expiry {
         Expiry::At(at_ms) if at_ms <= data.now_ms() => {

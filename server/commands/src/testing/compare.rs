@@ -12,7 +12,7 @@ use holdfast_test_support::reply::Reply;
 
 use super::CommandTester;
 
-/// Largest difference between the times to live on the two servers that counts as equal, in ms.
+/// Tolerance when the two servers' times to live are compared, in ms.
 const APART_MS: i64 = 1000;
 
 /// Compares the replies to a script with one command per line.
@@ -22,8 +22,8 @@ pub fn compare_script(script: &str) {
 }
 
 /// Compares the replies to `count` random commands for each seed, which are made from the templates (see
-/// [`CommandGenerator`]). Also compares the dumps of all keys: after every hundredth command, and at the end
-/// after a restart.
+/// [`CommandGenerator`]). Also compares the replies to `dumps`, the commands that read all keys: after every
+/// hundredth command, and at the end after a restart.
 pub fn compare_random(templates: &[&str], dumps: &[&str], seeds: Range<u64>, count: usize) {
     seeds.for_each(|seed| compare_sequence(templates, dumps, seed, count));
 }
@@ -45,13 +45,13 @@ fn compare_sequence(templates: &[&str], dumps: &[&str], seed: u64, count: usize)
 }
 
 /// Runs rounds of random commands as [`compare_random`] does. After each round the servers exchange every
-/// key's value by DUMP and RESTORE. They must still give the same replies to the dumps.
+/// key's value by DUMP and RESTORE. They must still give the same replies to the commands in `dumps`.
 pub fn compare_exchanged(templates: &[&str], dumps: &[&str], seed: u64, rounds: usize) {
     in_both_protocols(|mut pair| {
         let mut generator = CommandGenerator::new(seed);
         for _ in 0..rounds {
-            // A collection that has grown and shrunk may be stored in another encoding than one that was
-            // restored.
+            // Skip OBJECT: a collection that has grown and shrunk may have a different encoding than its
+            // restored copy.
             let commands = (0..100).map(|_| generator.command(templates));
             let commands = commands.filter(|args| !args[0].eq_ignore_ascii_case(b"OBJECT"));
             commands.for_each(|args| pair.compare(&args));

@@ -74,7 +74,7 @@ pub struct CommandTester {
     pub gate_lsn: Lsn,
     /// The lookups of keys by the last command.
     pub lookups: Lookups,
-    /// Runs commands that meet a partitioned sorted set.
+    /// The handler for commands whose key holds a partitioned sorted set.
     partitioned: fn(CommandId, &mut DataContext<'_, '_>) -> CommandResult,
 }
 
@@ -109,7 +109,7 @@ impl CommandTester {
         }
     }
 
-    /// Lets `partitioned` run the commands that meet a partitioned sorted set.
+    /// Sets the handler for commands whose key holds a partitioned sorted set.
     pub fn with_partitioned(
         self,
         partitioned: fn(CommandId, &mut DataContext<'_, '_>) -> CommandResult,

@@ -5,8 +5,8 @@ use mlua::{Lua, Table, Variadic};
 type Fold = fn(i32, i32) -> i32;
 type Shift = fn(i32, u32) -> i32;
 
-/// The low 32 bits of a number, rounded. In a sum with 2^52 + 2^51 they are the low bits of the mantissa.
-/// Beyond 2^51 the result is meaningless, but the same as in Redis.
+/// Rounds a number and returns its low 32 bits. Adding 2^52 + 2^51 moves them into the low bits of the
+/// mantissa. Beyond 2^51 the result is meaningless, but the same as in Redis.
 fn bits(number: f64) -> i32 {
     (number + (3_u64 << 51) as f64).to_bits() as i32
 }

@@ -7,7 +7,7 @@ use super::tables::{BYTES_MAX, RESULTS_MAX, list_length};
 use crate::end_check::{self, Steps};
 use crate::errors::OWN_LIMIT;
 
-/// Deepest nesting of tables. Tables below it become nil.
+/// Deepest nesting of tables. Tables nested deeper are packed as nil.
 const DEPTH_MAX: usize = 16;
 
 /// Creates the library's table.

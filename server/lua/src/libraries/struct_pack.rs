@@ -40,8 +40,8 @@ enum ItemType {
     Double,
     /// A string that ends with a zero byte.
     Text,
-    /// A string of this many bytes. 0 means the whole string when packing, and as many bytes as the value
-    /// before it says when unpacking.
+    /// A string of this many bytes. When packing, 0 means the whole string. When unpacking, 0 means that the
+    /// previous value is the length.
     Bytes(usize),
     Padding,
 }

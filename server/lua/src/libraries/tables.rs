@@ -1,4 +1,4 @@
-//! Lua's tables as the libraries see them: which ones are lists, and how long the text for one may be.
+//! Helpers that the libraries share: detecting whether a Lua table is a list, and limits on output size.
 
 use mlua::{Table, Value};
 

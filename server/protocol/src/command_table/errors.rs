@@ -110,8 +110,8 @@ pub enum CommandError {
     Oom,
     /// Fewer good replicas than `min-replicas-to-write`.
     NoReplicas,
-    /// The key holds a partitioned sorted set, whose members are in other slots. The commands that know such
-    /// sets ask those slots.
+    /// The key holds a partitioned sorted set, whose members are in other slots. Commands that support such
+    /// sets then query those slots.
     Partitioned,
     /// Any other error: the whole text, which begins with the code.
     Text(Cow<'static, str>),
@@ -213,8 +213,8 @@ impl CommandError {
         matches!(self, Self::Protocol(_) | Self::Http)
     }
 
-    /// Whether EXEC fails if this error occurs while a transaction is being queued. Errors of commands that
-    /// run at once and are not queued do not count.
+    /// Whether EXEC fails if this error occurs while a transaction is being queued. False for errors of
+    /// commands that run at once instead of being queued.
     pub fn fails_transaction(&self) -> bool {
         !matches!(self, Self::NestedMulti | Self::WatchInsideMulti | Self::ExecAbort)
     }

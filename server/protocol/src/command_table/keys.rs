@@ -9,8 +9,8 @@ use super::store_key;
 use super::table::CommandId;
 use crate::resp::Arguments;
 
-/// The positions of a command's keys among its arguments. Arguments that do not tell where their keys are
-/// (the number of keys is not a number, say) yield no key: the command refuses them before it reads any key.
+/// The positions of a command's keys among its arguments. Malformed arguments (a `numkeys` that is not a
+/// number, say) yield no key: the command refuses them before it reads any key.
 pub fn key_indexes(id: CommandId, arguments: Arguments<'_>) -> KeyIndexes<'_> {
     key_indexes_with_spec(id.spec_for(arguments), arguments)
 }
@@ -49,7 +49,7 @@ fn migrated(arguments: Arguments<'_>) -> Option<IndexRange> {
     Some(IndexRange { next: 3, end: 4, step: 1 })
 }
 
-/// Number of arguments after this option of MIGRATE that are a user name or a password.
+/// How many credential arguments (user name, password) follow MIGRATE's `option`.
 pub fn migrate_password_args(option: &[u8]) -> usize {
     match () {
         () if option.eq_ignore_ascii_case(b"AUTH") => 1,
@@ -242,7 +242,7 @@ pub fn of_command(arguments: Arguments<'_>) -> Result<Vec<KeyUse>, CommandError>
     Ok(uses)
 }
 
-/// What a command does with the keys of one specification. For a few commands the arguments decide that.
+/// The flags for the keys that `key_spec` finds. For a few commands they depend on the arguments.
 #[inline]
 pub fn flags_of(spec: &CommandSpec, key_spec: &KeySpec, arguments: Arguments<'_>) -> &'static [KeyFlag] {
     match spec.name {
@@ -274,7 +274,7 @@ fn refusal(arguments: Arguments<'_>) -> &'static str {
     }
 }
 
-/// SET with GET also reads the key.
+/// The key flags of SET. With the GET option it also reads the key.
 fn set_flags(arguments: Arguments<'_>) -> &'static [KeyFlag] {
     if arguments.iter().skip(3).any(|argument| argument.eq_ignore_ascii_case(b"get")) {
         &[KeyFlag::Rw, KeyFlag::Access, KeyFlag::Update]

@@ -1,4 +1,4 @@
-//! Finds the command that a request calls, or says in Redis's words why there is none.
+//! Finds the command that a request calls, or returns Redis's error for an invalid call.
 
 use super::errors::CommandError;
 use super::spec::CommandSpec;

@@ -24,15 +24,16 @@ named! {
     /// What a command is allowed and expected to do (COMMAND INFO, "Flags"). Besides Redis's flags there are
     /// `MayReplicate` (it reaches other nodes although it is no write), `AllowSubscribed` (a RESP2 client may
     /// send it while it is subscribed), `NotQueued` (it runs at once even after MULTI), `Audited` (the node's
-    /// log records the sender), and `OneKey` (it has one key, the argument after its name; `build.rs` finds
-    /// that out).
+    /// log records the sender), and `OneKey` (it has one key, the argument after its name; `build.rs` derives
+    /// this flag).
     Flag {
         Write "write", Readonly "readonly", DenyOom "denyoom", Admin "admin", Pubsub "pubsub", NoScript "noscript",
         Blocking "blocking", Loading "loading", Stale "stale", SkipMonitor "skip_monitor", SkipSlowlog "skip_slowlog",
         Asking "asking", Fast "fast", NoAuth "no_auth",
         NoMandatoryKeys "no_mandatory_keys", NoAsyncLoading "no_async_loading", NoMulti "no_multi",
         MovableKeys "movablekeys", AllowBusy "allow_busy",
-        // COMMAND does not show the flags from here on. The first one is Redis's, the others are holdfast's.
+        // COMMAND does not show the flags from here on. `MayReplicate` comes from Redis; the others are
+        // holdfast's own.
         MayReplicate "may_replicate", AllowSubscribed "allow_subscribed", NotQueued "not_queued", Audited "audited",
         OneKey "one_key",
     }

@@ -7,7 +7,7 @@ use super::spec::{
 };
 use crate::resp::Arguments;
 
-// The enum `CommandId`; `IDS`, which are its members; `COMMANDS`, which are their rows.
+// Defines the enum `CommandId`, the list of its variants `IDS`, and their rows `COMMANDS`.
 include!(concat!(env!("OUT_DIR"), "/commands.rs"));
 
 impl CommandId {
@@ -30,7 +30,7 @@ impl CommandId {
         &COMMANDS[self as usize]
     }
 
-    /// The row for these arguments: that of the subcommand, if a container has one of that name.
+    /// The row of the subcommand that `arguments` name, if there is one; otherwise the command's own row.
     pub fn spec_for(self, arguments: Arguments<'_>) -> &'static CommandSpec {
         let spec = self.spec();
         match arguments.get(1) {

@@ -29,7 +29,7 @@ pub enum Answer {
     Error(String),
     /// An integer.
     Integer(i64),
-    /// A string, also a simple one.
+    /// A bulk string or a simple string.
     Bulk(Vec<u8>),
     /// A null string or null array.
     Null,

@@ -8,8 +8,8 @@ use smallvec::SmallVec;
 
 use super::limits::{Arguments, Limits, UNAUTHENTICATED_ARGUMENTS_MAX};
 
-/// Arguments that a batch holds without allocating memory. A batch with this many or more takes no further
-/// request.
+/// Number of arguments that a batch holds without allocating memory. A batch with this many or more takes no
+/// further request.
 const INLINE_ARGS: usize = 64;
 
 /// Complete requests, one after the other. Their arguments are slices of the read buffer.

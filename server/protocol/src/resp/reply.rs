@@ -50,8 +50,8 @@ impl<'a> ReplyWriter<'a> {
         Self { out, protocol, bytes_max: usize::MAX, room_bytes: usize::MAX }
     }
 
-    /// Leaves bulk strings out once `out` has `bytes_max` bytes. A client with so much output is disconnected
-    /// and never gets the rest, so the node needs no memory for it. The same happens when the machine has no
+    /// Omits bulk strings once `out` has `bytes_max` bytes. A client with that much output is disconnected
+    /// anyway, so buffering the rest would waste memory. Strings are also omitted when the machine has no
     /// memory for the reply: a short request can name a large value thousands of times.
     pub fn with_output_limit(self, bytes_max: usize) -> Self {
         let room_bytes = bytes_max.min(self.out.len().saturating_add(UNCHECKED_BYTES));

@@ -21,7 +21,7 @@ pub fn error(text: impl std::fmt::Display) -> CommandError {
     CommandError::Text(format!("ERR {text}").into())
 }
 
-/// Answers when the change is done: with its count if it has one, or with OK.
+/// Replies when `done` completes: with the count that it returns, if any, otherwise with OK.
 fn answer_later(
     context: &NodeContext<'_, '_, '_>,
     done: impl Future<Output = CommandResult<Changed<Option<usize>>>> + 'static,
@@ -58,7 +58,8 @@ pub fn set_user(context: &NodeContext<'_, '_, '_>, name: &[u8], rules: Arguments
     Ok(answer_later(context, change(context.node.clone(), edit)))
 }
 
-/// CONFIG SET requirepass on `service-port`, or once the user `default` has rules of its own.
+/// Sets the password of the user `default` as ACL SETUSER would. CONFIG SET requirepass does this on
+/// `service-port`, and whenever `default` has rules of its own.
 pub fn set_default_password(context: &NodeContext<'_, '_, '_>, password: &str) -> CommandResult<Next> {
     let rule = if password.is_empty() { "nopass".to_owned() } else { format!(">{password}") };
     set_user(context, DEFAULT.as_bytes(), &[b"resetpass", rule.as_bytes()])
@@ -74,7 +75,7 @@ pub fn delete_users(context: &NodeContext<'_, '_, '_>, names: Arguments<'_>) -> 
     Ok(answer_later(context, change(context.node.clone(), edit)))
 }
 
-/// ACL LOAD: all users of the file, or no change at all.
+/// ACL LOAD: replaces the users with those in `aclfile`. On any error nothing changes.
 pub fn load(context: &NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let (node, config) = (context.node.clone(), context.node.config.snapshot().clone());
     lines::aclfile(&config).ok_or_else(|| error(NO_FILE))?;
@@ -84,7 +85,8 @@ pub fn load(context: &NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             platform::spawn_blocking(move || lines::read_configured(&config, &[])).await.map_err(error)?;
         let rules = read.map_err(|why| error(format!("{why}. No user was changed")))?;
         change(node, |all| {
-            // Once `default` has rules of its own, the other nodes' `requirepass` may be an old one.
+            // Fall back to `requirepass` only if `default` has no rules of its own yet. Once it has,
+            // `requirepass` may be out of date on other nodes.
             let follows_requirepass = !all.contains_key(DEFAULT);
             all.clone_from(&rules);
             if follows_requirepass {

@@ -113,7 +113,7 @@ fn write_user(reply: &mut ReplyWriter<'_>, user: &User) {
     }
 }
 
-/// `databases` is left out if all are allowed, so that clients of Redis find the fields that they know.
+/// `databases` is left out if all are allowed, so that Redis clients see only fields that they know.
 fn fields_of(selector: &Selector) -> Vec<(&'static str, String)> {
     let mut fields = vec![
         ("commands", selector.commands_text()),

@@ -1,10 +1,10 @@
-//! Users on one node. `tests/integration/security/users.rs` has real connections, clusters, and random rules
-//! beside the peers.
+//! Users on one node. `tests/integration/security/users.rs` tests real connections and clusters, and compares
+//! random rules with Redis and Valkey.
 
 use crate::node::testing::{TestClient, TestNode, block_on};
 use crate::request::Outcome;
 
-/// Plays lines `command => reply`. A reply that ends with `…` is only the beginning.
+/// Runs lines of the form `command => reply`. An expected reply that ends with `…` is matched as a prefix.
 #[track_caller]
 fn play(client: &mut TestClient, dialogue: &str) {
     for line in dialogue.lines().map(str::trim).filter(|line| !line.is_empty()) {
@@ -135,7 +135,7 @@ fn a_connection_ends_with_its_user_or_with_its_permission_to_listen() {
         let (mut admin, mut app) = admin_and_app(&test, "&* +@all");
         app.call(command);
         admin.call(change);
-        // A new user of the same name is another one.
+        // A user that is recreated under the same name is a different user.
         admin.call("ACL SETUSER app");
         assert_eq!(app.call("PING"), reply, "{command}, {change}");
     }

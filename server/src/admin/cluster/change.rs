@@ -119,11 +119,11 @@ fn unassign(
     Ok(propose(handle, Change::UnassignSlots { slots }))
 }
 
-/// Checks that no slot's keys get out of reach.
+/// Checks that unassigning `slots` makes no keys unreachable.
 ///
 /// # Errors
-/// When a living member of the shard has them and this node is not the master that serves them. The slots of
-/// a shard whose members have all failed can be given up from any node.
+/// When a live member of a slot's shard has its data, and this node is not the master that serves the slot.
+/// The slots of a shard whose members have all failed can be given up from any node.
 fn check_given_up(
     context: &NodeContext<'_, '_, '_>,
     view: &View,
@@ -225,8 +225,9 @@ fn reset(context: &NodeContext<'_, '_, '_>, handle: Handle, mode: Option<&[u8]>)
         Some(b"hard") => true,
         Some(_) => return Err(CommandError::Syntax),
     };
-    // A node that was just forgotten is no replica any more, and has its keys until they are quarantined.
-    // `redis-cli --cluster del-node` sends its RESET at that moment.
+    // A node that was just forgotten is no longer a replica, and keeps its keys until they are quarantined.
+    // It must not be refused as a master with keys, because `redis-cli --cluster del-node` sends RESET at
+    // that moment.
     let view = handle.view();
     let is_master = view.myself().map_or(!view.registry.is_founded(), |me| me.replica_of.is_none());
     if is_master && context.node.store.slots().key_count() > 0 {

@@ -30,7 +30,7 @@ enum Part {
 const ALLOWED: [&str; 7] =
     ["addslots", "addslotsrange", "delslots", "delslotsrange", "setslot", "bumpepoch", "set-config-epoch"];
 
-/// Whether this is such a transaction.
+/// Whether `queue` is a transaction of only the CLUSTER subcommands in `ALLOWED`.
 pub fn is_cluster_only(node: &Node, queue: &[QueuedCommand]) -> bool {
     let is_allowed = |command: &QueuedCommand| {
         let subcommand =
@@ -50,13 +50,14 @@ pub fn run(
     let (node, info, protocol, mut rng) = (node.clone(), session.info.clone(), session.protocol, rng.clone());
     let queue: Vec<Vec<Box<[u8]>>> = queue.iter().map(|command| command.arguments.clone()).collect();
     Box::pin(async move {
-        // These commands use only the client's protocol.
+        // A fresh session will do, because these commands need only the client's protocol version.
         let mut session = Session::new(info, Login::for_node());
         session.protocol = protocol;
         let mut all = Vec::new();
         ReplyWriter::new(&mut all, protocol).array(queue.len());
         for arguments in &queue {
-            // It begins only now, so that it sees what the commands before it have changed.
+            // Start each command only after the previous one has finished, so that it sees the earlier
+            // changes.
             match begin(&node, &mut session, arguments, &mut rng) {
                 Part::Done(bytes) => all.extend(bytes),
                 Part::Pending(reply) => all.extend(reply.await),

@@ -317,8 +317,8 @@ pub fn set_slot(
     Ok(Next::Reply)
 }
 
-/// Makes a master the owner of the slot with all of its keys, whichever node owns it now. The result comes
-/// when the migration is complete, or when the slot's master has committed it to its queue
+/// Makes a master the owner of the slot with all of its keys, whichever node owns it now. The future resolves
+/// when the migration is complete, or when the slot's master has committed the migration to its queue
 /// ([`holdfast_cluster::slots::migration_queue`]).
 pub fn assign_or_move(node: &Arc<Node>, handle: Handle, request: SlotRequest) -> Answer {
     let (view, SlotRequest { slot, to, .. }) = (handle.view(), request);

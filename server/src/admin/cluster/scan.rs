@@ -25,7 +25,7 @@ struct Position {
     inner: u64,
 }
 
-/// Names the order in which this process scans a slot. Each process has another one.
+/// Identifies the order in which this process scans a slot's keys. The order differs between processes.
 fn own_order() -> String {
     format!("{:08x}", hash_of(b"order of scans") as u32)
 }

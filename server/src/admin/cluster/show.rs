@@ -182,7 +182,7 @@ pub fn slots(view: &View, reply: &mut ReplyWriter<'_>, preferred: EndpointType) 
     }
 }
 
-/// CLUSTER SHARDS. `written_lsn` is that of this node; other nodes have told theirs by gossip. If
+/// CLUSTER SHARDS. `written_lsn` is this node's offset; the offsets of other nodes come from gossip. If
 /// acknowledgements wait for the in-sync set, a replica outside the set is shown as `loading`, which is
 /// Redis's word for a replica without its master's data. holdfast has no field of its own here, because some
 /// clients refuse unknown fields.

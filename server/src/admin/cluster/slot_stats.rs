@@ -15,7 +15,7 @@ use crate::cluster::route::is_of_own_shard;
 /// The stats of a slot. Without `cluster-slot-stats-enabled` only the first is available.
 const METRICS: [&str; 5] = ["key-count", "memory-bytes", "cpu-usec", "network-bytes-in", "network-bytes-out"];
 
-/// Which slots come first, and how many are shown.
+/// The sort order of the slots, and how many are shown.
 struct Order {
     /// A position in [`METRICS`].
     metric: usize,

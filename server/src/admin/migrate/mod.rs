@@ -43,8 +43,7 @@ const TIMEOUT_MS: u64 = 1000;
 const SENT_KEYS: usize = 100;
 const SENT_BYTES: usize = 1 << 20;
 
-/// The most bytes of payloads that are being sent at a time. A single MIGRATE may have more while there is no
-/// other.
+/// Limit on the total payload bytes of all running MIGRATEs. A MIGRATE may exceed it if it is the only one.
 const BYTES_MAX: usize = 512 << 20;
 
 /// The client's request, without its keys.
@@ -91,7 +90,7 @@ impl MigrateRequest {
 /// A key that is being sent.
 struct KeyToSend {
     key: Box<[u8]>,
-    /// Empty once it was sent.
+    /// The serialized value; empty once it has been sent.
     payload: Vec<u8>,
     expires_at_ms: Option<u64>,
     /// Set when the key is changed on this node.
@@ -151,7 +150,8 @@ pub fn command(
     {
         return Ok(moved);
     }
-    // Before any key is watched: nothing would end these watches.
+    // Refuse partitioned sorted sets before any key is watched, because an early return would leak the
+    // watches.
     keys::key_indexes(CommandId::Migrate, arguments)
         .try_for_each(|index| whole(data.peek(arguments[index])).map(drop))?;
     let mut entries = Vec::new();
@@ -235,7 +235,7 @@ fn move_migrating_slot(
 }
 
 impl Migration {
-    /// Sends the keys to the other server. Fails when that has not taken all of them.
+    /// Sends the keys to the other server. Fails unless that server accepts all of them.
     async fn send(&mut self) -> CommandResult {
         self.until_acknowledged().await?;
         let mut target = Target::connect(&self.request.address).await?;
@@ -268,8 +268,8 @@ impl Migration {
         refused
     }
 
-    /// Waits until what was read is acknowledged. Another server may only see what this node's own clients
-    /// may see, not a change that a failover could take back.
+    /// Waits until the log is committed up to the position at which the payloads were read. Another server
+    /// may only see what this node's own clients may see, not a change that a failover could take back.
     async fn until_acknowledged(&self) -> CommandResult {
         const CHECK_PERIOD_MS: u64 = 1;
         let (log, ReplyPoint { lsn, era }) = (self.node.store.log(), self.shown);
@@ -289,7 +289,7 @@ impl Migration {
         Ok(())
     }
 
-    /// Adds the request for a key to what is sent next; `false`: the key has expired meanwhile.
+    /// Queues the RESTORE request for the key at `index` on `target`; `false`: the key has expired meanwhile.
     fn add_restore(&mut self, index: usize, target: &mut Target) -> bool {
         let entry = &mut self.entries[index];
         let ttl_ms = match entry.expires_at_ms {
@@ -307,7 +307,7 @@ impl Migration {
         true
     }
 
-    /// Deletes the keys that were taken, and makes the client's answer.
+    /// Deletes the keys that the other server has accepted, and builds the client's answer.
     fn finish(&mut self, sent: CommandResult) -> Answer {
         self.is_finished = true;
         let (mut lsn, mut result) = (Lsn::ZERO, sent);
@@ -353,8 +353,8 @@ impl Migration {
             return Ok(None);
         }
         if !data.keyspace(&entry.key).contains(&entry.key, now_ms) {
-            // A key that has expired expires there, too. One that a client has deleted meanwhile exists there
-            // again.
+            // An expired key expires on the other server, too. But a key that a client has deleted meanwhile
+            // still exists on the other server, which must be reported.
             let has_expired = entry.expires_at_ms.is_some_and(|at_ms| at_ms <= now_ms);
             let is_gone = has_expired || !entry.has_changed.load(Ordering::Acquire);
             return Ok(is_gone.then(|| data.newest_lsn()));

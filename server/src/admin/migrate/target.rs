@@ -59,7 +59,7 @@ impl Target {
         Ok(Self { stream, timeout_ms, unsent: Vec::new(), unread: Vec::new() })
     }
 
-    /// Adds a request to what [`Self::send`] sends.
+    /// Buffers a request for [`Self::send`].
     pub fn add(&mut self, args: &[&[u8]]) {
         write_request(&mut self.unsent, args);
     }
@@ -69,7 +69,7 @@ impl Target {
         self.unsent.len()
     }
 
-    /// Sends what was added.
+    /// Sends the buffered requests.
     ///
     /// # Errors
     /// IOERR when that fails or takes too long.
@@ -82,7 +82,7 @@ impl Target {
         Ok(())
     }
 
-    /// The next reply: what the server said to one request.
+    /// Reads the next reply. The inner result is the server's answer to one request.
     ///
     /// # Errors
     /// IOERR when no reply comes in time, or when the connection fails.

@@ -22,7 +22,7 @@ const FRAME_BYTES: usize = 256 << 10;
 #[derive(Default)]
 pub struct Outbox {
     frames: RefCell<VecDeque<Vec<u8>>>,
-    /// The last frame that was sent, for its memory.
+    /// The buffer of the last frame that was sent, kept for reuse.
     spare: RefCell<Vec<u8>>,
     filled: Notify,
 }
@@ -45,7 +45,7 @@ impl Outbox {
         self.filled.notified().await;
     }
 
-    /// The oldest frame. `sent` is the one before.
+    /// Takes the oldest queued frame. `sent` is the previous frame, whose buffer is reused.
     pub fn take(&self, mut sent: Vec<u8>) -> Option<Vec<u8>> {
         if (1..=FRAME_BYTES).contains(&sent.capacity()) {
             sent.clear();
@@ -81,7 +81,7 @@ pub struct Channel {
 
 struct State {
     received: VecDeque<u8>,
-    /// Bytes that were taken, and for which the other side has no credit yet.
+    /// Bytes consumed here for which no credit has been sent back yet.
     taken: usize,
     /// Bytes that may be sent.
     credit: usize,
@@ -122,8 +122,8 @@ impl Channel {
         self.outbox.put(Message { kind, channel: self.number, body });
     }
 
-    /// Sends a message that has a session in it. `false`: it does not fit into a frame, and was not sent. It
-    /// would end the link, and with it the connections of all other clients.
+    /// Sends a message that has a session in it. `false`: it does not fit into a frame, and was not sent. An
+    /// oversized frame would end the link, and with it the connections of all other clients.
     #[must_use]
     pub fn send_session(&self, kind: Kind, body: &[u8]) -> bool {
         let fits = HEADER_BYTES + body.len() <= FrameKind::Clients.body_max();
@@ -150,7 +150,8 @@ impl Channel {
         state.wake();
     }
 
-    /// No more data come. A session that was returned stays so when the link breaks afterwards.
+    /// Records that no more data will arrive. `Last::Return` is never overwritten, so a returned session
+    /// survives a later failure of the link.
     pub fn on_last(&self, last: Last) {
         let mut state = self.state.borrow_mut();
         if !matches!(state.last, Some(Last::Return(_))) {
@@ -171,13 +172,13 @@ impl Channel {
         }
     }
 
-    /// Why no more data come after those that have arrived.
+    /// Why the channel's input has ended; `None` while it is open.
     pub fn last(&self) -> Option<Last> {
         self.state.borrow().last.clone()
     }
 
-    /// Ready when data have arrived (`None`), or when all are taken and no more come. A recalled channel
-    /// stays pending: its client has not closed its side.
+    /// Ready with `None` when data are available, or with `Some` when all data are consumed and the input has
+    /// ended. A recalled channel stays pending: its client has not closed its side.
     pub fn poll_received(&self, context: &Context<'_>) -> Poll<Option<Last>> {
         let mut state = self.state.borrow_mut();
         match &state.last {
@@ -187,11 +188,11 @@ impl Channel {
         }
     }
 
-    /// Offers the first of the bytes that have arrived. `take` returns how many it has taken. If that is
-    /// none, the next offer begins with the same bytes.
+    /// Passes the oldest received bytes to `take`, which returns how many it has consumed. If it consumes
+    /// none, the next call begins with the same bytes.
     ///
     /// # Errors
-    /// That of `take`.
+    /// Passes on the error of `take`.
     pub fn take(&self, take: impl FnOnce(&[u8]) -> io::Result<usize>) -> io::Result<usize> {
         let mut state = self.state.borrow_mut();
         let count = take(state.received.make_contiguous())?;

@@ -18,9 +18,10 @@ use serde_bytes::ByteBuf;
 
 /// Bytes before the body of a message.
 pub const HEADER_BYTES: usize = 13;
-/// Bytes that one side of a channel may send before the other has taken any, once the client has logged in.
+/// The flow-control window after login: bytes that one side of a channel may send ahead of what the other has
+/// consumed.
 pub const WINDOW_BYTES: usize = 256 << 10;
-/// Bytes that one [`Kind::Credit`] stands for. Each side of a new channel has one.
+/// Bytes that one [`Kind::Credit`] stands for. Each side of a new channel starts with one credit.
 pub const CREDIT_BYTES: usize = WINDOW_BYTES / 8;
 
 /// The type of a message.
@@ -37,7 +38,7 @@ pub enum Kind {
     End = 4,
     /// To the master: no more data follow, and the session is wanted back.
     Recall = 5,
-    /// The answer to that, after the last reply. The body is a [`Carried`]. The channel has ended.
+    /// The answer to `Recall`, sent after the last reply. The body is a [`Carried`]. The channel has ended.
     Return = 6,
     /// The connection has ended.
     Close = 7,
@@ -52,7 +53,7 @@ pub enum Kind {
     /// The first answer to [`Kind::Recall`] if the client has logged in: its further input may be read and
     /// kept for the next master. An unauthenticated client gets no memory for that.
     ReadAhead = 12,
-    /// To the master: the forwarding member stops. The client's blocking commands take nothing any more.
+    /// To the master: the forwarding member stops. The client's blocking commands must take no more elements.
     Stopping = 13,
 }
 
@@ -116,7 +117,7 @@ pub struct Opening {
     pub local_address: SocketAddr,
     /// When it connected, wall clock, ms.
     pub connected_at_ms: u64,
-    /// The epoch in which the forwarding member takes the receiver for the master.
+    /// The epoch in which the forwarding member believes the receiver to be master.
     pub epoch: u64,
     /// How its session begins.
     pub start: Start,
@@ -127,7 +128,7 @@ pub struct Opening {
 pub enum Start {
     /// The client has just connected. With `tls-auth-clients-user`: the names in its checked certificate.
     New(Option<Vec<String>>),
-    /// It goes on where it was on another member.
+    /// The session continues with its state from another member.
     Moved(Box<MovedSession>),
 }
 
@@ -136,7 +137,8 @@ pub enum Start {
 pub struct Carried {
     /// Its session.
     pub start: Start,
-    /// Input that has not run. There is no other copy of it, so no request can run twice.
+    /// Received bytes of requests that have not run yet. There is no other copy of it, so no request can run
+    /// twice.
     #[serde(with = "serde_bytes")]
     pub unread: Vec<u8>,
 }
@@ -164,11 +166,11 @@ pub struct MovedSession {
     pub no_evict: bool,
     /// Its open MULTI.
     pub transaction: Option<MovedTransaction>,
-    /// It has watched keys. They count as changed.
+    /// The client was watching keys. After the move they are treated as changed.
     pub has_watched: bool,
     /// Channels, patterns, shard channels.
     pub subscriptions: [Vec<ByteBuf>; 3],
-    /// Its next request was blocked.
+    /// Set if the first request in `Carried::unread` was blocked when the session moved.
     pub blocked: Option<MovedWait>,
 }
 
@@ -207,7 +209,8 @@ pub struct MovedWait {
 pub struct Handover {
     /// Its epoch.
     pub epoch: u64,
-    /// How many sessions with subscriptions are going to move. It is sent again when one has disconnected.
+    /// How many sessions with subscriptions are going to move. The message is sent again when one of them
+    /// disconnects.
     pub subscribers: u64,
 }
 

@@ -127,7 +127,7 @@ impl KeyEventListener for Recorder {
             Some(CommandId::Lmove | CommandId::Rpoplpush | CommandId::Blmove | CommandId::Brpoplpush)
         );
         if moves && matches!(mutation, Mutation::ListPush { .. }) {
-            // Redis tells the event of the destination before that of the source.
+            // Redis sends the destination's event before the source's.
             let popped = state.events.split_off(state.earlier);
             self.note_change(state, database, mutation, is_new, exists);
             state.events.extend(popped);
@@ -168,7 +168,7 @@ impl Recorder {
             state.events.pop();
         }
         match mutation {
-            // Redis calls the destination of these commands new, even if it existed.
+            // Redis sends a `new` event for the destination of these commands, even if the key existed.
             Mutation::Rename { to, .. } | Mutation::Copy { to, .. } => {
                 self.note(state, 'n', "new", database, to);
             }
@@ -180,8 +180,7 @@ impl Recorder {
             Mutation::SetString { .. } | Mutation::SpliceString { .. }
                 if matches!(command, Some(CommandId::Pfcount | CommandId::Pfdebug)) =>
             {
-                // These commands store a count, or another form of the same elements. Redis sends no event
-                // for that.
+                // These commands only cache the count or change the encoding. Redis sends no event for that.
                 return;
             }
             Mutation::SetString { .. } if state.adds_float => ('$', "incrbyfloat"),
@@ -225,8 +224,7 @@ impl Recorder {
             Mutation::FieldsExpireAt { at_ms: 0, .. } => ('h', "hpersist"),
             Mutation::FieldsExpireAt { .. } => ('h', "hexpire"),
             Mutation::FieldsExpired { .. } => {
-                // HSETEX with a time in the past. Valkey tells that the fields got a time, and then that it
-                // is over.
+                // HSETEX with a time in the past. Valkey sends `hexpire` and then `hexpired`.
                 if command == Some(CommandId::Hsetex) && state.has_set_fields {
                     self.note(state, 'h', "hexpire", database, key);
                 }
@@ -291,8 +289,8 @@ impl Recorder {
     }
 }
 
-/// Whether the command deletes its key only when it is given a time in the past. Valkey 9 calls that
-/// `expired`, and Redis 8 `del`. For RESTORE both say `del`.
+/// Whether the command deletes its key only when it is given a time in the past. Valkey 9 then sends the
+/// event `expired`, and Redis 8 sends `del`. For RESTORE both send `del`.
 fn deletes_by_past_time(id: CommandId) -> bool {
     use CommandId as Id;
     matches!(id, Id::Expire | Id::Pexpire | Id::Expireat | Id::Pexpireat | Id::Set | Id::Getex | Id::Msetex)
@@ -335,7 +333,7 @@ mod tests {
 
     use super::*;
 
-    /// The channels of the messages when this command replaces the key `d` by this mutation.
+    /// The channels of the messages when `request` replaces the key `d` with `mutation`.
     fn events_of(request: &str, mutation: &Mutation<'_>) -> Vec<String> {
         let config = Config { notify_keyspace_events: KeyEvents::parse("EA").unwrap(), ..Config::default() };
         let recorder = Recorder::new(&config).expect("the configuration asks for messages");

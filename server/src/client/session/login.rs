@@ -1,4 +1,4 @@
-//! Which user a client is, and what becomes of it when the users change.
+//! The user that a client is logged in as, and how ACL changes affect that login.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock};
@@ -20,7 +20,7 @@ pub enum Proof {
 }
 
 impl Proof {
-    /// Whether a client could log in as this user with it now.
+    /// Whether this credential is currently valid for `user`.
     pub fn fits(&self, user: &User) -> bool {
         match self {
             Self::Password(hash) => user.accepts(hash),
@@ -86,7 +86,7 @@ impl Login {
         self.needs_no_check
     }
 
-    /// Whether the login is to be checked again when other users are stored.
+    /// Whether the login is provisional, and must be checked again when newer stored users arrive.
     #[inline]
     pub fn is_on_trial(&self) -> bool {
         self.on_trial.is_some()
@@ -97,7 +97,7 @@ impl Login {
         self.on_trial = None;
     }
 
-    /// Notes whether this node can rely on its users.
+    /// Records whether this node may have missed changes of the users.
     #[inline]
     pub fn set_in_doubt(&mut self, is_in_doubt: bool) {
         if self.is_in_doubt != is_in_doubt {
@@ -108,7 +108,8 @@ impl Login {
 }
 
 impl Session {
-    /// Makes the client this user of `table`. `on_trial` is its proof, if this node may lack newer users.
+    /// Logs the client in as `user` from `table`. `on_trial` holds its credential for a later check if this
+    /// node's users may be stale.
     pub fn log_in(&mut self, table: &UserTable, user: &Arc<User>, on_trial: Option<Proof>) {
         self.set_login(Login { on_trial, ..Login::of(user.clone(), table.version, true) });
     }
@@ -120,8 +121,8 @@ impl Session {
         (self.login, self.writer) = (login, Grant::default());
     }
 
-    /// Takes the user's newest permissions. `false`: the connection is to be closed, and gets no more
-    /// messages.
+    /// Updates the login to the user's newest permissions. `false`: the connection is to be closed, and gets
+    /// no more messages.
     #[inline]
     pub fn follow_users(&mut self, users: &Users) -> bool {
         if self.login.version != users.version() {

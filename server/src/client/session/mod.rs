@@ -160,7 +160,7 @@ impl Subscriptions {
 #[derive(Default)]
 pub struct MonitorLines {
     shown: Cell<u64>,
-    /// Lines of the present try.
+    /// Lines counted in the current attempt.
     passed: Cell<u64>,
 }
 
@@ -199,7 +199,7 @@ pub struct Session {
     pub no_touch: bool,
     /// Set when the next request was blocked before: its position in the queue.
     pub queue_position: Option<QueuePosition>,
-    /// Set while the next request is tried again: when it is given up, monotonic clock, ms.
+    /// While the next request is being retried: the deadline for giving up, monotonic clock, ms.
     pub retry_deadline_ms: Option<u64>,
     /// What TIME has answered in the present script or transaction, µs.
     pub frozen_time_us: Option<u64>,
@@ -215,7 +215,7 @@ pub struct Session {
     database: DatabaseId,
     /// Messages that the present command publishes.
     pub published: Vec<Publication>,
-    /// The highest LSN that its replies have shown.
+    /// The highest LSN that any reply to this client has depended on.
     pub shown_lsn: Lsn,
     /// The last error that a command gave to the client's script. If the script answers with the same error,
     /// it is not counted again.
@@ -224,7 +224,7 @@ pub struct Session {
     pub monitor_lines: MonitorLines,
     /// What the client has asked for with REPLCONF, PSYNC or SYNC.
     pub psync_replica: Wishes,
-    /// The number by which its records name it.
+    /// The writer number that identifies this client in log records.
     pub writer: Grant,
     /// The objects of the backup that it makes (HF.ARCHIVE BACKUP).
     pub backup: Option<Arc<Mutex<Receiver<BackupObject>>>>,
@@ -368,8 +368,8 @@ impl Session {
         }
     }
 
-    /// Checks whether subscriptions may end now: the client may be subscribed to what it has just published
-    /// itself.
+    /// Checks whether the client may unsubscribe now. Messages that it has published must be delivered first,
+    /// because it may be subscribed to them.
     ///
     /// # Errors
     /// [`CommandError::SlotClosed`]: the command is run again, until these messages have been sent.

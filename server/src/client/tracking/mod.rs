@@ -1,6 +1,6 @@
 //! Client-side caches (CLIENT TRACKING): which clients may have cached which keys, and who is notified when
-//! one of them changes. A change counts whichever log it comes from, so clients of replicas are notified,
-//! too.
+//! one of them changes. Replicated changes cause notifications just as local ones do, so clients of replicas
+//! are notified, too.
 
 /// The table of keys that clients have read.
 mod read_keys;
@@ -63,7 +63,7 @@ pub struct Tracker {
     pub redirect: Option<Arc<ClientInfo>>,
     /// For [`TrackingMode::Broadcast`]: ascending, and none begins with another one. Empty: all keys.
     pub prefixes: Vec<Box<[u8]>>,
-    /// The node's users. By its prefixes a client learns only of keys that its user may read.
+    /// The node's users. In broadcast mode a client is notified only of keys that its user may read.
     pub users: Arc<Users>,
 }
 
@@ -78,7 +78,8 @@ impl Tracker {
         if self.prefixes.is_empty() {
             return Some(&[]);
         }
-        // Whatever is between a prefix and the key begins with the prefix, too, so no other prefix is there.
+        // Only the last prefix that sorts at or before the key can match. Any string between a matching
+        // prefix and the key would begin with that prefix, and prefixes do not overlap.
         let end = self.prefixes.partition_point(|prefix| **prefix <= *key);
         let prefix = self.prefixes[..end].last()?;
         key.starts_with(prefix).then_some(&**prefix)
@@ -253,7 +254,7 @@ impl Tracking {
                 .iter()
                 .any(|(key, _)| user.may_read_in_some_databases(key) && tracker.prefix_of(key).is_some())
             {
-                // It may have cached the key, and must not learn the name.
+                // Invalidate everything: the client may have cached the key, but must not learn its name.
                 self.notify(tracker, None);
             }
             let others = changed.iter().filter(|(key, actor)| !is_own(*actor) && user.may_read(key));
@@ -268,7 +269,7 @@ impl Tracking {
         }
     }
 
-    /// Notifies one client, or the one in its place. `None`: all keys have changed.
+    /// Notifies one client, or its REDIRECT target. `None`: all keys have changed.
     fn notify(&self, tracker: &Tracker, keys: Option<&[&[u8]]>) {
         let to = tracker.redirect.as_ref().unwrap_or(&tracker.client);
         let speaks_resp3 = to.resp3.load(Ordering::Relaxed);
@@ -322,8 +323,8 @@ impl Tracking {
     fn changed_all(&self, slot: Option<SlotId>) {
         let state = &mut *self.state.lock();
         self.broadcast(state);
-        // One FLUSHALL empties one slot after the other, in ascending order. On a replica there is no request
-        // to tell that they belong together.
+        // One FLUSHALL empties one slot after the other, in ascending order. Notify only once for all of
+        // them. A replica has no request number, so there the ascending order identifies one flush.
         let request = ACTOR.get();
         let position = slot.map(|slot| (request, slot.number()));
         let goes_on = |(before, last): (Request, u16), (request, slot): (Request, u16)| {
@@ -344,7 +345,7 @@ impl ChangeObserver for Tracking {
             return;
         }
         let actor = match mutation {
-            // Expiry and eviction are no client's change, whichever request has caused them.
+            // Expiry and eviction are not attributed to any client, even if a request triggered them.
             Mutation::Delete { reason: DeleteReason::Expired | DeleteReason::Evicted, .. }
             | Mutation::FieldsExpired { .. } => 0,
             _ => ACTOR.get().0,

@@ -10,9 +10,8 @@ use crate::platform;
 /// Ids of clients, ascending.
 pub type Readers = SmallVec<[u64; 2]>;
 
-/// The keys are spread over this many maps. Finding any key in a single map, in order to make room, would
-/// take longer with each key that was taken from it: a map is searched from its beginning, where the empty
-/// places are.
+/// The keys are spread over this many maps. With a single map, picking a key to evict would get slower with
+/// every eviction: iteration starts at the first bucket, and earlier evictions have emptied the front.
 const GROUP_COUNT: usize = 1024;
 
 /// The table of keys.
@@ -29,8 +28,8 @@ pub struct ReadKeys {
     weight: usize,
 }
 
-/// What a key counts against `tracking-table-max-keys`: one, and one more for each KB of its name. Clients
-/// may read any number of long names, even if there are no such keys.
+/// A key's weight against `tracking-table-max-keys`: one, and one more for each KB of its name. Clients may
+/// read any number of long names, even if there are no such keys.
 fn weight_of(key: &[u8]) -> usize {
     1 + key.len() / 1024
 }

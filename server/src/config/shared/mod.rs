@@ -32,7 +32,7 @@ pub struct SharedConfig {
 pub struct Caller {
     /// Its user may run ACL SETUSER, so seeing a password gives it no extra access.
     pub manages_users: bool,
-    /// `enable-protected-configs` allows its address, and this node can rely on its users.
+    /// `enable-protected-configs` allows its address, and this node cannot have missed changes of the users.
     pub may_set_protected: bool,
 }
 
@@ -139,8 +139,8 @@ impl SharedConfig {
         self.current.load()
     }
 
-    /// The configuration for code that reads it with every command: `load` gives the newest one, and only
-    /// checks whether there is a newer one.
+    /// A cached handle for code that reads the configuration on every command. Its `load` returns the newest
+    /// configuration, and costs only a comparison while nothing has changed.
     pub fn cached(&self) -> Cache<Arc<ArcSwap<Config>>, Arc<Config>> {
         Cache::new(self.current.clone())
     }
@@ -205,7 +205,7 @@ impl SharedConfig {
                 return Err(refused("duplicate parameter"));
             }
             seen.push(index);
-            // Also if the value is the present one: an OK would confirm a guess.
+            // Refuse even if the value equals the current one, because an OK would confirm a guessed secret.
             if !caller.may_see(&DIRECTIVES[index]) {
                 return Err(refused(match DIRECTIVES[index].secrecy {
                     Secrecy::Hidden => "can't set immutable config",

@@ -1,5 +1,5 @@
-//! Metrics that are collected in any order, and then encoded by their names. The counters themselves are the
-//! node's: the library only encodes.
+//! Metrics that are collected in any order, and then encoded by their names. The node owns the counters; the
+//! Prometheus library only encodes them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -87,7 +87,7 @@ impl Families {
         self.family(name, help, MetricType::Counter)
     }
 
-    /// Counts by size.
+    /// A histogram: counts of values by bucket.
     pub fn histogram(&mut self, name: &'static str, help: &'static str) -> &mut Family {
         self.family(name, help, MetricType::Histogram)
     }

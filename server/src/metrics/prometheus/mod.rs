@@ -20,7 +20,8 @@ use crate::health::node_line::{Fields, parse_fields};
 use crate::health::{report, safety, state};
 use crate::node::Node;
 
-/// The codes of errors that are counted by name. A script can make a code of a key or a value.
+/// The error codes that are exported by name. The list is fixed, because a script could put a key or a value
+/// into an error code.
 const ERROR_CODES: &str = "ASK BUSY BUSYGROUP BUSYKEY CLUSTERDOWN CROSSSLOT ERR EXECABORT LOADING MASTERDOWN MISCONF \
     MOVED NOAUTH NOGROUP NOPERM NOPROTO NOREPLICAS NOSCRIPT OOM READONLY TRYAGAIN UNBLOCKED WRONGPASS WRONGTYPE";
 
@@ -67,7 +68,7 @@ pub fn text(source: Source<'_>, is_ready: bool) -> Option<String> {
     all.encode()
 }
 
-/// Fields that are words, or that only some nodes have.
+/// Adds the metrics for fields whose values are not numbers, or that only some nodes have.
 fn states(all: &mut Families, node: &Node, fields: &Fields) {
     let text = |name: &str| fields.get(name).map_or("", String::as_str);
     let labels = ["redis_version", "redis_mode", "role", "maxmemory_policy", "tcp_port", "run_id"];
@@ -219,7 +220,8 @@ fn safety(all: &mut Families, view: &View, write_ack: WriteAck) {
         .set(&[], nodes.iter().filter(|node| node.votes).count() as u64);
     all.gauge("holdfast_metadata_has_leader", "Whether this node knows a leader of the metadata group")
         .set(&[], view.leader.is_some());
-    // Each node tells of its own shard only, so that the series do not grow with the square of the nodes.
+    // Each node reports only its own shard, so that the number of series is not quadratic in the number of
+    // nodes.
     let Some(me) = view.myself() else { return };
     let owner = view.node(me.replica_of.unwrap_or(me.record.id));
     let first = owner.and_then(|owner| owner.slots.first()).map(ToString::to_string);
@@ -273,7 +275,8 @@ fn replicas(all: &mut Families, view: &View, cluster: &Handle, write_ack: WriteA
     );
     for replica in &sync.replicas {
         let Some(address) = view.node(replica.node).map(|node| node.record.address.shown()) else { continue };
-        // A member that was replaced and not forgotten has the address of its successor.
+        // Label by id, too: a member that was replaced but not forgotten has the same address as its
+        // replacement.
         let labels = [("id", &*short(replica.node)), ("address", &address)];
         let follows = write_ack == WriteAck::Local && replica.link == LinkState::Streaming;
         all.gauge(

@@ -147,8 +147,8 @@ struct Connection {
     outlet: Rc<Outlet>,
     session: Session,
     parser: RequestParser,
-    /// While this is empty, input is read into the worker's shared buffer, so that an idle connection needs
-    /// no memory for it.
+    /// Input that has not run yet. While there is none, input is read into the worker's shared buffer, so
+    /// that an idle connection needs no buffer of its own.
     unread: Unread,
     /// Nothing more is read: the client has closed its side, or is being disconnected.
     input_is_over: bool,
@@ -250,7 +250,8 @@ impl Connection {
         .await
     }
 
-    /// Runs all complete requests that were read. A recalled session leaves at the first one that must wait.
+    /// Runs all complete requests that were read. A recalled session leaves this node at the first request
+    /// that must wait.
     async fn run_unread(&mut self) -> io::Result<Then> {
         loop {
             let reason = self.run_requests();
@@ -294,7 +295,8 @@ impl Connection {
                         return Err(disconnected());
                     }
                     let is_down = self.worker.node.replica_set().is_some() && bytes.starts_with(CLUSTER_DOWN);
-                    // Clients get MASTERDOWN instead. Only tools send CLUSTER, and they know this error.
+                    // Replace CLUSTERDOWN by MASTERDOWN, except for CLUSTER commands: only tools send those,
+                    // and they understand CLUSTERDOWN.
                     if is_down && !row.spec().name.starts_with("cluster") {
                         bytes.splice(..CLUSTER_DOWN.len(), *b"-MASTERDOWN ");
                     }
@@ -342,8 +344,8 @@ impl Connection {
                     }
                 }
                 StopReason::RetryAfter(released) => {
-                    // A client that closed its side earlier may still be reading replies, and this wait has
-                    // an end.
+                    // A client that closed its side earlier may still be reading replies, and this wait is
+                    // bounded, so keep its connection.
                     let ends_with_client = !self.input_is_over;
                     if let Err(then) = self.while_connected(released, ends_with_client, true).await? {
                         return Ok(then);
@@ -435,7 +437,8 @@ impl Connection {
         true
     }
 
-    /// Whether the client may stay. Kills it if a change of the users requires that, or may have been missed.
+    /// Whether the client may stay. Kills it if a change of the ACL users requires that, or if it may have
+    /// missed such a change.
     fn may_stay(&mut self) -> bool {
         let node = &self.worker.node;
         let knows_users =
@@ -492,8 +495,8 @@ enum StopReason {
     /// The reply comes later. With `Some(length)` in bytes, the request stays in the input until then, and
     /// may run again on another master. With `None` it is already consumed.
     Later(LaterReply, Option<usize>),
-    /// The next request, of this length in bytes, is blocked until there is something to take. It counts as
-    /// run once it has its answer.
+    /// The next request, of this length in bytes, blocks until data arrive (BLPOP …). It stays in the input
+    /// until it has its answer.
     Blocked(Box<BlockedRequest>, usize),
     /// The next request may not run before this future ends (CLIENT PAUSE, a handover).
     RetryAfter(Delay),

@@ -48,8 +48,9 @@ impl Connection {
     /// `None`: it cannot move, and its connection is closed.
     pub(super) async fn leave(&mut self) -> io::Result<Option<Box<Carried>>> {
         let (node, info) = (self.worker.node.clone(), self.session.info.clone());
-        // Wait for held messages: their publishers are told that this subscriber got them. The successor may
-        // recall the session before this node knows that it is a replica; its slots are closed by then.
+        // Wait for held messages: their publishers are told that this subscriber got them. Also test for
+        // closed slots: the successor may recall the session before this node knows that it is a replica, but
+        // this node's slots are closed by then.
         while self.session.subscriptions.count() > 0
             && (node.is_replica() || !node.store.slots().are_open_to_commands())
             && node.service.workers_with_messages.load(Acquire) > 0

@@ -157,7 +157,8 @@ impl PsyncConnection<'_> {
         // After SYNC a client sends no acknowledgements, so the bytes sent count as its offset.
         let is_silent = self.connection.session.psync_replica.goes_on_at.is_none();
         loop {
-            // A former master sends nothing until it has met its successor: it may have discarded records.
+            // A former master sends nothing until its link to the new master is up: its log may still end in
+            // records that the failover has discarded.
             let is_adrift = self
                 .node
                 .replication()

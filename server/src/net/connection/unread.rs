@@ -43,8 +43,8 @@ impl Unread {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// Marks `bytes` at the front as run. Their memory is freed once they are more than the rest, so that a
-    /// long pipeline is not moved for each of its commands.
+    /// Marks `bytes` at the front as run. Consumed bytes are removed only once they outnumber the remaining
+    /// ones, so that a long pipeline is not moved for each of its commands.
     pub fn run(&mut self, bytes: usize) {
         self.done += bytes;
         if self.done == self.bytes.len() {

@@ -69,8 +69,8 @@ impl Connection {
         self.wait_while(is_full).await
     }
 
-    /// Waits until subscribers have got everything that the client has published. That takes as long as the
-    /// replies before it wait for the log.
+    /// Waits until subscribers have got everything that the client has published. The messages are held back
+    /// as long as the client's earlier replies wait for the log.
     ///
     /// # Errors
     /// As [`Self::drain_below`].
@@ -120,7 +120,8 @@ impl Connection {
                 session.info.query_buffer_bytes.store(unread.len(), Ordering::Relaxed);
             }
         }
-        // Check only blocked clients. Other waits finish, so a client that deletes its user gets the reply.
+        // Recheck the user only of a blocked client. Other waits end by themselves, and a client that deletes
+        // its own user must still get the reply.
         if self.session.info.blocked.lock().is_some() {
             self.may_stay();
         }

@@ -114,7 +114,8 @@ fn a_deleted_set_comes_back_only_when_its_old_parts_are_gone() {
     assert_eq!(name(), Ok(()));
 }
 
-/// A request on a broken connection runs late, after it was sent again on another one.
+/// A request that was resent on a new connection may still run later on the broken one. It must not delete
+/// data of a set that was restored meanwhile.
 #[test]
 fn late_requests_take_nothing_from_a_set_that_has_come_back() {
     let (masters, directory) = (AllMasters::new(), Directory { parts: 1, ..Directory::new(SetId(8)) });

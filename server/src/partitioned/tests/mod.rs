@@ -28,7 +28,7 @@ const MASTERS: usize = 3;
 /// What other clients do between two rounds of questions.
 type Others = Box<dyn FnMut(&mut CommandTester)>;
 
-/// All masters in one.
+/// A test double that plays all masters.
 struct AllMasters {
     slots: RefCell<CommandTester>,
     /// The master of this slot does not answer.
@@ -284,7 +284,7 @@ fn random_commands_have_the_replies_of_an_ordinary_sorted_set() {
 #[test]
 fn members_are_found_by_rank_anywhere_in_a_large_set() {
     const MEMBERS: u32 = 30_000;
-    // Each member with a score of its own, a few members with each score, many, or all with the same one.
+    // The cases: unique scores, a few members per score, many members per score, and one score for all.
     for (scores, parts, one_by_one) in [
         (1 << 30, 60, false),
         (MEMBERS / 3, 6, false),
@@ -316,7 +316,7 @@ fn members_are_found_by_rank_anywhere_in_a_large_set() {
     }
 }
 
-/// A partitioned set of so many members. The member with this number has ten times the number as its score.
+/// A partitioned set with `members` members. Member number n has the score 10 × n.
 fn filled(members: usize) -> (AllMasters, Directory) {
     let (masters, directory) = (AllMasters::new(), Directory::new(SetId(10)));
     for first in (0..members).step_by(500) {
@@ -360,7 +360,7 @@ fn ranks_take_a_short_answer_of_each_master_in_each_round() {
 fn the_last_round_decides_when_members_come_and_go_between_the_rounds() {
     const MEMBERS: usize = 30_000;
     let (masters, directory) = filled(MEMBERS);
-    // Some are before all others, and change their ranks. Some are between the others.
+    // Some new members sort before all existing ones and shift their ranks. Others fall in between.
     let first = (0..200).map(|number| (-1, format!("first {number}")));
     let between = (0..MEMBERS).step_by(150).map(|number| (10 * number as i64 + 5, format!("after {number}")));
     let mut changes: BTreeMap<usize, [Vec<Vec<u8>>; 2]> = BTreeMap::new();
@@ -616,7 +616,8 @@ fn other_nodes_may_ask_for_several_parts_at_once_when_all_of_them_are_open_and_h
         let found = client.call(&command);
         assert!(found.contains(reply), "{command}: {found}");
     }
-    // Among several slots, one that is coming in from another shard would be taken as empty.
+    // A request for several slots must be refused while one is still migrating here, or it would read as
+    // empty.
     cluster
         .node
         .store

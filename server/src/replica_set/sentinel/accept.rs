@@ -110,7 +110,7 @@ async fn accept(port: Rc<Port>, listener: Bound) {
                 platform::sleep_ms(1000).await;
             }
         }
-        // Lets a closed connection release its descriptor, and connections with a request run.
+        // Yield, so that a closed connection releases its descriptor and pending requests can run.
         tokio::task::yield_now().await;
     }
 }
@@ -123,7 +123,7 @@ fn admit(port: &Rc<Port>, stream: TcpStream, address: SocketAddr) -> io::Result<
     };
     if let Some(text) = refusal {
         node.stats.rejected_connections.add(1);
-        // A client must complete the TLS handshake before it could read the reason.
+        // With TLS, send no error text: the client could read it only after a handshake.
         return if port.tls.is_some() { Ok(()) } else { platform::write_at_once(stream, text.as_bytes()) };
     }
     platform::configure(&stream, config.tcp_keepalive)?;

@@ -455,7 +455,7 @@ mod tests {
         let cluster = test.node.replica_set().expect("a replica set");
         let newest = || Topology::of(&cluster.view(), &test.node.config.snapshot());
         wait_until("it is the master", || newest().standing == Standing::Current && !newest().is_changing());
-        // Nothing updates it, as just after a pause of the process.
+        // Nothing updates this topology, so it goes stale as it does while the process is paused.
         let (_sender, topology) = watch::channel(Arc::new(newest()));
         let mut client = Client::new(test.node.clone(), cluster.clone(), topology, test.client().session);
         let mut ask = || {

@@ -151,7 +151,7 @@ impl Topology {
                 let own_name = if is_replica { it.shown() } else { it.id.to_string() };
                 let text = format!("{} {own_name} {} @ {of_master}", &channel[1..], address(it));
                 let known = known.iter().find(|old| address(old) == address(it));
-                // The replicas of a new master are all new.
+                // After a change of master, all replicas are announced as new.
                 let known = known.filter(|_| !(is_replica && has_switched));
                 if known.is_none() {
                     events.push((channel, text.clone()));

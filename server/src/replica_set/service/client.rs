@@ -67,8 +67,9 @@ pub async fn serve(worker: Rc<Worker>, links: Rc<Links>, stream: ClientStream, c
     Box::pin(platform::within_ms(LINGER_MS, discard)).await;
 }
 
-/// Waits for a master, and begins a session epoch with it. Returns its epoch, and the link to it unless it is
-/// this node. `None`: no master came in time, or the client has left; its pending requests do not run.
+/// Waits for a master, and binds the session to that master's epoch (the *session epoch*). Returns the epoch,
+/// and the link to the master unless this node is the master. `None`: no master came in time, or the client
+/// has left; its pending requests do not run.
 async fn find_master(
     worker: &Worker,
     links: &Rc<Links>,

@@ -23,15 +23,16 @@ use crate::node::service_state::{ServiceRoute, ServiceTarget};
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
 
-/// If only this member cannot reach the master, it closes the port after this many ms. A master that no
-/// member reaches counts as failed sooner.
+/// If only this member cannot reach the master, it closes the port after this many ms. If no member reaches
+/// the master, it is declared failed before that.
 const SUSPECTED_MS_MAX: u64 = 2000;
 /// A recalled session that has not left after this many ms is closed: its client is not reading replies.
 const MOVE_MS_MAX: u64 = 10_000;
 /// A member that stops waits this long for its clients to get their last replies.
 const STOP_MS_MAX: u64 = 5000;
-/// A stopping member closes a connection after it has been idle for this time. A close between the commands
-/// of one task ends some applications, such as RQ's workers. When idle or blocked, they reconnect.
+/// A stopping member closes a connection after it has been idle for this time. Some applications, such as
+/// RQ's workers, exit if the connection closes between the commands of one job. If it closes while they are
+/// idle or blocked, they reconnect.
 const QUIET_MS: u64 = 200;
 /// The required idle time is halved at this interval, so a busy client is closed in one of its longest
 /// pauses.
@@ -243,7 +244,7 @@ pub async fn close_clients(node: &Node) {
     };
     platform::within_ms(QUIET_TIMEOUT_MS, all_moved).await;
     node.service.service_route.send_modify(|service_route| service_route.target = ServiceTarget::STOPPING);
-    // After a handover, the other members recall the sessions that they forward here.
+    // After a handover, do not close forwarded sessions: the members that forward them recall them.
     let is_to_close = |client: &Arc<ClientInfo>| client.socket.get().is_some() || !node.is_replica();
     // When one connection of a Celery worker closes, it drops the others, and with them a job that BRPOP has
     // just delivered. So before any close, withhold new jobs and leave time to confirm the last ones.

@@ -217,8 +217,8 @@ impl ReplyGate {
             }
         }
         let reached = log.positions().reached(level);
-        // Read after the position. A truncation raises the era before it moves the positions, so a position
-        // from after it is never mistaken for an earlier one.
+        // Read the era after the position. A truncation raises the era before it moves the positions, so a
+        // position from after a truncation is never paired with the old era.
         let era = log.positions().era();
         if self.era.replace(era) != era {
             // The changes that these replies show were rolled back: this node was no longer the master when
@@ -271,8 +271,8 @@ impl ReplyGate {
         self.writes.take()
     }
 
-    /// Sends the beginning of each open output with one system call for all of them. Returns the bytes sent
-    /// of each. That may be less than everything, or nothing. The caller sends the rest one by one.
+    /// Sends the released bytes of all `due` outlets with one system call. Returns the number of bytes sent
+    /// per outlet, which may be only a part of them, or 0. The caller sends the rest one by one.
     fn send_batch(&self, due: &[Rc<Outlet>]) -> Vec<usize> {
         let mut sender = self.sender.borrow_mut();
         if due.len() < 2 || !sender.is_available() {

@@ -56,9 +56,9 @@ impl Output {
     pub fn gate(&mut self, lsn: Lsn) {
         let end = self.bytes.len();
         match self.gates.back_mut() {
-            // Merge with the previous gate in two cases. It waits for the same or a later LSN, and replies
-            // stay in order. Or both replies wait for unwritten records: one log write covers both, so they
-            // are released together.
+            // Merge with the previous gate if that gate waits for the same or a later LSN, because replies
+            // stay in order anyway. Also merge if both replies wait for unwritten records: one log write
+            // covers both, so they are released together.
             Some((last_end, last_lsn)) if *last_lsn >= lsn || *last_lsn > self.written => {
                 *last_end = end;
                 *last_lsn = lsn.max(*last_lsn);
@@ -153,7 +153,7 @@ impl Output {
         count
     }
 
-    /// Frees the memory of sent bytes once they are more than the unsent ones. Otherwise the buffer of a
+    /// Removes the sent bytes from the buffer once they outnumber the unsent ones. Otherwise the buffer of a
     /// client that always has some output left would only grow.
     fn free_sent(&mut self) {
         if self.sent == self.bytes.len() {

@@ -84,7 +84,7 @@ fn a_second_writer_is_noticed_wherever_it_begins_and_a_restore_asks_until_one_is
         assert_eq!(digests(&objects, &before.0).unwrap(), before.1);
         assert!(is_verified(&objects));
 
-        // A copy that still runs is not overruled for good, even if it writes nothing.
+        // If the copied node is still running, the archive forks again, even if that node has no new writes.
         copy.upload(RARELY);
         assert!(matches!(digests(&objects, &Moment::Newest), Err(PlanError::Forked(_))));
     }
@@ -382,7 +382,7 @@ fn a_key_that_is_removed_too_early_is_reported_until_it_is_back() {
     *file.lock() = format!("{new}\n{old}");
     shard.push("list");
     shard.upload(ALWAYS);
-    // A look reads nothing that needs the old key.
+    // Remove the old key. Only a check that re-reads old objects notices that.
     *file.lock() = new.clone();
     let shards = [shard.store.shard_id()].into();
     let role = Role { cluster: CLUSTER, leads: true, slots: SlotRange::fold(SlotId::all()), shards };

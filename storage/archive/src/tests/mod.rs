@@ -28,7 +28,8 @@ use crate::restore::{Rehearsal, Restored, restore, rounds};
 use crate::upload::{Role, Settings, Uploader};
 
 const CLUSTER: ClusterId = ClusterId([7; 20]);
-/// Bytes of log after which an index is due, unless the images have more.
+/// Values for `index_bytes`: an index is due after this many bytes of log, or after the size of the images if
+/// that is larger.
 const RARELY: u64 = u64::MAX;
 const ALWAYS: u64 = 0;
 

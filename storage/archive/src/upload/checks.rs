@@ -1,8 +1,9 @@
 //! Schedules checks of the archive, and repairs the damage that they find.
 //!
-//! A *look* lists only what the newest moment needs. It costs three listings, and can only raise a doubt. A
-//! *check* (`check.rs`) lists the whole shard, and only a check without findings ends a doubt. Missing log is
-//! uploaded again while the node has it; everything else is repaired by a new index.
+//! A *look* lists only the objects needed to restore the newest moment. It costs three listings, and can only
+//! raise a suspicion of damage (`doubt`). A *check* (`check.rs`) lists the whole shard, and only a check
+//! without findings clears the suspicion. Missing log is uploaded again while the node has it; everything
+//! else is repaired by a new index.
 
 use std::sync::Arc;
 
@@ -23,11 +24,11 @@ use crate::timeline::{self, ShardListing};
 
 /// Number of names that one listing request returns.
 const NAMES_PER_REQUEST: usize = 1000;
-/// Pause between looks, in multiples of `archive-delay` per request of the last look.
+/// The pause between looks is this factor × `archive-delay` × the number of requests in the last look.
 const LOOK_DELAYS: u64 = 5;
-/// As `LOOK_DELAYS`, for a check. One object is also re-read in this time.
+/// As `LOOK_DELAYS`, for checks. Checks also re-read one object per this many `archive-delay` periods.
 const CHECK_DELAYS: u64 = 3;
-/// Old objects are deleted this often, so no check waits for longer.
+/// Interval at which a check deletes old objects. It is also the longest pause between checks.
 const PRUNE_PERIOD_MS: u64 = 3_600_000;
 /// The first pause after a failed check, or while an expected object is absent.
 const RETRY_MS: u64 = 500;
@@ -35,18 +36,18 @@ const RETRY_MS: u64 = 500;
 /// What is wrong with the archive, as far as this node has seen.
 #[derive(Clone, Default, Debug)]
 pub struct Verdict {
-    /// The numbers of the timelines in which the shard has another log than this node's.
+    /// Numbers of the shard's timelines whose log differs from this node's log.
     pub rivals: Vec<u64>,
-    /// Shards with slots for which this node sees nothing in the storage. A replica lists its own shard, also
-    /// when nothing has changed there for minutes.
+    /// Shards that own slots but have no objects that this node can see. A replica reports only its own shard
+    /// here, and does so also when that shard's `complete` object has not changed for minutes.
     pub absent: Vec<ShardId>,
     /// Why this node cannot read another shard's uploads. No restore could then read both shards.
     pub other_key: Option<String>,
-    /// What the newest moment may lack, until that is repaired and checked.
+    /// Describes damage that may prevent restoring the newest moment. Set until a check confirms the repair.
     pub damage: Option<String>,
     /// The master is checking or repairing that damage, and needs no help.
     pub is_reuploading: bool,
-    /// Moments that `archive-keep` promises are lost up to this time, ms since 1970.
+    /// Moments up to this time cannot be restored, although `archive-keep` promises them; ms since 1970.
     pub lost_until_ms: Option<u64>,
     /// Why the last check has failed.
     pub error: Option<ArchiveError>,
@@ -84,7 +85,7 @@ pub(super) struct Checks {
 }
 
 impl Checks {
-    /// Forgets what was found about a timeline. A repair goes on in the next one.
+    /// Discards the findings about the current timeline. A running repair continues in the next timeline.
     pub(super) fn reset(&mut self) {
         let Verdict { is_repairing, repaired, .. } = std::mem::take(&mut self.verdict);
         *self = Self {
@@ -96,7 +97,7 @@ impl Checks {
         };
     }
 
-    /// Makes a look due, and a check if the last one has failed.
+    /// Schedules a look at once, and also a check if the last check failed.
     pub(super) fn hurry(&mut self) {
         self.next_look_ms = 0;
         if self.verdict.error.is_some() {
@@ -159,7 +160,7 @@ impl Checks {
                 .unwrap_or_else(|| timeline::Timeline { id, ..Default::default() });
             let read = timeline.read_index(objects, *name);
             if let Err(ArchiveError::Damaged { object, .. }) = &read {
-                // Otherwise the check would treat the object as valid if it is listed.
+                // Mark the index as garbled, or the check would accept it just because it is listed.
                 leading.has_news |= leading.complete.garbled.insert(object.clone());
             }
             let whole = read
@@ -226,7 +227,7 @@ impl Checks {
             let units = (now_ms - since_ms) / unit_ms;
             self.credited = Some((since_ms + units * unit_ms, uploaded_bytes));
             let requests = units.min(PRUNE_PERIOD_MS.div_ceil(unit_ms)) * settings.reading;
-            // Bytes that were not used are not saved up.
+            // An unused byte budget does not carry over to the next check.
             let bytes = (requests << 20) + (uploaded_bytes - since_bytes) / 4;
             (self.memory.requests, self.memory.bytes) = (requests, self.memory.bytes.min(0) + bytes as i64);
         }
@@ -287,7 +288,8 @@ impl Checks {
         complete
             .succeeds
             .retain(|tip| found.others.iter().chain(&found.missed).any(|other| other.number == tip.number));
-        // Claim the timeline back, but only with slots: without them a master has no lease, and may be stale.
+        // Reclaim the timeline only if the shard owns slots: a master without slots has no lease, and may be
+        // stale.
         if found.is_succeeded && !role.slots.is_empty() {
             complete.claim.turn = complete.claim.turn.saturating_add(1);
         }

@@ -13,12 +13,13 @@ use crate::contents::{self, ImageObject, ImagePart, Index, Row, epoch_before};
 use crate::error::Result;
 use crate::names::{IndexName, Object, PASSES_PER_MS};
 
-/// A new index is due once the last one is this old and has log after it. An object of this age is not reused
-/// if one of its images is outdated. So two indexes later no deleted value is needed any more. With the hour
-/// between two prunings, the value is gone within a day after `archive-keep`.
+/// Bounds how long a deleted value stays in the archive. A new index is due once the last one is this old and
+/// has log after it. An object of this age is not reused if one of its images is outdated. So two indexes
+/// after a deletion, no index refers to the value. Pruning runs hourly, so the value is gone within
+/// `archive-keep` plus one day.
 const OUTDATED_MS_MAX: u64 = 10 * 3_600_000;
-/// An older object is never reused. So a moment stays restorable under a bucket rule that keeps objects this
-/// much longer than the moment's age.
+/// An image object older than this is never reused. So a bucket lifecycle rule must keep objects this much
+/// longer than the period that is to stay restorable.
 const REUSED_MS_MAX: u64 = 7 * 86_400_000;
 
 /// Whether an index is due.
@@ -199,7 +200,7 @@ impl Pass {
         Ok(())
     }
 
-    /// Uploads the open object if it has at least this many bytes. It stays open if that fails.
+    /// Uploads the open object if it has at least `full` bytes. The object stays open if the upload fails.
     fn upload_if_full(&mut self, step: &mut Step<'_>, leading: &Leading, full: usize) -> Result<bool> {
         let Some((place, bytes)) = self.open.as_ref().filter(|(_, bytes)| bytes.len() >= full) else {
             return Ok(false);

@@ -1,7 +1,7 @@
-//! Uploads one shard: its log, and now and then the images of the slots that have changed. Only a master does
-//! it, and only with log that is committed and on its own disk. So the same LSN in the same epoch is always
-//! the same bytes, and an old master's last upload does no harm. Any other second writer is noticed by its
-//! claim, before the next upload.
+//! Uploads one shard: its log, and now and then the images of the slots that have changed. Only a master
+//! uploads, and only log that is committed and on its own disk. So the same LSN in the same epoch is always
+//! the same bytes, and an old master's last upload does no harm. Before each upload, the master reads the
+//! claim in the timeline's `complete` object to detect any other writer.
 
 /// The state of a step, and the upload of log.
 mod step;
@@ -44,7 +44,7 @@ pub struct Uploader {
     leading: Option<Leading>,
     /// The timeline that this master had to leave; kept until it has a new one.
     left: Option<Leading>,
-    /// The index that is being made for that timeline.
+    /// The pass that is building the next index.
     pass: Option<Pass>,
     /// When `complete` is written or read next, monotonic clock, ms.
     next_complete_ms: u64,
@@ -121,7 +121,7 @@ impl Uploader {
         self.step(store, role, settings).map(|_| true)
     }
 
-    /// Does what is due, about one object's worth. Returns whether more is due at once.
+    /// Does the work that is due, uploading about one object at most. Returns whether more is due at once.
     ///
     /// # Errors
     /// When the storage or the node's own disk fails. The next step tries again.

@@ -1,5 +1,6 @@
-//! Finds where a new master continues the archive: in a timeline whose log is the beginning of its own, or in
-//! a new one. The master claims that timeline before it uploads anything else. No other log is ever replaced.
+//! Finds where a new master continues the archive: in a timeline whose log is a prefix of the master's log,
+//! or in a new timeline. The master claims that timeline before it uploads anything else. No other log is
+//! ever replaced.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,8 @@ use crate::objects::Objects;
 use crate::timeline::{ShardListing, Timeline};
 use crate::validity::KnownIndexes;
 
-/// A cluster's new master continues a timeline whose end it lacks, if that end spans no more than this time.
+/// In a cluster, a new master that lacks a timeline's last records still continues that timeline, if those
+/// records span at most this time.
 const LOST_MS_MAX: u64 = 30_000;
 
 /// How a timeline relates to a node's log.
@@ -31,7 +33,8 @@ enum Relation {
     Diverges,
 }
 
-/// The shard's newest `complete` among its heads. The highest-numbered timeline may have been abandoned.
+/// The newest `complete` object among the shard's heads (timelines without a successor). The highest-numbered
+/// timeline may have been abandoned.
 pub(super) fn newest_complete(timelines: &[Timeline]) -> Option<&Complete> {
     let completes = heads(timelines).into_iter().filter_map(|timeline| timeline.complete.as_ref());
     completes.max_by_key(|complete| complete.at_ms)
@@ -90,8 +93,9 @@ pub(super) fn begin(
     });
     let own = continued.and_then(|(timeline, _)| timeline.complete.clone());
     let (is_new, mut complete) = (own.is_none(), own.unwrap_or_else(|| inherited(&timelines, id)));
-    // Succeed the other heads only if there is no fork, which is for the operator to resolve. Exception: if
-    // this timeline's `complete` was lost, the operator may already have chosen it.
+    // Record this timeline as the successor of the other heads, unless there is a fork, which the operator
+    // must resolve. Exception: if this timeline's `complete` was lost, the operator may already have chosen
+    // this timeline.
     let others: Vec<&Timeline> = tops.iter().copied().filter(|head| head.id != id).collect();
     if tops.len() == 1 || is_new && continued.is_some() {
         for head in others.iter().filter(|head| relation_to(head) != Relation::Diverges) {
@@ -230,7 +234,8 @@ fn relation(log: &Log, objects: &dyn Objects, timeline: &Timeline, is_lone: bool
     let of_index = || timeline.indexes.iter().find(|index| index.end == at).map(|index| index.epoch);
     let is_same_epoch =
         chunk.map(|chunk| chunk.name.epoch).or_else(of_index) == Some(epoch_before(&history, at));
-    // A lone node must not cut off the timeline's end: its writer is not fenced, and may still be running.
+    // A lone node must not cut off the timeline's end: the node that wrote that end is not fenced, and may
+    // still be running.
     let lacks_end = at < timeline.end();
     if !is_same_epoch || at > log.positions().written_lsn() || lacks_end && (is_lone || chunk.is_none()) {
         return Ok(Relation::Diverges);
@@ -264,8 +269,8 @@ fn relation(log: &Log, objects: &dyn Objects, timeline: &Timeline, is_lone: bool
     })
 }
 
-/// Adopts the timeline's newest index, if its images and all log since are there. Returns the time since
-/// which nothing is missing, ms since 1970.
+/// Adopts the timeline's newest index, if its images and all log since are there. Returns the time from which
+/// every moment can be restored, ms since 1970.
 fn take_over(objects: &dyn Objects, mut timeline: Timeline, leading: &mut Leading) -> Result<Option<u64>> {
     let archived = leading.archived;
     if timeline.indexes.first().is_some_and(|index| index.end > archived) {

@@ -14,7 +14,8 @@ use crate::timeline::CLOCKS_DIFFER_MS_MAX;
 /// An unchanged setup is rewritten after this time, so that a bucket rule never expires the only copy.
 const RENEWAL_MS: u64 = 12 * 3_600_000;
 
-/// Whether a setup needs no renewal. One dated in the future does: it would not cover the present.
+/// Whether a setup is recent enough to need no rewrite. A setup dated in the future must be rewritten,
+/// because it does not apply to the present.
 fn is_recent(name: SetupName) -> bool {
     let now_ms = clock::wall_clock_ms();
     (now_ms.saturating_sub(RENEWAL_MS)..now_ms + CLOCKS_DIFFER_MS_MAX).contains(&name.at_ms)
@@ -50,7 +51,8 @@ impl Step<'_> {
         let name = match newest {
             Some(newest) if is_recent(newest) && stored.as_ref() == Some(&**wanted) => newest,
             _ => {
-                // Avoid 0 if earlier setups may be lost: setup 0 applies to all older moments too.
+                // Start at 1 if earlier setups may be lost, because a restore applies setup 0 to all older
+                // moments too.
                 let number =
                     newest.map_or(leading.was_undescribed.into(), |newest| newest.number.saturating_add(1));
                 let name = SetupName { number, at_ms: clock::wall_clock_ms() };

@@ -18,13 +18,14 @@ use crate::timeline::DISORDER_MS_MAX;
 
 /// An object is uploaded when it has about this many bytes.
 pub(super) const OBJECT_BYTES: usize = 8 << 20;
-/// A smaller chunk of log counts as this many bytes towards the next index: each request costs time.
+/// When deciding whether an index is due, each chunk of log counts as at least this many bytes, because every
+/// chunk costs a restore one request.
 pub(super) const CHUNK_WEIGHT_MIN: u64 = 1 << 20;
 
 /// The node's role, as far as the archive needs it.
 #[derive(Clone, Default, Debug)]
 pub struct Role {
-    /// Its cluster; without one, the id of its shard.
+    /// The node's cluster id; for a lone node, its shard id.
     pub cluster: ClusterId,
     /// The node is its shard's master now.
     pub leads: bool,
@@ -39,13 +40,14 @@ pub struct Role {
 pub struct Settings {
     /// How long an acknowledged write may be missing from the archive, ms.
     pub delay_ms: u64,
-    /// An index is due once the log since the last one reaches both this size and that of all images.
+    /// An index is due once the log since the last index is at least this large, and at least as large as all
+    /// images together.
     pub index_bytes: u64,
     /// This is a backup: it gets one index, and no log from before that.
     pub is_backup: bool,
     /// Every moment up to this age is kept, ms; `None`: nothing is deleted.
     pub keep_ms: Option<u64>,
-    /// How much the checks re-read. With 1 they read one object and 1 MB per three times `delay_ms`, plus a
+    /// Scales how much the checks re-read. With 1 they read one object and 1 MB every 3 × `delay_ms`, plus a
     /// quarter of the uploaded bytes.
     pub reading: u64,
 }
@@ -80,9 +82,10 @@ pub(super) struct Leading {
     pub(super) index: Option<(IndexName, Index)>,
     /// The index's objects contain images that the index does not use.
     pub(super) has_outdated_images: bool,
-    /// Bytes of log since that index, with each chunk counted as at least `CHUNK_WEIGHT_MIN`.
+    /// Bytes of log since `index`, with each chunk counted as at least `CHUNK_WEIGHT_MIN`.
     pub(super) weight: u64,
-    /// The running round: the end of the log to upload, and the time at which the log ended there.
+    /// The running upload round: its target LSN, which was the log's end when the round began, and that
+    /// wall-clock time.
     pub(super) round: Option<(Lsn, u64)>,
     /// When the next round begins, monotonic clock, ms.
     pub(super) next_round_ms: u64,
@@ -98,7 +101,7 @@ pub(super) struct Leading {
     pub(super) was_undescribed: bool,
     /// The index can no longer restore the newest moment. Its rows with missing images were removed.
     pub(super) needs_index: bool,
-    /// Why the storage may lack objects. The next check finds out.
+    /// A reason to suspect that objects are missing. The next check confirms or clears it.
     pub(super) doubt: Option<String>,
     /// The shards that had slots at the last step.
     pub(super) shards: BTreeSet<ShardId>,
@@ -125,7 +128,8 @@ pub(super) struct Step<'s> {
     pub(super) settings: Settings,
 }
 
-/// The shards of `before` and those that have slots now, each with the time since which it has had none.
+/// The shards in `before` plus those that own slots now. A shard without slots comes with the time when it
+/// was first seen without any.
 pub(super) fn known_shards(before: &Complete, role: &Role) -> Vec<(contents::ShardBytes, Option<u64>)> {
     let gone = before.shards.iter().filter(|(shard, _)| !role.shards.contains(&ShardId(*shard)));
     let gone = gone.map(|&(shard, since_ms)| (shard, since_ms.or_else(|| Some(clock::wall_clock_ms()))));
@@ -223,7 +227,7 @@ impl Step<'_> {
             }
         }
         if let Some((_, at_ms)) = leading.round.take_if(|(end, _)| leading.archived >= *end) {
-            // Keep a later `complete_ms`: a delayed round has also uploaded records after its end.
+            // Do not lower `complete_ms`: a delayed round may have uploaded records beyond its target LSN.
             let known_ms = Some(self.progress.complete_ms).filter(|ms| *ms <= clock::wall_clock_ms());
             self.progress.complete_ms = at_ms.max(known_ms.unwrap_or_default());
         }

@@ -87,7 +87,7 @@ impl ImageBuilder {
         put_entry(&mut self.raw, key, expiry_ms, value, true);
     }
 
-    /// Turns the entries into chunks as far as they fill whole ones.
+    /// Packs the buffered entries into full chunks. The remainder stays buffered.
     pub fn pack(&mut self) {
         self.cut_chunks(false);
     }

@@ -127,7 +127,7 @@ pub struct Entry<'a> {
     pub expiry_ms: Option<u64>,
     /// The key's value, in the value format.
     pub value: &'a [u8],
-    /// Whether the value is a further part, to be added to what the key holds.
+    /// Whether `value` is a further part, to be added to the key's existing value.
     pub is_more: bool,
 }
 

@@ -3,8 +3,8 @@
 //! manifest is then rebuilt from the image files, which describe themselves.
 //!
 //! So nothing relies on the state. An image file is removed only when durable files have newer images of all
-//! its slots. The log is shortened only when the directory's header says how much of it the images cover, and
-//! with that the header gets their [`ImageTally`]. A start decides by this table:
+//! its slots. Log is removed only after the directory's header has recorded the covered LSN, together with
+//! the images' [`ImageTally`]. A start decides by this table:
 //!
 //! | small state | image files | meaning and action |
 //! |---|---|---|
@@ -50,7 +50,7 @@ pub enum ManifestError {
     /// Something in the data directory cannot be moved or changed.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// All images were declared void while these were being made.
+    /// `void_all` invalidated all images while the images in this file were being made.
     #[error("image file {file} was declared void while it was written; its images are not used")]
     Voided {
         /// Number of the image file.
@@ -119,8 +119,8 @@ impl Manifest {
         Self::open_with(dir, false)
     }
 
-    /// As [`Self::open`], but image files may be missing or cut. Their images cannot be loaded. If the
-    /// small state does not say which these were, [`Self::check_tally`] fails.
+    /// As [`Self::open`], but image files may be missing or truncated. Their images cannot be loaded. If the
+    /// small state does not say which images were lost, [`Self::check_tally`] fails.
     ///
     /// # Errors
     /// When a file cannot be scanned and the small state is of no use either.
@@ -133,8 +133,8 @@ impl Manifest {
         let images_from = dir.identity().images_from;
         let mut found = image_files::list(&directory, true)?;
         remove_void(&directory, &mut found, images_from)?;
-        // A process that died before it could sync the directory may have left names that are not durable.
-        // Rows must not refer to such files.
+        // A process that died before it could sync the directory may have left file names that are not
+        // durable. Rows must not refer to such files.
         files::sync_directory(&directory).map_err(image_files::io_error("sync", &directory))?;
 
         let (state, known) = open_or_replace_state(&dir)?;
@@ -155,15 +155,15 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// As [`Self::open`], for a directory whose images are all void, because the copy of which they are a
-    /// part was not finished. It does not matter whether they can be read, or are there at all.
+    /// As [`Self::open`], for a directory whose images are all void, because they belong to an unfinished
+    /// full copy. It does not matter whether they can be read, or are there at all.
     ///
     /// # Errors
     /// When the directory cannot be changed, or the small state fails even after it was rebuilt.
     pub fn open_void(dir: Arc<DataDir>) -> Result<Self, ManifestError> {
         let newest_known = match NodeState::open(&dir.state()) {
             Ok((_, rows)) => rows.newest_file,
-            // [`Self::open`] finds this, too, and builds the state anew.
+            // [`Self::open`] gets the same error below, and rebuilds the state.
             Err(_) => 0,
         };
         let found = image_files::list(&dir.images(), false)?;
@@ -182,7 +182,8 @@ impl Manifest {
         let (directory, images_from) = (dir.images(), dir.identity().images_from);
         let (state, known) = open_or_replace_state(&dir)?;
         let found = image_files::list(&directory, false)?;
-        // Images that are only outdated may be loaded after all, so their rows must not be stale.
+        // If the directory is merely marked `outdated`, its images may still be loaded later. So bring the
+        // rows up to date with the image files where possible.
         let (state, rows) = match rebuild_if_stale(&dir, &known, &found, false) {
             Ok(Some(rows)) => (store_all(&dir, state, &rows)?, rows),
             Ok(None) | Err(_) => (state, known),
@@ -198,12 +199,12 @@ impl Manifest {
         self.current.lock().rows.clone()
     }
 
-    /// The newest image of this slot, or of this other content.
+    /// The row of the newest image of the slot `of`.
     pub fn row(&self, of: ImageOf) -> Option<ImageRow> {
         self.current.lock().rows.rows.get(&of).copied()
     }
 
-    /// Whether a newest image is in the file with this number.
+    /// Whether file `number` holds the newest image of any slot.
     pub fn needs_file(&self, number: u64) -> bool {
         self.current.lock().rows.rows.values().any(|row| row.file == number)
     }
@@ -228,7 +229,7 @@ impl Manifest {
         Ok(self.dir.raise_covered_lsn(lsn, tally_of(&current.rows))?)
     }
 
-    /// Notes the tally of the images in the directory's header, so that the loss of any of their files shows
+    /// Notes the tally of the images in the directory's header, so that a lost image file is detected even
     /// without the small state.
     ///
     /// # Errors
@@ -237,7 +238,7 @@ impl Manifest {
         self.raise_covered_lsn(Lsn::ZERO)
     }
 
-    /// Checks that the rows are not older than the directory's header. They can be after
+    /// Checks that the rows reach the tally in the directory's header. They may fall short after
     /// [`Self::open_despite_losses`] and [`Self::open_unusable`].
     ///
     /// # Errors
@@ -273,9 +274,8 @@ impl Manifest {
         self.commit_locked(current, changes, newest_file)
     }
 
-    /// As [`Self::commit`], for images that were moved from the places in `was` to those in `moved`, in file
-    /// `newest_file`. `moved` may have fewer rows than `was`. A row that has changed since then stays as it
-    /// is.
+    /// As [`Self::commit`], for images that were copied into file `newest_file`. `was` has their old rows and
+    /// `moved` their new ones; `moved` may have fewer. A row that no longer matches `was` is left unchanged.
     ///
     /// # Errors
     /// As [`Self::commit`].
@@ -348,9 +348,9 @@ impl Manifest {
         Ok(())
     }
 
-    /// The node's small state. One that has failed (full disk, failed sync) is quarantined and replaced by a
-    /// new one with the same `rows`, because sled does not recover from a failure by itself, and because it
-    /// is unknown what it has really synced.
+    /// Returns the node's small state. If it has failed (full disk, failed sync), it is first quarantined and
+    /// replaced by a new state with the same `rows`, because sled does not recover from a failure by itself,
+    /// and because it is unknown what it has really synced.
     fn working_state(&self, rows: &ImageRows) -> Result<Arc<NodeState>, ManifestError> {
         let mut state = self.state.lock();
         let Some(failure) = state.failure() else { return Ok(state.clone()) };
@@ -358,7 +358,7 @@ impl Manifest {
         Ok(state.clone())
     }
 
-    /// How much is in use of each image file to which rows point.
+    /// The usage of each image file that a row refers to, by file number.
     ///
     /// # Errors
     /// When the directory cannot be read.
@@ -505,8 +505,8 @@ fn quarantine_state(dir: &DataDir) -> Result<Option<PathBuf>, ManifestError> {
     const BROKEN: &str = "state.broken";
     const BROKEN_BYTES: u64 = 64 << 20;
     let quarantined = dir.quarantine(&dir.state(), BROKEN)?;
-    // The state holds nothing that the image files lack, and on a full disk every attempt quarantines another
-    // state.
+    // Limit the quarantined states, because on a full disk every attempt adds one. Deleting them is safe:
+    // they hold nothing that the image files lack.
     if let Err(error) = quarantine_limit::keep_within(&dir.quarantine_dir(), BROKEN, BROKEN_BYTES) {
         tracing::warn!(%error, "older states that were quarantined could not be removed");
     }
@@ -528,7 +528,7 @@ fn shortfall(dir: &DataDir, rows: &ImageRows) -> Option<String> {
 }
 
 /// Checks the `known` rows of the small state against the directory's header and the image files (`found`:
-/// number → length). Returns the rows that the files give; `None` when the known ones stay.
+/// number → length). Returns rows rebuilt from the files, or `None` if `known` is to be kept.
 fn rebuild_if_stale(
     dir: &DataDir,
     known: &ImageRows,
@@ -538,13 +538,14 @@ fn rebuild_if_stale(
     let directory = dir.images();
     let refuse = |what| if may_lack_images { Ok(()) } else { Err(lost(&directory, found, what)) };
     let newest = found.last_key_value().map_or(0, |(&newest, _)| newest);
-    // The rows of one file are written in portions, so a stale state may know the newest file.
+    // Check the tally too: a file's rows are written in batches, so even a stale state may name the newest
+    // file.
     let seems_current = newest <= known.newest_file
         && (shortfall(dir, known).is_none() || sabotage::is_on(Switch::StaleIndexTrusted));
     // An image that is missing need not be lost: a newer one, which the state lacks, may have replaced it.
     let missing = missing_image(known, found);
-    // The start removes files that no row names. The state alone never decides that, because it may be
-    // another node's.
+    // Startup deletes files that no row names. If there are any, scan the files first instead of trusting the
+    // small state, which may come from another node.
     let used = files_of(known);
     if seems_current && missing.is_none() && found.keys().all(|number| used.contains(number)) {
         return Ok(None);

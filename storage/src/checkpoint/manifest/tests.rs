@@ -197,7 +197,7 @@ fn a_lost_file_is_noticed_when_the_state_is_older_or_missing() {
     }
 }
 
-/// The other state reaches the tally, and its rows lie within the newest file.
+/// The other node's state looks valid here: it reaches the tally, and its rows fit into the newest file.
 #[test]
 fn the_state_of_another_node_makes_no_start_remove_images() {
     let (temp, other_temp) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -209,7 +209,7 @@ fn the_state_of_another_node_makes_no_start_remove_images() {
     let dir = Arc::new(DataDir::open_or_create(temp.path(), None).unwrap());
     let manifest = Manifest::open(dir.clone()).unwrap();
     store(&manifest, &[1], 7);
-    // Slot 3 has two images in this file, which so is as long as that of the other node.
+    // Slot 3 is stored twice, to make this file as long as the other node's file.
     store(&manifest, &[2, 3, 3], 8);
     let rows = manifest.rows().rows;
     drop(manifest);

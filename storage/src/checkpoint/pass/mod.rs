@@ -47,14 +47,14 @@ pub trait SlotSource {
     /// [`Self::applied_lsn`].
     fn dirty_slots(&self) -> Vec<SlotId>;
 
-    /// On a full disk: the bytes of images after which the log that they cover is released, before the pass
-    /// ends.
+    /// `Some` on a full disk. The pass then works in stages: after each stage of this many image bytes, the
+    /// log covered so far is released.
     fn stage_bytes(&self) -> Option<u64> {
         None
     }
 
-    /// The LSN up to which images cover all records while these slots still wait for their images. Records
-    /// after the log's end at the start of the pass are not considered.
+    /// The LSN up to which images cover all records, given that the `_missing` slots have no new image yet.
+    /// Records after the log's end at the start of the pass are not considered.
     fn covered_without(&self, _missing: &[SlotId]) -> Lsn {
         Lsn::ZERO
     }
@@ -65,7 +65,7 @@ pub trait SlotSource {
     /// Begins the slot's image and pushes its keys as of that moment, under the slot's lock. A large slot is
     /// copied in steps that each hold the lock for a short time, with a call of `store` between them. The
     /// stamp's LSN is the end of the slot's newest record, or of the group to which that record belongs. The
-    /// image may be begun several times; the last one counts.
+    /// image may be restarted several times; only the last attempt is kept.
     ///
     /// # Errors
     /// When `store` fails.
@@ -136,7 +136,7 @@ pub enum PassError {
         /// Why it will not be.
         reason: String,
     },
-    /// The shard elects a master, or has a new one. Nothing is wrong with this node.
+    /// The shard is electing a master, or has a new one. Nothing is wrong with this node.
     #[error("checkpoint given up: the shard's master changes")]
     MasterChanges,
 }
@@ -318,7 +318,8 @@ impl Checkpointer {
                     self.manifest.raise_covered_lsn(covered)?;
                     source.on_covered(self.manifest.covered_lsn());
                 } else {
-                    // Images that the tally does not count could hide the loss of an older file.
+                    // Update the header's tally now: otherwise the new images could make up for a lost older
+                    // file in the sum, and hide the loss.
                     self.manifest.note_tally()?;
                 }
             }

@@ -20,7 +20,8 @@ use crate::mutation::MUTATION_FORMAT_VERSION;
 pub const SEGMENT_VERSION: u32 = 1;
 /// Size of a segment's header block, which precedes the first record.
 pub const SEGMENT_HEADER_SIZE: u64 = 4096;
-/// Number of epochs kept in a segment's header. No log is kept through so many changes of master.
+/// Number of epochs kept in a segment's header. In practice the retained log never spans this many changes of
+/// master.
 pub const HISTORY_MAX: usize = (SEGMENT_HEADER_SIZE as usize - HISTORY_AT - 2 - 4) / 16;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"HFWAL\r\n\x1a";
@@ -196,15 +197,14 @@ impl Watermark {
         (1 + (self.counter + 1) % 2) * SECTOR as u64
     }
 
-    /// The counter from which to continue in a segment whose newest watermark is `own`. It makes the next
-    /// watermark go into the other sector, because `own` may be the segment's only watermark.
+    /// The counter from which to continue in a segment whose newest watermark is `own`. It is chosen so that
+    /// the next watermark does not overwrite `own`, which may be the segment's only watermark.
     pub fn counter_beside(&self, own: &Self) -> u64 {
         let next_is_at = Self { counter: self.counter + 1, ..*self }.offset();
         if next_is_at == own.offset() { self.counter + 1 } else { self.counter }
     }
 
-    /// The newer of the watermarks in a header block that can be read, no matter how damaged the rest of the
-    /// block is.
+    /// The newest readable watermark in a header block, no matter how damaged the rest of the block is.
     pub fn newest_in(block: &[u8]) -> Option<Self> {
         let watermarks = block.chunks_exact(SECTOR).skip(1).take(2);
         let valid = watermarks
@@ -213,7 +213,7 @@ impl Watermark {
         valid.max_by_key(|watermark| watermark.counter)
     }
 
-    /// The watermarks in a header block that cannot be read: their offsets, and what is wrong.
+    /// The unreadable watermarks in a header block: their offsets, and what is wrong.
     pub fn faults(block: &[u8]) -> Vec<(u64, HeaderFault)> {
         let sectors = block.chunks_exact(SECTOR).enumerate().skip(1).take(2);
         let fault =

@@ -20,7 +20,7 @@ use crate::platform::sabotage::{self, Switch};
 
 /// Size of a record's header, which precedes its body.
 pub const RECORD_HEADER_SIZE: usize = 36;
-/// Flag of a record: the next record belongs to the same group. A group counts as a whole or not at all.
+/// Flag of a record: the next record belongs to the same group. A group is atomic.
 pub const MORE_FOLLOWS: u8 = 1;
 /// Size of the longest possible record. A greater length means damage.
 pub const RECORD_SIZE_MAX: usize = 1 << 30;
@@ -272,8 +272,8 @@ pub fn decode_record(bytes: &[u8], lsn: Lsn) -> Result<RecordView<'_>, RecordFau
 /// checksummed again and again.
 pub const FOUND_RECORD_MAX: usize = 16 << 20;
 
-/// The first of these offsets in `bytes` at which a valid record begins. `lsn_at` converts an offset to an
-/// LSN. The CRC includes the LSN, so a record that is found was written at this place.
+/// The first of `offsets` in `bytes` at which a valid record begins. `lsn_at` converts an offset to an LSN.
+/// The CRC includes the LSN, so a record that is found was written at this place.
 pub fn next_valid_record(
     bytes: &[u8],
     mut offsets: Range<usize>,

@@ -15,9 +15,9 @@ const PIECE_BYTES: usize = 128 << 10;
 /// Size of the slot number and the count in front of a slot's offsets.
 const HEAD: usize = 6;
 
-/// Memory that is allocated before it is needed. When it was allocated while a segment was sealed, it came in
-/// fresh pages, two megabytes that the kernel clears at once. That took 4 to 7 ms in a virtual machine whose
-/// host had not backed them yet.
+/// Preallocated buffers for building the index. Allocating them during sealing made the kernel clear two
+/// megabytes of fresh pages at once. That took 4 to 7 ms in a virtual machine whose host had not backed the
+/// pages yet.
 pub struct Buffers {
     /// For each slot the number of its records, and later the place for its next offset.
     counts: Vec<u32>,

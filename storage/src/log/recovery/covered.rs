@@ -2,10 +2,10 @@
 //! and how the epochs of the rest stay correct.
 //!
 //! Two members compare their epochs to find out up to where their logs are the same: an epoch that began at
-//! the same LSN in both is the same one. The record that began an epoch may be lost. If it alone is lost, it
-//! began where the damage begins. Otherwise the epoch is noted one byte before the first record that is known
-//! to be of it. No record begins there, so that no other log agrees, and the other member copies everything.
-//! The same is done with an epoch that may or may not have lasted until the images' end.
+//! the same LSN in both is the same one. The record that began an epoch may be lost. If only that record is
+//! lost, the epoch began where the damage begins. Otherwise the history gets an impossible start LSN: one
+//! byte before the epoch's first known record. No other log can agree with that, which forces a full copy.
+//! The same is done with an epoch that may have ended before the covered LSN.
 //!
 //! [`super::rows`]: crate::log::recovery::rows
 
@@ -50,7 +50,7 @@ pub(super) fn header_again(block: &[u8], first_lsn: Lsn, owner: Option<ShardId>)
 pub(super) struct Damage {
     /// LSN of its first byte.
     pub begins_at: Lsn,
-    /// The history has all epochs up to there.
+    /// The epoch history is complete up to `begins_at`.
     pub is_history_whole: bool,
 }
 
@@ -73,15 +73,16 @@ pub(super) fn note_lost_epoch(history: &mut EpochHistory, record: &RecordView<'_
 }
 
 /// Notes that another epoch may have begun in the damage that ends at `lsn`. Otherwise the newest known epoch
-/// would seem to last until there, and a log that went on in it would seem to be the same.
+/// would seem to last until `lsn`, and another member's log that really stayed in that epoch would wrongly
+/// match this one.
 pub(super) fn doubt_newest_epoch(history: &mut EpochHistory, lsn: Lsn) {
     if let Some((_, start)) = history.last_mut() {
         *start = Lsn(lsn.0.saturating_sub(1));
     }
 }
 
-/// Notes that the log is in this epoch at `lsn`, if the history does not say so. The epoch began somewhere
-/// before.
+/// Adds `epoch` to the history if it is newer than all known epochs. It began at an unknown point before
+/// `lsn`, so its start is recorded as `lsn - 1`.
 pub(super) fn note_epoch_before(history: &mut EpochHistory, epoch: Epoch, lsn: Lsn) {
     if newest_epoch(history) < epoch {
         history.push((epoch, Lsn(lsn.0.saturating_sub(1))));

@@ -72,10 +72,10 @@ pub struct FoundLog {
     pub history: EpochHistory,
     /// Why the log ends here; `None` when only unused space follows.
     pub torn: Option<String>,
-    /// LSN after the last record behind the end that the newest segment still has, valid or not (rows B, C,
-    /// F). They are quarantined. Equal to `end_lsn` when there are only old bytes or none.
+    /// End of the records, valid or not, that follow `end_lsn` in the newest segment (rows B, C, F). These
+    /// records are quarantined. Equal to `end_lsn` if nothing follows, or only old bytes of a recycled file.
     pub cut_end: Lsn,
-    /// Valid records are among them.
+    /// There are valid records between `end_lsn` and `cut_end`.
     pub has_valid_records_after_end: bool,
     /// The machine's present boot.
     pub boot: BootId,
@@ -189,10 +189,10 @@ pub fn find_segments(
     Ok(found)
 }
 
-/// Whether row G applies to this header block: it never reached the disk as a whole. Records in a new segment
-/// count as durable only after `before`, the segment before it, has been sealed durably. Watermarks that say
-/// so are written after that. So behind a sealed segment even a block of zeros is damage. The same holds in
-/// the boot in which the segment was made.
+/// Whether a bad header `block` merely never reached the disk as a whole (row G), as opposed to being
+/// damaged. The previous segment, `before`, is sealed only after the new header is durable, and only then do
+/// watermarks cover records in the new segment. So if `before` is sealed, even a block of zeros is damage. It
+/// is also damage if the machine has not rebooted since the segment was made.
 pub(crate) fn is_half_made(block: &[u8], first_lsn: Lsn, before: &FoundSegment, boot: BootId) -> bool {
     let is_whole = block.len() as u64 == SEGMENT_HEADER_SIZE;
     let counts = |watermark: Watermark| watermark.durable_lsn > first_lsn;
@@ -263,7 +263,8 @@ fn read_records(
                             continue;
                         }
                         if written > end {
-                            // Everything that was written is there, so this counts as durable.
+                            // Without a reboot no write can have been lost, so treat the log up to `written`
+                            // as durable.
                             durable = written;
                         }
                     }
@@ -274,7 +275,7 @@ fn read_records(
         let next = found.segments.get(index + 1);
         let is_newer_record = matches!(fault, RecordFault::Unknown { .. });
         let next_covered = next.filter(|next| next.header.first_lsn <= covered);
-        // Without a next segment the log goes on in this one, where images end.
+        // If no next segment begins by the covered LSN, the log may resume at that LSN in this segment.
         let goes_on_here = end < covered && has_reached(segment, covered, durable);
         let place = Place {
             is_sealed_end: segment.sealed_end == Some(end),
@@ -325,7 +326,8 @@ fn read_records(
                 if scan.has_nonzero_bytes() {
                     found.torn = Some(fault.to_string());
                 }
-                // In the boot in which they were written, there are none: this would be damage.
+                // Without a reboot, no valid records follow the end: they would have been reported as damage
+                // above.
                 let is_whole = found.watermark.is_of(found.boot);
                 let valid_end = if is_whole { end } else { end_of_valid_records(segment, end)? };
                 found.has_valid_records_after_end = valid_end > end;
@@ -362,7 +364,7 @@ fn read_records(
         end = start;
         index = segment_with(&found.segments, start);
         let last = &mut found.segments[index];
-        // The group's records that stand in this segment.
+        // Subtract the open group's records in this segment from its count.
         let next = last.end_lsn;
         last.records -= group.held.iter().filter(|(lsn, _)| *lsn < next).count() as u64;
         last.end_lsn = end;
@@ -383,8 +385,8 @@ fn read_records(
     Ok(found)
 }
 
-/// Whether the log had reached the end of the slot images in this segment, so that it can go on there after
-/// damage (row J).
+/// Whether the log is known to reach `covered` within `segment`, so that it can resume there after damage
+/// (row J).
 pub(crate) fn has_reached(segment: &FoundSegment, covered: Lsn, durable: Lsn) -> bool {
     covered <= durable && segment.sealed_end.is_none_or(|sealed_end| covered <= sealed_end)
 }
@@ -414,7 +416,7 @@ pub(crate) fn note_epoch(history: &mut EpochHistory, record: &RecordView<'_>) {
 /// Holds back the records of a group until its last one has been read.
 #[derive(Default)]
 struct GroupBuffer {
-    /// LSN at which the group begins that is open.
+    /// LSN at which the open group begins.
     since: Option<Lsn>,
     held: Vec<(Lsn, Vec<u8>)>,
 }

@@ -1,4 +1,4 @@
-//! Decides what it means that no valid record begins at a place: the log's end after a crash, or damage.
+//! Classifies a position at which no valid record begins: either the log's end after a crash, or damage.
 //!
 //! | row | the first place in a segment at which no valid record begins | decision |
 //! |---|---|---|
@@ -13,12 +13,12 @@
 //! | I | at the end of a sealed segment, and there is no next one, although a segment is sealed only when the next one exists | a segment is missing: refuse |
 //! | J | anywhere except in row A, but slot images hold everything up to a later place at which the log can go on | nothing is lost: the log begins there; what is before it is quarantined |
 //!
-//! The durable watermark is the highest of the watermarks in all segments. In the boot in which it was
-//! written, everything that was written later can be read, too, synced or not. So the end of the last valid
-//! record counts as the watermark then, if anything before it is bad: a bad record with valid ones behind it
-//! is damage. After another boot the disk can have a later page without an earlier one. Then the valid
-//! records behind the end are quarantined before they are removed (rows B, C and F). Row J comes before all
-//! others except A. It applies only to a start whose images can all be read.
+//! The durable watermark is the highest of the watermarks in all segments. If the machine has not rebooted
+//! since it was written, all later writes can be read too, synced or not. The end of the last valid record
+//! then serves as the watermark, so a bad record with valid ones after it is damage. After a reboot the disk
+//! can have a later page without an earlier one. Then the valid records after the end are quarantined before
+//! they are removed (rows B, C and F). Row J comes before all others except A. It applies only to a start
+//! whose images can all be read.
 
 /// What follows a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -214,7 +214,7 @@ fn a_start_that_was_interrupted_while_it_gave_up_a_part_is_completed_by_the_next
     drop(open_covered(whole.path(), covered).unwrap());
     assert_eq!(beginnings(whole.path())[0], covered);
     let quarantined = whole.path().join(QUARANTINE).join(format!("damaged-before-{:020}", covered.0));
-    // The new segment has its name. Some of the old ones were not quarantined yet.
+    // Crash after the new segment got its final name. Some of the old ones were not quarantined yet.
     for left in [&firsts[..3], &firsts[..2], &firsts[1..3], &firsts[2..3], &firsts[..1]] {
         // The damage may also have been a transient error: then the old segment is valid, and goes on beyond
         // the new one's beginning.

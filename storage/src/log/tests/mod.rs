@@ -340,8 +340,7 @@ fn a_spare_left_by_a_power_cut_never_brings_its_records_back() {
         let names = files::list(directory).unwrap();
         names.into_iter().filter(|name| name.ends_with(".wal")).max().unwrap()
     };
-    // The segment after the first one, with some records. The disk has it like this when the power fails
-    // before its name is synced.
+    // Build a second segment with some records, as a power cut leaves it before its file name is synced.
     let lost = tempfile::tempdir().unwrap();
     let (log, ..) = open(lost.path()).unwrap();
     let first = newest(lost.path());
@@ -476,7 +475,7 @@ fn the_logs_thread_writes_submitted_records_under_always_unless_a_replica_is_str
     let end = log.append(&mut record(1, 3, 0, b"z")).unwrap();
     log.submit(end).unwrap();
     wait_for(end);
-    // The thread also writes them when the policy changes before it gets there.
+    // The log's thread writes the record even if the policy changes before the thread runs.
     let end = log.append(&mut record(1, 4, 0, b"w")).unwrap();
     log.submit(end).unwrap();
     log.set_fsync_policy(FsyncPolicy::No);

@@ -1,5 +1,5 @@
-//! The contents of one simulated file, in sectors of 512 bytes: what is on the disk, and above it what is
-//! only in the page cache.
+//! The contents of one simulated file, in sectors of 512 bytes. Sectors that are only in the page cache
+//! overlay the sectors on the disk.
 //!
 //! | layer | read | made durable by a sync | after a power cut |
 //! |---|---|---|---|
@@ -156,7 +156,7 @@ impl Contents {
         self.durable_length = self.length;
     }
 
-    /// A sync fails. Reads still return what it should have made durable, but no later sync writes it.
+    /// Simulates a failed sync. Reads still return the unsynced data, but no later sync makes them durable.
     pub(super) fn fail_sync(&mut self) {
         for (number, unsynced) in std::mem::take(&mut self.unsynced) {
             self.forgotten.insert(number, unsynced.written.unwrap_or_else(|| Box::new(ZEROS)));
@@ -213,7 +213,7 @@ impl Contents {
         Some(number * SECTOR as u64 + at as u64)
     }
 
-    /// Adds the contents to a checksum, as they are read and as they are on disk.
+    /// Adds both the readable contents and the durable contents to `hasher`.
     pub(super) fn fingerprint(&self, hasher: &mut crc32fast::Hasher) {
         hasher.update(&self.length.to_le_bytes());
         hasher.update(&self.durable_length.to_le_bytes());

@@ -57,7 +57,7 @@ pub trait World {
         let _ = what;
     }
 
-    /// The client's replies that wait for `reached` or less are being sent.
+    /// Called when the client's replies with an LSN up to `reached` are being sent.
     fn replies_released(&self, client: u64, reached: Lsn) {
         let _ = (client, reached);
     }
@@ -83,7 +83,7 @@ pub fn world() -> Option<Rc<dyn World>> {
     WORLD.try_with(|place| place.try_borrow().ok()?.clone()).ok().flatten()
 }
 
-/// Makes the thread live in this world, or in the real one again; returns the world before.
+/// Sets the thread's simulated world, or removes it with `None`; returns the previous one.
 pub(super) fn replace(world: Option<Rc<dyn World>>) -> Option<Rc<dyn World>> {
     WORLD.with(|place| std::mem::replace(&mut *place.borrow_mut(), world))
 }

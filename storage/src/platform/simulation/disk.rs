@@ -1,6 +1,6 @@
 //! The disk of a simulated machine: everything below `/simulated/<machine>/`, in memory. It can fail, fill
-//! up, and lose or tear what was not synced, as a real disk can. This file has the operations; what they work
-//! on is in `file_tree.rs` and `contents.rs`.
+//! up, and lose or tear what was not synced, as a real disk can. This file has the operations; their data
+//! structures are in `file_tree.rs` and `contents.rs`.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -106,7 +106,8 @@ impl Disk {
         dead.into_iter().for_each(|number| state.close(number));
     }
 
-    /// Sets the faults of the files below `directory`. A deeper directory with faults of its own keeps those.
+    /// Sets the faults of the files below `directory`. Faults that were set for a subdirectory take
+    /// precedence there.
     pub fn set_faults(&self, directory: &Path, faults: Faults) {
         self.state.lock().faults.insert(directory.to_owned(), faults);
         self.note(format_args!("{}: {faults:?}", directory.display()));
@@ -133,7 +134,7 @@ impl Disk {
         self.state.lock().faults_of(path).map_or(Duration::ZERO, |faults| faults.background_delay)
     }
 
-    /// Whether syncs of the file do not end.
+    /// Whether syncs of the file hang.
     pub fn hangs(&self, path: &Path) -> bool {
         self.state.lock().faults_of(path).is_some_and(|faults| faults.hangs)
     }

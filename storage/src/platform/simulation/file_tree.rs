@@ -2,7 +2,7 @@
 //! leaves.
 //!
 //! A change of a directory (a name added, renamed or removed) is durable once the directory has been synced.
-//! Until then the change stands in a journal, and a power cut keeps or loses it. As in journaling file
+//! Until then the change is pending in a journal, and a power cut keeps or loses it. As in journaling file
 //! systems, changes of one directory are kept in order: when one is lost, all later ones are lost too.
 //! Different directories are independent. A rename is one change, of one or two directories.
 
@@ -18,13 +18,13 @@ use super::contents::Contents;
 pub struct Faults {
     /// Writes and reservations fail with this error number.
     pub write_error: Option<i32>,
-    /// Syncs fail with this error number, and what they should have made durable never is.
+    /// Syncs fail with this error number, and the unsynced data never become durable.
     pub sync_error: Option<i32>,
     /// How long a sync of the log takes, in simulated time.
     pub sync_delay: Duration,
-    /// The syncs of the log's own thread take this much longer. Those that a caller makes itself do not.
+    /// The syncs of the log's own thread take this much longer. Syncs on a caller's thread are not affected.
     pub background_delay: Duration,
-    /// Syncs of the log do not end as long as this is set.
+    /// Syncs of the log hang while this is set.
     pub hangs: bool,
     /// The disk is full after this many more bytes.
     pub space_left: Option<u64>,
@@ -74,7 +74,7 @@ pub(super) enum Inode {
 #[derive(Default)]
 pub(super) struct FileInode {
     pub(super) contents: Contents,
-    /// Space that belongs to the file: all of it below this offset.
+    /// Disk space is allocated to the file up to this offset.
     pub(super) allocated: u64,
     pub(super) locked_by: Option<u64>,
     /// The path under which the file was created. It decides which [`Faults::space_left`] the file's space
@@ -119,7 +119,7 @@ impl State {
         Ok(inode)
     }
 
-    /// The directory that holds the last part of a path, and that part.
+    /// The inode of a path's parent directory, and the path's last component.
     pub(super) fn parent(&mut self, parts: &[&str]) -> io::Result<(u64, String)> {
         let (name, above) = parts.split_last().ok_or_else(|| error(libc::EINVAL))?;
         let directory = self.find(above)?;

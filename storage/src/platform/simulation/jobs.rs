@@ -66,7 +66,7 @@ impl Job {
         job
     }
 
-    /// Runs the job until it gives the thread back. Returns how long the job wants to rest; `None` when it
+    /// Runs the job until it gives the thread back. Returns how long the job wants to sleep; `None` when it
     /// has ended.
     fn resume(&self) -> Option<Duration> {
         let mut coroutine = self.coroutine.borrow_mut().take()?;
@@ -118,7 +118,7 @@ pub fn is_job() -> bool {
     SUSPENDER.get().is_some()
 }
 
-/// Gives the thread back for this long.
+/// Suspends the running job for the duration `rest`.
 #[expect(unsafe_code, reason = "code deep inside a job has no other way to reach its coroutine")]
 fn suspend(rest: Duration) {
     let Some(suspender) = SUSPENDER.get() else { return };
@@ -147,7 +147,7 @@ pub fn yield_now() {
 /// Waits for a lock that another job of the same node holds.
 ///
 /// # Panics
-/// When no job of the node can run on, so that the lock is never released.
+/// When no job of the node can make progress, so that the lock is never released.
 pub(in crate::platform) fn wait_for_lock<G>(mut try_lock: impl FnMut() -> Option<G>) -> G {
     if is_job() {
         loop {
@@ -175,7 +175,7 @@ pub(in crate::platform) fn wait_for_lock<G>(mut try_lock: impl FnMut() -> Option
     panic!("deadlock: a task waits for a lock that is never released");
 }
 
-/// Lets a job wait for something that tasks do. Returns `None` when the caller is not a job.
+/// Suspends the calling job until the future `what` is ready. Returns `None` when the caller is not a job.
 pub fn wait_for<T>(what: impl Future<Output = T>) -> Option<T> {
     let mut what = pin!(what);
     while is_job() {

@@ -1,7 +1,7 @@
 //! Repairs a log that cannot be opened because it is damaged below the durable watermark. The damaged records
 //! are replaced by those of another member of the shard. The log is read in the same way as at a start, with
 //! the same decision between damage and a torn tail (the rows of [`crate::log::recovery`]). A torn tail is
-//! left to the next start, and so is damage that slot images hold (row J).
+//! left to the next start, and so is damage to records that slot images cover (row J).
 //!
 //! The length of a damaged record cannot be trusted, and the segment that was being written has no index. So
 //! the other member's records show where the valid part of this log continues: at the first boundary between
@@ -30,7 +30,7 @@ use crate::platform::files::{self, File};
 /// What was repaired.
 #[derive(Debug, Default)]
 pub struct RepairReport {
-    /// The damaged places.
+    /// The damage that was found and repaired.
     pub places: Vec<SegmentDamage>,
     /// Paths of the copies of the damaged files.
     pub kept: Vec<PathBuf>,
@@ -39,7 +39,8 @@ pub struct RepairReport {
 }
 
 /// Repairs every damaged segment of the closed log in `directory`. Damage below `covered` stays: slot images
-/// hold those records, and the next start does without them. No other member may have them any more.
+/// hold those records, and the next start does not need them. The other members may have deleted them
+/// already.
 ///
 /// # Errors
 /// When records cannot be fetched, are not what the log contained, or the disk fails. Segments repaired
@@ -122,7 +123,7 @@ impl SegmentRepair<'_> {
         let durable = self.log.end.lsn;
         let end = self.next.unwrap_or(durable);
         let mut at = found.header.first_lsn;
-        // The epoch of what comes before `at`, if that is valid.
+        // `epoch_before` is the epoch of the record or header just before `at`; `None` if that is damaged.
         let newest = found.header.history.last().map_or(Epoch::ZERO, |&(epoch, _)| epoch);
         let mut epoch_before = self.segment.header_fault.is_none().then_some(newest);
         loop {
@@ -205,10 +206,9 @@ impl SegmentRepair<'_> {
         }
     }
 
-    /// The epoch that the lost record at `at` began, with this LSN. This applies if no header names the epoch
-    /// and only this record is lost, so that a valid record of the epoch follows. Other members recognize the
-    /// epoch only if they know that it began here, and they send nothing beyond the point where both logs
-    /// agree.
+    /// If the lost record at `at` was an `EpochStart`, returns its epoch and `at`. The epoch is inferred from
+    /// the valid record that directly follows, when `history` lacks it. Without this entry, other members
+    /// would conclude that the logs diverge at `at`, and would send nothing from there on.
     fn epoch_begun_at(
         &self,
         at: Lsn,
@@ -240,7 +240,7 @@ impl SegmentRepair<'_> {
         Ok(decode_record(&read(length)?, lsn).ok().map(|record| record.header))
     }
 
-    /// Makes a new header block from what the rest of the log knows and from the watermarks that can be read.
+    /// Rebuilds the header block from the log's epoch history and from the watermarks that can be read.
     fn new_header(&self) -> Result<Vec<u8>, RepairError> {
         let first_lsn = self.segment.found.header.first_lsn;
         let mut history = self.log.history.clone();

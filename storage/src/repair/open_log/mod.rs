@@ -85,7 +85,7 @@ fn write_repaired(
     repaired.file.sync_all().map_err(io_error)
 }
 
-/// The old header block if it is valid; otherwise a new one from what the log knows.
+/// The old header block if it is valid; otherwise a new one, rebuilt from the open log's state.
 fn header_of(log: &Log, segment: &SealedSegment, history: &EpochHistory) -> io::Result<Vec<u8>> {
     let mut block = vec![0; SEGMENT_HEADER_SIZE as usize];
     let filled = segment.file.read_up_to_at(&mut block, 0)?;

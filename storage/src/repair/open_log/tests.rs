@@ -104,7 +104,7 @@ fn every_kind_of_damage_is_found_and_repaired_exactly() {
         )
     };
     let places = [
-        // This must be the first: the repair writes a lost watermark again, perhaps into the other sector.
+        // This case must come first: a repair rewrites a lost watermark, perhaps into the other sector.
         (watermark + 6, of_watermark, None),
         (2, DamagedPart::Header, None),
         (20, DamagedPart::Header, None),
@@ -199,7 +199,7 @@ fn wrong_bytes_from_another_member_are_refused() {
         Ok(bytes)
     });
     assert!(foreign.to_string().contains("epoch"), "{foreign}");
-    // A record of the right epoch, but of another slot than the index says.
+    // A record of the right epoch, but its slot differs from the one in the index.
     let elsewhere = refused(&mut |range| {
         let mut bytes =
             record_of(Epoch::ZERO, 600, 1, 0, &vec![1; range.end.since(range.start) as usize - 36]);

@@ -7,7 +7,7 @@ use holdfast_ids::{Lsn, SlotId};
 use crate::log::reader::LostPart;
 use crate::mutation::decode_body;
 
-/// The most keys that are listed for one place or slot; a flag notes that there are more.
+/// The most keys that are listed for one damaged range or slot; a flag notes that there are more.
 pub const KEYS_NAMED: usize = 10;
 
 /// Names of keys, as far as they can be read.
@@ -29,18 +29,18 @@ impl Keys {
     }
 }
 
-/// A place with records that cannot be read and whose effect is in no image.
+/// A damaged range of the log whose records no image covers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LostPlace {
-    /// The place in the file and in the log.
+    /// The range's position in the file and in the log.
     pub lost: LostPart,
     /// The slots whose records were there, as far as the segment's index or the bytes themselves tell.
     pub slots: BTreeSet<SlotId>,
     /// `slots` is complete, because it comes from the segment's index.
     pub all_slots_known: bool,
-    /// Keys that can still be read at the place.
+    /// Keys that can still be read from the damaged bytes.
     pub keys: Keys,
-    /// When the last valid record before the place was written, and the first one after it; milliseconds
+    /// Write times of the last valid record before the range and of the first one after it; milliseconds
     /// since 1970. `None` when there is no such record.
     pub written_ms: (Option<u64>, Option<u64>),
 }
@@ -72,16 +72,16 @@ pub struct LostImage {
 /// What is lost if the node continues with the valid part.
 #[derive(Clone, Debug, Default)]
 pub struct Losses {
-    /// Places with records that cannot be read.
+    /// Ranges of the log with records that cannot be read.
     pub places: Vec<LostPlace>,
     /// Slots that are empty afterwards. With `RecordsAfterGap::Apply` they have only what was written since
     /// their last image.
     pub images: BTreeMap<SlotId, LostImage>,
-    /// Slots whose damaged images the log replaces, each with what is damaged. They lose nothing, but a start
-    /// does not rebuild them: only a salvage does.
+    /// Slots whose image is damaged but that the log can rebuild, each with a description of the damage. They
+    /// lose nothing, but a start does not rebuild them: only a salvage does.
     pub rebuilt: BTreeMap<SlotId, String>,
-    /// Why further slots may be empty or older afterwards: image files are lost, and so is the index that
-    /// said which slots they held.
+    /// The error message if image files are lost, along with the index of their slots. Slots that are not
+    /// listed here may then be empty or outdated after the salvage.
     pub unknown_images: Option<String>,
     /// Slots with records that were left out.
     pub slots: BTreeMap<SlotId, SlotWithGap>,

@@ -15,10 +15,10 @@
 //! other member takes it for the continuation of its own log: each member copies everything anew. In a
 //! cluster the new log begins without an epoch, so that a member that has records wins an election.
 //!
-//! The work may be interrupted. Each image states up to which record of the old log it goes, so the images
-//! fit the old log as long as the new one does not exist. The next start then finds the damage again, or
-//! continues normally if the log was repaired meanwhile. Once the first segment of the new log exists, the
-//! old log is given up, and another salvage only completes the work.
+//! The work may be interrupted. Each image states the last record of the old log that it covers, so the
+//! images are consistent with the old log as long as the new one does not exist. The next start then finds
+//! the damage again, or continues normally if the log was repaired meanwhile. Once the first segment of the
+//! new log exists, the old log is given up, and another salvage only completes the work.
 //!
 //! [`RecordsAfterGap::Apply`]: crate::repair::salvage::RecordsAfterGap::Apply
 
@@ -148,8 +148,7 @@ impl Salvage {
             segments.iter().flat_map(|segment| segment.header.history.iter().map(|(epoch, _)| *epoch));
         let of_images = manifest.rows().rows.into_values().map(|row| row.epoch);
         let epoch = of_log.chain(of_images).max().unwrap_or_default();
-        // Taken from the file names, because an empty segment behind one that was being written counts as
-        // never used.
+        // Look at the file names, because `segments` omits the empty segment of an interrupted salvage.
         let names = files::list(&directory.wal());
         let names = names.map_err(|source| SalvageError::Io { path: directory.wal(), source })?;
         if let Some(newest) = names.iter().filter_map(|name| lsn_of_name(name)).max()
@@ -160,7 +159,7 @@ impl Salvage {
             let beginning = first_lsn_after(newest);
             return Ok(Self { directory, manifest, slots, beginning, epoch, losses });
         }
-        // Damage below this LSN costs nothing, unless an image is damaged.
+        // Damage below `covered` loses no data, unless an image is damaged or lost.
         let unknown_images = manifest.check_tally().err().map(|error| error.to_string());
         let spared = if damaged_images.is_empty() && unknown_images.is_none() { covered } else { Lsn::ZERO };
         let mut replay = SalvageReplay::new(&slots, spared, later);
@@ -188,7 +187,8 @@ impl Salvage {
                 );
             }
             // A segment is sealed only when its successor exists, so a sealed last segment means that newer
-            // ones are missing. A segment that has lost its header and all records was in use, too.
+            // ones are missing. Records are also missing if the last segment has lost its header and has no
+            // valid record, because it had been in use.
             Some(last)
                 if last.sealed_end.is_some()
                     || end < known_end
@@ -288,8 +288,8 @@ fn load_valid(
     Ok(damaged)
 }
 
-/// Gives a checkpoint pass access to the recovered slots. The pass does not change how much of the old log
-/// counts as covered.
+/// Gives a checkpoint pass access to the recovered slots. The pass leaves the covered LSN of the old log
+/// unchanged.
 struct Source<'s> {
     slots: &'s Slots,
     directory: &'s DataDir,

@@ -34,8 +34,8 @@ pub(super) struct SalvageReplay<'s> {
     losses: Losses,
     /// The first records of a group that is not complete yet.
     group: Vec<HeldRecord>,
-    /// Records of groups in which something is missing. They are applied when the next record of their slot
-    /// follows directly on them.
+    /// Records of groups that damage has cut short, by slot. They are applied if their slot's next record
+    /// continues their sequence without a gap.
     broken: BTreeMap<SlotId, Vec<HeldRecord>>,
     newest_ms: BTreeMap<SlotId, u64>,
     last_ms: Option<u64>,
@@ -60,8 +60,8 @@ impl<'s> SalvageReplay<'s> {
         self.note_lost(lost, BTreeSet::new(), false, Keys::default());
     }
 
-    /// The log had at least the records up to `to_lsn`. Nothing says how many followed, so that is a loss
-    /// even if images hold all that are known.
+    /// Notes that the log's end is missing. The log reached at least `to_lsn`, and an unknown number of
+    /// records may have followed. So this is a loss even if images cover everything up to `to_lsn`.
     pub(super) fn note_missing_end(&mut self, wal: &Path, from_lsn: Lsn, to_lsn: Lsn, what: &str) {
         self.covered = Lsn::ZERO;
         self.note_missing(wal, from_lsn, to_lsn, what);
@@ -147,8 +147,8 @@ impl<'s> SalvageReplay<'s> {
         // The log may end within a group, as after any crash. That command was not acknowledged.
         self.group.clear();
         for (slot, held) in std::mem::take(&mut self.broken) {
-            // The slot has no later record. The command is known to be complete only when the damage lists
-            // its slots and this one is not among them.
+            // The slot has no later record. Its part of the group is known to be complete only if every
+            // damaged range has a complete list of slots, and this slot is in none of them.
             let is_elsewhere = |place: &LostPlace| place.all_slots_known && !place.slots.contains(&slot);
             let is_whole = self.losses.places.iter().all(is_elsewhere);
             for (lsn, bytes) in held {
@@ -207,7 +207,7 @@ impl PastDamageVisitor for SalvageReplay<'_> {
                 slots.insert(slot);
             }
         }
-        // Without an index, the slots of the records behind the first one are not known.
+        // Without an index, the slots of the records after the first one are not known.
         let all_slots_known = seal.is_some() && !slots.is_empty();
         self.note_lost(lost, slots, all_slots_known, keys);
     }

@@ -79,8 +79,8 @@ impl LargeValueCopy {
             ValueLocation::Taken(value) => value.as_deref().map(HeaderValue::as_ref),
         };
         let part = &mut self.part;
-        // Without a value of the walk's type, the value was removed element by element, and each element was
-        // saved before.
+        // If there is no value of the walk's type any more, mutations have removed all its elements, and each
+        // was saved before its removal.
         match &mut self.walk {
             Walk::Text(walk) => {
                 let Some(ValueRef::String(text)) = value else { return true };
@@ -102,7 +102,8 @@ impl LargeValueCopy {
         }
     }
 
-    /// Saves what the mutation is about to change in the value. Each walk names all mutations of its type.
+    /// Saves what the mutation is about to change in the value. Each `Walk` variant handles all mutations of
+    /// its value type.
     pub(super) fn save_before(&mut self, value: ValueRef<'_>, mutation: &Mutation<'_>) {
         let part = &mut self.part;
         match &mut self.walk {

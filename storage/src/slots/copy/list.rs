@@ -12,9 +12,9 @@ use crate::types::value_format::PartWriter;
 pub(super) struct ListWalk {
     next: usize,
     end: usize,
-    /// Index plus `shift` is a number that an element keeps while others before it are added and removed.
+    /// An element's index plus `shift` stays constant when elements before it are added or removed.
     shift: i64,
-    /// The old values of elements that were overwritten, by that number.
+    /// The old values of overwritten elements, keyed by index plus `shift`.
     replaced: BTreeMap<i64, Box<[u8]>>,
     tail: VecDeque<Box<[u8]>>,
     /// Where the last step began, unless the list has changed since.
@@ -63,7 +63,7 @@ impl ListWalk {
         self.next += 1;
     }
 
-    /// Moves the elements from `from` on that are left to copy to `tail`.
+    /// Saves the elements in the range `from..end` to `tail`, and lowers `end` to `from`.
     fn save_from(&mut self, list: &List, from: usize) {
         let mut saved: Vec<Box<[u8]>> = Vec::new();
         for (index, element) in list.range(from, self.end - from).enumerate() {
@@ -137,8 +137,8 @@ impl ListWalk {
     }
 
     fn inserted(&mut self, list: &List, index: usize, part: &mut PartWriter) {
-        // An insertion inside the range that is left to copy: the shorter side is copied at once. The command
-        // itself walks over as many elements.
+        // An insertion inside the range that is left to copy: the shorter side is copied at once. That costs
+        // no more than the command's own walk to `index`.
         if self.next < index && index < self.end {
             if index - self.next <= self.end - index {
                 self.copy_up_to(list, index, part);

@@ -1,15 +1,16 @@
 //! Copies a slot as of one moment while commands continue to change it. The copy is made in steps, each of
 //! which holds the slot's lock for a short time, and no second copy of the data is kept in memory. When a
-//! mutation is about to change something that the copy has not reached yet, that is copied first
+//! mutation is about to change data that the copy has not reached yet, these data are copied first
 //! ([`SlotCopies::save_before`]) and skipped later. So the parts together are the slot as it was when the
 //! copy began.
 //!
 //! Small values are copied as a whole, large ones element by element: a hash's fields and a set's members in
 //! the order of scans, a sorted set's members in ascending order, a list's elements from the head, a string's
-//! bytes from the front. When a large value is about to be deleted or replaced, the copy takes it over.
+//! bytes from the front. When a large value is about to be deleted or replaced, the copy takes ownership of
+//! it.
 //!
 //! Several copies of a slot can be in progress at once ([`SlotCopies`]), so that a checkpoint does not wait
-//! for a slow replica. They share the values that they take over.
+//! for a slow replica. They share the deleted or replaced values that they own.
 //!
 //! This module locks nothing. The slot owns its copies and calls them under its own lock. The modules are
 //! listed in layer order, lowest first.
@@ -74,8 +75,8 @@ pub(crate) struct CopyNumber(u32);
 #[derive(Default)]
 pub(crate) struct SlotCopies {
     running: Vec<Running>,
-    /// Number of the newest copy. Numbers are not reused, so that no caller continues another's copy by
-    /// mistake.
+    /// Number of the newest copy. Numbers are not reused, so that a stale number never refers to another
+    /// caller's copy.
     last: u32,
 }
 
@@ -209,8 +210,8 @@ fn save_before(
                 if let Some(large) = copy.save_or_find_large(keys, key) {
                     match keys.entry_and_size(key) {
                         Some((entry, _)) => large.save_before(entry.value(), mutation),
-                        // The mutations before removed the collection element by element, and all elements
-                        // were copied then. This mutation creates a new value.
+                        // Earlier mutations removed the collection element by element, and all elements were
+                        // copied then. This mutation creates a new value.
                         None => large.location = ValueLocation::Taken(None),
                     }
                 }
@@ -220,8 +221,8 @@ fn save_before(
     Ok(true)
 }
 
-/// The key's value is about to be replaced or deleted. All copies that have not finished it take it over and
-/// share it.
+/// The key's value is about to be replaced or deleted. All copies that have not finished the value take
+/// shared ownership of it.
 fn replaced(
     copies: &mut [&mut SlotCopy],
     keys: &mut Keyspace,
@@ -233,7 +234,8 @@ fn replaced(
     if unfinished.is_empty() {
         return Ok(());
     }
-    // From here on the key has an empty value, which only the mutation replaces.
+    // Check first that the mutation will succeed: `detach` leaves an empty value under the key, and only the
+    // mutation replaces that.
     check_replacement(keys, mutation)?;
     let taken = keys.detach(key).map(Arc::new);
     for large in unfinished {
@@ -248,7 +250,7 @@ type Saved = (Box<[u8]>, Option<u64>, Vec<u8>);
 /// The progress of a copy in one database.
 #[derive(Default)]
 struct SlotCopy {
-    /// Keys before this place in the order of scans are copied; `None`: all are.
+    /// Keys before this scan position have been copied; `None` when all have.
     next: Option<u64>,
     /// Keys at or after `next` that must be skipped, because they were saved already or are new.
     to_skip: HashSet<Box<[u8]>>,

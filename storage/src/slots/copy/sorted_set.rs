@@ -64,8 +64,8 @@ impl SortedSetWalk {
         let score = set.score(member);
         let is_copied =
             score.zip(self.last.as_ref()).is_some_and(|(score, last)| !is_after(member, score, last));
-        // A member that is copied already may move to a place that the copy has yet to reach, so it is noted,
-        // too.
+        // A member that was copied already goes into `to_skip`, too: a new score may move it into the range
+        // that is still to be copied.
         let is_noted = !self.to_skip.insert(member.into());
         if let Some(score) = score.filter(|_| !is_copied && !is_noted) {
             part.scored(member, score);

@@ -12,7 +12,7 @@ use crate::types::value_format::{self, PartWriter};
 pub(super) const SCAN_COUNT: usize = 256;
 
 pub(super) struct TableWalk {
-    /// Elements before this place in the order of scans are copied; `None`: all are.
+    /// Elements before this scan position have been copied; `None` when all have.
     next: Option<u64>,
     to_skip: HashSet<Box<[u8]>>,
 }

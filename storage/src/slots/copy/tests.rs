@@ -346,7 +346,7 @@ fn a_collection_created_in_place_of_an_emptied_one_is_not_copied() {
     while !copy.step(&mut copies, &keys).0 {}
 }
 
-/// A further part of the key's value: what these mutations make of a key that is not there.
+/// A `RestoreMore` for `key`. Its value is the result of applying `mutations` to an empty keyspace.
 fn more_of(key: &str, mutations: &[Mutation<'_>]) -> Mutation<'static> {
     let mut keys = Keyspace::default();
     for mutation in mutations {

@@ -55,8 +55,8 @@ impl LockedSlots<'_> {
         self.mutate_at(position, &Mutation::FlushSlot)
     }
 
-    /// Whether the slot's keys still belong to another shard and the command holds other slots, too; it then
-    /// takes the slot as empty.
+    /// Whether the slot's keys still belong to another shard and the command holds other slots, too. The
+    /// command then treats the slot as empty.
     fn is_arriving_among_others(&self, position: usize) -> bool {
         self.held[position].slot.migration_phase == MigrationPhase::Arriving && self.held.len() > 1
     }
@@ -66,7 +66,7 @@ impl LockedSlots<'_> {
         self.flush_databases(id, DatabaseId::is_selectable);
     }
 
-    /// Removes everything from a held slot that migrates with the slot to another shard.
+    /// Removes from a held slot all data that a migration carries to another shard.
     pub(crate) fn flush_moving_data(&mut self, id: SlotId) {
         if !sabotage::is_on(Switch::LeftoversKept) {
             self.flush_databases(id, |database| database != DatabaseId::SYSTEM);
@@ -100,7 +100,7 @@ impl LockedSlots<'_> {
         self.mutate_by(position, mutation, |keys| apply(keys, mutation))
     }
 
-    /// As [`Self::mutate_at`]. `change` does to the keys what the mutation says.
+    /// As [`Self::mutate_at`]. The closure `change` applies the mutation, and must have exactly its effect.
     pub(super) fn mutate_by(
         &mut self,
         position: usize,
@@ -113,7 +113,8 @@ impl LockedSlots<'_> {
         }
     }
 
-    /// As [`Self::mutate_in`], for a mutation that another node has decided; it may contradict the state.
+    /// As [`Self::mutate_in`], for a mutation from another node: one that contradicts the state is an error,
+    /// not a panic.
     pub(crate) fn try_mutate_in(
         &mut self,
         id: SlotId,
@@ -223,7 +224,7 @@ impl LockedSlots<'_> {
     /// Drops the command's records, after `restore` has given the changed slots their old contents.
     ///
     /// # Errors
-    /// What `restore` returns. The records stay then.
+    /// The error of `restore`. The records are kept in that case.
     pub(crate) fn take_back<E>(
         &mut self,
         restore: impl FnOnce(&mut BTreeMap<SlotId, &mut Slot>) -> Result<(), E>,
@@ -233,7 +234,8 @@ impl LockedSlots<'_> {
         let places: Vec<_> = changed.values().map(|slot| (slot.newest_lsn, slot.unimaged_from())).collect();
         restore(&mut changed)?;
         for (slot, (newest_lsn, unimaged_from)) in changed.into_values().zip(places) {
-            // A replay knows where the last record ends, but not where its group does.
+            // Restore the saved value: the replay set `newest_lsn` to the end of the slot's last record, not
+            // to the end of that record's group.
             slot.newest_lsn = newest_lsn;
             if let Some(lsn) = unimaged_from {
                 slot.mark_imaged(slot.sequence, lsn);

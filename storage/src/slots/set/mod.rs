@@ -2,7 +2,7 @@
 
 /// Whether the log's disk has space for a change.
 mod room;
-/// How a command changes them.
+/// How a command changes its slots.
 mod changes;
 /// Changes of whole values.
 mod whole_values;
@@ -78,8 +78,8 @@ impl<'a> Held<'a> {
 /// expired by then are hidden. Mutations are applied at once; [`LockedSlots::commit`] logs them, all or
 /// nothing.
 ///
-/// Every request makes one and moves it. So it has no field that takes work to create or to drop, except for
-/// the locks.
+/// Every request creates and moves a `LockedSlots`, so no field except the locks may be costly to create or
+/// to drop.
 pub struct LockedSlots<'a> {
     slots: &'a Slots,
     log: &'a Log,
@@ -148,7 +148,7 @@ impl Slots {
         is_multi_slot_lock_free && ids.iter().all(|id| self.slots[id.index()].try_lock().is_some())
     }
 
-    /// Locks the slots for one command that runs at wall-clock time `now_ms`. `ids` must be ascending,
+    /// Locks the slots `ids` for one command that runs at wall-clock time `now_ms`. `ids` must be ascending,
     /// without duplicates.
     pub fn lock<'a>(
         &'a self,
@@ -246,7 +246,7 @@ impl<'a> LockedSlots<'a> {
 }
 
 impl LockedSlots<'_> {
-    /// A command begins. The subscriber attributes the changes that follow to it. If the log's disk has no
+    /// A command begins. The listener attributes the following changes to `request`. If the log's disk has no
     /// space for them, they are refused ([`Self::take_refusal`]).
     #[inline]
     pub fn begin(&mut self, request: &[&[u8]]) {
@@ -435,11 +435,11 @@ impl LockedSlots<'_> {
         self.hold_if(id, || true).is_ok()
     }
 
-    /// Locks one more slot, if this node serves it. `is_served` is asked when the slot is locked, after which
-    /// the answer stays the same.
+    /// Locks one more slot, if this node serves it. `is_served` is called with the slot locked, so its answer
+    /// cannot change afterwards.
     ///
     /// # Errors
-    /// Why the slot is not held. The others still are.
+    /// The reason why the slot was not locked. The command keeps its other slots.
     pub fn hold_if(&mut self, id: SlotId, is_served: impl FnOnce() -> bool) -> Result<(), NotHeld> {
         let Err(place) = self.held.binary_search_by_key(&id, |held| held.id) else { return Ok(()) };
         if !self.held.is_empty() && !self.lock_multi_slot_lock() {
@@ -453,14 +453,14 @@ impl LockedSlots<'_> {
         if makes_commands_wait && self.has_changes {
             return Err(NotHeld::Busy);
         }
-        // Empty records from behind those of the held slots move to the new slot's place.
+        // Keep `records` parallel to `held`: rotate the first unused, empty entry to the new slot's index.
         let last = self.held.len();
         self.scratch.make_room(last + 1);
         self.scratch.records[place..=last].rotate_right(1);
         self.held.insert(place, added);
         if !self.may_hold_any() {
-            // This is the command's first slot. [`Slots::close_to_commands`] did not wait for this command if
-            // it ran before this lock.
+            // This is the command's first slot. A call of [`Slots::close_to_commands`] before this lock did
+            // not wait for this command, so read the flag again.
             self.may_change = self.slots.are_open_to_commands();
         }
         self.may_change &= !makes_commands_wait;
@@ -468,13 +468,13 @@ impl LockedSlots<'_> {
     }
 
     /// Whether the command may lock slots in any order: it has begun as a script
-    /// ([`Slots::lock_for_script`]), or has come to a second slot since.
+    /// ([`Slots::lock_for_script`]), or has since locked an additional slot.
     pub fn may_hold_any(&self) -> bool {
         matches!(self.multi_slot_lock, MultiSlotLock::Exclusive(_))
     }
 
-    /// Gets the lock for [`Self::may_hold_any`] while the command holds slots. It does not wait for long,
-    /// because the command that has the lock may be waiting for one of these slots.
+    /// Takes `multi_slot_lock` exclusively (see [`Self::may_hold_any`]) while the command holds slots. Gives
+    /// up after a short timeout, because the command that has the lock may be waiting for one of these slots.
     fn lock_multi_slot_lock(&mut self) -> bool {
         const TIMEOUT: Duration = Duration::from_millis(100);
         if !self.may_hold_any() {
@@ -521,8 +521,8 @@ impl LockedSlots<'_> {
         self.position(id).map_or(MigrationPhase::None, |position| self.held[position].slot.migration_phase)
     }
 
-    /// Whether a held slot is coming in from another shard. A command that holds others, too, takes it as
-    /// empty.
+    /// Whether a held slot is migrating in from another shard. A command that holds several slots treats that
+    /// slot as empty.
     pub fn has_arriving(&self) -> bool {
         self.held.iter().any(|held| held.slot.migration_phase == MigrationPhase::Arriving)
     }

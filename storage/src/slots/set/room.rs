@@ -1,5 +1,5 @@
-//! Whether the log's disk has space for what a command is about to change, and what the changes of a
-//! transaction or script take so far.
+//! Checks that the log's disk has space for a command's changes, and tracks the size of the uncommitted
+//! changes of a transaction or script.
 
 use holdfast_ids::SlotId;
 
@@ -43,7 +43,7 @@ impl LockedSlots<'_> {
         }
     }
 
-    /// Counts the memory of these slots as it is now, and not only when the changes are committed.
+    /// Updates the memory totals for `slots` now, instead of at the commit.
     pub fn count_memory(&mut self, slots: impl Iterator<Item = SlotId>) {
         for id in slots {
             if let Some(position) = self.position(id) {
@@ -53,7 +53,7 @@ impl LockedSlots<'_> {
         }
     }
 
-    /// The most bytes that the records of the uncommitted changes take. They stay in memory until the commit.
+    /// Upper bound for the bytes of the uncommitted records. They stay in memory until the commit.
     pub fn uncommitted_record_bytes(&self) -> usize {
         self.scratch.uncommitted.record_bytes
     }

@@ -11,8 +11,8 @@ impl LockedSlots<'_> {
     /// Moves the value of `from`, with its expiry, to the key `to` of a database, and replaces what that
     /// held. The keys must not be the same.
     ///
-    /// A record concerns one slot, and a mutation one database. So a value that leaves either is in the log
-    /// as a whole. In memory it is not copied.
+    /// A record concerns one slot, and a mutation one database. So a value that moves to another slot or
+    /// database is logged in full. In memory it is moved without copying.
     pub fn move_value(&mut self, from: &[u8], database: DatabaseId, to: &[u8]) {
         if self.are_together(from, database, to) {
             self.mutate(&Mutation::Rename { from: from.into(), to: to.into() });
@@ -24,7 +24,8 @@ impl LockedSlots<'_> {
             return;
         }
         let (source, target) = (self.position_of_key(from), self.position_of_key(to));
-        // A copy of the slot that is being made may need the value, and takes it over.
+        // A copy of the slot that is in progress may still need the value. Then the value is not moved: the
+        // target is rebuilt from `restoring`.
         let is_copied = self.held[source].slot.is_being_copied();
         let mut moving = None;
         self.mutate_by(source, &deleting, |keys| {
@@ -67,7 +68,7 @@ impl LockedSlots<'_> {
         }
     }
 
-    /// Whether a record can name both keys.
+    /// Whether both keys are in the same slot and database, so that one mutation can name both.
     fn are_together(&self, from: &[u8], database: DatabaseId, to: &[u8]) -> bool {
         database == self.database && self.position_of_key(from) == self.position_of_key(to)
     }

@@ -73,7 +73,7 @@ fn a_command_longer_than_a_record_survives_a_restart_and_is_removed_completely_b
     assert_eq!((store.digest(), store.log().end().lsn), (digest, end));
     drop(store);
 
-    // Damages the last record, as a crash does that interrupts its write.
+    // Damages the last record, as a crash during its write would.
     let segment = std::fs::read_dir(temp.path().join("wal")).unwrap().map(|entry| entry.unwrap().path());
     let newest = segment.filter(|path| path.extension().is_some_and(|ending| ending == "wal")).max().unwrap();
     let first: u64 = newest.file_stem().unwrap().to_str().unwrap().parse().unwrap();

@@ -40,7 +40,8 @@ impl Shard {
     }
 
     /// As [`Self::send`], while a client of the replica holds the slot of `key`. Returns whether the log had
-    /// arrived before the client released the slot, for which it waits until then or for `timeout`.
+    /// arrived before the client released the slot. The client holds the slot until the log has arrived, at
+    /// most for `timeout`.
     fn send_during_read(&self, key: &str, timeout: Duration) -> bool {
         let mut scratch = Scratch::default();
         let read = self.replica.lock(&[SlotId::from_key(key.as_bytes())], 1, &mut scratch);
@@ -122,7 +123,7 @@ fn an_unfinished_copy_becomes_the_masters_data_only_when_no_thread_applies_recor
             std::thread::yield_now();
         }
         let keeping = scope.spawn(|| replica.keep_unfinished_copy());
-        // Time in which it must not drop the waiting records.
+        // During this time `keep_unfinished_copy` must not drop the waiting records.
         std::thread::sleep(Duration::from_millis(300));
         let is_waiting = replica.has_waiting_records();
         drop(read);

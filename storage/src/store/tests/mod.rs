@@ -53,8 +53,8 @@ fn split_chunks(mut piece: &[u8]) -> Vec<Vec<u8>> {
     chunks
 }
 
-/// Fills the master and copies all images to the replica, durably. The log behind them is still missing
-/// there.
+/// Fills the master and copies all images to the replica, durably. The replica still lacks the log after the
+/// images.
 fn copied(master: &Store, replica: &Store) -> Lsn {
     let (start, mut receiver) = received(master, replica);
     replica.finish_images(&mut receiver).unwrap();
@@ -73,7 +73,7 @@ fn received(master: &Store, replica: &Store) -> (Lsn, ImageReceiver) {
         .unwrap();
     let mut receiver = replica.image_receiver();
     // Writes more than the full copy's starting point covers: these values are in some of the images, and
-    // also in the log behind that point.
+    // also in the log after that point.
     for number in 0..50 {
         set(master, &format!("key{number}"), "newer");
     }
@@ -245,7 +245,7 @@ fn images_hold_only_changes_that_the_replicas_have() {
     std::thread::scope(|scope| {
         let checkpoint = scope.spawn(|| store.checkpoint());
         wait_until("the checkpoint has begun", || store.checkpoint_stats().running);
-        // Time in which it must not write images.
+        // During this time the checkpoint must not write images.
         std::thread::sleep(Duration::from_millis(50));
         assert_eq!(store.manifest().rows().rows, images, "the checkpoint did not wait for the replicas");
         positions.set_commit_limit(CommitLimit::default());
@@ -431,7 +431,8 @@ fn a_node_that_has_lost_some_image_files_can_copy_everything() {
             assert_eq!(store.log().end(), end, "the log says how far this node was");
         }
 
-        // A file system that is not mounted looks like this. Its place must not be filled with a copy.
+        // A file system that is not mounted looks like this. The node must not write a full copy to the empty
+        // mount point.
         let away = root.path().join("images.away");
         std::fs::rename(&images, &away).unwrap();
         let error = Store::open(root.path(), config()).unwrap_err();
@@ -612,7 +613,7 @@ fn a_checkpoint_of_a_large_hash_is_of_one_moment_while_commands_change_it() {
     });
     let digest = store.digest();
     drop(store);
-    // The restart combines the image and the log behind it. A record that is in both, or in neither, would
+    // The restart combines the image and the log after it. A record that is in both, or in neither, would
     // change the digest.
     assert_eq!(open(temp.path()).digest(), digest);
 }

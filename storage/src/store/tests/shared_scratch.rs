@@ -47,7 +47,7 @@ fn a_command_gets_a_second_slot_unless_a_script_may_be_waiting_for_its_first() {
     drop(script);
     assert_eq!(slots.hold_if(other, || false), Err(NotHeld::NotServed));
     assert!(!slots.holds(other) && slots.hold(other) && slots.holds(other));
-    // The slot of a command that has changed something cannot be waited for by running the command again.
+    // A command that has changed something cannot be run again, so it cannot wait for a migrating slot.
     let third = SlotId::from_key(b"third");
     store.slots().set_migration_phase(third, MigrationPhase::Leaving);
     set(&mut slots, "one");

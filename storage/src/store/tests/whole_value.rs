@@ -15,7 +15,7 @@ fn slots() -> Vec<SlotId> {
     slots
 }
 
-/// The set is large enough for a copy of its slot to take it over.
+/// The set is so large that a running copy of its slot takes ownership of it.
 #[test]
 fn a_moved_value_keeps_its_contents_expiry_and_last_use_and_replaces_another_also_after_a_restart() {
     for (here, there) in
@@ -63,7 +63,7 @@ fn a_moved_value_keeps_its_contents_expiry_and_last_use_and_replaces_another_als
     }
 }
 
-/// The disk never has the space for a value that would be longer than all disks.
+/// Simulates a lack of space by asking for more bytes than any disk has.
 #[test]
 fn a_command_that_has_changed_nothing_is_refused_as_a_whole_without_disk_space() {
     let temp = tempfile::tempdir().unwrap();

@@ -58,7 +58,8 @@ impl<'h> LiveHash<'h> {
         self.hash.iter().filter(move |(field, _)| self.is_live(field))
     }
 
-    /// Calls `show` with the live ones of about `count` fields from `cursor` on; see [`Hash::scan`].
+    /// Scans about `count` fields from `cursor` on, and calls `show` with each that has not expired; see
+    /// [`Hash::scan`].
     pub fn scan(self, cursor: u64, count: usize, mut show: impl FnMut(&'h [u8], &'h [u8])) -> u64 {
         self.hash.scan(cursor, count, |field, value| {
             if self.is_live(field) {

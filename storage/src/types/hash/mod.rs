@@ -1,5 +1,5 @@
-//! A hash: field → value. A small one is one packed run with fields and values in turn. A large one, and one
-//! in which a field has been given an expiry, is a table.
+//! A hash: field → value. A small hash is one packed run of alternating fields and values. It becomes a table
+//! when it grows large or a field gets an expiry.
 
 /// The fields of a large hash.
 mod fields;
@@ -24,8 +24,8 @@ impl Default for Hash {
     }
 }
 
-/// The index of the field's name in the packed run; as an error, the number of fields when the field is not
-/// there.
+/// The index of the field's name in the packed run, or `Err` with the number of fields when the field is
+/// missing.
 fn find(packed: &Uncounted, field: &[u8]) -> Result<usize, usize> {
     let (mut items, mut fields) = (packed.items(), 0);
     while let (Some(name), Some(_)) = (items.next(), items.next()) {

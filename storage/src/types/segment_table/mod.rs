@@ -9,10 +9,10 @@
 //! ```
 //!
 //! The hash of an element gives its home line. When that line is full, the element jumps to another line,
-//! which its tag gives, and from there goes on line by line, around the end, to the first line that is not
-//! full. (Without the jump full lines would stand in rows: a lookup of a missing element would read 1.9 lines
-//! instead of 1.5, on average over tables of 10 to 200 elements.) `passed` counts the elements that went past
-//! a full line; a lookup ends at a line where it is 0.
+//! which its tag gives, and from there goes on line by line, wrapping around at the end, to the first line
+//! that is not full. (Without the jump, full lines would form clusters: a lookup of a missing element would
+//! read 1.9 lines instead of 1.5, on average over tables of 10 to 200 elements.) `passed` counts the elements
+//! that went past a full line; a lookup ends at a line where it is 0.
 //!
 //! The number of lines need not be a power of two. From four lines on a table grows by a quarter or less, in
 //! the steps to which allocators round sizes up.
@@ -47,7 +47,7 @@ use super::prefetch::{LINE, prefetch};
 
 const WORD: usize = 8;
 const LINE_WORDS: usize = LINE / WORD;
-/// A table of several lines grows when this many of 10 places are filled.
+/// A table of several lines grows at this load factor, in tenths.
 const FULL_OF_10: usize = 9;
 /// A table of several lines shrinks when it has room for this many times its elements, or more.
 const SPARSE: usize = 4;
@@ -55,7 +55,7 @@ const SPARSE: usize = 4;
 #[repr(align(64))]
 struct Line(#[expect(dead_code, reason = "read through pointers")] [u8; LINE]);
 
-/// The line in which a table without elements looks up: all its tags are 0.
+/// The line that lookups read in a table without an allocation: all its tags are 0.
 static NOTHING: Line = Line([0; LINE]);
 
 /// The lowest bit of each byte.
@@ -118,7 +118,7 @@ impl<T> SegmentTable<T> {
         assert!(Self::FRONT + Self::PLACES * size_of::<T>() <= LINE && align_of::<T>() <= WORD);
     };
 
-    /// The highest bit of each byte of a group that is the tag of a place.
+    /// A mask for the word `group` of a line: the highest bit of each byte that holds a tag.
     const fn tags(group: usize) -> u64 {
         let places = Self::PLACES - group * 8;
         let all = u64::from_le_bytes([0x80; 8]);
@@ -198,8 +198,8 @@ impl<T> SegmentTable<T> {
         self.words as usize * WORD
     }
 
-    /// The home line of an element with this hash. The lowest byte of the hash counts most, because with many
-    /// segments the bytes above it are the same for all elements of a segment.
+    /// The home line of an element with this hash. The lowest byte of the hash has the most weight, because
+    /// with many segments the bytes above it are the same for all elements of a segment.
     fn home(&self, hash: u64) -> usize {
         ((u64::from((hash as u32).swap_bytes()) * self.lines() as u64) >> 32) as usize
     }
@@ -210,8 +210,9 @@ impl<T> SegmentTable<T> {
         unsafe { self.first.as_ptr().add(line * LINE) }
     }
 
-    /// The line to which an element with this hash goes on from the full line `line`; `step` counts the full
-    /// lines before it. Step 0 is the jump. After it the way leads over all lines.
+    /// The next line to probe for `hash` after the full line `line`; `step` counts the full lines probed
+    /// earlier. Step 0 jumps by a distance derived from the tag. Later steps probe linearly, and so reach all
+    /// lines.
     fn line_after(&self, line: usize, hash: u64, step: usize) -> usize {
         let lines = self.lines();
         let ahead = if step == 0 { 1 + ((usize::from(tag_of(hash)) * (lines - 1)) >> 8) } else { 1 };
@@ -340,7 +341,7 @@ impl<T> SegmentTable<T> {
         }
     }
 
-    /// Puts an element into the first line on its way that has a free place.
+    /// Puts an element into the first line of its probe sequence that has a free place.
     fn place(&mut self, hash: u64, element: T) {
         assert!(!self.is_full(), "room for another");
         let mut line = self.home(hash);

@@ -34,8 +34,8 @@ impl Ranked {
         Self { rounded: score as f32, number }
     }
 
-    /// Whether the member comes before a place at `score`. Where the rounded scores are equal `below`
-    /// decides, by the member and its exact score.
+    /// Whether the member sorts before a bound at `score`. If the rounded scores are equal, `below` decides,
+    /// given the member and its exact score.
     fn is_before(self, store: &MemberStore, score: f64, below: &impl Fn(&[u8], f64) -> bool) -> bool {
         let rounded = score as f32;
         if self.rounded == rounded {
@@ -254,7 +254,7 @@ impl SortedSet {
         })
     }
 
-    /// Number of members before the place that `member` has at `score`. The member need not be in the set.
+    /// Number of members that sort before `member` with `score`. The member need not be in the set.
     pub fn count_before(&self, member: &[u8], score: f64) -> usize {
         self.count_below(Some(score), |known, known_score| {
             compare((known, known_score), (member, score)).is_lt()
@@ -369,8 +369,8 @@ impl SortedSet {
     }
 }
 
-/// A test that is true for all elements of the ordered tree up to the member with this number, which stands
-/// at `place`.
+/// A predicate that is true for all elements of the ordered tree up to and including member `number`. `place`
+/// is that member's name and score.
 fn up_to<'a>(store: &'a MemberStore, number: u32, place: (&'a [u8], f64)) -> impl Fn(&Ranked) -> bool + 'a {
     let below = move |known: &[u8], other: f64| compare((known, other), place).is_lt();
     move |ranked| ranked.number == number || ranked.is_before(store, place.1, &below)

@@ -73,12 +73,12 @@ impl Entries {
         self.last = id;
     }
 
-    /// Gives back the memory that the last node does not use, because it is full.
+    /// Frees the spare capacity of the last node, which takes no more entries.
     fn shrink_last_node(&mut self) {
         let Some(mut last) = self.nodes.last_entry() else { return };
         self.memory -= memory_of(last.get());
-        // The copy of a vector has no spare memory. The vector itself cannot be shrunk: the allocator leaves
-        // a block that shrinks by less than half as large as it is.
+        // A cloned vector has no spare capacity. Shrinking in place would not help: the allocator keeps the
+        // whole block unless it shrinks by half or more.
         let exact = Node::clone(last.get());
         self.memory += memory_of(&exact);
         *last.get_mut() = Arc::new(exact);
@@ -193,12 +193,12 @@ impl Entries {
         before + node.entries(base).take_while(|entry| entry.id < id).count()
     }
 
-    /// Number of entries in the first nodes. Counts only whole nodes with entries before `kept`, and at most
-    /// `most` entries in total.
+    /// Number of entries that trimming by whole nodes removes. Counts leading nodes while all their IDs are
+    /// below `kept` and the total does not exceed `most`.
     pub(crate) fn count_in_whole_nodes(&self, most: u64, kept: Option<StreamId>) -> usize {
         let mut count = 0;
         for (base, node) in &self.nodes {
-            // The entries are looked at last: XADD with MAXLEN comes here each time.
+            // Decode the entries only after the cheap count check, because every XADD with MAXLEN gets here.
             let is_old = || kept.is_none_or(|kept| node.entries(*base).all(|entry| entry.id < kept));
             if (count + node.len()) as u64 > most || !is_old() {
                 break;
@@ -297,7 +297,8 @@ mod tests {
         let numbers =
             [(0, 1), (0, FAR), (1, 0), (1, 7), (1 << 33, 0), (FAR - 1, 0), (FAR, 0), (FAR, 5), (FAR, FAR)];
         let ids = numbers.map(|(ms, seq)| StreamId { ms, seq });
-        // Each entry in turn is removed, so that the next one's ID counts from another one.
+        // Each entry in turn is removed, so that the next entry's ID must be encoded relative to a different
+        // predecessor.
         for removed in 0..ids.len() {
             let mut entries = Entries::default();
             ids.iter().for_each(|id| entries.add(*id, &[(b"f", b"v")]));

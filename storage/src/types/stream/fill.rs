@@ -1,5 +1,6 @@
-//! Decides where a stream's nodes end. Trimming with `~` removes whole nodes, so clients see these places.
-//! They are where Redis has them: deleted entries still count, and bytes are those of a listpack.
+//! Decides where a stream's nodes end. Trimming with `~` removes whole nodes, so clients can observe node
+//! boundaries. The boundaries match Redis's: deleted entries still count, and sizes are computed as for a
+//! listpack.
 
 use super::id::StreamId;
 use crate::number::parse_i64;
@@ -22,8 +23,8 @@ impl Fill {
         Self { base, entries: 0, bytes: EMPTY_BYTES + name_bytes(pairs) }
     }
 
-    /// Whether the node `base` takes an entry with these fields. An earlier node, which is the last one
-    /// again after deletions, takes none.
+    /// Whether the node with the ID `base` has room for an entry with `pairs`. Always `false` for an older
+    /// node that has become the last one again through deletions.
     pub(super) fn has_room<P: AsRef<[u8]>>(&self, base: StreamId, pairs: &[(P, P)]) -> bool {
         let is_below = |value: usize, limit: usize| limit == 0 || value < limit;
         let more: usize = pairs.iter().map(|(name, value)| name.as_ref().len() + value.as_ref().len()).sum();

@@ -11,7 +11,7 @@ use crate::types::rank_tree::RankTree;
 /// The number of deliveries at which counting stops. It marks an entry that no consumer can handle (XNACK
 /// FATAL).
 pub const DELIVERIES_MAX: u32 = u32::MAX;
-/// What a released entry has in place of a consumer's number.
+/// The consumer number of a released entry, which has no consumer.
 const NO_CONSUMER: u32 = u32::MAX;
 
 /// A consumer group.
@@ -22,7 +22,7 @@ pub struct Group {
     pending: RankTree<Delivered>,
     /// The pending entries of all consumers, by [`Delivered::place`].
     by_time: RankTree<(u64, StreamId)>,
-    /// The other pending entries, by [`Delivered::place`].
+    /// The released entries, which have no consumer, by [`Delivered::place`].
     released: RankTree<(u64, StreamId)>,
     /// The consumers, by number. The number of a removed consumer is used again.
     consumers: Vec<Option<Consumer>>,
@@ -42,7 +42,7 @@ struct Delivered {
 }
 
 impl Delivered {
-    /// Its place in the order in which entries are claimed.
+    /// The sort key for the order in which entries are claimed.
     fn place(self) -> (u64, StreamId) {
         (self.at_ms, self.id)
     }
@@ -78,12 +78,13 @@ impl<'g> Pending<'g> {
         self.consumer.map_or(&[], Consumer::name)
     }
 
-    /// Its number of deliveries as Redis shows it, whose counting stops at the greatest 64-bit integer.
+    /// The delivery count for replies. `DELIVERIES_MAX` is reported as `i64::MAX`, where Redis's counter
+    /// saturates.
     pub fn shown_count(&self) -> i64 {
         if self.count == DELIVERIES_MAX { i64::MAX } else { self.count.into() }
     }
 
-    /// Whether XCLAIM may take it for a client that asks for this idle time.
+    /// Whether XCLAIM may take the entry: it is released, or has been idle for at least `min_idle_ms`.
     pub fn is_idle(&self, min_idle_ms: u64, now_ms: u64) -> bool {
         self.consumer.is_none() || now_ms.saturating_sub(self.delivered_ms) >= min_idle_ms
     }

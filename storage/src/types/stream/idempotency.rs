@@ -52,11 +52,12 @@ struct Producer {
 /// The messages that a stream remembers.
 pub struct Idempotency {
     retention: Retention,
-    /// By a number that grows, oldest first. Their times never fall.
+    /// All messages, keyed by an increasing number, so oldest first. Their timestamps never decrease.
     by_age: BTreeMap<u64, Remembered>,
     producers: BTreeMap<Arc<[u8]>, Producer>,
     pub(super) added: u64,
-    /// Only for operators. It is not part of the state, so that a repeated message needs no record.
+    /// Count of repeated messages, only for operators. It is not replicated, so a repeated message needs no
+    /// log record.
     duplicates: AtomicU64,
     memory: usize,
 }
@@ -72,7 +73,7 @@ impl Idempotency {
         self.retention
     }
 
-    /// Number of producers of which it has a name.
+    /// Number of producers with at least one remembered name.
     pub fn producer_count(&self) -> usize {
         self.producers.len()
     }
@@ -135,13 +136,15 @@ impl Idempotency {
 
     /// Remembers a message.
     pub(super) fn add(&mut self, producer: &[u8], name: &[u8], id: StreamId, at_ms: u64) {
-        // A name comes again only when it has expired. Then the producer's older ones have expired, too.
+        // A name is added again only after it has expired. The producer's older names have then expired, too,
+        // and can be forgotten.
         while self.producers.get(producer).is_some_and(|known| {
             known.by_age.len() as u64 >= self.retention.names_max || known.numbers.contains_key(name)
         }) {
             self.forget_oldest_of(producer);
         }
-        // After the clock was set back, a name is kept longer. So the oldest is always the next to expire.
+        // Timestamps must not decrease, so that the oldest name always expires first. If the clock was set
+        // back, the new name is just kept longer.
         let (number, at_ms) = match self.by_age.last_key_value() {
             Some((number, newest)) => (number + 1, at_ms.max(newest.at_ms)),
             None => (0, at_ms),

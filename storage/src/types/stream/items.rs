@@ -1,6 +1,6 @@
-//! FORMAT: a stream as items of the value format, each small enough to be in memory beside the stream. The
-//! items may be passed on in parts. The counters come first, and an item that names a group comes after that
-//! group. Messages come after the retention.
+//! FORMAT: a stream as items of the value format, each small enough that encoding needs little extra memory.
+//! The items may be passed on in parts. The counters come first, and an item that names a group comes after
+//! that group. Messages come after the retention.
 //!
 //! ```text
 //! item     = tag u8 | contents                                all numbers little endian

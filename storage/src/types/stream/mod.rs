@@ -21,7 +21,7 @@ pub(crate) use node::Node;
 pub use node::{Pairs, StreamEntry};
 pub use values::FieldValue;
 
-/// The counters of a stream, which go on when entries are removed.
+/// The counters of a stream. Removing entries does not reset them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counters {
     /// The last ID that was given to an entry. The next one must be greater.
@@ -130,7 +130,7 @@ impl Stream {
         self.groups.iter().map(|(name, group)| (&**name, group))
     }
 
-    /// The messages that the stream remembers; `None` when it has never been asked to.
+    /// The messages that the stream remembers; `None` when the stream has no IDMP retention.
     pub fn idempotency(&self) -> Option<&Idempotency> {
         self.idempotency.as_deref()
     }
@@ -305,7 +305,7 @@ impl Stream {
         self.change_group(group, |group| group.remove(consumer))
     }
 
-    /// Delivers the entries after the group's last one, up to `upto`, to the consumer, which has to
+    /// Delivers the entries after the group's `last_id`, up to `upto`, to the consumer, which has to
     /// acknowledge them. Returns their number; `None` when the group does not exist.
     pub(crate) fn deliver(
         &mut self,

@@ -1,6 +1,6 @@
-//! A node of a stream: some consecutive entries in one run of bytes. The names of the fields stand at its
-//! beginning, with the values of the first entry. So an entry with the same fields stores only values, and
-//! only those that differ.
+//! A node of a stream: some consecutive entries in one byte buffer. The buffer begins with the field names
+//! and the values of the first entry. So an entry with the same fields stores only its values, and a value
+//! that equals the first entry's takes one byte.
 //!
 //! ```text
 //! node  = number of fields | (name, value)…   entry…            each number in LEB128, each name after its length
@@ -10,8 +10,8 @@
 //!         1 | 0 | ms | seq: any other
 //! ```
 //!
-//! The expected ID is the next one after that of the entry before; for the first entry it is the node's own.
-//! `ms` counts from it. [`super::values`] has the form of a value.
+//! An entry's expected ID is the successor of the previous entry's ID; for the first entry it is the node's
+//! ID. `ms` is relative to the expected ID. [`super::values`] describes how a value is encoded.
 
 use std::ops::Range;
 
@@ -23,12 +23,12 @@ use crate::types::packed::{put_length, take_length};
 /// Longest value of the first entry that the node keeps. Longer ones are seldom repeated, and would stay
 /// after their entry is deleted.
 const FIRST_VALUE_MAX: usize = 64;
-/// Up to this distance an ID has a short form.
+/// An ID can have the short encoding only if it is at most this many ms after the expected ID.
 const NEAR_MS: u64 = u32::MAX as u64;
-/// Most bytes of an entry's ID and its number of fields.
+/// Maximum encoded size of an entry's ID and field count together.
 const ID_BYTES_MAX: usize = 31;
 
-/// Some consecutive entries; never none.
+/// One or more consecutive entries.
 #[derive(Clone)]
 pub(crate) struct Node {
     count: u32,
@@ -43,7 +43,8 @@ pub struct StreamEntry<'s> {
     /// Its ID.
     pub id: StreamId,
     count: usize,
-    /// The node's fields, when they are the entry's; `None` when a name stands before each value in `items`.
+    /// The node's fields, if the entry uses them. `None` if it has its own: then `items` has a name before
+    /// each value.
     fields: Option<&'s [u8]>,
     items: &'s [u8],
 }
@@ -106,8 +107,7 @@ fn put_item(bytes: &mut Vec<u8>, item: &[u8]) {
     bytes.extend_from_slice(item);
 }
 
-/// Writes the number to all of these bytes. [`take_number`] reads it, although it may take more bytes than it
-/// needs.
+/// Writes `number` in LEB128, padded to fill all of `bytes`. [`take_number`] accepts the padding.
 fn fill_with_number(bytes: &mut [u8], mut number: usize) {
     let Some((last, others)) = bytes.split_last_mut() else { return };
     for byte in others {
@@ -151,12 +151,12 @@ fn take_id(items: &mut &[u8], expected: StreamId) -> (StreamId, usize) {
     }
 }
 
-/// The part of the first entry's value that its node keeps beside the field's name.
+/// The first entry's value as the node stores it beside the field's name: empty if `value` is too long.
 fn first_value(value: &[u8]) -> &[u8] {
     if value.len() <= FIRST_VALUE_MAX { value } else { &[] }
 }
 
-/// Where an entry stands in its node.
+/// The position of an entry in its node.
 struct Place {
     bytes: Range<usize>,
     /// The ID that is expected there.
@@ -164,7 +164,7 @@ struct Place {
 }
 
 impl Node {
-    /// A node for entries with the fields of this one, which is added next.
+    /// An empty node with the fields of `pairs`. The caller then adds `pairs` as the first entry.
     pub(super) fn for_fields<P: AsRef<[u8]>>(pairs: &[(P, P)]) -> Self {
         let item = |(name, value): &(P, P)| 2 + name.as_ref().len() + first_value(value.as_ref()).len();
         let mut bytes = Vec::with_capacity(1 + pairs.iter().map(item).sum::<usize>());
@@ -202,8 +202,8 @@ impl Node {
     /// node's ID. Returns whether the entry has other fields than the node.
     pub(super) fn add<P: AsRef<[u8]>>(&mut self, expected: StreamId, id: StreamId, pairs: &[(P, P)]) -> bool {
         let has_own_names = !self.has_names_of(pairs);
-        // How many bytes the values take is known only when they are written. So the length gets as many
-        // bytes as the greatest possible one needs.
+        // The size of the values is known only after they are written. So reserve a length prefix that is
+        // wide enough for the largest possible size.
         let mut most = ID_BYTES_MAX;
         for (name, value) in pairs {
             most += most_bytes(value.as_ref().len());
@@ -232,7 +232,7 @@ impl Node {
 
     /// Writes the values of an entry with the node's fields.
     fn add_values<P: AsRef<[u8]>>(&mut self, pairs: &[(P, P)]) {
-        // Where the field is described.
+        // Offset of the current field's name in the node's header.
         let mut field_at = number_bytes(pairs.len());
         for (_, value) in pairs {
             let mut fields = &self.bytes[field_at..self.start as usize];
@@ -249,8 +249,8 @@ impl Node {
         }
     }
 
-    /// Makes room for this many bytes in all. The capacity doubles each time, but does not pass the size of a
-    /// full node.
+    /// Grows the capacity to at least `needed` bytes. Growth is by doubling, capped at the size of a full
+    /// node.
     fn reserve(&mut self, needed: usize) {
         if needed > self.bytes.capacity() {
             let full = match STREAM_NODE_MAX_BYTES.get() {
@@ -290,7 +290,7 @@ impl Node {
         let (bytes, head) = {
             let mut walk = self.walk(base).skip(entries.start);
             let Some((first, _)) = walk.next().filter(|_| !entries.is_empty()) else { return };
-            // The next entry's ID counted from the last entry that is removed now.
+            // The next entry's ID is encoded relative to the last removed entry, so it must be encoded again.
             match walk.nth(entries.len() - 1) {
                 Some((next, entry)) => {
                     let own_fields = if entry.fields.is_some() { 0 } else { entry.count };

@@ -1,5 +1,5 @@
-//! The values of a stream's entries, as they stand in a node. A value that the node's first entry had, too,
-//! takes one byte. Numbers, dates and times take half a byte for each character.
+//! The encoding of the values of stream entries in a node. A value that equals the value of the same field in
+//! the node's first entry takes one byte. Numbers, dates and times take half a byte for each character.
 //!
 //! ```text
 //! value = 0                          the first value of this field in the node
@@ -13,11 +13,11 @@ use crate::types::packed::{put_length, take_length};
 
 /// The characters that take half a byte.
 const ALPHABET: &[u8; 16] = b"0123456789-.:+TZ";
-/// The longest text that is packed. A time with microseconds and its zone is as long.
+/// The longest text that is packed: the length of a timestamp with microseconds and time zone.
 const PACKED_MAX: usize = 32;
 /// What [`PLACES`] has for a character that is not in the alphabet.
 const ABSENT: u8 = 0xff;
-/// The place of each character in the alphabet.
+/// The index of each character in `ALPHABET`.
 const PLACES: [u8; 256] = {
     let mut places = [ABSENT; 256];
     let mut place = 0;
@@ -28,7 +28,7 @@ const PLACES: [u8; 256] = {
     places
 };
 
-/// Most bytes that a text of this length takes as a value.
+/// Maximum encoded size of a text of `length` bytes.
 pub(super) fn most_bytes(length: usize) -> usize {
     // Numbers up to 127 take one byte; no length takes more than nine.
     length + if length < 63 { 1 } else { 9 }
@@ -53,7 +53,7 @@ pub(super) fn put_first(bytes: &mut Vec<u8>) {
     bytes.push(0);
 }
 
-/// The text with two characters in each byte; `None` when it is too long, too short to gain, or has a
+/// The text with two characters in each byte; `None` when it is too long, too short to save space, or has a
 /// character that is not in the alphabet.
 fn pack(text: &[u8]) -> Option<[u8; PACKED_MAX / 2]> {
     let place = |character: u8| PLACES[usize::from(character)];
@@ -70,7 +70,7 @@ fn pack(text: &[u8]) -> Option<[u8; PACKED_MAX / 2]> {
     (seen != ABSENT).then_some(pairs)
 }
 
-/// A value as it stands in a node.
+/// A value as it is encoded in a node.
 #[derive(Clone, Copy)]
 pub(super) struct Stored<'s> {
     code: usize,

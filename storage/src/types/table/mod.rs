@@ -1,7 +1,8 @@
 //! A hash table that grows without a pause and whose scans survive growth (extendible hashing). Elements are
 //! kept in segments of bounded size, each for a range of hashes. A full segment splits in two, and two nearly
-//! empty ones are merged, so no step moves more elements than one segment holds. A scan walks the hashes in
-//! order. Its cursor is a hash, so it means the same before and after a split.
+//! empty ones are merged, so no step moves more elements than one segment holds. A scan visits elements by
+//! their *order*, which is a part of their hash (`scan_position`). Its cursor is such an order, so it means
+//! the same before and after a split.
 //!
 //! ```text
 //! small: one segment
@@ -13,8 +14,9 @@ use super::key_hash::{CURSOR_BITS, hash_of, scan_position};
 use super::prefetch::prefetch;
 use super::segment_table::SegmentTable;
 
-/// Most elements of a segment before it splits, and so the most that one insertion moves. It is the number
-/// that 32 lines of seven elements take before they grow, so a full segment has no unused lines.
+/// Maximum number of elements in a segment before it splits, and so the most that one insertion moves. A
+/// segment of 32 cache lines with seven elements each holds this many before it would grow, so a full segment
+/// has no unused lines.
 const SEGMENT_MAX: usize = 201;
 /// Two neighbouring segments are merged when they have no more elements than this together.
 const MERGE_MAX: usize = SEGMENT_MAX / 2;
@@ -34,10 +36,12 @@ pub trait KeySource<T> {
     /// The key of an element.
     fn key<'k>(&'k self, element: &'k T) -> &'k [u8];
 
-    /// Begins to fetch the memory that [`KeySource::key`] will read, or the first part of it.
+    /// Prefetches the memory that [`KeySource::key`] will read. If the key is behind two pointers, follows
+    /// only the first.
     fn prefetch(&self, element: &T);
 
-    /// Begins to fetch the second part, if there is one. This reads the first part.
+    /// Prefetches the key behind the second pointer, if there is one. Reads the memory that `prefetch` has
+    /// requested.
     fn prefetch_behind(&self, _element: &T) {}
 }
 
@@ -121,14 +125,14 @@ impl<T> Table<T> {
         }
     }
 
-    /// Begins to fetch the line that most likely holds the element of this hash. In a large table this first
-    /// reads directory and segment, and waits for them.
+    /// Prefetches the cache line that most likely holds the element with `hash`. In a large table this first
+    /// reads the directory and the segment, which may miss the cache.
     pub fn prefetch_home(&self, hash: u64) {
         self.segment_of(hash).prefetch_home(hash);
     }
 
-    /// Begins to fetch what [`Table::get`] will read for a key of this hash after the table itself. It waits
-    /// for the line that [`Table::prefetch_home`] fetches.
+    /// Prefetches the keys that [`Table::get`] will compare in a lookup of `hash`. Reads the cache line that
+    /// [`Table::prefetch_home`] requests.
     pub fn prefetch_elements(&self, keys: &impl KeySource<T>, hash: u64) {
         self.segment_of(hash).for_each_candidate(hash, |element| keys.prefetch(element));
     }
@@ -220,9 +224,8 @@ impl<T> Table<T> {
             let elements = match &self.0 {
                 Form::One(elements) => elements,
                 Form::Many(many) => {
-                    // Segments that the directory names more often are drawn more often. So a drawn segment
-                    // is kept with a probability that corrects this, and that is proportional to its number
-                    // of elements.
+                    // A segment with more directory entries is drawn more often. Rejection sampling corrects
+                    // this, and weights each segment by its number of elements.
                     let drawn = many.directory[rng.usize(..many.directory.len())] as usize;
                     let segment = &many.segments[drawn];
                     let named = 1usize << (many.depth - segment.depth);
@@ -233,8 +236,8 @@ impl<T> Table<T> {
                     &segment.elements
                 }
             };
-            // The segment has at least one element, so this ends. All places are equally likely, so all
-            // elements are, too.
+            // The segment has at least one element, so the loop ends. All positions in the segment are
+            // equally likely, so all its elements are, too.
             loop {
                 if let Some(element) = elements.at_random_place(rng) {
                     return Some(element);
@@ -269,9 +272,9 @@ impl<T> Table<T> {
                 .map(|element| (order(element), element))
                 .filter(|(order, _)| *order >= cursor)
                 .collect();
-            // `next` is the end of this segment, or the first order before it for which there is no room.
-            // Elements before `next` are shown in any order. Elements of one order are shown together,
-            // because a cursor cannot stand between them.
+            // `next` is the next cursor: the end of this segment, or the scan position of the first element
+            // that exceeds `count`. Elements before `next` are shown unsorted. Elements with the same scan
+            // position are shown together, because a cursor cannot point between them.
             let bits = CURSOR_BITS - depth;
             let mut next = ((cursor >> bits) + 1) << bits;
             let room = count.max(1) - shown;
@@ -420,7 +423,7 @@ impl<T> Many<T> {
             }
         });
         self.segments[kept].depth = depth - 1;
-        // `swap_remove` moves the last segment to the index `gone`, and the directory has to name it there.
+        // `swap_remove` moves the last segment to the index `gone`, so its directory entries must be updated.
         self.segments.swap_remove(gone);
         if let Some(moved) = self.segments.get(gone) {
             let entries = self.entries(moved.depth, moved.start);

@@ -173,7 +173,7 @@ fn a_page_of_a_scan_examines_few_elements_whatever_the_tables_size() {
 
 #[test]
 fn elements_with_the_same_scan_position_are_shown_on_one_page() {
-    /// Three keys for all elements.
+    /// Maps all elements to only three keys.
     struct Three;
     impl KeySource<Element> for Three {
         fn key<'k>(&'k self, element: &'k Element) -> &'k [u8] {

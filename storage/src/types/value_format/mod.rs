@@ -14,8 +14,8 @@
 //! ```
 //!
 //! Streams and hashes with fields that expire came with version 2. All other types are still written as
-//! version 1. A collection is never empty, except a stream, which has its counters. No field or member occurs
-//! twice, and no score is NaN.
+//! version 1. A collection is never empty, except a stream, which keeps its counters when it has no entries.
+//! No field or member occurs twice, and no score is NaN.
 //!
 //! [`VALUE_FORMAT_VERSION`]: crate::types::value_format::VALUE_FORMAT_VERSION
 
@@ -189,8 +189,8 @@ impl PartWriter {
         Self { kind: kind_of(value), count: 0, items: Vec::new() }
     }
 
-    /// Adds a field of this hash with its value. Adds its expiry, too, when the parts are of a hash with
-    /// fields that expire.
+    /// Adds `field` of `hash` with its value. If the hash has expiring fields, also adds the field's expiry
+    /// time.
     pub(crate) fn field(&mut self, hash: &Hash, field: &[u8], value: &[u8]) {
         if self.kind == Kind::Hash {
             return self.item(&[field, value]);
@@ -251,7 +251,7 @@ impl PartWriter {
 /// Adds the items of a further part to a value; for a string, its bytes.
 ///
 /// # Errors
-/// When the part is not a value, is of another type, or names something that is in `value` already. `value`
+/// When the part is not a value, is of another type, or repeats an item that is already in `value`. `value`
 /// is lost then.
 pub(crate) fn append_part(value: Value, part: &[u8]) -> Result<Value, ValueFault> {
     let mut reader = Reader { bytes: part, at: 0 };
@@ -352,7 +352,7 @@ fn next_name<'a>(kind: Kind, reader: &mut Reader<'a>) -> Option<&'a [u8]> {
 
 /// Splits the value of a stream, or of a hash with fields that expire, into values of about `part_bytes`
 /// bytes, each with some of its items. [`append_part`] puts them together again. `None` for other types,
-/// whose items other mutations can add.
+/// because ordinary mutations can add their items.
 pub(crate) fn split_value(value: &[u8], part_bytes: usize) -> Option<Vec<Vec<u8>>> {
     let mut reader = Reader { bytes: value, at: 0 };
     let kind = reader.kind()?;
@@ -488,8 +488,8 @@ fn begin(reader: &mut Reader<'_>) -> Result<Option<Begun>, ValueFault> {
     }
 }
 
-/// Reads one item into the collection. `None`: the bytes end within it. `false`: the collection must not have
-/// it.
+/// Reads one item into the collection. Returns `None` if the item is truncated, and `false` if it is invalid,
+/// such as a duplicate or a NaN score.
 fn item(kind: Kind, value: &mut Value, reader: &mut Reader<'_>) -> Option<bool> {
     Some(match value {
         Value::Hash(hash) if kind == Kind::ExpiringHash => {
@@ -522,7 +522,7 @@ pub fn decode(bytes: &[u8]) -> Result<Value, ValueFault> {
     let mut reader = Reader { bytes, at: 0 };
     let begun = begin(&mut reader)?.ok_or(ValueFault::Length(0))?;
     if begun.kind == Kind::String {
-        // `as_string` has refused it, so it is too long.
+        // `as_string` has refused this string, so it must be too long.
         return Err(ValueFault::Contents(bytes.len()));
     }
     read_items(begun, reader)

@@ -3,8 +3,8 @@
 //! Their latency counts from when they were due, so that a stall of the server shows in every request that
 //! was due during the stall, not only in one.
 //!
-//! An open class is a pool of connections. A request that is due takes an idle connection, or waits until one
-//! is idle. Modules in layer order, lowest first.
+//! An open-loop `Class` is a pool of connections. A request that is due takes an idle connection, or waits
+//! until one is idle. Modules in layer order, lowest first.
 
 /// Requests as bytes, numbers filled in.
 pub mod template;
@@ -24,7 +24,7 @@ pub use outcome::Outcome;
 pub use run::run;
 pub use template::Template;
 
-/// What a request counts as, and how many replies answer it.
+/// The kind under which a request is counted, and how many replies answer it.
 #[derive(Clone, Copy, Debug)]
 pub struct Request {
     /// Index into [`Outcome::kinds`].
@@ -49,7 +49,7 @@ pub enum Pace {
     Open(f64),
 }
 
-/// Appends the next request to the output, and returns how it counts.
+/// Appends the next request to the output, and returns its kind and number of replies.
 pub type Next<'a> = Box<dyn FnMut(&mut Vec<u8>) -> Request + 'a>;
 
 /// A group of connections that do the same work.

@@ -6,7 +6,7 @@ use hdrhistogram::Histogram;
 
 /// Length of an [`Interval`].
 pub const INTERVAL: Duration = Duration::from_millis(100);
-/// Longer latencies are recorded as this one.
+/// Recorded latencies are capped at this value.
 const LONGEST_NS: u64 = 120_000_000_000;
 
 /// The answers of one [`INTERVAL`], a tenth of a second.
@@ -76,7 +76,7 @@ impl Outcome {
         self.busy.as_secs_f64() / self.elapsed.as_secs_f64()
     }
 
-    /// The latency that this share (0 to 1) of the requests of a kind did not exceed, in microseconds.
+    /// The latency of requests of `kind` at `quantile` (0 to 1), in microseconds.
     pub fn latency_us(&self, kind: usize, quantile: f64) -> f64 {
         self.kinds[kind].value_at_quantile(quantile) as f64 / 1e3
     }

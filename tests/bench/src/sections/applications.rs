@@ -81,7 +81,7 @@ pub fn of_applications(context: &SectionContext<'_>) -> Result<Findings> {
     Ok(findings)
 }
 
-/// A worker that adds entries, takes them and acknowledges them, until it has done so with `count`.
+/// Adds `count` entries to a stream in batches, and reads and acknowledges each batch as a consumer.
 fn take_events(server: &Server, count: u64) -> Result<()> {
     let mut client = Client::connect(server.port)?;
     client.call(&["DEL", "jobs"]);
@@ -139,7 +139,7 @@ fn publish(server: &Server, count: u64) -> Result<()> {
 /// When the server fails.
 pub fn hand_over_us(context: &SectionContext<'_>, server: &Server) -> Result<f64> {
     let (mut waits, mut pushes) = (Client::connect(server.port)?, Client::connect(server.port)?);
-    // It stays connected. Otherwise the server would be measured while it closes this connection.
+    // This polling client stays connected. Otherwise the measurement would include closing its connection.
     let mut looks = Client::connect(server.port)?;
     let mut times = Vec::new();
     for _ in 0..context.count(5_000) {
@@ -184,7 +184,8 @@ fn memory(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()> {
             server.wait_until_settled()?;
             Ok((status_kib(server.pid(), "VmRSS")? * 1024) as f64)
         };
-        // The buffers of log and clients reach their size first: they are not the stream's.
+        // First let the log and client buffers grow to their full size, so that they are not attributed to
+        // the stream.
         context.fill(&server, &Template::of(&["SET", "warm", "############"]), count)?;
         let before = resident()?;
         context.fill(&server, &event(), count)?;

@@ -66,7 +66,7 @@ impl<'a> SectionContext<'a> {
         usize::from(self.options.rounds)
     }
 
-    /// Those of a section's rows that `--rows` names, or all.
+    /// The `rows` that `--rows` names, or all rows without that option.
     ///
     /// # Errors
     /// When it names a row that the section does not have.
@@ -103,7 +103,7 @@ impl<'a> SectionContext<'a> {
         Kind::all().into_iter().map(|kind| self.start(&launch(kind))).collect()
     }
 
-    /// Does this work with the load, and the programs that it starts, on these cores.
+    /// Runs `work` with this process (the load generator) and the programs that it starts pinned to `core`.
     ///
     /// # Errors
     /// The error of `work`, or when taskset fails.
@@ -114,7 +114,7 @@ impl<'a> SectionContext<'a> {
         result
     }
 
-    /// Measures each of these once per round, in turn. Returns the results of each.
+    /// Measures each item of `all` once per round, in turn. Returns one list of results per item.
     ///
     /// # Errors
     /// The first error of `measure`.
@@ -126,8 +126,8 @@ impl<'a> SectionContext<'a> {
         Ok(results)
     }
 
-    /// Measures one thing on both servers, once per round. The order alternates, but each pair has holdfast
-    /// first.
+    /// Measures one thing on both servers, once per round. The servers take turns to go first, but each
+    /// returned pair has holdfast's result first.
     ///
     /// # Errors
     /// The first error of `measure`.

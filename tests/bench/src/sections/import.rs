@@ -11,7 +11,8 @@ use crate::machine::CoreChoice;
 use crate::programs::Kind;
 use crate::servers::{Launch, Server};
 
-/// Returns the seconds until the target has this many keys. `child` copies them, and is ended then.
+/// Returns the seconds until `target` has `keys` keys. `child`, if given, is the program that copies them; it
+/// is killed afterwards.
 fn seconds_until(target: &Server, keys: u64, child: Option<&mut Command>) -> Result<f64> {
     let began = Instant::now();
     let mut child =
@@ -29,7 +30,7 @@ fn seconds_until(target: &Server, keys: u64, child: Option<&mut Command>) -> Res
     Ok(seconds)
 }
 
-/// Copies 10 M keys in each way, once. The slow ways get a part of them.
+/// Imports 10 M keys once with each method. The slow methods get fewer keys.
 ///
 /// # Errors
 /// When a server or a copy fails.

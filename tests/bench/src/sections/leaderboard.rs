@@ -31,7 +31,7 @@ pub struct Leaderboard {
     pub coordinators: Vec<Coordinator>,
 }
 
-/// What a load on a [`Leaderboard`] gave.
+/// The result of a load on a [`Leaderboard`].
 pub struct Measured {
     /// Requests per second.
     pub rate: f64,

@@ -14,14 +14,14 @@ use crate::plots::{self, Series};
 use crate::programs::Kind;
 use crate::statistics::short;
 
-/// The measured numbers of masters. With each of them all masters have equally many of the 60 parts.
+/// The numbers of masters to measure. Each number divides the set's 60 parts evenly.
 const MASTERS: [usize; 5] = [1, 2, 3, 4, 6];
 /// Clients of each master. Masters that share a core take turns, and each turn begins with cold caches. The
 /// fewer clients there are, the fewer requests share that cost, which masters with cores of their own do not
 /// have.
 const CLIENTS: usize = 200;
 /// How long each load lasts, whatever the scale. The kernel counts CPU time in steps of 10 ms. In a much
-/// shorter time, six masters that share two cores would use only a few of them each.
+/// shorter time, six masters that share two cores would each use only a few such steps.
 const LENGTH: Duration = Duration::from_secs(3);
 
 /// Measures ZADD and ZINCRBY with each number of masters, and on an ordinary set in one peer.

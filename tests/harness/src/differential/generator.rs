@@ -60,8 +60,8 @@ const TYPES: [&[&str]; 16] = [
     templates::LARGE_SORTED_SETS,
     templates::LARGE_HASHES,
 ];
-/// Most sequences choose among this many of the [`TYPES`]. Those after them include large collections, which
-/// take longer.
+/// Most sequences use only this many entries at the start of [`TYPES`]. The later entries include large
+/// collections, which take longer.
 const SMALL_TYPES: usize = 10;
 
 /// The steps of one run.
@@ -74,8 +74,9 @@ pub struct Sequence {
 }
 
 impl Sequence {
-    /// The sequence that belongs to this seed. It has the newer commands of one of these peers: a server that
-    /// refuses a write has other data from then on, so no peer could judge a sequence with those of both.
+    /// The sequence that belongs to this seed. It uses the newer commands of only one of the `peers`. A peer
+    /// that refuses a write has different data from then on, so no peer could judge a sequence that mixes the
+    /// newer commands of both.
     pub fn from_seed(seed: u64, peers: &[Peer]) -> Self {
         let peer = Some(&peers[seed as usize % peers.len()]).filter(|peer| peer.is_recent());
         let peer = peer.map(|peer| peer.family);

@@ -1,7 +1,7 @@
 //! A node on one side and its peers on the other, which get the same commands, one at a time.
 //!
-//! Where the peers disagree, the node must answer like one of them. A peer that has written something else
-//! than the node is out of step: its data differ from then on. A sequence ends early when all peers are.
+//! Where the peers disagree, the node must answer like one of them. A peer whose write differs from the
+//! node's is out of step: its data differ from then on. A sequence ends early when all peers are out of step.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -73,8 +73,8 @@ impl Pair {
     /// Starts the servers. The options are those of the node.
     pub fn start(binary: Binary, peers: &[Peer], directory: &Path, options: &[&str]) -> Self {
         let node = Node::started(binary, &directory.join("ours"), options);
-        // redis-server looks this many times a second for blocked clients whose timeout is over. Hashes get a
-        // node's default limit.
+        // `hz` is how often per second redis-server checks the timeouts of blocked clients. The listpack
+        // limit of hashes is set to holdfast's default.
         let options = ["--save", "", "--hz", "500", "--hash-max-listpack-entries", "128"];
         let start = |peer: &Peer| {
             let mut server = Node::from_program(&peer.command(), &directory.join(peer.to_string()), &options);
@@ -145,7 +145,7 @@ impl Pair {
         };
         let difference = self.compare(client, after, &step.request(), question);
         if matches!(step, Step::Expire { .. }) {
-            // Time alone expires the key. To ask whether it has would remove it.
+            // Sleep instead of polling: a command that looks at the expired key would delete it.
             std::thread::sleep(Duration::from_millis(3));
         }
         difference

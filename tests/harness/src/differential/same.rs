@@ -1,5 +1,5 @@
-//! Decides whether replies are equivalent. They may differ where time has passed between them, in the order
-//! of what Redis keeps without order, and in the few ways that `may_differ` lists with their reasons.
+//! Decides whether replies are equivalent. They may differ in values that depend on the time, in the order of
+//! unordered collections, and in the few ways that `may_differ` lists with their reasons.
 
 use holdfast_protocol::command_table::{CommandId, Flag};
 use holdfast_test_support::normalize::{normalized, unit_of_time_ms, without_advice};
@@ -22,13 +22,14 @@ pub enum Question {
 /// Compares the node's replies with those of its peers.
 #[derive(Clone, Copy)]
 pub struct Judge {
-    /// Whether the peers are the versions that holdfast follows. Less is compared with older ones.
+    /// Whether the peers are the versions that holdfast follows. With older peers the comparison is less
+    /// strict.
     pub has_recent_peers: bool,
 }
 
 impl Judge {
     /// Whether the node's reply says the same as one of the peers' replies. In a transaction or a script,
-    /// each command may be answered like another peer.
+    /// each command's reply may match a different peer.
     pub fn same_as_one(self, question: &Question, ours: &Reply, theirs: &[&Reply]) -> bool {
         match (question, ours) {
             (Question::Several(questions), Reply::Array(ours)) => {
@@ -54,14 +55,14 @@ impl Judge {
         }
     }
 
-    /// Whether a peer that has answered so still has the node's data: it has done the same, or both have
-    /// changed nothing.
+    /// Whether a peer that replied `theirs` still has the same data as the node: both made the same change,
+    /// or neither changed anything.
     pub fn keeps_step(self, question: &Question, ours: &Reply, theirs: &Reply) -> bool {
         match (question, ours, theirs) {
             // A peer that refuses to queue a command will refuse the whole transaction.
             (_, Reply::Simple(ours), Reply::Error(_)) if ours == "QUEUED" => false,
             (Question::Call(_), Reply::Error(_), Reply::Error(_)) => true,
-            // With another error, a script may have ended at another command.
+            // If the errors differ, the script may have stopped at different commands.
             (Question::Several(_), Reply::Error(ours), Reply::Error(theirs)) => {
                 same_script_error(ours, theirs)
             }
@@ -104,7 +105,8 @@ fn may_differ(args: &Args, ours: &Reply, theirs: &Reply) -> bool {
             // Small sets and lists are encoded as a listpack since Redis 7.2; older versions use a hashtable
             // and a quicklist.
             ("listpack", "hashtable" | "quicklist")
-            // A peer remembers which command has made a string. holdfast names it by its content.
+            // In a peer, a string's encoding depends on the command that made it. holdfast derives it from
+            // the content.
             | ("embstr" | "int", "raw")
             | ("int", "embstr")
         ),
@@ -121,7 +123,7 @@ fn is_about_fields(ours: &str, theirs: &str) -> bool {
         && errors.iter().any(|error| error.to_lowercase().contains("fields"))
 }
 
-/// Whether two errors that end a script say the same. Behind the message, holdfast names the script as Redis
+/// Whether two errors that end a script say the same. After the message, holdfast names the script as Redis
 /// does. Valkey leaves its name out.
 fn same_script_error(ours: &str, theirs: &str) -> bool {
     let messages = ours.split_once(" script: ").zip(theirs.split_once(" script: on @"));

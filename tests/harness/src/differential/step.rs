@@ -8,12 +8,13 @@ pub type Args = Vec<Vec<u8>>;
 /// Number of clients of a sequence.
 pub const CLIENTS: usize = 2;
 
-/// In a script's command, the string that an earlier command of the script has returned last.
+/// Placeholder argument in a script's command. It stands for the latest string that an earlier command of the
+/// script returned.
 pub const LAST_STRING: &[u8] = b"<last>";
 
-/// Calls the commands that it gets as arguments: `call` or `pcall`, the version of RESP, and for each command
-/// the number of its arguments and the arguments. It takes no string from commands whose answers may differ
-/// ([`super::same`]).
+/// A Lua function that runs a list of commands. Its arguments are `call` or `pcall`, the version of RESP, and
+/// for each command the number of its arguments and the arguments. It does not take `LAST_STRING` from
+/// commands whose answers may differ ([`super::same`]).
 const CALL_ALL: &str = "\
 local function call_all(words)
   redis.setresp(tonumber(words[2]))
@@ -45,7 +46,7 @@ pub fn library() -> String {
 pub enum Way {
     /// By EVAL, with the commands in its text.
     Text,
-    /// The same by `EVAL_RO`, which refuses commands that write.
+    /// As `Text`, but by `EVAL_RO`, which refuses commands that write.
     ReadOnly,
     /// By EVAL, with the commands as its arguments.
     Arguments,
@@ -153,12 +154,12 @@ impl Step {
     }
 }
 
-/// The function of a script that calls a command.
+/// The name of the Lua function with which a script calls commands.
 fn caller(raises: bool) -> &'static str {
     if raises { "call" } else { "pcall" }
 }
 
-/// What [`CALL_ALL`] gets for these commands.
+/// The arguments of [`CALL_ALL`] for `calls`.
 fn arguments(calls: &[Args], raises: bool, sees_resp3: bool) -> Args {
     let mut arguments = vec![caller(raises).into(), if sees_resp3 { b"3".to_vec() } else { b"2".to_vec() }];
     for args in calls {

@@ -20,7 +20,7 @@ const WORK_OF_ATTEMPTS: u64 = 500_000;
 pub enum ConflictKind {
     /// A read of a value that no client wrote.
     NeverWritten,
-    /// A read of a value that only a write that certainly failed can have written.
+    /// A read of a value that can only come from a write known to have failed.
     FailedWriteSeen,
     /// A read of a value that was written, but was not there at the time of the read. The read is stale, or a
     /// later write was lost.
@@ -38,8 +38,8 @@ pub struct Conflict {
     pub operation: Operation,
     /// What the register may have held when the operation ended.
     pub states: Vec<State>,
-    /// The smallest set of contradicting operations that was found, in the order of their begin. `operation`
-    /// is one of them.
+    /// The smallest set of contradicting operations that was found, sorted by invocation time. `operation` is
+    /// one of them.
     pub part: Vec<Operation>,
     /// Number of all operations on the key.
     pub of: usize,
@@ -94,8 +94,7 @@ struct Reducer {
 }
 
 impl Reducer {
-    /// Whether these operations are found to contradict each other, whichever of these states the register
-    /// held before them.
+    /// Whether the search finds `operations` contradictory for every starting state in `initial`.
     fn contradict(&mut self, operations: &[Operation], initial: &[State]) -> bool {
         let allowed = self.work.min(WORK_PER_ATTEMPT);
         let mut left = allowed;
@@ -105,8 +104,8 @@ impl Reducer {
     }
 }
 
-/// The shortest end of the history that is contradictory whatever the register held before, without the
-/// operations that make no difference.
+/// The shortest suffix of the history up to `wrong` that is contradictory for every starting state.
+/// Operations that the contradiction does not need are left out.
 fn shortest_part(operations: &[Operation], wrong: &Operation, initial: &[State]) -> Vec<Operation> {
     let end = wrong.returned;
     let mut reducer = Reducer { work: WORK_OF_ATTEMPTS };
@@ -147,8 +146,8 @@ fn ended_by(operation: &Operation, end: Tick) -> Operation {
     operation
 }
 
-/// Leaves out what makes no difference: a read, if the rest is contradictory without it; a write, if the rest
-/// is contradictory even when that write may have happened at any later time or never.
+/// Removes operations that the contradiction does not need: a read, if the rest is contradictory without it;
+/// a write, if the rest is contradictory even when that write may have happened at any later time or never.
 fn remove_unneeded(part: &mut Vec<Operation>, wrong: &Operation, initial: &[State], reducer: &mut Reducer) {
     part.retain(|operation| operation.outcome != Outcome::Failed);
     let mut relaxed: Vec<Operation> = Vec::new();

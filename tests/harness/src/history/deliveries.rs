@@ -1,6 +1,6 @@
 //! Judges elements that are handed to one of several workers: by a list that workers pop from, or by a stream
 //! that a group reads. Each element must go to one worker. No element may be lost once its addition was
-//! acknowledged, and none may come back once its end was.
+//! acknowledged, and none may come back once its completion was acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,8 @@ pub struct Deliveries {
 }
 
 impl Deliveries {
-    /// A producer has added an element, each only once. `is_acknowledged`: it got the acknowledgement.
+    /// Records that a producer sent `element`, and whether that was acknowledged. Each element is added only
+    /// once.
     pub fn added(&mut self, element: u64, is_acknowledged: bool) {
         self.added.insert(element, is_acknowledged);
     }
@@ -81,8 +82,8 @@ impl Deliveries {
         self.handed_out.len()
     }
 
-    /// Everything that is wrong. `waiting` are the elements that wait for a worker at the end, `unfinished`
-    /// those that a worker has got and not finished.
+    /// Returns all violations. `waiting` are the elements that are still queued at the end; `unfinished` are
+    /// the elements that a worker has received and not finished.
     pub fn judge(&self, waiting: &[u64], unfinished: &[u64]) -> Vec<String> {
         let mut complaints = self.complaints.clone();
         let mut left = BTreeSet::new();

@@ -39,7 +39,7 @@ impl FencingTokens {
         self.held.push(Held { owner: owner.to_owned(), token, asked, answered });
     }
 
-    /// Records how the write with this number under a token ended.
+    /// Records the outcome of write `number`, which was made under `token`.
     pub fn ended_write(&mut self, token: i64, number: u64, how: FencedWrite) {
         self.writes.insert((token, number), how);
     }
@@ -49,7 +49,7 @@ impl FencingTokens {
         self.held.len()
     }
 
-    /// Everything that is wrong. `written` are the writes that are stored at the end, in their order.
+    /// Returns all violations. `written` are the writes that are stored at the end, in their order.
     pub fn judge(&self, written: &[(i64, u64)]) -> Vec<String> {
         let mut complaints = Vec::new();
         let mut owners: BTreeMap<i64, &str> = BTreeMap::new();

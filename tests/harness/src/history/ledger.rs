@@ -55,7 +55,8 @@ impl Ledger {
     }
 
     /// Records an addition and how it ended. Each element is added only once. If an addition was repeated
-    /// after an error, record it once, with the begin of the first attempt and the outcome of the last one.
+    /// after an error, record it once, with the start time of the first attempt and the outcome of the last
+    /// one.
     pub fn added(&self, set: &Arc<str>, element: u64, invoked: Tick, returned: Tick, outcome: &Outcome) {
         let acknowledged = matches!(outcome, Outcome::Answered(_)).then_some(returned);
         let is_failed = *outcome == Outcome::Failed;
@@ -75,10 +76,10 @@ impl Ledger {
         self.sets.lock().expect("no thread panics while recording").keys().cloned().collect()
     }
 
-    /// Checks that a set had these elements at some time from `first` to `last`.
+    /// Checks that `shown` can have been the content of the set `name` at some time from `first` to `last`.
     ///
     /// # Errors
-    /// An element that it lacks, or cannot have had.
+    /// Names an element that `shown` lacks, or that the set cannot have had.
     pub fn judge_between(
         &self,
         name: &str,

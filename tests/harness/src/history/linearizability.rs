@@ -14,16 +14,15 @@
 //!   directly after a write that was not seen.
 //! * An operation of unknown outcome never ends. It is taken only where its effect is seen, and of several
 //!   equal ones the oldest is taken first.
-//! * Of two possibilities that differ only in which unknown operations are used up, the one with more used
-//!   adds nothing.
+//! * A possibility is dropped if another one has taken only a subset of its unknown operations and is
+//!   otherwise equal.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use super::operation::{Answer, Call, Operation, Outcome, Tick, Value};
 use super::register::{State, is_blind, step};
 
-/// Steps for a second search after a contradiction was found. It only serves to show the contradiction
-/// better.
+/// Step budget of the second search after a contradiction was found. That search only improves the report.
 const WORK_AGAIN: u64 = 50_000;
 
 /// One possible course of events so far. Operations are indices; each list is sorted.
@@ -52,8 +51,8 @@ pub enum Unexplained {
 }
 
 /// Looks for an order that explains the operations, which all have the same key. The register holds one of
-/// the `initial` states at first. The search may take `work` steps, and subtracts those that it has taken. It
-/// adds every state that an order leads to to `seen`.
+/// the `initial` states at first. `work` is the budget of search steps, and is reduced by the steps used.
+/// Every state that the search reaches is added to `seen`.
 ///
 /// # Errors
 /// When no order explains them, or none was found within the allowed steps.
@@ -108,7 +107,7 @@ fn search(
     }
     let mut search = Search { operations, ends: &ends, work, longest, seen };
     let mut visited: Vec<Visited> = (0..=ends.len()).map(|_| Visited::default()).collect();
-    // Possibilities to continue from, each with the number of ends that are behind it. The last one is the
+    // Possibilities to continue from, each with the number of `ends` that it has passed. The last one is the
     // most promising.
     let mut todo: Vec<(usize, Possibility)> = Vec::new();
     for state in initial {
@@ -123,7 +122,8 @@ fn search(
             return Ok(());
         }
         let mut next = search.end(at, &possibility)?;
-        // Put those that have used the fewest unknown operations last, so that they are tried first.
+        // Put the possibilities that have used the fewest unknown operations last, so that they are tried
+        // first.
         next.sort_unstable_by(|a, b| {
             (b.used.len(), &b.used, &b.state).cmp(&(a.used.len(), &a.used, &a.state))
         });
@@ -188,8 +188,8 @@ struct Visited {
 }
 
 impl Visited {
-    /// Remembers a possibility. Returns false if it is known already, or if one is known that used up only
-    /// some of the same unknown operations and is otherwise equal.
+    /// Remembers a possibility. Returns false if it is known already, or if a known possibility has a subset
+    /// of its `used` operations and is otherwise equal.
     fn is_new(&mut self, one: &Possibility) -> bool {
         let rest = (one.state.clone(), one.taken.clone(), one.covered.clone());
         let met = self.groups.entry(rest).or_default();

@@ -1,6 +1,6 @@
 //! Checks that a shard is served by one node at a time, in the order of the epochs. Masters report which
-//! commands they have executed, and when. Only commands that were acknowledged to a client count. A reply may
-//! be late, because its node may have been paused before sending it. So the time that counts is that of the
+//! commands they have executed, and when. Only commands that were acknowledged to a client are checked. A
+//! reply may be late, because its node may have been paused before sending it. So the check uses the time of
 //! execution.
 
 use std::collections::BTreeMap;

@@ -39,7 +39,7 @@ pub enum Call {
 }
 
 impl Call {
-    /// Whether it leaves the register as it is.
+    /// Whether the call never changes the register.
     pub fn is_read(&self) -> bool {
         matches!(self, Self::Get)
     }
@@ -52,7 +52,7 @@ pub enum Answer {
     Done,
     /// The value, to a GET.
     Value(Option<Value>),
-    /// The new value to an INCR, the new length to an APPEND, the number of deleted keys to a DEL.
+    /// The new value for INCR, the new length for APPEND, the number of deleted keys for DEL.
     Integer(i64),
 }
 

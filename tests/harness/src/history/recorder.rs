@@ -20,7 +20,7 @@ impl Recorder {
         Self::default()
     }
 
-    /// Records the begin of an operation. Call this before its first byte is sent.
+    /// Records the start of an operation. Call this before its first byte is sent.
     pub fn begin(&self, client: u32, key: &Arc<str>, call: Call, now: Tick) -> OpenOperation {
         let mut operations = self.lock();
         let outcome = Outcome::Unknown;

@@ -6,8 +6,8 @@ use super::operation::{Answer, Call, Value};
 /// What a register holds; `None` when the key does not exist.
 pub type State = Option<Value>;
 
-/// What the register holds after the call, if the call can give this answer in `state`. Without an answer: if
-/// the call can have an effect in `state`. `None` otherwise.
+/// The register's state after `call` is applied to `state`. `None` if the call cannot take effect in `state`,
+/// or if `answer` is given and the call would answer differently.
 pub fn step(state: &State, call: &Call, answer: Option<&Answer>) -> Option<State> {
     let (next, expected) = match call {
         Call::Get => (state.clone(), Answer::Value(state.clone())),

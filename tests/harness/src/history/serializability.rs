@@ -34,7 +34,7 @@ pub enum Ending {
     Committed(u64),
     /// It has not run.
     Refused,
-    /// Nothing. It may run as a whole, at any later time.
+    /// There was no answer. The transaction may have run, or may run at any later time, but only as a whole.
     Unknown,
 }
 
@@ -170,8 +170,9 @@ fn writers<'a>(
     }
 }
 
-/// The order in real time, and on each connection. The nodes behind those of the transactions are the moments
-/// of the answers, in a chain. So the graph needs no edge for each pair of transactions.
+/// The graph of the order in real time and on each connection. Its first nodes are the transactions. The
+/// others are the times of the answers, linked in a chain, so that no edge is needed for each pair of
+/// transactions.
 fn order_of_clients(transactions: &[Transaction]) -> Graph {
     let answer = |(index, transaction): (usize, &Transaction)| match transaction.ending {
         Ending::Committed(at) => Some((at, index)),

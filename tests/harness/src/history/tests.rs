@@ -114,7 +114,7 @@ fn an_unknown_write_may_take_effect_at_any_later_time_once_or_never() {
     bad(&[std::slice::from_ref(&unknown), &known[..], &twice[..]].concat());
     // No read may see it before it was sent.
     bad(&[get((0, 1), Some("u")), set((2, 3), "u", Outcome::Unknown)]);
-    // An unknown increment counts at most once. An unknown compare-and-set takes effect only where its
+    // An unknown increment takes effect at most once. An unknown compare-and-set takes effect only where its
     // condition holds.
     let lone = operation(1, (0, 1), Call::Incr(1), Outcome::Unknown);
     assert_good(&[lone.clone(), incr((2, 3), 1), incr((4, 5), 3)]);

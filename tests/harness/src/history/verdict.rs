@@ -9,7 +9,7 @@ use super::conflict::Conflict;
 use super::linearizability::{Unexplained, explain};
 use super::operation::{History, Operation};
 
-/// Steps that the search may take for one key. They take some seconds.
+/// Budget of search steps for one key; some seconds of work.
 pub const WORK_MAX: u64 = 2_000_000;
 
 /// Why a key's history is not accepted.
@@ -23,7 +23,7 @@ pub enum Failure {
         key: Arc<str>,
         /// Number of operations on the key.
         operations: usize,
-        /// The steps that were not enough.
+        /// The budget of search steps that was exhausted.
         work: u64,
     },
 }

@@ -112,7 +112,7 @@ impl Machine {
             &format!("--network-namespace-path={} {data}", self.network),
         ];
         // Only the machine's own mount namespace gets the disk. A copy of the mount in another machine's
-        // would keep the file system in use, and a file that is mounted twice gets corrupted.
+        // namespace would keep the file system in use, and a file that is mounted twice gets corrupted.
         let (enter, mount) = (self.cgroup.entry(), disk.mount_command(&mounted));
         let script = format!("set -e; {enter}{mount}; exec {}", nspawn.join(" "));
         // When the thread that started this process ends, even by a panic, the process and its machine are

@@ -146,7 +146,8 @@ impl Testbed {
                 .replace("your password", PASSWORD)
                 .replace("a.conf", &format!("{}.conf", NAMES[machine]));
             let own = NodeLocation { machine, port: 0 }.address().ip().to_string();
-            // A block that names the addresses of all machines means all of them, so it stays as it is.
+            // A block that lists the addresses of all machines is the same on each machine, so its addresses
+            // are not replaced.
             let script =
                 if script.contains("192.0.2.12") { script } else { script.replace("192.0.2.11", &own) };
             let environment = format!("export REDISCLI_AUTH='{PASSWORD}' HOLDFAST_PASSWORD='{PASSWORD}'");
@@ -156,7 +157,7 @@ impl Testbed {
         Ok(printed)
     }
 
-    /// Cuts a machine's power. The other machines see no connection closed.
+    /// Cuts a machine's power. Its connections are not closed, so the other machines only see silence.
     ///
     /// # Errors
     /// When the machine cannot be disconnected or switched off.

@@ -149,7 +149,7 @@ struct RecordedClient {
     asks_for_map: bool,
     only_reads: bool,
     waits: bool,
-    /// Hash tags of the keys; empty for keys without.
+    /// Hash tags of the keys; empty if the keys have none.
     tags: Vec<String>,
     asked: Instant,
     /// When this client last got an answer.
@@ -307,7 +307,8 @@ impl RecordedClient {
         self.observed.ledger.added(set, element, begun, self.observed.now(), &outcome);
     }
 
-    /// Sends `WAIT 1` on the connection that has just written to this slot. On another one it says nothing.
+    /// Sends `WAIT 1` on the connection that has just written to this slot. On any other connection, WAIT
+    /// would not cover that write.
     fn has_reached_replica(&mut self, slot: u16) -> bool {
         let Some(&at) = self.map.get(&slot) else { return false };
         let Some(client) = self.connections.get_mut(&at) else { return false };

@@ -32,7 +32,7 @@ impl Observed {
         }
     }
 
-    /// The error replies so far, each with its number. MOVED is none.
+    /// The error replies so far, each with its count. MOVED is not included.
     pub fn errors(&self) -> BTreeMap<String, u64> {
         self.errors.lock().clone()
     }
@@ -43,7 +43,7 @@ impl Observed {
         }
     }
 
-    /// Notes that a client got an answer, this long after its last one.
+    /// Notes that a client got an answer. `waited` is the time since its previous answer.
     pub(super) fn note_answer(&self, waited: Duration) {
         self.longest_wait_us.fetch_max(waited.as_micros() as u64, Ordering::Relaxed);
         self.answered.fetch_add(1, Ordering::Relaxed);

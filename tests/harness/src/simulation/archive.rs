@@ -33,12 +33,12 @@ pub enum Intrusion {
     Deletion,
 }
 
-/// A storage of which some writes fail: half of them are lost, and of half only the answer is.
+/// A storage in which some writes return an error. Half of these are lost; the other half are stored anyway.
 #[derive(Default)]
 pub struct Storage {
     objects: InMemory,
     puts: AtomicU64,
-    /// No write fails any more.
+    /// When set, writes no longer fail.
     pub is_valid: AtomicBool,
 }
 
@@ -85,13 +85,13 @@ pub struct Noted {
 pub struct Archive {
     /// Its storage.
     pub storage: Arc<Storage>,
-    /// The moments.
+    /// The moments that were noted so far.
     pub noted: Vec<Noted>,
     /// The run may lose acknowledged writes (`write-ack local`).
     pub may_lose: bool,
-    /// What is to happen after so many moments have been noted.
+    /// The planned intrusion, with the number of noted moments after which it is due.
     pub planned: Option<(usize, Intrusion)>,
-    /// What has happened.
+    /// The intrusion that has happened, if any.
     pub intrusion: Option<Intrusion>,
 }
 
@@ -112,8 +112,8 @@ impl Archive {
         Self { planned: kind.map(|kind| (after, kind)), ..self }
     }
 
-    /// Does it to the shard of this store. A clone's one write empties `slot`.
-    /// `None` if the archive is not far enough yet.
+    /// Carries out the intrusion `kind` on the archive of the shard of `store`. A clone writes one record,
+    /// which empties `slot`. `None` if too little is archived yet.
     fn intrude(&self, kind: Intrusion, store: &Store, slot: SlotId) -> Option<()> {
         let (objects, valid) = (&self.storage.objects, "a storage in memory does not fail");
         let cluster = *catalog::clusters(objects).expect(valid).first()?;
@@ -166,8 +166,8 @@ impl Archive {
         Some(())
     }
 
-    /// Notes the present moment. No node is in the middle of a step, so it is what a restore point would be.
-    /// An intrusion that is due hits the shard with `slot`.
+    /// Notes the present moment. No node is in the middle of a step, so the ends of the logs form a
+    /// consistent restore point. An intrusion that is due hits the shard with `slot`.
     pub fn note(&mut self, at: Tick, slot: SlotId, nodes: usize, stores: impl Iterator<Item = Arc<Store>>) {
         let clocks: BTreeSet<u64> =
             (0..nodes).map(|node| (CurrentNode::enter(node), wall_clock_ms()).1).collect();

@@ -98,7 +98,7 @@ pub struct Caller {
     timeout: Duration,
     /// Its random numbers.
     pub rng: fastrand::Rng,
-    /// Open connections that wait for no reply.
+    /// Open connections that have no request in flight.
     pub connections: BTreeMap<SocketAddr, Connection>,
     owners: BTreeMap<Arc<str>, SocketAddr>,
 }

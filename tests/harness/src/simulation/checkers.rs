@@ -98,10 +98,10 @@ impl Simulation {
         Ok(())
     }
 
-    /// Stops the load, reads all data, and compares it with what clients saw. Compares the periods of masters
-    /// with each other. Then masters and replicas must have equal digests, and a replay of the whole log must
-    /// give the same ones. After all nodes have been started again from checkpoint and log, the digests must
-    /// still be the same.
+    /// Stops the load, reads all data, and compares it with what clients saw. Checks that no two masters of a
+    /// shard served at the same time. Then masters and replicas must have equal digests, and a replay of the
+    /// whole log must give the same ones. After all nodes have been started again from checkpoint and log,
+    /// the digests must still be the same.
     ///
     /// # Errors
     /// The first check that fails.
@@ -119,7 +119,7 @@ impl Simulation {
         let chosen = load.shape().applications;
         self.check_applications(&load.applications, chosen)?;
         self.check_one_master_at_a_time()?;
-        // An unreleased lock would otherwise end between the two comparisons.
+        // An unreleased lock could otherwise expire between the two comparisons.
         self.run_for(Duration::from_millis(2 * LOCK_MS));
         self.wait_for_migrations()?;
         self.check_archive(load)?;
@@ -147,7 +147,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Compares the periods in which masters have served.
+    /// Checks that the periods in which a shard's masters served do not overlap.
     pub(super) fn check_one_master_at_a_time(&mut self) -> Result<(), String> {
         let periods = Periods::of(self.world.served());
         if let Some(conflict) = periods.conflicts().first() {
@@ -158,7 +158,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// A migration that slow disks have held up would change the digests while they are compared.
+    /// Waits until no slot is moving. A migration that slow disks have delayed would change the digests
+    /// during their comparison.
     fn wait_for_migrations(&mut self) -> Result<(), String> {
         for _ in 0..120 {
             let mut is_moving = false;

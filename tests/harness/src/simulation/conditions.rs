@@ -9,7 +9,7 @@ pub const SLOW_NODE_TIMEOUT: Duration = Duration::from_secs(4);
 const SYNC_MS_MAX: u64 = 2000;
 const ROUND_TRIP_MS_MAX: u64 = 150;
 const PAUSE_MS_MAX: u64 = 400;
-/// The most entries that a run's history has: several of Raft's requests are needed to send them.
+/// Upper limit of `Conditions::history`. Raft needs several requests to send this many entries.
 const HISTORY_MAX: u64 = 300;
 /// One run in this many is slow. The others have the short node timeout, under which more goes wrong.
 const SLOW_ONE_IN: u32 = 3;
@@ -43,14 +43,14 @@ impl Conditions {
         !(self.sync + self.round_trip + self.pause).is_zero()
     }
 
-    /// For how long a slow node may work on a change: it has a node timeout and eight syncs to find a leader,
-    /// and as long again for the commit.
+    /// How long a slow node may keep trying to propose a registry change: a node timeout plus eight syncs to
+    /// find a leader, and as long again for the commit.
     pub fn proposal_time(self) -> Duration {
         if self.are_slow() { 2 * (SLOW_NODE_TIMEOUT + 8 * self.sync) } else { Duration::ZERO }
     }
 
-    /// The time for something that may take `fast` on a fast machine, and needs several decisions of the
-    /// metadata group.
+    /// The timeout under these conditions for an operation that needs several decisions of the metadata
+    /// group. `fast` is its timeout on a fast machine.
     pub fn timeline(self, fast: Duration) -> Duration {
         if self.are_slow() {
             fast + Duration::from_secs(20) + 60 * (self.sync + self.round_trip)

@@ -93,7 +93,8 @@ pub const CHECKS: [&str; 18] = [
     "slow-failovers",
 ];
 
-/// What the runs of replica sets must have among them. They are too few for every fault.
+/// The counts that must be non-zero over all runs of replica sets. There are too few such runs to require
+/// every fault.
 const IN_REPLICA_SETS: [&str; 9] = [
     "kill",
     "power-cut",
@@ -137,7 +138,7 @@ impl Coverage {
         }
     }
 
-    /// Every fault, effect and check that has not occurred. Enough runs together should have none.
+    /// Every fault, effect and check that has not occurred. Over enough runs, the list should be empty.
     pub fn missing(&self) -> Vec<&'static str> {
         let effects = EFFECTS.into_iter().map(|(name, _)| name);
         let all = FAULTS.into_iter().chain(effects).chain(CHECKS);

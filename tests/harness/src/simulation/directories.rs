@@ -22,11 +22,11 @@ const DECIDED_AFTER: Duration = Duration::from_secs(5);
 /// What a node does while a copy of its directory runs elsewhere.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Original {
-    /// It goes on. The copy must take part in nothing.
+    /// The node keeps running. The copy must not take part in the cluster.
     Lives,
-    /// It stands still, and goes on later. Meanwhile the copy may take its place.
+    /// The node is paused, and resumed later. Meanwhile the copy may take its place.
     StandsStill,
-    /// It is killed, and started again later. Meanwhile the copy may take its place.
+    /// The node is killed, and started again later. Meanwhile the copy may take its place.
     Returns,
 }
 
@@ -38,7 +38,8 @@ impl Original {
 }
 
 impl Simulation {
-    /// Keeps a copy of a node's directory as it is now. Now and then an earlier one stays.
+    /// Saves a copy of a node's directory. If an earlier copy exists, that one is kept instead in half of the
+    /// calls.
     pub fn back_up(&mut self, node: usize) {
         if self.backups.contains_key(&node) && self.rng.bool() {
             return;
@@ -48,7 +49,7 @@ impl Simulation {
         self.backups.insert(node, taken.expect("a simulated disk can be read"));
     }
 
-    /// Puts the older copy in the place of a node's directory. The node does not run.
+    /// Puts the older copy in the place of a node's directory. The node must not be running.
     pub fn put_back(&mut self, node: usize) {
         let Some(older) = self.backups.get(&node) else { return };
         note(format_args!("FAULT the directory of n{node} is replaced by an older copy"));
@@ -71,7 +72,7 @@ impl Simulation {
         self.copies.push(host);
     }
 
-    /// The node itself is there again. The copy still runs.
+    /// Resumes or restarts the original node. The copy keeps running.
     pub fn end_absence(&mut self, of: usize, original: Original) {
         match original {
             Original::Lives => {}
@@ -80,10 +81,11 @@ impl Simulation {
         }
     }
 
-    /// Stops the copy. If it has taken the node's place, its directory goes to where the node was before.
+    /// Stops the copy. If it has taken the node's place, its directory replaces the directory of the original
+    /// node.
     ///
     /// # Errors
-    /// When a copy has taken part in anything while its node lived, or does not say that it is one.
+    /// When a copy has taken part in anything while its node lived, or has not logged that it is a copy.
     pub fn end_copy(&mut self, of: usize, original: Original) -> Result<(), String> {
         let Some(copy) = self.copies.last().cloned() else { return Ok(()) };
         // The node timeout is longer under slow conditions.

@@ -25,7 +25,7 @@ pub enum Fault {
     Kill(Vec<usize>),
     /// A machine with two nodes loses its power.
     PowerCut(usize),
-    /// SHUTDOWN: a node stops in order.
+    /// SHUTDOWN: a node stops cleanly.
     Stop(usize),
     /// SIGSTOP of a node.
     Pause(usize),
@@ -77,7 +77,8 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Its name in a report. [`super::coverage::FAULTS`] lists the names of all that are faults.
+    /// This variant's name in a report. [`super::coverage::FAULTS`] lists the names of the variants that are
+    /// real faults.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Kill(nodes) if nodes.len() == 1 => "kill",
@@ -115,7 +116,7 @@ impl Fault {
         matches!(self, Self::MoveReplica | Self::RemoveReplica | Self::OperatorError(_))
     }
 
-    /// Whether it is work that nodes do anyway.
+    /// Whether this is ordinary background work (checkpoints, copies, migrations) and not a failure.
     fn is_work(&self) -> bool {
         matches!(self, Self::SlowWork(..) | Self::Checkpoint(_) | Self::MoveSlots)
     }
@@ -133,7 +134,7 @@ impl Fault {
         }
     }
 
-    /// The nodes that it hits; all where that is not known before.
+    /// The nodes that the fault affects; all nodes if that is not known in advance.
     fn hits(&self, layout: Layout) -> Vec<usize> {
         match self {
             Self::Kill(nodes) | Self::Restarts(nodes) | Self::OlderDirectory(_, nodes) => nodes.clone(),
@@ -175,7 +176,7 @@ pub struct Planned {
     pub end: Duration,
 }
 
-/// Number of kinds of faults. Those that are to be frequent count several times.
+/// Number of kinds from which a fault is drawn. A fault that should be frequent has several kinds.
 const KINDS: u64 = 42;
 /// The kinds for a replica set: no copies of directories and no changes of membership, but more handovers,
 /// and orderly stops, which are kind [`KINDS`].
@@ -200,15 +201,16 @@ fn is_loss(fault: &Fault) -> bool {
     matches!(fault, Fault::PowerCut(_) | Fault::SyncError(_)) || fault.changes_membership() || fault.is_act()
 }
 
-/// Whether two faults may overlap without taking both copies of a shard. Nothing else happens to a shard from
-/// which a person takes a copy: the other copy must be there.
+/// Whether two faults can overlap without destroying both copies of a shard. If an operator takes one copy of
+/// a shard away, no other fault may hit that shard, so that its other copy survives.
 fn may_overlap(one: &Fault, other: &Fault, layout: Layout) -> bool {
     let shards = |fault: &Fault| fault.hits(layout).into_iter().map(|node| layout.home(node)).collect();
     let (hit, also_hit): (BTreeSet<usize>, BTreeSet<usize>) = (shards(one), shards(other));
     !(is_loss(one) && is_loss(other)) && (!one.is_act() && !other.is_act() || hit.is_disjoint(&also_hit))
 }
 
-/// Plans a round of one or two faults. With `turn`, the kinds of the first fault come one after the other.
+/// Plans a round of one or two faults. If `turn` is given, it selects the kind of the first fault, so that
+/// consecutive values cycle through all kinds.
 pub fn plan(
     rng: &mut fastrand::Rng,
     layout: Layout,
@@ -339,7 +341,7 @@ impl Simulation {
                 self.kill_or_start();
             }
             let fault = &round[index].fault;
-            // Its time limits are those of a fast machine.
+            // The time limits of `check_served` assume a fast machine.
             if !begins && is_alone && !self.conditions.are_slow() && matches!(fault, Fault::GrayFailing(..)) {
                 self.check_served()?;
                 self.coverage.add("served-in-gray-failure", 1);
@@ -487,8 +489,8 @@ impl Simulation {
             Fault::Copy(of, original) if is_on => self.begin_copy(*of, *original),
             Fault::Copy(of, original) => self.end_absence(*of, *original),
             Fault::OlderDirectory(node, stopped) if is_on => {
-                // Without this, nearly every copy would be of the node's last start, and only its log would
-                // be older.
+                // Without this restart, nearly every copy would be from the node's latest incarnation, and
+                // only its log would be older.
                 if self.rng.bool() {
                     self.kill(*node);
                     self.restart(*node);

@@ -34,14 +34,15 @@ pub enum Finding {
     PartitionedSet,
     /// A client waited for longer than allowed while slots were handed over.
     LongWait,
-    /// A node ends because something that must hold does not, as Raft notices when committed entries are
-    /// gone.
+    /// A node panics because an invariant is violated, for example when Raft notices that committed entries
+    /// are gone.
     Panic,
-    /// A process that runs on a copy of a node's directory was taken for the node, which lives.
+    /// A process that runs on a copy of a node's directory was accepted as that node, although the original
+    /// is alive.
     CopyTakesPart,
-    /// A node served data by a password that an answered change had taken away.
+    /// A node accepted an old password and served data, after the change of the password was acknowledged.
     OldPassword,
-    /// The archive gives a moment that was not so, or lacks one that it must have.
+    /// A restore from the archive gives wrong data for a moment, or a moment that must be restorable is not.
     Archive,
     /// Transactions are not strictly serializable.
     Transactions,
@@ -55,7 +56,7 @@ pub enum Finding {
     Closed,
     /// A connection has lost its database, name, open transaction or blocked command.
     Session,
-    /// A subscriber got a message twice, or missed one on a connection that lasted.
+    /// A subscriber got a message twice, or missed one although its connection stayed open.
     Subscriber,
     /// A witness has keys.
     WitnessHasData,
@@ -94,7 +95,7 @@ impl Finding {
         }
     }
 
-    /// Whether a run failed because of it.
+    /// Whether the text `failure` of a failed run reports this finding.
     pub fn is_in(self, failure: &str) -> bool {
         let begins = |line: &str| line.starts_with(self.text());
         failure.lines().any(begins) || failure.strip_prefix("a panic: ").is_some_and(begins)

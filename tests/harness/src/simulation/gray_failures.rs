@@ -14,9 +14,9 @@ use super::findings::Finding;
 use super::run::Simulation;
 use super::trace::note;
 
-/// Writes are tried in this many equal parts of all slots.
+/// The slots are divided into this many equal ranges, and a write is tried in each.
 const PARTS: u32 = 6;
-/// They must be answered within this time.
+/// Those writes must be answered within this time.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(6);
 /// After this time a client asks another node. If the master has `appendfsync always` and its replicas have
 /// not, a write takes up to a second.
@@ -25,14 +25,14 @@ const TIMEOUT: Duration = Duration::from_millis(1500);
 /// Time between two attempts.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What does not work.
+/// The way in which a node fails.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum GrayFailure {
-    /// It receives nothing from other nodes.
+    /// The node receives nothing from other nodes.
     Deaf,
     /// Other nodes receive nothing from it.
     Mute,
-    /// It and these nodes do not reach each other.
+    /// The node and the listed nodes do not reach each other.
     Apart(Vec<usize>),
     /// It loses half of all packets.
     Lossy,
@@ -43,7 +43,7 @@ pub enum GrayFailure {
 }
 
 impl GrayFailure {
-    /// A random one for this node, one of `nodes`.
+    /// A random gray failure for `node`, in a cluster of `nodes` nodes.
     pub fn pick(rng: &mut fastrand::Rng, node: usize, nodes: usize) -> Self {
         match rng.u32(..6) {
             0 => Self::Deaf,
@@ -120,7 +120,7 @@ impl Simulation {
 
     /// Whether a write to each of these keys is acknowledged within this time.
     pub fn write_all(&mut self, keys: impl Iterator<Item = String>, within: Duration) -> bool {
-        // A write may wait for a sync that is under way, and for its own, at the master and at a replica.
+        // A write may wait for four syncs: one in progress and its own, both at the master and at a replica.
         let timeout = TIMEOUT + 4 * (self.conditions.sync + self.conditions.round_trip);
         let mut clients = Vec::new();
         for key in keys {

@@ -26,9 +26,10 @@ const SILENCE: Duration = Duration::from_millis(400);
 /// A migration may take this long.
 const MIGRATION_TIMEOUT: Duration = Duration::from_secs(20);
 const MIGRATIONS: usize = 8;
-/// The masters between which slots move. Node 0 leads the metadata group, which has to hear both.
+/// The masters between which slots move. Neither is node 0, which leads the metadata group and must stay
+/// reachable for both.
 const MASTERS: [usize; 2] = [1, 2];
-/// The slots that move. The first of these masters has them at the beginning, and more.
+/// The slots that move. At the beginning, the first of `MASTERS` owns them, among other slots.
 const SLOTS: (u16, u16) = (5500, 9000);
 
 impl Simulation {

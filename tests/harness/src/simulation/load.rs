@@ -244,7 +244,7 @@ impl Client {
         }
         let owner = self.caller.owner(key);
         let expected = self.get(key).await;
-        // The value counts only if it was read on the connection that watches the key.
+        // The value is usable only if it was read on the connection that watches the key.
         let Some(expected) = expected.filter(|_| self.caller.owner(key) == owner) else {
             self.caller.connections.remove(&owner);
             return false;

@@ -28,8 +28,7 @@ struct ServingShard {
 }
 
 impl ServingShard {
-    /// The home of most members of this shard. If two homes have equally many members, the master's home
-    /// counts.
+    /// The home shard (`Layout::home`) of most of this shard's members. In a tie, the master's home wins.
     fn owner(&self, layout: Layout) -> usize {
         let mut counts: BTreeMap<usize, usize> = BTreeMap::new();
         self.members.iter().for_each(|node| *counts.entry(layout.home(*node)).or_default() += 1);

@@ -1,5 +1,4 @@
-//! Slots that move between the shards of a simulated cluster. Ranges of slots are those of CLUSTER NODES: the
-//! first and the last slot.
+//! Slots that move between the shards of a simulated cluster. Slot ranges are inclusive, as in CLUSTER NODES.
 
 use holdfast_ids::SlotId;
 use holdfast_storage::slots::MigrationPhase;
@@ -11,7 +10,7 @@ fn are_in(ranges: &[(u16, u16)], slot: u16) -> bool {
 }
 
 impl Simulation {
-    /// Has a master begin to move slots to another one.
+    /// Tells the master `from` to start moving `ranges` to the master `to`.
     pub fn begin_migration(&mut self, from: usize, to: usize, ranges: &[(u16, u16)]) {
         let ranges: Vec<String> = ranges.iter().map(|(first, last)| format!("{first} {last}")).collect();
         if let Some(id) = self.send_command(to, "CLUSTER MYID") {

@@ -18,7 +18,7 @@ use super::trace::note;
 
 /// The clients' port of every node.
 pub const PORT: u16 = 7000;
-/// The port of every member of a replica set that leads to the master.
+/// The service port of every member of a replica set. It forwards to the master.
 pub const SERVICE_PORT: u16 = 6379;
 /// `cluster-node-timeout`, ms.
 pub const NODE_TIMEOUT_MS: u64 = 1000;
@@ -36,7 +36,7 @@ pub struct NodeHost {
     /// Options besides those that all nodes have.
     options: RefCell<Vec<String>>,
     paused: Cell<bool>,
-    /// It gets no processor before this time.
+    /// The node gets no CPU until this time.
     pub starved_until: Cell<Option<Duration>>,
     waker: RefCell<Option<Waker>>,
     /// Whether it was started, and has neither ended nor been killed.
@@ -70,7 +70,7 @@ impl NodeHost {
         self.options.borrow_mut().extend([format!("--{name}"), value.to_owned()]);
     }
 
-    /// The options that not all nodes have.
+    /// This node's own options, besides those that all nodes have.
     pub fn options(&self) -> Vec<String> {
         self.options.borrow().clone()
     }

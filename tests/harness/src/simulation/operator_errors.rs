@@ -17,7 +17,7 @@ const PAUSE: Duration = Duration::from_millis(300);
 /// How soon after its start a node knows the present cluster.
 const CAUGHT_UP_AFTER: Duration = Duration::from_secs(1);
 
-/// A command that can take a copy of the data away, or slots from their keys.
+/// A command that can destroy a copy of the data, or take slots away from the shard that has their keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Command {
     /// CLUSTER FORGET of this node.
@@ -115,12 +115,12 @@ impl Simulation {
         self.run_for(CAUGHT_UP_AFTER);
         self.restore_membership(timeout)?;
         self.assign_given_up_slots(timeout)?;
-        // A node that was removed is another one now.
+        // A node that was removed has a new identity now, so its backup is obsolete.
         self.backups.clear();
         Ok(())
     }
 
-    /// Starts what died.
+    /// Restarts the nodes that died.
     pub fn end_operator_error(&mut self, operator_error: &OperatorError) {
         match operator_error.without_power {
             true => {
@@ -155,9 +155,9 @@ impl Simulation {
         Some((first, last.min(first + half)))
     }
 
-    /// Slots that have no owner any more go to the shard of the node that was told to take them from theirs.
-    /// So the instructions for a lost shard say it. If a node gives up slots that it serves itself, it gets
-    /// them back.
+    /// Assigns slots that are left without an owner to the shard of the node that received the DELSLOTSRANGE,
+    /// as the instructions for a lost shard prescribe. If a node gives up slots that it serves itself, it
+    /// gets them back.
     fn assign_given_up_slots(&mut self, timeout: Duration) -> Result<(), String> {
         let end = self.elapsed() + timeout;
         for (at, first, last) in std::mem::take(&mut self.given_up) {
@@ -171,8 +171,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// Whether these slots have an owner. Otherwise tells the master of the shard in which `at` is at home to
-    /// take them.
+    /// Whether the slots `first..=last` all have an owner. If not, tells the master of the home shard of node
+    /// `at` to take the free ones.
     fn are_assigned(&mut self, at: usize, first: u16, last: u16) -> bool {
         let (layout, shards) = (self.layout, self.shards());
         let home = shards.iter().find(|(master, _)| layout.home(*master) == layout.home(at));

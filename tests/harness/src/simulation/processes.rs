@@ -1,5 +1,6 @@
 //! Executes simulated runs in processes of their own. tokio, HashMaps and allocators depend on random state
-//! of the process, so only a fresh process without address randomisation does the same for the same seed.
+//! of the process, so only a fresh process without address randomisation behaves identically for the same
+//! seed.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

@@ -22,7 +22,7 @@ use super::run::Simulation;
 use super::trace::note;
 use crate::history::Tick;
 
-/// So many restore points and so many times are restored after a run.
+/// Number of noted moments that are restored after a run, each by restore point and by time.
 const MOMENTS: usize = 30;
 /// A key that is written at the beginning and never again, so that later indexes use its first image.
 pub const WRITTEN_ONCE: &str = "once";
@@ -37,7 +37,7 @@ impl Simulation {
     /// Checks the archive, if the run has one. The load must have ended.
     ///
     /// # Errors
-    /// The first moment that is not as it was.
+    /// The first moment whose restored data are wrong.
     pub fn check_archive(&mut self, load: &Load) -> Result<(), String> {
         let Some(archive) = self.archive.take() else { return Ok(()) };
         archive.storage.is_valid.store(true, Relaxed);
@@ -47,8 +47,8 @@ impl Simulation {
         checked.map_err(|what| format!("{}: {what}", Finding::Archive))
     }
 
-    /// Returns when all masters say `ok`. An operator repairs only a fork, and only where a master reports
-    /// one: so a master that says `ok` wrongly is left as it is, and the restore shows it.
+    /// Waits until all masters report their archive as `ok`. Like an operator, it repairs only forks that a
+    /// master reports. So a master that wrongly reports `ok` is not repaired, and the restore exposes it.
     fn wait_for_ok(&mut self, archive: &Archive) -> Result<(), String> {
         let mut troubles = Vec::new();
         for _ in 0..REUPLOAD_TIME.as_secs() {
@@ -107,8 +107,8 @@ impl Simulation {
                 load,
                 archive,
             )?;
-            // With clocks that differ, a time is some moment from when the first shows it to when the last
-            // does.
+            // The clocks differ, so a time may mean any moment from when the first clock shows it until the
+            // last clock shows it.
             let at_ms = noted.clocks.0.midpoint(noted.clocks.1);
             let first = archive.noted.iter().take_while(|noted| noted.clocks.1 < at_ms).last();
             let last = archive.noted.iter().rev().take_while(|noted| noted.clocks.0 > at_ms).last();
@@ -170,13 +170,14 @@ impl Simulation {
     ) -> Result<(), String> {
         let restored = match restored(catalog, moment, slots) {
             Ok(restored) if restored.on_their_way.is_empty() => restored,
-            // A master's newest records may never be committed, and a member that has copied everything has
-            // no older log.
+            // These refusals are legitimate: a master's newest records may never have been committed, and a
+            // member has no log from before its full copy.
             Ok(_) | Err(PlanError::Lacks(_) | PlanError::TooEarly | PlanError::TimeCameTwice(..)) => {
                 self.coverage.add("moments-refused", 1);
                 return Ok(());
             }
-            // An old moment may be deleted, or have two histories. The newest one never is refused.
+            // After an intrusion, an old moment may have been deleted, or have two histories. The newest
+            // moment must never be refused.
             Err(error)
                 if archive.intrusion.is_some_and(|kind| {
                     kind == Intrusion::Deletion || matches!(error, PlanError::Forked(_))

@@ -38,7 +38,7 @@ type Job = Pin<Box<dyn Future<Output = ()>>>;
 
 /// A cluster in a simulated world.
 pub struct Simulation {
-    /// What everything follows from.
+    /// The seed that determines the whole run.
     pub seed: u64,
     /// How the nodes are spread over shards and machines.
     pub layout: Layout,
@@ -229,7 +229,7 @@ impl Simulation {
         self.run_for(Duration::from_millis(millis));
     }
 
-    /// Lets time pass until something is so, for at most this time.
+    /// Lets time pass until `is_so` returns true, for at most `timeout`.
     pub fn run_until(&mut self, timeout: Duration, is_so: impl Fn(&Self) -> bool) {
         let end = self.elapsed() + timeout;
         while self.elapsed() < end && !is_so(self) {
@@ -326,7 +326,7 @@ impl Simulation {
         }
     }
 
-    /// Has two hosts lose half of all packets between them, or none.
+    /// Makes the link between two hosts lose half of all packets, or ends that.
     pub fn set_lossy(&mut self, a: &str, b: &str, is_lossy: bool) {
         self.network.set_lossy(a, b, is_lossy);
     }
@@ -336,7 +336,7 @@ impl Simulation {
         self.sim.set_link_max_message_latency(a, b, longest);
     }
 
-    /// Sets how long a message between two nodes may take, besides the way between their machines.
+    /// Sets how long a message between two nodes may take, in addition to the latency between their machines.
     pub fn set_node_latency(&mut self, a: usize, b: usize, longest: Duration) {
         let is_far = self.layout.machine(a) != self.layout.machine(b);
         let way = if is_far { self.conditions.round_trip / 2 } else { Duration::ZERO };
@@ -400,7 +400,7 @@ impl Simulation {
         }
     }
 
-    /// A checksum of the trace and of the disks. Two runs that have the same one have done the same.
+    /// A checksum of the trace and of the disks. Two runs with the same fingerprint have behaved identically.
     pub fn fingerprint(&self) -> u32 {
         let mut hasher = crc32fast::Hasher::new();
         hasher.update(self.trace.text().as_bytes());

@@ -45,7 +45,7 @@ fn options(rng: &mut fastrand::Rng) -> Vec<String> {
 }
 
 impl Simulation {
-    /// A simulation whose options follow from the seed, and its layout, too, unless that is given. Sizes are
+    /// A simulation whose options are derived from `seed`, as is its layout if `layout` is `None`. Sizes are
     /// so small that checkpoints, new segments and full copies occur. In half of the clusters each node has
     /// options of its own, as during a rolling change of the configuration.
     pub fn for_seed(seed: u64, layout: Option<Layout>) -> Self {
@@ -77,7 +77,8 @@ impl Simulation {
         note(format_args!("CHECK formed and settled"));
     }
 
-    /// As [`Self::begin`]. The cluster makes its history while it settles, and becomes slow afterwards.
+    /// As [`Self::begin`]. While the cluster settles, `conditions.history` entries are added to the metadata
+    /// log. The slow conditions apply only afterwards.
     pub(super) fn begin_under(&mut self, conditions: Conditions) -> Result<(), String> {
         if conditions.are_slow() {
             let timeout_ms = SLOW_NODE_TIMEOUT.as_millis().to_string();
@@ -87,7 +88,7 @@ impl Simulation {
         self.form();
         let settled = self.elapsed() + SETTLING;
         for entry in 0..conditions.history {
-            // It fails now and then, while the voters change.
+            // The command fails now and then, while the voters change.
             if let Err(error) = self.ask(0, "CLUSTER BUMPEPOCH") {
                 note(format_args!("entry {entry} of the history: {error}"));
             }
@@ -97,8 +98,8 @@ impl Simulation {
         self.check_available()
     }
 
-    /// Kills a master, and starts it again only when its slots are served without it. The faults of a round
-    /// end sooner than a slow cluster can do that.
+    /// Kills a master, and starts it again only when its slots are served without it. The faults of an
+    /// ordinary round end before a slow cluster can fail over.
     fn lose_a_master(&mut self) -> Result<(), String> {
         let shards = self.shards();
         let (master, _) = *self.rng.choice(&shards).ok_or("no node reports a master")?;
@@ -114,7 +115,7 @@ impl Simulation {
     /// # Errors
     /// The first check that fails.
     pub fn random_faults(&mut self) -> Result<Report, String> {
-        // Not in all runs, because the archive has the logs synced more often.
+        // Only half of the runs have an archive, because it makes the nodes sync their logs more often.
         self.archive =
             (self.rng.clone().bool()).then(|| Archive::begin(false).with_intruder(self.rng.clone().fork()));
         let conditions = Conditions::pick(&mut self.rng);
@@ -124,7 +125,7 @@ impl Simulation {
         let applications = Application::pick_two(&mut self.rng);
         let mut shape = Shape { padding, applications, ..Shape::default() };
         if conditions.are_slow() {
-            // Such a run lasts longer, and a write may wait for syncs.
+            // A slow run lasts longer, and a write may wait for syncs.
             (shape.pause_ms, shape.timeout) = (5 * shape.pause_ms, shape.timeout + 2 * conditions.sync);
         }
         let load = self.start_load(shape);
@@ -136,7 +137,8 @@ impl Simulation {
             if shards.is_empty() {
                 return Err("no node reports a master".into());
             }
-            // So the seeds of an ordinary run have every kind of fault.
+            // The seed selects the first fault's kind, so that the consecutive seeds of a test run cover
+            // every kind.
             let turn = (number == 0).then_some(self.seed);
             let round = plan(&mut self.rng, self.layout, &shards, turn);
             note(format_args!("ROUND {round:?}"));
@@ -144,7 +146,7 @@ impl Simulation {
             self.check_available()?;
         }
         self.check_every_slot_is_served()?;
-        // What follows compares data, and does not wait for slow disks.
+        // The remaining checks compare data, and their timeouts do not allow for slow disks.
         self.set_conditions(Conditions::default());
         self.check_at_end(&load)?;
         let unexpected = load.progress.unexpected.borrow().clone();

@@ -90,7 +90,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Checks that a node holds what its log gives when all of it is applied, whatever checkpoints, copies
+    /// Checks that a node's data equal the result of replaying its whole log, whatever checkpoints, copies
     /// and truncations the node went through. Only nodes whose log still has its first byte can be checked.
     ///
     /// # Errors
@@ -116,7 +116,7 @@ impl Simulation {
     }
 
     /// Waits until no node has parts of partitioned sorted sets any more. Every such set must have been
-    /// deleted. Returns what is left after too long a time, one text for each node.
+    /// deleted. Returns the parts that are left after `PARTS_DELETED_AFTER`, one text for each node.
     pub fn wait_until_parts_are_deleted(&mut self) -> Vec<String> {
         let end = self.elapsed() + PARTS_DELETED_AFTER;
         loop {

@@ -28,8 +28,7 @@ struct Clock {
     wall_offset_us: i64,
 }
 
-/// The longest rest of checkpoints, copies and truncations between two steps, as long as nothing slows them
-/// down.
+/// The longest pause between two steps of a checkpoint, copy or truncation, unless a fault slows it down.
 const JOB_PAUSE_US_MAX: u64 = 3_000;
 
 /// Commands that were executed for a client and whose replies are not released yet, with the time of their
@@ -90,7 +89,7 @@ impl SimulatedWorld {
         };
     }
 
-    /// How often other tasks of a node had to wait for such work.
+    /// How often a node's task had to wait for a lock that a checkpoint, copy or truncation held.
     pub fn blocked_count(&self) -> u64 {
         self.blocked_count.get()
     }

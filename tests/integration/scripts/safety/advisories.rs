@@ -89,7 +89,7 @@ fn cve_2022_24736_a_script_cannot_break_how_later_scripts_are_loaded() {
     let sha = node.call(&["SCRIPT", "LOAD", "return 7"]).text();
     node.refuses(&format!("rawset(_G, 'f_{sha}', 1)"), READ_ONLY);
     node.refuses("getmetatable(_G).__newindex = function() end", READ_ONLY);
-    // A text that closes a function around it would run while it is loaded.
+    // If a script's text were wrapped in a function, this one would close the wrapper and run at load time.
     assert!(node.call(&["SCRIPT", "LOAD", "end _G = nil function f()"]).is_error_code("ERR"));
     assert_eq!(node.call(&["EVALSHA", &sha, "0"]), Reply::Integer(7));
     assert_eq!(node.eval("return 8"), Reply::Integer(8));
@@ -105,7 +105,7 @@ fn cve_2022_24834_cjson_and_cmsgpack_check_their_sizes() {
     let many = "local s, t = ('x'):rep(1e4):rep(1e4), {} for i = 1, 50 do t['k' .. i] = s end";
     node.refuses(&format!("{many} return cmsgpack.pack(t)"), "more than 512 MB");
     node.refuses("return cjson.encode({[2^31 - 1] = 1})", "excessively sparse");
-    // Six bytes are written for each of these, and Redis counted them in 32 bits.
+    // Each zero byte is encoded as six bytes, and Redis computed the total in 32 bits.
     assert_eq!(node.eval("return #cjson.encode(('\\0'):rep(1e5))"), Reply::Integer(600_002));
     node.refuses("return cjson.encode(('\\0'):rep(2^32 / 6 + 1))", "too large");
 }
@@ -177,7 +177,7 @@ fn cve_2025_46819_the_delimiter_of_a_long_string_cannot_overflow() {
     let script =
         "local signs = ('='):rep(1e6) return loadstring('return [' .. signs .. '[a]' .. signs .. ']')()";
     assert_eq!(node.eval(script).flat(), "a");
-    // The lexer's sums overflow from 2^30 signs on. Its buffer is in Lua's memory, which ends before that.
+    // The lexer's arithmetic overflows at 2^30 equals signs, but its buffer hits Lua's memory limit first.
     node.refuses("local signs = '=' for _ = 1, 30 do signs = signs .. signs end", "not enough memory");
 }
 
@@ -233,7 +233,7 @@ fn cve_2026_23631_a_full_copy_does_not_free_the_function_that_runs() {
     cluster.wait_until("the function to run", timeout, || {
         (!cluster.nodes[replica].log().contains("it has begun")).then(|| "it has logged nothing".to_owned())
     });
-    // The other master has no library, so the copy removes this one.
+    // The other master has no library, so the full copy removes the running function's library.
     let id = cluster.id(other);
     cluster.wait_until("the replica to change its master", timeout, || {
         let reply = cluster.ask(replica, &["CLUSTER", "REPLICATE", &id]);

@@ -6,8 +6,9 @@ use holdfast_harness::client::{Client, Reply};
 use holdfast_harness::process::Node;
 use tempfile::TempDir;
 
-/// The command line that starts the program. Its addresses are not random, because the sanitizer of gcc 12
-/// cannot start at some of those that newer kernels choose. A node does not free its memory at its end.
+/// The command line that starts the program. Address randomization is off, because the sanitizer of gcc 12
+/// cannot start at some addresses that newer kernels choose. Leak detection is off, because a node does not
+/// free its memory at exit.
 pub const PROGRAM: [&str; 5] =
     ["env", "ASAN_OPTIONS=detect_leaks=0", "setarch", "-R", env!("CARGO_BIN_EXE_holdfast-sanitized")];
 

@@ -34,8 +34,8 @@ pub fn no_wake_up_is_lost() {
     });
 }
 
-/// Work that is asked for while the thread does something else is done afterwards, and the end of the log is
-/// not missed either.
+/// Work that is asked for while the thread does something else is done afterwards, and a request to stop the
+/// log is not missed either.
 pub fn a_write_out_and_the_stop_of_the_log_are_both_noticed() {
     loom::model(|| {
         let waker = Arc::new(ThreadWaker::default());

@@ -29,7 +29,7 @@ pub struct Rules {
 }
 
 impl Rules {
-    /// The longest that a replica's stream may have been down when its master fell silent.
+    /// A replica may win only if its stream had been down for at most this long when its master fell silent.
     fn staleness_ms_max(&self) -> u64 {
         match self.validity_factor {
             0 => u64::MAX,
@@ -142,8 +142,8 @@ impl Election<'_> {
         if let Some(candidate) = self.candidate {
             return self.decide_forced(members, candidate);
         }
-        // A suspected member may be back in a moment and may be the freshest. Only failed members are not
-        // waited for.
+        // Wait for all members except failed ones: a suspected member may be back in a moment and be the
+        // freshest.
         let all_answered =
             members.iter().filter(|s| s.health != Health::Failed).all(|s| self.answer(s).is_some());
         if !all_answered && self.watched_ms < rules.collect_ms_max() {
@@ -176,10 +176,10 @@ impl Election<'_> {
         }
     }
 
-    /// Whether the freshest in-sync member that has answered has every acknowledged write that is left. If
-    /// the log of one of them is trusted, it has all of these writes, and the election does not wait for
-    /// failed members. Otherwise each member may have lost the end of its log, and the election waits for all
-    /// of them.
+    /// Whether the freshest in-sync member that has answered has every acknowledged write that still exists.
+    /// If an answering in-sync member has a trusted log, it has all these writes, and the election does not
+    /// wait for failed members. Otherwise each member may have lost the end of its log, and the election
+    /// waits for all of them.
     fn has_every_write(&self, members: &[MemberState]) -> bool {
         let is_trusted = |s: &MemberState| self.answer(s).is_some_and(|at| at.trusted);
         self.all_in_sync(members, |s| self.answer(s).is_some())
@@ -188,8 +188,9 @@ impl Election<'_> {
     }
 
     /// The in-sync member that has more of the log than all eligible members. It wins despite
-    /// `cluster-replica-no-failover`, because acknowledged writes would be lost otherwise. `None` until an
-    /// eligible member is back and has lost records: while they are only away, the shard waits for them.
+    /// `cluster-replica-no-failover`, because acknowledged writes would be lost otherwise. `None` unless an
+    /// in-sync member without that setting reports an incomplete or untrusted log: while such members are
+    /// merely unreachable, the shard waits for them.
     fn only_holder_of_writes(
         &self,
         members: &[MemberState],
@@ -248,7 +249,8 @@ impl Election<'_> {
         match member {
             Some(member) if wins(member) => Decision::Promote(candidate),
             Some(member) if wins_with_loss(member) => Decision::PromoteUnclean(candidate),
-            // A master that waits for an operator counts as failed until it leads, although it is heard.
+            // Check `heard` too: a master that waits for an operator stays marked FAIL until it leads,
+            // although it is running.
             Some(s) if (s.health != Health::Failed || s.heard) && self.watched_ms < CANDIDATE_WAIT_MS_MAX => {
                 Decision::Wait
             }
@@ -262,8 +264,8 @@ impl Election<'_> {
         member.positions.filter(|at| member.heard && at.shard == self.shard && at.fence >= self.epoch)
     }
 
-    /// The member's positions if they count as an answer: it has the whole data and a log that accepts
-    /// records.
+    /// The member's report, if it is a valid answer to the election: the member has all data and can write
+    /// its log.
     fn answer(&self, member: &MemberState) -> Option<LogReport> {
         self.reported(member).filter(|positions| positions.whole && positions.can_write)
     }

@@ -3,10 +3,10 @@
 //! proposes the result, and the handover works as for CLUSTER FAILOVER. No data is copied: each shard stays
 //! on the machines that it is on.
 //!
-//! Masters never move back and forth. Each handover brings a master from a machine to one with at least two
-//! fewer, or is a step towards that. No handover begins before the whole cluster has been healthy and
-//! unchanged for a while. That time doubles after a failed handover, and when a new master fails soon: on a
-//! flapping machine, each failure costs its clients a failover.
+//! Masters never move back and forth. Each handover moves a master to a machine with at least two fewer
+//! masters, or is one step in a chain of handovers that does so. No handover begins before the whole cluster
+//! has been healthy and unchanged for a while. That time doubles after a failed handover, and when a new
+//! master fails soon: on a flapping machine, each failure costs its clients a failover.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -18,7 +18,7 @@ use crate::registry::change::Change;
 
 /// For how many node timeouts the cluster has to be healthy and unchanged before a handover begins.
 pub const CALM_TIMEOUTS: u64 = 3;
-/// Each failed handover doubles that time, but at most this many times.
+/// Each failed handover doubles the calm period (`CALM_TIMEOUTS`), at most this many times.
 const DOUBLINGS_MAX: u32 = 6;
 
 /// A master that a handover installed must stay healthy for this long before the failure count is reset.
@@ -117,7 +117,7 @@ pub fn may_move(registry: &Registry, is_healthy: impl Fn(NodeId) -> bool) -> boo
 ///
 /// Two machines are connected when one has the master of a shard and the other has a replica of it. The
 /// search finds the shortest path from a machine to one with at least two masters fewer. The last step of
-/// that path is done first, so that no machine gets more masters than it has to hold.
+/// that path is done first, so that no machine in the middle of the path temporarily gets an extra master.
 pub fn next_move(registry: &Registry) -> Option<Move> {
     let zone_of = |node: NodeId| registry.nodes.get(&node).map(|record| &record.zone);
     let mut masters: BTreeMap<&Zone, usize> = registry.nodes.values().map(|node| (&node.zone, 0)).collect();
@@ -145,7 +145,7 @@ struct Path {
 }
 
 /// The shortest path from the machine `from`, which has `count` masters, to a machine with at least two
-/// fewer. Among the nearest of those it leads to the one with the fewest masters.
+/// fewer. If several such machines are equally near, the one with the fewest masters is chosen.
 fn shortest_path(
     from: &Zone,
     count: usize,

@@ -1,6 +1,6 @@
-//! Detects failed nodes: suspicion (PFAIL), voters' reports and how long they count, failure by a majority of
-//! voters (FAIL), and how each is cleared. The detector only marks nodes; the metadata group decides which
-//! node takes over.
+//! Detects failed nodes: suspicion (PFAIL), voters' reports and how long they stay valid, failure by a
+//! majority of voters (FAIL), and how each is cleared. The detector only marks nodes; the metadata group
+//! decides which node takes over.
 
 use alloc::vec::Vec;
 
@@ -11,7 +11,7 @@ use super::view::{Health, Liveness};
 use crate::registry::Registry;
 use crate::registry::durations::expired_after_ms;
 
-/// A voter's report that it suspects a node counts for this many node timeouts.
+/// A voter's report that it suspects a node is valid for this many node timeouts.
 pub const REPORT_VALIDITY_TIMEOUTS: u64 = 2;
 /// When a failed master of slots answers again and has no successor after this many node timeouts, its FAIL
 /// is cleared.
@@ -31,12 +31,12 @@ pub struct Detector<'a> {
 }
 
 impl Detector<'_> {
-    /// How long this node may count on a lease, from when it sent the ping.
+    /// How long a lease is valid for this node, measured from when it sent the ping.
     pub fn lease_ms(&self) -> u64 {
         self.registry.durations.lease_ms(self.timeout_ms)
     }
 
-    /// How long a voter must have granted nothing before no master can hold a lease from it any more.
+    /// The time after a voter's last grant at which that lease has certainly expired.
     pub fn lease_expired_after_ms(&self) -> u64 {
         expired_after_ms(self.registry.durations.longest_lease_ms(self.timeout_ms))
     }
@@ -57,8 +57,8 @@ impl Detector<'_> {
         is_news
     }
 
-    /// Marks nodes as suspected and returns them: a ping to them has been unanswered for the node timeout.
-    /// Other messages from them do not count. A node sends its answers and its own messages over one
+    /// Marks as suspected, and returns, the nodes that have left a ping unanswered for the node timeout.
+    /// Other messages from them do not prevent that. A node sends its answers and its own messages over one
     /// connection, so if only the answers are missing, it does not receive this node's pings. A failed node
     /// stays suspected.
     pub fn mark_suspected(&self, table: &mut NodeTable) -> Vec<NodeId> {
@@ -124,8 +124,8 @@ impl Detector<'_> {
         self.registry.voters.contains(&reporter) && age_ms <= REPORT_VALIDITY_TIMEOUTS * self.timeout_ms
     }
 
-    /// Marks nodes as failed and returns them: this node suspects them, and so does a majority of the voters,
-    /// this node included if it is one.
+    /// Marks as failed, and returns, the nodes that both this node and a majority of the voters suspect. If
+    /// this node is a voter, it counts towards that majority.
     pub fn mark_failed(&self, table: &mut NodeTable) -> Vec<NodeId> {
         let mine = usize::from(self.registry.voters.contains(&self.me) && self.is_answered(table));
         let mut failed = Vec::new();
@@ -153,9 +153,9 @@ impl Detector<'_> {
         }
     }
 
-    /// Clears the FAIL of nodes and returns them. They must have answered since they failed. A master of
-    /// slots must also have no election under way, and either no living replica or no successor for
-    /// [`FAIL_UNDO_TIMEOUTS`].
+    /// Clears the FAIL of nodes that have answered since they failed, and returns them. A master of slots
+    /// must also have no election or handover under way, and must either have no living replica or have been
+    /// FAIL for longer than [`FAIL_UNDO_TIMEOUTS`].
     pub fn mark_recovered(&self, table: &mut NodeTable) -> Vec<NodeId> {
         let back = |peer: &Peer, failed_ms| {
             peer.suspected_ms.is_none() && peer.pong_ms.is_some_and(|pong| pong > failed_ms)
@@ -221,8 +221,9 @@ impl Detector<'_> {
     }
 
     /// Whether a majority of the voters answered pings that were sent within half the node timeout. Otherwise
-    /// this node may be the one that is cut off. Then its suspicions do not count, and it should not lead the
-    /// metadata group. It notices that before it suspects any other node.
+    /// this node may be the one that is cut off. Then it reports no suspicions, and it should not lead the
+    /// metadata group. Because of the shorter limit, it notices being cut off before it suspects any other
+    /// node.
     pub fn is_answered(&self, table: &NodeTable) -> bool {
         self.is_majority(self.voters_answering_within(table, self.timeout_ms / 2).count())
     }

@@ -28,10 +28,10 @@ const REPEAT_PING_MS_MAX: u64 = 1000;
 /// answers are lost until it has dialed this node anew, and this node serves nothing before a majority of the
 /// voters has answered.
 const FIRST_PING_REPEAT_MS: u64 = 200;
-/// With many silent nodes, pings are repeated after this time per silent node, so that there are at most a
-/// hundred such pings a second. Pings to voters are not slowed down.
+/// With many silent nodes, the interval between repeated pings is this time multiplied by their number, so
+/// that there are at most a hundred such pings a second. Pings to voters are not slowed down.
 const REPEAT_PING_MS_PER_UNHEALTHY: u64 = 10;
-/// A message reports on at least this many members besides the suspected ones, and on a tenth of all.
+/// Besides the suspected members, a message reports on a tenth of all members, but at least this many.
 const REPORTS_MIN: usize = 3;
 /// A message reports on at most this many members besides the suspected ones. Such reports only save pings:
 /// the registry says which nodes are members, and suspicions are always reported.
@@ -56,8 +56,8 @@ pub enum ReportScope {
 }
 
 impl ReportScope {
-    /// What to tell in the answer to a ping with these reports: a ping without reports on random members gets
-    /// an answer without them.
+    /// The scope of the pong for a ping that carried `reports`. The pong reports on random members only if
+    /// the ping did.
     pub fn for_answer_to(reports: &[NodeReport]) -> Self {
         if reports.iter().all(|report| report.suspected) { Self::SuspectsOnly } else { Self::SomeMembers }
     }
@@ -138,7 +138,7 @@ fn ping_is_due(detector: &Detector<'_>, table: &NodeTable, peer: &Peer) -> bool 
     let interval_ms = (VOTER_PING_EVERY_MS_PER_NODE * table.ids().len() as u64)
         .max(VOTER_PING_EVERY_MS_MIN)
         .min(longest_ms);
-    // A node that others still hear may not answer this voter, which has to notice that by itself.
+    // Check `answered_ms` too: a node that others still hear might be unreachable from this voter.
     ago(peer.sign_of_life_ms) >= interval_ms || ago(answered_ms) >= interval_ms.max(quarter_ms)
 }
 

@@ -1,9 +1,9 @@
 //! Chooses the members of the metadata group. There are five voters, or seven with more than five zones
 //! (machines). They are spread so that the loss of one zone, or of any two processes, leaves a majority
-//! (docs/safety.md counts what else does). A vote moves as soon as its node cannot use it any more. In a
-//! small cluster all other nodes are members as well. In a large one only some are, the standbys; they are
-//! the sync sources of the remaining nodes, and can become voters at once. Pure; the metadata leader proposes
-//! the results as `Change::SetVoters` and `Change::SetStandbys`.
+//! (docs/safety.md lists which other failures do). A vote moves as soon as its node cannot use it any more.
+//! In a small cluster all other nodes are members as well. In a large one only some are, the standbys; they
+//! are the sync sources of the remaining nodes, and can become voters at once. Pure; the metadata leader
+//! proposes the results as `Change::SetVoters` and `Change::SetStandbys`.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -13,19 +13,19 @@ use holdfast_ids::{NodeId, Zone};
 use super::change::{Change, NodeRecord};
 use crate::registry::Registry;
 
-/// The number of voters in up to this many zones, if there are enough nodes.
+/// The number of voters in a cluster with at most five zones, if there are enough nodes.
 pub const VOTERS: usize = 5;
-/// The number of voters in more zones.
+/// The number of voters in a cluster with more than five zones.
 pub const VOTERS_MAX: usize = 7;
 
-/// Up to this many nodes are all members of the metadata group. In a larger cluster the group has this many
-/// members: the voters, and standbys.
+/// In a cluster of at most this many nodes, every node is a member of the metadata group. In a larger cluster
+/// the group has this many members: the voters, and standbys.
 pub const GROUP_MEMBERS_MAX: usize = 12;
 
-/// The voters that `registry` should have when the nodes for which `can_vote` holds can vote.
+/// The voters that `registry` should have. `can_vote` tells whether a node is able to vote now.
 ///
-/// A voter that cannot vote stays only while no other node can take its vote. The number of voters does not
-/// become smaller then: when the other nodes stop as well, the return of any of these voters helps.
+/// A voter that cannot vote stays only while no other node can take its vote. It is kept rather than dropped,
+/// because if more nodes stop, its return can help to restore the majority.
 ///
 /// A voter that can vote loses its vote only to spread the votes better, and only if `may_spread`: all voters
 /// have to be healthy. Otherwise its vote might go to a node that has just died together with another voter.
@@ -62,8 +62,8 @@ pub fn desired_voters(
     in_order.into_iter().take(seats).map(|(.., (.., id))| id).collect()
 }
 
-/// The number of voters when the zones have this many nodes: odd, and with three zones or more such that none
-/// needs half of the votes.
+/// The number of voters, given each zone's number of nodes in `zones`. It is odd. With three or more zones it
+/// is small enough that every zone can have less than half of the votes.
 fn seats(zones: &[usize]) -> usize {
     let most = if zones.len() > VOTERS { VOTERS_MAX } else { VOTERS };
     let candidates: usize = zones.iter().sum();
@@ -73,8 +73,8 @@ fn seats(zones: &[usize]) -> usize {
     (1..=most.min(candidates)).rev().filter(|seats| seats % 2 == 1).find(is_spread).unwrap_or(1)
 }
 
-/// Whether the metadata group could decide nothing more without `node`: the other `voters` that are alive and
-/// stay in the cluster are no majority.
+/// Whether the metadata group would lose its majority without `node`. Only the other `voters` that are alive
+/// and stay in the cluster are counted.
 pub fn is_vote_needed(
     registry: &Registry,
     voters: &BTreeSet<NodeId>,
@@ -99,7 +99,7 @@ pub fn voters_without(
     let mut after = registry.clone();
     after.apply(&Change::ResetNode { node: leaving });
     let to = desired_voters(&after, &is_alive, false);
-    // Some may be down: present voters stay until there are better ones.
+    // `to` may include dead nodes, because a voter stays until another node can take its vote.
     let alive = to.iter().filter(|voter| is_alive(**voter)).count();
     (alive * 2 > to.len()).then_some(to)
 }

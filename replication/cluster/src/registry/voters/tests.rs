@@ -61,8 +61,8 @@ fn survived(lost_votes: &[usize], size: usize) -> (usize, usize) {
 fn votes_are_spread_so_that_any_machine_and_any_two_processes_can_be_lost() {
     type Row<'a> = (&'a [usize], &'a [usize], [(usize, usize); 4]);
     let rows: [Row<'_>; 9] = [
-        // Nodes of each machine, votes of each machine; one machine, two machines, two processes, three
-        // processes that may be lost.
+        // Columns: nodes per machine, votes per machine, and (survivable, all) ways to lose one machine, two
+        // machines, two processes and three processes.
         (&[6], &[5], [(0, 1), (0, 0), (15, 15), (10, 20)]),
         (&[3, 3], &[3, 2], [(1, 2), (0, 1), (15, 15), (10, 20)]),
         (&[2, 2, 2], &[2, 2, 1], [(3, 3), (0, 3), (15, 15), (10, 20)]),

@@ -7,8 +7,8 @@
 //!
 //! | rule | why |
 //! |---|---|
-//! | The first slot of a series, and a slot outside one, moves before the answer. | A single command means what it says, and a target that takes nothing is reported at once. |
-//! | The answer waits while too much is queued. | The tool ends only a moment before its last slot has moved. |
+//! | The first slot of a series of requests, or a single slot, moves before the answer. | A single command is complete when it is answered, and a target that refuses slots is reported at once. |
+//! | The answer waits while too much is queued. | When `redis-cli` exits, only a short queue is left to move. |
 //! | The answer for a shard's last slot waits until all have moved. | The emptied master can be removed, or made a replica, at once. |
 //! | After a failure the next request is refused. | The tool stops, and shows the reason. |
 
@@ -21,7 +21,8 @@ use holdfast_ids::{NodeId, ShardId, SlotId, SlotRange};
 
 use crate::registry::Registry;
 
-/// Answers wait while more slots than this are queued, or while the queued slots take more bytes of memory.
+/// Answers wait while more slots than this are queued, or while the queued slots take more than
+/// `QUEUED_BYTES_MAX` of memory.
 const QUEUED_SLOTS_MAX: usize = 512;
 const QUEUED_BYTES_MAX: u64 = 32 << 20;
 
@@ -32,8 +33,8 @@ pub struct SlotRequest {
     pub slot: SlotId,
     /// The master that is to get it.
     pub to: NodeId,
-    /// The slot's position in the series of slots to which the client has given a migration state between the
-    /// two masters, counted from 1. It is 0 for a slot without a migration state.
+    /// The slot's position, from 1, in the series of slots that the client has marked as MIGRATING or
+    /// IMPORTING between the two masters. 0 for a slot that was not marked.
     pub position: u64,
 }
 
@@ -126,8 +127,8 @@ impl MigrationQueue {
         self.failure.is_some()
     }
 
-    /// Whether a migration should wait for more slots. It begins at half of the limits, so that the client
-    /// can queue the other half meanwhile.
+    /// Whether a migration should wait for more slots. The migration begins when the queue is half full, so
+    /// that the client can fill the other half meanwhile.
     pub fn is_gathering(&self) -> bool {
         (1..QUEUED_SLOTS_MAX / 2).contains(&self.queue.len()) && self.bytes() < QUEUED_BYTES_MAX / 2
     }
@@ -152,8 +153,8 @@ impl MigrationQueue {
         let Some(to) = to.filter(|_| registry.slots.owner(slot) == Some(own)) else {
             return Ok(Admission::MoveFirst);
         };
-        // The tool tells every master of each slot. Only the two that have its migration state know of the
-        // series.
+        // `redis-cli` sends each slot's request to every master. Only the source and the target have its
+        // migration state, so only they see a `position` above 0.
         let has_dropped = position > 0 && core::mem::take(&mut self.has_dropped);
         match self.queue.get(&slot) {
             _ if has_dropped && position > 1 => Err(QueueError::Dropped),

@@ -50,7 +50,7 @@ impl SlotBalance {
         if !may_move(registry, is_healthy) {
             self.wait_until_ms = now_ms.saturating_add(calm_ms);
         }
-        // A delay that was shortened counts at once.
+        // If `calm_ms` was lowered, the shorter delay applies at once.
         self.wait_until_ms = self.wait_until_ms.min(now_ms.saturating_add(calm_ms));
         if now_ms < self.wait_until_ms {
             return None;

@@ -112,7 +112,7 @@ impl World {
         self.try_propose(n, change).unwrap_or_else(|| panic!("no majority reachable from node {n}"))
     }
 
-    /// The same; `None` when no majority of the voters is reachable.
+    /// Like `propose`, but returns `None` when no majority of the voters is reachable.
     pub fn try_propose(&mut self, n: u8, change: Change) -> Option<Outcome> {
         let id = crate::testing::node_id(n);
         let group = self.nodes[&id].group;

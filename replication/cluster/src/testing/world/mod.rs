@@ -33,7 +33,7 @@ pub struct Node {
     pub id: NodeId,
     core: Option<Cluster>,
     group: ClusterId,
-    /// The registry that its own metadata log gives; a start begins with it.
+    /// The registry as of the node's own metadata log. A restarted core begins with it.
     applied: Arc<Registry>,
     incarnation: u64,
     /// What its driver has stored for the next start.
@@ -102,7 +102,7 @@ pub struct World {
     pub without_registries: BTreeSet<NodeId>,
     /// Proposals of this node are lost.
     pub loses_proposals_of: Option<NodeId>,
-    /// Proposals whose outcome a core waits for are not made, and end with this error.
+    /// If set, every proposal whose outcome a core waits for fails with this error and is not applied.
     pub proposals_fail_with: Option<ProposalError>,
 }
 
@@ -146,8 +146,8 @@ impl World {
         Self::with_timeout(registry, seed, |_| TIMEOUT_MS)
     }
 
-    /// The same, with `timeout_ms(n)` as the configuration of node `n`, run until the whole cluster uses one
-    /// value.
+    /// Like `with`, but node `n` has the node timeout `timeout_ms(n)`. Runs until the whole cluster uses the
+    /// same timeout.
     pub fn with_timeout(registry: Registry, seed: u64, timeout_ms: impl Fn(u8) -> u64) -> Self {
         let mut world = Self::lone(0, seed, |_| "a");
         let cluster = registry.cluster;

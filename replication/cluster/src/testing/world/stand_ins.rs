@@ -109,8 +109,7 @@ impl World {
         outcome
     }
 
-    /// Stands in for the masters' drivers: the shard config gets the `write-ack` by which a master
-    /// acknowledges.
+    /// Stands in for the masters' drivers: records each master's `write-ack` setting in its shard config.
     fn record_write_ack(&mut self) {
         let differs = |node: &Node| {
             let Some((shard, epoch, Role::Master)) = node.role else { return None };

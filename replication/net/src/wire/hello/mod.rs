@@ -9,18 +9,19 @@
 //! proof = HMAC-SHA256(secret, "holdfast bus: dialer\0" or "holdfast bus: listener\0", then the tls-exporter of RFC 9266)
 //! ```
 //!
-//! The exporter differs for each TLS session. So a proof is worthless in another one: it cannot be replayed,
-//! and an attacker between two nodes cannot pass it on. It names the prover's role, so it cannot be sent
-//! back.
+//! The exporter differs for each TLS session. So a proof is worthless in another session: it cannot be
+//! replayed, and a man in the middle cannot relay it. A proof includes the prover's role, so it cannot be
+//! reflected to its sender.
 //!
 //! The dialer proves itself first. A stranger who connects gets the certificate and nothing else, and so
-//! cannot try guesses of the secret offline. A stranger whom a node dials can: the secret must be random.
+//! cannot try guesses of the secret offline. A stranger whom a node dials does get a proof and can guess
+//! offline, so the secret must be random.
 //!
 //! A node may know several secrets (`secrets.rs`). The listener takes the first of its own that the dialer
-//! has proved, and answers with that. It chooses the highest version that both speak.
+//! has proved, and answers with that. The listener also chooses the highest protocol version that both speak.
 //!
-//! A copy of a node's directory has the node's id and secret, but another start. Both sides refuse a start
-//! that is not the node's (`start_book.rs`).
+//! A process on a copy of a node's directory has the node's id and secret, but another incarnation ("start").
+//! Both sides refuse an incarnation that is not the real node's (`start_book.rs`).
 
 use std::io::{self, ErrorKind};
 
@@ -41,7 +42,7 @@ use crate::wire::secrets::{Membership, Secrets, SharedSecrets};
 use crate::wire::start_book::StartBook;
 use crate::wire::tls::{self, TlsReader, TlsWriter};
 
-/// The oldest version of what follows the hello that this build speaks.
+/// The oldest version of the bus protocol (the messages after the hello) that this build speaks.
 pub const OLDEST_VERSION: u16 = 2;
 /// The newest version that this build speaks.
 pub const NEWEST_VERSION: u16 = 2;
@@ -49,7 +50,7 @@ pub const NEWEST_VERSION: u16 = 2;
 /// trips, for each of which both processes have to get a processor.
 pub const HELLO_TIME_MS: u64 = 10_000;
 
-/// What to do about a refusal.
+/// Advice for the operator, appended to the error about a wrong secret.
 const SAME_SECRET: &str = "Set the same cluster-secret on all nodes; without one a node can join only with the password of a user `default` that has all permissions";
 
 const PROOF_OF_DIALER: &[u8] = b"holdfast bus: dialer\0";
@@ -69,7 +70,7 @@ struct Hello {
     proofs: Vec<ByteBuf>,
 }
 
-/// Which start of its node a process is, and the port of its bus.
+/// A process's incarnation claim, and its bus port.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Start {
     incarnation: u64,
@@ -123,11 +124,11 @@ pub struct Identity {
     pub secrets: SharedSecrets,
     /// The certificate that it shows, and those that it accepts.
     pub certificates: Certificates,
-    /// Which start of the node this is.
+    /// This process's incarnation and its predecessors.
     pub start: StartClaim,
     /// The port of the node's bus, as it announces it.
     pub bus_port: u16,
-    /// The starts of the other members.
+    /// The accepted incarnations of the other members.
     pub starts: StartBook,
 }
 
@@ -197,7 +198,7 @@ pub enum HelloError {
     /// directory.
     #[error("another process has this node's id: one of the two runs on a copy of the other's directory")]
     Twin,
-    /// The other node rejects this process as not being the node whose id it has.
+    /// The other node does not accept this process as the node that it claims to be.
     #[error("node {by} does not take this process for the node whose directory it has: {}", verdict_text(.verdict))]
     NotTaken {
         /// The other node.
@@ -207,7 +208,7 @@ pub enum HelloError {
         /// This process's start, as the other node judged it.
         start: Incarnation,
     },
-    /// The other end has the id of a member and is not that node.
+    /// The other end claims a member's id, but this node does not accept its incarnation.
     #[error("what says to be node {claimed} is not that node: {}", verdict_text(.verdict))]
     NotTheNode {
         /// The id that it claims.
@@ -275,7 +276,7 @@ impl std::fmt::Display for Claimed {
 pub struct Connection<R, W> {
     /// The node at the other end.
     pub peer: NodeId,
-    /// Which start of that node it is.
+    /// The peer's incarnation.
     pub start: Incarnation,
     /// The port of that node's bus, as it announces it.
     pub bus_port: u16,
@@ -354,8 +355,8 @@ async fn dial_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     let found = NodeId(node.into_array());
     let Some(secret) = secrets.iter().find(|secret| proves(&proof, secret, PROOF_OF_LISTENER, &binding))
     else {
-        // A listener that knows the secret would have refused our proof and closed the connection. This one
-        // went on without knowing it.
+        // A genuine listener with another secret would have refused our proof and closed the connection. This
+        // one answered although it cannot prove the secret.
         return Err(HelloError::Secret { claimed: found, has_none: false });
     };
     if !(OLDEST_VERSION..=NEWEST_VERSION).contains(&version) {

@@ -55,8 +55,8 @@ async fn stranger(socket: DuplexStream, dials: bool) -> Stranger {
     }
 }
 
-/// Sends node two, which has the secret "s", the hello that `make` makes of the channel binding. Returns why
-/// it is refused. A refused dialer must get no answer.
+/// Builds a hello with `make` from the channel binding, and sends it to node two, which has the secret "s".
+/// Returns why it is refused. A refused dialer must get no answer.
 async fn refusal_of(make: impl FnOnce(&[u8; 32]) -> Hello) -> Option<HelloError> {
     let (near, far) = duplex(4096);
     let dialing = async {

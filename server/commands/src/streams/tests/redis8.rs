@@ -6,7 +6,8 @@ use holdfast_test_support::reply::Reply;
 
 use crate::testing::CommandTester;
 
-/// A stream `s` with the entries 1 to 5, and a group `g` whose consumer `a` has received the first `read`.
+/// A stream `s` with the entries 1 to 5, and a group `g` whose consumer `a` has received the first `read`
+/// entries.
 fn with_group(read: usize) -> CommandTester {
     let mut tester = CommandTester::new(Protocol::Resp2);
     tester.now_ms = 1000;

@@ -7,8 +7,8 @@ use crate::end_check::Steps;
 use crate::errors::OWN_LIMIT;
 use crate::libraries::errors::raised;
 
-/// Deepest nesting of lists and objects, whatever limit a script sets. Each open one needs a reference in
-/// Lua, which has room for a limited number.
+/// Deepest nesting of lists and objects, whatever limit a script sets. Each open level holds a Lua reference,
+/// and the number of references is limited.
 const DEPTH_MAX: i64 = 1000;
 
 /// Decodes a JSON text.
@@ -172,8 +172,8 @@ impl Reader<'_> {
         Token::Text(text)
     }
 
-    /// Reads a `\uXXXX`, or two of them that are one character. Returns the character and the length of its
-    /// text here.
+    /// Reads a `\uXXXX` escape, or a surrogate pair of them. Returns the character and the number of input
+    /// bytes it takes.
     fn unicode(&self) -> Option<(char, usize)> {
         let unit = |position: usize| {
             let digits = self.text.get(position + 2..position + 6)?;
@@ -224,8 +224,8 @@ impl Reader<'_> {
                 }
                 other => return Err(self.unexpected("value", &other, position)),
             };
-            // The value belongs to the innermost open list or object. If that is complete now, it is a value
-            // itself.
+            // The value belongs to the innermost open list or object. If that container ends here, it becomes
+            // the next value for its own parent.
             loop {
                 let Some(Open { table, next }) = open.last_mut() else { return Ok(value) };
                 match next {

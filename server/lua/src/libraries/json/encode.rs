@@ -31,7 +31,7 @@ fn cannot(value: &Value, why: &str) -> Failure {
 /// Encodes a value as JSON.
 ///
 /// # Errors
-/// When JSON does not have such a value, the settings refuse it, tables are nested too deeply, or the text is
+/// When JSON cannot represent the value, the settings refuse it, tables are nested too deeply, or the text is
 /// too long.
 pub fn text(lua: &Lua, value: &Value, settings: &Settings) -> mlua::Result<Vec<u8>> {
     let mut writer = Writer { settings, out: Vec::new(), steps: Steps::default() };
@@ -165,7 +165,8 @@ impl Writer<'_> {
     fn length(&self, table: &Table) -> Result<Option<usize>, Failure> {
         let (mut count, mut highest) = (0, 0);
         for pair in table.pairs::<Value, Value>() {
-            // As in Redis, a key that is no `int`, such as a time in milliseconds, makes an object.
+            // As in Redis, a key that does not fit in an `int`, such as a time in milliseconds, makes the
+            // table a JSON object.
             let index = list_index(&pair?.0).filter(|&index| i32::try_from(index).is_ok());
             let Some(index) = index else { return Ok(None) };
             count += 1;

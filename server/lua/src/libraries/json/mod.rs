@@ -58,7 +58,7 @@ pub fn library(lua: &Lua, settings: &Rc<Cell<Settings>>) -> mlua::Result<Table> 
 
 type Choose = fn(&mut Settings, &SettingArguments<'_>) -> mlua::Result<MultiValue>;
 
-/// Functions that change a setting and return its value: name, most arguments, what the function does.
+/// Functions that change a setting and return its value: (name, maximum number of arguments, implementation).
 const SETTING_FUNCTIONS: [(&str, usize, Choose); 7] = [
     ("encode_sparse_array", 3, |settings, given| {
         let converts = given.flag(0, &mut settings.converts_sparse)?;

@@ -24,7 +24,7 @@ pub struct Settings {
     /// Has no effect here. It exists because scripts may set it.
     pub(super) keeps_buffer: bool,
     pub(super) encode_invalid: Invalid,
-    /// Whether numbers are decoded that JSON does not have: `nan`, `inf`, and hexadecimal ones.
+    /// Whether the decoder accepts numbers that are not valid JSON: `nan`, `inf`, and hexadecimal numbers.
     pub(super) decodes_invalid: bool,
 }
 

@@ -10,7 +10,7 @@ use holdfast_test_support::skip::skip_test;
 use super::*;
 use crate::resp::Protocol;
 
-/// A decoded reply. Sets and maps are equal in any order.
+/// A decoded reply. Comparisons ignore the order within sets and maps.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug, Clone)]
 enum Value {
     /// The first byte of the reply, and its text.

@@ -16,7 +16,7 @@ use super::quoting;
 pub const LINE_BYTES_MAX: usize = 64 * 1024;
 /// Longest argument of a client that has not authenticated, in bytes.
 const UNAUTHENTICATED_BULK_BYTES_MAX: usize = 16 * 1024;
-/// Number of ranges whose memory is kept for the next request. The memory of a larger request is freed.
+/// Capacity of `ranges` that is kept for the next request. Memory beyond it is freed.
 const RANGES_KEPT: usize = 1024;
 
 /// The bytes are not a valid request. The connection must be closed, because it is not known where the next
@@ -132,7 +132,7 @@ impl RequestParser {
     }
 
     /// Returns the request that begins at `buffer[*start..]`, or `None` while it is incomplete. Blank
-    /// requests in front of it are skipped: `*start` moves behind them, and the caller may drop the bytes
+    /// requests in front of it are skipped: `*start` advances past them, and the caller may drop the bytes
     /// before `*start`. After `None` the caller must keep `buffer[*start..]` and append to it.
     ///
     /// # Errors
@@ -242,8 +242,8 @@ impl RequestParser {
         }
     }
 
-    /// As [`short_number`], for the line at `at`. `None` also when the number is above `max`. Moves `at`
-    /// behind the line.
+    /// As [`short_number`], for the line at `at`. `None` also when the number is above `max`. Advances `at`
+    /// past the line.
     fn short_number(&mut self, bytes: &[u8], kind: u8, max: usize) -> Option<usize> {
         let (number, length) = short_number(bytes.get(self.at..)?, kind)?;
         (number <= max).then(|| {
@@ -254,7 +254,7 @@ impl RequestParser {
     }
 
     /// Returns the line at `at` without its line end, or `None` until both bytes of the line end have
-    /// arrived. Moves `at` behind the line.
+    /// arrived. Advances `at` past the line.
     fn line<'b>(
         &mut self,
         bytes: &'b [u8],

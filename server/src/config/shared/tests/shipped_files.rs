@@ -46,7 +46,8 @@ fn every_shipped_file_configures_a_cluster_node_without_unneeded_directives() {
     for path in shipped {
         let config = load(&path);
         assert_eq!(config.not_needed(), &[] as &[String], "{}", path.display());
-        // A container is a cluster's node by its options.
+        // The container's file does not enable cluster mode. A container gets that from its command-line
+        // options.
         let is_of_image = path.ends_with("container/holdfast.conf");
         assert_eq!(config.snapshot().cluster_enabled, !is_of_image, "{}", path.display());
     }

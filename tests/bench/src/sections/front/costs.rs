@@ -22,7 +22,7 @@ fn of_each<T>(mut measure: impl FnMut(Kind) -> Result<T>) -> Result<Vec<T>> {
     Kind::all().into_iter().map(|kind| measure(kind).context(kind.name())).collect()
 }
 
-/// SETs to a master with a replica: answered when the replica has them, and before.
+/// The rate of SETs to a master with a replica, with and without waiting for the replica.
 pub fn replicated_writes(context: &SectionContext<'_>, table: &mut Table) -> Result<()> {
     let on_two_nodes = format!(
         "SETs of {VALUE_SIZE} bytes a second, {CLIENTS} clients, one at a time, each on the replica before its answer (holdfast's default; \
@@ -109,7 +109,7 @@ pub fn empty_slots(context: &SectionContext<'_>, table: &mut Table) -> Result<()
 }
 
 /// Moves a third of the slots by redis-cli, and the next third by the server's own command. Returns the
-/// workload of redis-cli, and its time with each server.
+/// description of the redis-cli workload, and its duration on each server.
 fn move_slots(
     context: &SectionContext<'_>,
     table: &mut Table,

@@ -18,7 +18,7 @@ use crate::programs::Kind;
 use crate::sections::context::SectionContext;
 
 const CLIENTS: u32 = 10;
-/// All servers get the faults of this seed.
+/// Seed of the fault plan, the same for all servers.
 const SEED: u64 = 1;
 /// A run of this length has at least one fault.
 const SHORTEST_RUN: Duration = Duration::from_secs(14);
@@ -32,7 +32,8 @@ fn side_by_side<T: Send>(context: &SectionContext<'_>, measure: impl Fn(Kind) ->
         std::thread::scope(|scope| {
             let spawn = |kind| (kind, scope.spawn(move || measure(kind)));
             let threads: Vec<_> = Kind::all().into_iter().map(spawn).collect();
-            // Join all before the first error is returned: a scope panics for a thread that it has to join.
+            // Join all threads before returning the first error: the scope panics if it has to join a
+            // panicked thread itself.
             let results: Vec<_> = threads.into_iter().map(|(kind, thread)| (kind, thread.join())).collect();
             let failed = |kind: Kind| anyhow!("the cluster of {} has failed; see above", kind.name());
             results.into_iter().map(|(kind, result)| result.map_err(|_| failed(kind))).collect()
@@ -100,7 +101,7 @@ pub fn killed_master(context: &SectionContext<'_>, table: &mut Table) -> Result<
     one_master(context, table, libc::SIGKILL, "`kill -9` of one of three masters")
 }
 
-/// A master says nothing any more, as when its machine is off. Every server has to wait for the node timeout.
+/// A master stops responding, as when its machine is off. Every server has to wait for the node timeout.
 pub fn hanging_master(context: &SectionContext<'_>, table: &mut Table) -> Result<()> {
     one_master(context, table, libc::SIGSTOP, "SIGSTOP of one of three masters (silent, like a dead machine)")
 }
@@ -124,7 +125,8 @@ fn one_master(context: &SectionContext<'_>, table: &mut Table, signal: i32, faul
     Ok(())
 }
 
-/// Two of three masters are killed at once. This runs once, because it takes a minute where nothing happens.
+/// Two of three masters are killed at once. This runs once, because it takes a minute on a server that does
+/// not fail over.
 pub fn two_killed_masters(context: &SectionContext<'_>, table: &mut Table) -> Result<()> {
     let timeout_ms = TIMEOUTS_MS[1];
     let cells = side_by_side(context, |kind| {

@@ -14,14 +14,14 @@ use crate::sections::context::{CLIENTS, SectionContext, get_request, set_request
 use crate::sections::replication::shard_on_both_cores;
 use crate::statistics::{median, short};
 
-/// The versions with which jobs are measured.
+/// The npm packages with which jobs are measured.
 const NODE_PACKAGES: [&str; 2] = ["bullmq@5.81.6", "ioredis@5.8.2"];
 
 /// A port that takes requests.
 struct Endpoint {
     name: &'static str,
     port: u16,
-    /// The processes whose time counts.
+    /// The processes whose CPU time is measured.
     pids: Vec<u32>,
     /// Whether `WAIT 1` follows each SET.
     waits: bool,
@@ -29,7 +29,7 @@ struct Endpoint {
 
 /// The result of one run.
 struct Sample {
-    /// For each process.
+    /// CPU time per request, for each process.
     cpu_us: Vec<f64>,
     rate: f64,
     p50_us: f64,

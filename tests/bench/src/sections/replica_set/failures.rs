@@ -129,7 +129,7 @@ fn lost_by(
     Ok([acknowledged.iter().filter(|element| !kept.contains(*element)).count(), acknowledged.len()])
 }
 
-/// From `kill -9` to the next write of a client that connects again when its connection ends.
+/// Measures the time from `kill -9` of the master to the next write of a client that reconnects.
 pub fn killed_master(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()> {
     let (mut set, mut seconds) = (replica_set(context, 3, None), Vec::new());
     for round in 0..context.rounds() {
@@ -148,8 +148,8 @@ pub fn killed_master(context: &SectionContext<'_>, findings: &mut Findings) -> R
     Ok(())
 }
 
-/// Clients of all members send a SET each, again and again. The result is the time until all have their
-/// reply.
+/// During a handover, clients of all members send one SET each, round after round. The result is the longest
+/// time until all replies of a round have arrived.
 pub fn handover(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()> {
     let count = context.count(1000);
     allow_open_files(count + 1000);

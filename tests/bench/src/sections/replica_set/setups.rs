@@ -36,7 +36,7 @@ pub fn replica_set(context: &SectionContext<'_>, members: usize, network: Option
     }
     set.restart_all();
     if members == 2 {
-        // Only one of two members votes, so they never count as settled.
+        // Only one of two members votes, so `form` would wait in vain for a second voter.
         assert!(set.ask(0, &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]).is_ok());
         set.join(1);
         set.wait_caught_up(0, 1);

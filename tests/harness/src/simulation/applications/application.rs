@@ -47,7 +47,7 @@ impl Application {
         })
     }
 
-    /// The name under which a report counts what was judged.
+    /// The name of the report's counter of items that were checked for this application.
     pub(super) fn counted(self) -> &'static str {
         match self {
             Self::Queue => "jobs-handed-out",

@@ -17,14 +17,14 @@ use crate::client::Reply;
 /// What the client has seen.
 #[derive(Default)]
 pub struct DeletedSets {
-    /// Number of sets that have ended with the error that belongs there.
+    /// Number of deleted sets whose other name has returned the expected error.
     ended: Cell<usize>,
     complaints: RefCell<Vec<String>>,
 }
 
 impl DeletedSets {
-    /// Makes sets and deletes them until the clients are stopped. All of them have the same first name, one
-    /// after the other.
+    /// Makes sets and deletes them until the clients are stopped. Each new set reuses the same first name,
+    /// and has a second name of its own.
     pub async fn run_client(self: Rc<Self>, mut caller: Caller, progress: Rc<Progress>) {
         let name = Application::DeletedSets.tag();
         for number in 0_u32.. {
@@ -59,7 +59,8 @@ impl DeletedSets {
         }
     }
 
-    /// What is wrong, and the number of sets that have ended. `left` says what the nodes still have of them.
+    /// The violations, and the number of sets that have ended. `left` describes the parts of deleted sets
+    /// that nodes still have.
     pub fn verdict(&self, left: Vec<String>) -> Verdict {
         ([self.complaints.borrow().clone(), left].concat(), self.ended.get())
     }

@@ -124,7 +124,8 @@ impl Events {
             Sent::Reply(Reply::Integer(1)) => self.deliveries.borrow_mut().finished(event, now()),
             Sent::Reply(Reply::Integer(0)) => {
                 let mut deliveries = self.deliveries.borrow_mut();
-                // A consumer that took it over may have acknowledged it, without having its answer yet.
+                // Another consumer may have claimed and acknowledged the event, and may still be waiting for
+                // its reply.
                 deliveries.finished_without_answer(event);
             }
             Sent::Reply(reply) => progress.unexpected_reply("consumer", &reply),

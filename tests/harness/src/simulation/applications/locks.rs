@@ -84,7 +84,8 @@ impl Locks {
             let (token, number) = text.split_once('.').expect("a token and a number");
             (token.parse().expect("a token"), number.parse().expect("a number"))
         };
-        // By the clock of another master, an unreleased lock could end much later.
+        // Delete the lock: after a failover it could expire much later, because the new master's clock
+        // differs.
         caller.call_until_answered(&Application::Locks.tag(), &["DEL", LOCK]).await;
         let written: Vec<(i64, u64)> = written.iter().map(entry).collect();
         let tokens = self.0.borrow();

@@ -46,7 +46,7 @@ pub struct PartitionedSet {
     newest_value: Cell<u64>,
     jobs: RefCell<Deliveries>,
     newest_job: Cell<u64>,
-    /// Jobs that are certainly there, without one for each client that has asked for a job.
+    /// Number of jobs that are certainly in the set, minus one for each ZPOPMIN that may have taken a job.
     unclaimed_jobs: Cell<u64>,
     complaints: RefCell<Vec<String>>,
 }
@@ -63,14 +63,15 @@ fn texts(reply: &Reply) -> Vec<String> {
     reply.clone().array().iter().map(Reply::text).collect()
 }
 
-/// Whether these can be all members of the set: each is there once, and no fixed one is missing.
+/// Whether `members` can be the whole set: it has no duplicates, and no fixed member is missing.
 fn are_all(members: &[String]) -> bool {
     let different: BTreeSet<&String> = members.iter().collect();
     let fixed = members.iter().filter(|member| member.starts_with("fixed"));
     different.len() == members.len() && fixed.eq(&fixed_members())
 }
 
-/// The answer of a register, in the reply to a command for one member. `None`: it is no such reply.
+/// Converts the reply to a command on one member into a register's `Answer`. `None` if the reply does not fit
+/// `call`.
 fn answer_of(call: &Call, reply: &Reply) -> Option<Answer> {
     match (call, reply) {
         (Call::Get, Reply::Null) => Some(Answer::Value(None)),
@@ -102,7 +103,7 @@ impl PartitionedSet {
         progress.end_client();
     }
 
-    /// Tries to make a set with these names and the fixed members. Returns `false` if something of it failed.
+    /// Tries to make a set with these names and the fixed members. Returns `false` if any step failed.
     pub(super) async fn is_created(names: &[Arc<str>], caller: &mut Caller) -> bool {
         let first = &names[0];
         for name in names {
@@ -198,7 +199,7 @@ impl Client {
         self.caller.send(name, &[&[command, name][..], arguments].concat()).await
     }
 
-    /// How a command ended that did not get its usual reply.
+    /// The outcome of a command that did not get its usual reply.
     fn outcome_of(&self, sent: Sent) -> Outcome {
         match sent {
             Sent::NotExecuted => Outcome::Failed,
@@ -258,7 +259,7 @@ impl Client {
         false
     }
 
-    /// Takes the first member, if a job is there for this client. Then it must get a job.
+    /// Sends ZPOPMIN if there is an unclaimed job. The popped member must then be a job.
     async fn take_job(&mut self) -> bool {
         let Some(unclaimed) = self.set.unclaimed_jobs.get().checked_sub(1) else { return false };
         self.set.unclaimed_jobs.set(unclaimed);
@@ -283,7 +284,7 @@ impl Client {
         false
     }
 
-    /// Reads what only all parts together can show.
+    /// Sends a read whose result depends on all parts, and checks the result.
     async fn read(&mut self) -> bool {
         let (fixed, [low, high]) = (fixed_members(), FIXED_SCORES);
         let (kind, number) = (self.caller.rng.u8(..5), self.caller.rng.usize(..FIXED));

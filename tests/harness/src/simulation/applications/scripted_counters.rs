@@ -20,17 +20,17 @@ const SCRIPT: &str = "
     return {redis.call('SCARD', KEYS[1]), tonumber(redis.call('GET', KEYS[2])), redis.call('LLEN', KEYS[3])}";
 const KEYS: [&str; 3] = ["{books}set", "{books}count", "{books}list"];
 
-/// What the clients have entered and seen.
+/// What the clients have added and seen.
 #[derive(Default)]
 pub struct ScriptedCounters {
-    /// Numbers whose entry was acknowledged.
+    /// Numbers whose addition was acknowledged.
     entered: RefCell<BTreeSet<u64>>,
     newest: Cell<u64>,
     complaints: RefCell<Vec<String>>,
 }
 
 impl ScriptedCounters {
-    /// Enters one number after the other. Repeats each until it is acknowledged.
+    /// Adds one number after the other. Repeats each until it is acknowledged.
     pub async fn run_client(self: Rc<Self>, client: u32, mut caller: Caller, progress: Rc<Progress>) {
         let tag = Application::Scripts.tag();
         let mut sha = None;
@@ -69,7 +69,7 @@ impl ScriptedCounters {
         progress.end_client();
     }
 
-    /// Checks that every acknowledged entry is in the set and in the list once, and that the counter agrees.
+    /// Checks that every acknowledged number is in the set and in the list once, and that the counter agrees.
     pub async fn judge(self: Rc<Self>, mut caller: Caller) -> Verdict {
         let tag = Application::Scripts.tag();
         let set = caller.call_until_answered(&tag, &["SMEMBERS", KEYS[0]]).await.array();

@@ -12,8 +12,8 @@ use super::super::findings::Finding;
 use super::plain_client::{Closed, PlainClient, Trouble};
 use crate::client::encode;
 
-/// The command that publishes, the one that subscribes, and what that one names. Each publisher has a channel
-/// of its own.
+/// For each channel: the publish command, the subscribe command, and the channel name or pattern to subscribe
+/// to. Each publisher has a channel of its own.
 pub(super) const CHANNELS: [(&str, &str, &str); 3] = [
     ("PUBLISH", "SUBSCRIBE", "news0"),
     ("PUBLISH", "PSUBSCRIBE", "n*s1"),
@@ -26,7 +26,8 @@ const PING_PAUSE: Duration = Duration::from_millis(200);
 struct Heard {
     /// Messages from this number on were sent after the subscription was confirmed.
     from: usize,
-    /// Messages below this number were acknowledged before a PING was sent that has its answer.
+    /// Messages below this number must have arrived: they were acknowledged before the last answered PING was
+    /// sent.
     until: usize,
     numbers: Vec<usize>,
 }

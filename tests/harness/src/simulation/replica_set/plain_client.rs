@@ -24,7 +24,7 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 pub(super) enum Trouble {
     /// Only handovers: no connection is closed, and no client gets an error.
     Handovers,
-    /// Members also stop in order: a request whose connection is closed has not run.
+    /// Members also shut down cleanly: a request whose connection is closed has not run.
     Stops,
     /// Any fault: a request without an answer may have run.
     Faults,
@@ -171,7 +171,7 @@ impl PlainClient {
         sent.map_err(|error| self.on_closed(&error))
     }
 
-    /// The next reply, which may take `blocked` longer than others. After an error the client gives its
+    /// Reads the next reply. `blocked` is added to the usual timeout. After an error the client gives its
     /// connection up.
     pub(super) async fn read(&mut self, blocked: Duration) -> Result<Reply, Closed> {
         let read = self.connection.as_mut().ok_or(Closed)?.read_within(self.all.timeout + blocked).await;
@@ -196,13 +196,13 @@ impl PlainClient {
         self.read(Duration::ZERO).await
     }
 
-    /// Sends a command whose reply follows from the session.
+    /// Sends a command whose reply must be `wanted` if the session is intact.
     pub(super) async fn expect(&mut self, args: &[&str], wanted: &str) -> Result<(), Closed> {
         self.send(&encode(args)).await?;
         self.expect_reply(wanted).await
     }
 
-    /// Reads a reply that follows from the session.
+    /// Reads a reply that must be `wanted` if the session is intact.
     pub(super) async fn expect_reply(&mut self, wanted: &str) -> Result<(), Closed> {
         match self.read(Duration::ZERO).await?.flat() {
             reply if reply == wanted => Ok(()),

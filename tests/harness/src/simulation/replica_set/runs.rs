@@ -91,7 +91,7 @@ impl Simulation {
             _ => Trouble::Faults,
         };
         if self.seed.is_multiple_of(2) {
-            // Then the members learn of a change at very different times.
+            // Under these delays, the members learn of a change at very different times.
             let [sync, round_trip, pause] =
                 [20, 30, 150].map(|most| Duration::from_millis(self.rng.u64(..most)));
             self.set_conditions(Conditions { sync, round_trip, pause, history: 0 });
@@ -198,7 +198,7 @@ impl Simulation {
             self.start_client(number, load.jobs.clone().work(client("idle", number, jobs::DATABASE), true));
             self.start_client(number, load.messages.clone().listen(client("subscriber", number, 0)));
         }
-        // These come and go, also in the middle of a handover.
+        // These clients connect and disconnect all the time, also in the middle of a handover.
         let writer = client("brief-writer", first, 0).brief();
         self.start_client(0, Writer::run(writer, load.transactions.clone()));
         for number in 0..2 {

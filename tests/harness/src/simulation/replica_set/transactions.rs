@@ -92,7 +92,8 @@ impl Wish {
         }
     }
 
-    /// The step, as far as this reply tells of it.
+    /// The `Step` to record, given `reply`. `None` for a read without a reply, and for a reply of the wrong
+    /// type.
     fn step(&self, reply: Option<&Reply>) -> Option<Step> {
         let list = list_name(self.database, self.key);
         match (self.value.clone(), reply) {
@@ -142,7 +143,7 @@ impl Writer {
     }
 
     async fn use_connection(&mut self) -> Result<(), Closed> {
-        // No other client loads the same text, so a new master has it only from the old one.
+        // No other client loads the same text, so a new master can have this script only from the old master.
         let script = format!("{SCRIPT} -- {}", self.client.name);
         self.script = self.client.call(&["SCRIPT", "LOAD", &script]).await?.flat();
         while self.client.stays() {
@@ -189,7 +190,7 @@ impl Writer {
         Request { index: history.len() - 1, form, wishes, commands }
     }
 
-    /// The script declares some of its keys, all or none.
+    /// The EVALSHA request for `wishes`. It declares a random number of its keys, from none to all.
     fn call_of_script(&mut self, wishes: &[Wish]) -> Vec<u8> {
         let declared = self.client.rng.usize(..=wishes.len());
         let mut args = vec!["EVALSHA".to_owned(), self.script.clone(), declared.to_string()];

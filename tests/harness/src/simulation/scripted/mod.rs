@@ -42,8 +42,8 @@ pub enum ScriptedScenario {
     TakeOver,
     /// A master dies, and its replica takes over. Then every machine loses its power. Everything was synced.
     AllWithoutPower,
-    /// A master that is cut off from all other nodes takes a checkpoint. That is not complete yet when the
-    /// master has to truncate its log.
+    /// A master that is cut off from all other nodes takes a checkpoint. The checkpoint is still running when
+    /// the master has to truncate its log.
     TruncationInCheckpoint,
     /// One of three members lags. The other two die. The master starts again, and dies again as soon as the
     /// lagging member follows it.
@@ -51,8 +51,8 @@ pub enum ScriptedScenario {
     /// A replica that is about to join the in-sync set dies while the metadata leader and the master do not
     /// reach each other.
     ReplicaDiesWhileJoining,
-    /// A member of the in-sync set has to start over without data, and is left alone as soon as it has begun
-    /// to.
+    /// A member of the in-sync set has to start over without data, and the new master dies before it has sent
+    /// its log to that member.
     LeftAloneWithoutData,
     /// A master hands over while the third member lags. Then the two members that have everything die.
     HandOverOfThree,
@@ -65,33 +65,33 @@ pub enum ScriptedScenario {
     /// Slots move between two masters while nothing else goes wrong, except that the new one is sometimes
     /// silent when the slots are closed. No client waits for long.
     ShortHandovers,
-    /// A master and its replica hear each other in one direction only, and then the master dies. At first the
-    /// replica has everything that the master has not acknowledged yet. The next time it lacks that. Clients
+    /// A master and its replica hear each other in one direction only, and then the master dies. In the first
+    /// round the replica has the master's unacknowledged writes; in the second round it lacks them. Clients
     /// use a partitioned sorted set.
     PartsThroughFailovers,
-    /// Each master is cut off from all other nodes for a moment, which is too short for a failover. The
-    /// connections that lost something then carry nothing any more, and no node is told. Clients use a
+    /// Each master is cut off from all other nodes for a moment, which is too short for a failover.
+    /// Connections that lost data stay silent afterwards, and neither end gets an error. Clients use a
     /// partitioned sorted set.
     InterruptedParts,
     /// Partitioned sorted sets are deleted and made again, while clients still use the other names of the old
     /// ones.
     DeletedSets,
-    /// The slot of a queue moves to another shard and back, again and again. Once its old master dies,
-    /// perhaps before it has deleted the keys.
+    /// The slot of a queue moves to another shard and back, again and again. In one of these moves, the old
+    /// master dies, perhaps before it has deleted the keys.
     SlotThereAndBack,
     /// The request to change the owner of moving slots reaches the metadata leader late. Meanwhile their old
     /// shard has got another master.
     DelayedMigration,
     /// Slots have moved, and their old master does not hear of it for four seconds.
     UnheardMigration,
-    /// All machines lose their power as soon as slots have moved. Only what a node has waited for is on the
-    /// disks.
+    /// All machines lose their power as soon as slots have moved. Only data that a node has explicitly synced
+    /// are on the disks.
     PowerCutAfterMigration,
     /// A master takes a checkpoint while clients write, and while slots come in from another shard. Then it
     /// dies.
     CheckpointDuringMigration,
-    /// A master is without its replica for so long that another one would take its place, if there were one
-    /// to spare. Then another master dies.
+    /// A master is without its replica for so long that another shard's replica would move to it, if any
+    /// shard had one to spare. Then another master dies.
     NoReplicaToSpare,
     /// A copy of a master's directory is started beside it.
     CopyBesideMaster,
@@ -113,19 +113,19 @@ pub enum ScriptedScenario {
     ArchivedMigrations,
     /// As [`Self::IsolatedMaster`], with an archive.
     ArchivedFailover,
-    /// The same with `write-ack local`, so that writes are lost that the archive has.
+    /// The same with `write-ack local`, so that the failover loses writes that are already archived.
     ArchivedLoss,
     /// The master of a replica set hands over, again and again. Its clients notice nothing.
     SetHandovers,
     /// The same with two copies and a witness.
     SetHandoversWithWitness,
-    /// The members of a replica set stop in order and start again, one after the other.
+    /// The members of a replica set shut down cleanly and start again, one after the other.
     SetUpgrade,
     /// The master of a replica set with a witness is cut off from the other members. Later its successor is
     /// killed.
     SetFailovers,
     /// The master of a replica set is cut off from the other members for a moment, which is too short for a
-    /// failover. The links that lost something then carry nothing any more, and no member is told.
+    /// failover. Connections that lost data stay silent afterwards, and neither end gets an error.
     SetInterruptedLinks,
 }
 
@@ -239,7 +239,7 @@ impl Simulation {
             ScriptedScenario::SlotThereAndBack => {
                 Shape { clients: 1, applications: &[Application::Queue], ..usual }
             }
-            // Clients that get no answer soon ask another node.
+            // A short timeout, so that clients without an answer soon ask another node.
             ScriptedScenario::UnheardMigration => {
                 let timeout = Duration::from_millis(300);
                 Shape { clients: 8, readers: 3, registers: 30, timeout, ..usual }
@@ -309,7 +309,7 @@ impl Simulation {
                 self.ask(master, "CONFIG SET write-ack in-sync")?;
             }
             ScriptedScenario::LoneMaster => {
-                // Syncs are so slow that what is written is ahead of what is durable.
+                // Syncs are so slow that the written LSN is ahead of the durable LSN.
                 self.set_fault(&Fault::SlowSync(master, Duration::from_millis(400)), true);
                 self.set_isolated(replica, true);
                 let millis = self.rng.u64(4500..6000);

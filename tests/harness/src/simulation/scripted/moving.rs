@@ -52,8 +52,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// Begins to move all slots that clients use from one master to another, and waits until they are in this
-    /// state there.
+    /// Begins to move all slots that clients use from the master `from` to the master `to`, and waits until
+    /// one of them is in `state` at `to`.
     fn move_until(&mut self, from: usize, to: usize, state: MigrationPhase) {
         let slots = self.used_slots(from);
         self.begin_migration(from, to, &slots);
@@ -62,12 +62,13 @@ impl Simulation {
         self.run_until(STEP, is_there);
     }
 
-    /// The master `from` cannot reach the metadata leader when it wants to ask it to give slots to `to`.
-    /// Before it can, its replica takes over.
+    /// Holds back the request in which the master `from` asks the metadata leader to give slots to `to`. The
+    /// replica of `from` takes over before the request arrives.
     pub(super) fn delay_change_of_owner(&mut self, (from, replica): (usize, usize), to: usize) {
         self.move_until(from, to, MigrationPhase::ArrivedUndecided);
         self.set_held_between(from, LEADER, true);
-        // It gets the target's answer. Then the other voters must not pass its request on, either.
+        // Let `from` receive the target's answer. Then hold its other links, too, so that no voter passes its
+        // request on.
         self.run_for(Duration::from_millis(20));
         let others: Vec<usize> = (0..NODES).filter(|node| ![from, LEADER].contains(node)).collect();
         others.iter().for_each(|node| self.set_held_between(from, *node, true));
@@ -80,8 +81,8 @@ impl Simulation {
         self.run_for(Duration::from_millis(3000));
     }
 
-    /// Slots move, but from the moment on when their old master has asked for that, it hears nothing from the
-    /// metadata leader. It has no vote, so the decision does not wait for it.
+    /// Moves slots. After their old master has requested the change of owner, it hears nothing from the
+    /// metadata leader. That master is not a voter, so the decision does not wait for it.
     pub(super) fn hide_change_of_owner(&mut self) -> Result<(), String> {
         for node in 0..NODES {
             self.ask(node, "CONFIG SET cluster-rebalance-masters no")?;
@@ -142,8 +143,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// Takes a checkpoint at `to` while slots of `from` come in there. They cannot come in completely before
-    /// the checkpoint is done.
+    /// Takes a checkpoint at `to` while it receives slots from `from`. The migration is held until the
+    /// checkpoint is done.
     pub(super) fn take_checkpoint_during_migration(&mut self, from: usize, to: usize) -> Result<(), String> {
         self.move_until(from, to, MigrationPhase::Arriving);
         self.set_held_between(from, to, true);
@@ -160,8 +161,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// A master has no replica for 14 s; after ten, the replica of another master would come if that one had
-    /// two. Then the master with the fewest replicas, of the others, dies, and its replica has to take over.
+    /// A master has no replica for 14 s; after 10 s, a replica would move to it from any master that had two.
+    /// Then, of the other masters, the one with the fewest replicas dies, and its replica has to take over.
     pub(super) fn be_without_replica(&mut self, master: usize, replica: usize) -> Result<(), String> {
         for node in 0..NODES {
             self.ask(node, "CONFIG SET cluster-allow-replica-migration yes")?;

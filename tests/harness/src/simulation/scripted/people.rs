@@ -23,7 +23,7 @@ impl Simulation {
     }
 
     /// Stops a shard, and starts it again with an older copy of its master's directory. The copy was made
-    /// during the master's present start, so only the logs show its age.
+    /// during the master's current incarnation, so only the logs show its age.
     pub(super) fn restore_older_directory(&mut self, master: usize, replica: usize) {
         self.back_up(master);
         self.run_for_a_moment(300..1500);
@@ -35,7 +35,8 @@ impl Simulation {
         self.restart(replica);
     }
 
-    /// Starts a replica on a directory of an earlier start. As soon as it has noted that, it is killed.
+    /// Starts a replica on a copy of its directory from an earlier incarnation. Kills it as soon as it has
+    /// marked the directory as outdated.
     pub(super) fn restart_on_older_directory(&mut self, replica: usize) -> Result<(), String> {
         self.back_up(replica);
         self.kill(replica);
@@ -124,7 +125,7 @@ impl Simulation {
         }
     }
 
-    /// Lets the workers of a master hang until its slots must be served again.
+    /// Makes the workers of a master hang until the deadline by which its slots must be served again.
     pub(super) fn hang(&mut self, master: usize) -> Result<(), String> {
         self.set_gray_failure(master, &GrayFailure::WorkersHang, true);
         self.run_for(GrayFailure::WorkersHang.served_after());
