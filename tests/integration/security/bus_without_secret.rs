@@ -13,9 +13,12 @@ const ADMIN: &str = "admin on >admin-password ~* &* +@all";
 
 fn as_admin(node: &Node, command: &str) -> String {
     let mut client = node.client();
-    // AUTH fails while there is no such user. Then `default` has all permissions.
-    client.say("AUTH admin admin-password");
-    client.say(command)
+    // It fails while there is no such user. Then `default` has all permissions.
+    let reply = client
+        .try_call(&["AUTH", "admin", "admin-password"])
+        .and_then(|_| client.try_call(&Vec::from_iter(command.split(' '))));
+    // A node that catches up closes the connections that its old users have let in.
+    reply.map_or_else(|error| error.to_string(), |reply| reply.flat())
 }
 
 /// Repeats a command until its reply contains `wanted`.

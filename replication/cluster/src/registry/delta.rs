@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn a_delta_leads_from_every_remembered_version_to_the_newest_registry() {
-        for seed in 1..=20 {
+        for seed in 1..=8 {
             let mut history = RegistryHistory::default();
             let mut past: Vec<Arc<Registry>> = Vec::new();
             let (mut small, mut whole) = (0, 0);

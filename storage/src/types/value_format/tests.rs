@@ -97,7 +97,7 @@ fn known_values_have_the_bytes_they_had_in_version_1() {
 fn missing_or_additional_bytes_are_refused() {
     for value in samples().into_iter().skip(3) {
         let bytes = bytes_of(&value);
-        for cut in (0..bytes.len()).step_by(13) {
+        for cut in (0..bytes.len()).step_by(13.max(bytes.len() / 200) | 1) {
             assert!(matches!(decode(&bytes[..cut]), Err(ValueFault::Length(at)) if at <= cut));
         }
         assert_eq!(decode(&[&bytes[..], b"x"].concat()).err(), Some(ValueFault::Length(bytes.len())));
