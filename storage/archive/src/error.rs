@@ -14,7 +14,7 @@ pub enum ArchiveError {
         /// What is wrong.
         what: String,
     },
-    /// A newer holdfast wrote the object with this name. That is not damage, so it is never repaired or pruned.
+    /// A newer holdfast wrote the named object. That is not damage, so no repair touches it.
     #[error("{0} was written by a newer holdfast: use that version. The object is not damaged")]
     Newer(String),
     /// The key for an object is missing or wrong. The object may be valid.

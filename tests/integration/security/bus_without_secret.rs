@@ -13,7 +13,7 @@ const ADMIN: &str = "admin on >admin-password ~* &* +@all";
 
 fn as_admin(node: &Node, command: &str) -> String {
     let mut client = node.client();
-    // It fails while there is no such user. Then `default` has all permissions.
+    // AUTH fails while there is no such user. Then `default` has all permissions.
     let reply = client
         .try_call(&["AUTH", "admin", "admin-password"])
         .and_then(|_| client.try_call(&Vec::from_iter(command.split(' '))));

@@ -314,7 +314,8 @@ fn long_histories_are_judged_within_the_step_limit() {
         let verdict = judge(&operations);
         assert!(verdict.is_linearizable(), "seed {seed}: {verdict}");
         (0..4).for_each(|_| mutate(&mut operations, &mut rng));
-        let verdict = judge(&operations);
+        // A history that cannot be judged uses all its steps, which would take half a minute.
+        let verdict = check_within(&History { operations }, WORK_MAX / 10);
         refused += verdict.conflicts().count();
         unjudged += verdict.failures.len() - verdict.conflicts().count();
     }
