@@ -13,7 +13,7 @@ use crate::login::Login;
 use crate::nodes::{NodeClient, NodeLine, parse_address};
 
 /// How long one step may take once all nodes answer.
-const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long to wait for all voters. Some layouts have fewer voters, and still serve.
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(10);
 
