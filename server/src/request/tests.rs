@@ -263,6 +263,24 @@ fn a_script_that_does_not_get_a_second_slot_is_rolled_back_and_begins_again() {
     }
 }
 
+/// If all workers waited for the script's slot, none would be left to serve SCRIPT KILL.
+#[test]
+fn a_request_that_waits_for_a_slot_frees_its_worker_when_the_script_turns_out_to_be_long() {
+    let test = TestNode::open(&["--port", "0"]);
+    for request in ["GET a", "MGET a b"] {
+        std::thread::scope(|scope| {
+            let (store, mut scratch) = (&test.node.store, Scratch::default());
+            let _script = store.lock_for_script(&[SlotId::from_key(b"a")], 1, &mut scratch);
+            let worker = scope.spawn(|| matches!(test.client().request(request), Outcome::RetryAfter(_)));
+            // Nothing shows that the request waits. If it comes later, it passes without having waited.
+            std::thread::sleep(Duration::from_millis(100));
+            let _long = test.node.scripts.begin_long_work();
+            wait_until("the worker is free", || worker.is_finished());
+            assert!(worker.join().unwrap(), "{request}");
+        });
+    }
+}
+
 #[test]
 fn a_script_that_has_written_outlasts_the_busy_threshold() {
     let test =

@@ -65,10 +65,11 @@ pub(super) fn run_under_locks(
         return Err(Stop::TryAgain);
     }
     let events = events.for_next_request(config);
-    let mut data = match needs.locks_more {
-        true => node.store.lock_for_script(ids, turn.clock.wall_ms(), slots),
-        false => node.store.lock(ids, turn.clock.wall_ms(), slots),
-    };
+    // A script that has just begun may turn out to be long while this request waits for it.
+    let (store, is_long) = (&node.store, || node.scripts.has_long_running());
+    let locked =
+        store.slots().lock_unless(ids, needs.locks_more, turn.clock.wall_ms(), store.log(), slots, &is_long);
+    let Some(mut data) = locked else { return Err(Stop::TryAgain) };
 
     // Revalidate: the slots are this node's, and its role is settled.
     needs.routed.check_unmoved(routes)?;

@@ -68,9 +68,32 @@ impl<'a> Held<'a> {
         Self { id, slot: slots.slots[id.index()].lock() }
     }
 
+    #[inline]
+    fn lock_unless(slots: &'a Slots, id: SlotId, gives_up: &dyn Fn() -> bool) -> Option<Self> {
+        let lock = &slots.slots[id.index()];
+        Some(Self { id, slot: lock.try_lock().or_else(|| wait(|time| lock.try_lock_for(time), gives_up))? })
+    }
+
     #[cold]
-    fn lock_several(slots: &'a Slots, ids: &[SlotId]) -> SmallVec<[Self; 1]> {
-        ids.iter().map(|&id| Self::lock(slots, id)).collect()
+    fn lock_several(
+        slots: &'a Slots,
+        ids: &[SlotId],
+        gives_up: &dyn Fn() -> bool,
+    ) -> Option<SmallVec<[Self; 1]>> {
+        ids.iter().map(|&id| Self::lock_unless(slots, id, gives_up)).collect()
+    }
+}
+
+/// Repeats `lock_within` until it gets the lock, or `gives_up` says yes.
+#[cold]
+fn wait<G>(lock_within: impl Fn(Duration) -> Option<G>, gives_up: &dyn Fn() -> bool) -> Option<G> {
+    // Far longer than a command takes, because each attempt begins at the end of the lock's queue.
+    const ATTEMPT: Duration = Duration::from_millis(100);
+    loop {
+        match lock_within(ATTEMPT) {
+            None if !gives_up() => {}
+            guard => return guard,
+        }
     }
 }
 
@@ -157,72 +180,42 @@ impl Slots {
         log: &'a Log,
         scratch: &'a mut Scratch,
     ) -> LockedSlots<'a> {
-        let multi_slot_lock = if ids.len() > 1 {
-            MultiSlotLock::Shared(self.multi_slot_lock.read())
-        } else {
-            MultiSlotLock::None
-        };
-        LockedSlots::lock(self, multi_slot_lock, ids, now_ms, log, scratch)
+        self.lock_unless(ids, false, now_ms, log, scratch, &|| false).expect("it never gives up")
     }
 
-    /// Locks a slot for the migration code, which may change the slot while it migrates.
-    pub(crate) fn lock_moving<'a>(
-        &'a self,
-        id: SlotId,
-        now_ms: u64,
-        log: &'a Log,
-        scratch: &'a mut Scratch,
-    ) -> LockedSlots<'a> {
-        let mut set = LockedSlots::lock(self, MultiSlotLock::None, &[id], now_ms, log, scratch);
-        set.allow_changes_while_moving();
-        set
-    }
-
-    /// As [`Self::lock`], for a script, which may lock more slots while it runs ([`LockedSlots::hold`]).
-    /// Meanwhile no other command holds more than one slot.
-    pub fn lock_for_script<'a>(
+    /// As [`Self::lock`], or as [`Self::lock_for_script`] with `for_script`. While it waits for a lock, it
+    /// asks `gives_up` ten times a second. If that says yes, it returns `None` and holds nothing.
+    pub fn lock_unless<'a>(
         &'a self,
         ids: &[SlotId],
+        for_script: bool,
         now_ms: u64,
         log: &'a Log,
         scratch: &'a mut Scratch,
-    ) -> LockedSlots<'a> {
-        LockedSlots::lock(
-            self,
-            MultiSlotLock::Exclusive(self.multi_slot_lock.write()),
-            ids,
-            now_ms,
-            log,
-            scratch,
-        )
-    }
-}
-
-impl<'a> LockedSlots<'a> {
-    /// See [`Slots::lock`].
-    fn lock(
-        slots: &'a Slots,
-        multi_slot_lock: MultiSlotLock<'a>,
-        ids: &[SlotId],
-        now_ms: u64,
-        log: &'a Log,
-        scratch: &'a mut Scratch,
-    ) -> Self {
+        gives_up: &dyn Fn() -> bool,
+    ) -> Option<LockedSlots<'a>> {
         debug_assert!(
             ids.is_sorted_by(|a, b| a < b),
             "slots are locked in order, or two commands could block each other"
         );
+        let multi_slot_lock = if for_script {
+            MultiSlotLock::Exclusive(wait(|time| self.multi_slot_lock.try_write_for(time), gives_up)?)
+        } else if ids.len() > 1 {
+            MultiSlotLock::Shared(wait(|time| self.multi_slot_lock.try_read_for(time), gives_up)?)
+        } else {
+            MultiSlotLock::None
+        };
         scratch.make_room(ids.len());
         let held = match *ids {
-            [id] => SmallVec::from_buf([Held::lock(slots, id)]),
-            _ => Held::lock_several(slots, ids),
+            [id] => SmallVec::from_buf([Held::lock_unless(self, id, gives_up)?]),
+            _ => Held::lock_several(self, ids, gives_up)?,
         };
         // Read under the locks, because [`Slots::close_to_commands`] waits for these locks.
         let makes_commands_wait =
             |held: &Held<'_>| held.slot.migration_phase.makes_commands_wait(ids.len() == 1);
-        let may_change = slots.are_open_to_commands() && !held.iter().any(makes_commands_wait);
-        Self {
-            slots,
+        let may_change = self.are_open_to_commands() && !held.iter().any(makes_commands_wait);
+        Some(LockedSlots {
+            slots: self,
             log,
             held,
             scratch,
@@ -236,9 +229,36 @@ impl<'a> LockedSlots<'a> {
             has_changes: false,
             listener: None,
             multi_slot_lock,
-        }
+        })
     }
 
+    /// Locks a slot for the migration code, which may change the slot while it migrates.
+    pub(crate) fn lock_moving<'a>(
+        &'a self,
+        id: SlotId,
+        now_ms: u64,
+        log: &'a Log,
+        scratch: &'a mut Scratch,
+    ) -> LockedSlots<'a> {
+        let mut set = self.lock(&[id], now_ms, log, scratch);
+        set.allow_changes_while_moving();
+        set
+    }
+
+    /// As [`Self::lock`], for a script, which may lock more slots while it runs ([`LockedSlots::hold`]).
+    /// Meanwhile no other command holds more than one slot.
+    pub fn lock_for_script<'a>(
+        &'a self,
+        ids: &[SlotId],
+        now_ms: u64,
+        log: &'a Log,
+        scratch: &'a mut Scratch,
+    ) -> LockedSlots<'a> {
+        self.lock_unless(ids, true, now_ms, log, scratch, &|| false).expect("it never gives up")
+    }
+}
+
+impl<'a> LockedSlots<'a> {
     /// Notifies `listener` of everything the command does from here on.
     pub fn set_listener(&mut self, listener: &'a dyn KeyEventListener) {
         self.listener = Some(listener);
