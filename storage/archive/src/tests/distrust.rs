@@ -1,7 +1,7 @@
 //! Tests with second writers, damage, wrong clocks and pruning. The master's verdict must be true, and a
 //! restore must be correct or refused.
 
-use holdfast_storage::checkpoint::image_format::CHUNK_HEADER_SIZE;
+use holdfast_storage::checkpoint::image_format::{CHUNK_HEADER_SIZE, ChunkHeader};
 
 use super::*;
 use crate::catalog::Occurrence;
@@ -480,7 +480,13 @@ fn an_object_of_a_newer_version_is_refused_as_such_and_no_repair_touches_it() {
         for name in &newer {
             let mut bytes = objects.read(name, None).unwrap().to_vec();
             match kind {
-                "/images/" => raise_version(&mut bytes, 4, CHUNK_HEADER_SIZE - 4),
+                "/images/" => {
+                    let mut chunks = &mut bytes[..];
+                    while let Ok(header) = ChunkHeader::decode(chunks) {
+                        raise_version(chunks, 4, CHUNK_HEADER_SIZE - 4);
+                        chunks = &mut chunks[header.chunk_length() as usize..];
+                    }
+                }
                 "/log/" => {
                     let mut segment = Vec::new();
                     lz4_flex::frame::FrameDecoder::new(&bytes[..]).read_to_end(&mut segment).unwrap();
@@ -505,7 +511,9 @@ fn an_object_of_a_newer_version_is_refused_as_such_and_no_repair_touches_it() {
         let read_newer = || Vec::from_iter(newer.iter().map(|name| objects.get(name, None).unwrap()));
         let before = read_newer();
         shard.uploader.repair();
-        assert!(matches!(shard.try_upload(RARELY), Err(ArchiveError::Newer(_))), "{kind}");
+        // Only the check reads the log, and its error goes to the verdict.
+        let error = shard.try_upload(RARELY).err().or_else(|| shard.uploader.verdict().error.clone());
+        assert!(matches!(error, Some(ArchiveError::Newer(_))), "{kind}: {error:?}");
         assert_eq!(read_newer(), before, "{kind}");
     }
 }
