@@ -1,6 +1,6 @@
-//! How holdfast's nodes copy data and agree on cluster metadata: the bus between nodes, the metadata group,
-//! the log stream. This crate parses no Redis command; its refusals are worded as replies to them. Modules in
-//! layer order, lowest first.
+//! Copies data between nodes (the log stream, slot migrations, repairs), and drives the cluster core
+//! (`holdfast-cluster`) and the metadata group (`holdfast-raft`) over the bus (`holdfast-net`). This crate
+//! parses no Redis command, but words its refusals as Redis replies. Modules in layer order, lowest first.
 
 /// What a member knows of its own log, and up to where two logs are the same.
 mod log_span;

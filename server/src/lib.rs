@@ -1,5 +1,5 @@
-//! The holdfast server: configuration, connections, and the path of a request. The modules are in layer
-//! order, lowest first. A module uses only modules above it in this list.
+//! The holdfast server: configuration, connections, and the path of a request. This file lists the
+//! modules in layer order, lowest first: each uses only those before it.
 
 /// Clocks, sleep, sockets, the configuration file, facts about the process.
 pub mod platform;
@@ -31,7 +31,7 @@ mod admin;
 mod call;
 /// Runs Lua scripts and functions.
 mod scripting;
-/// The path of every request: admit, lock slots, run, commit, hold the reply for the log.
+/// The path of every request: admit, lock slots, run, commit, hold the reply for the log. Start reading here.
 pub mod request;
 /// Partitioned sorted sets. Only `lifecycle::worker_loop` refers to this module.
 pub mod partitioned;

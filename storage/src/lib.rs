@@ -1,6 +1,6 @@
 //! Storage of one holdfast node: slots, data types, the write-ahead log, checkpoints and recovery. This crate
-//! uses no sockets and does not know RESP. The modules are listed in layer order, lowest first: a module uses
-//! only modules above it in this list.
+//! uses no sockets and does not know RESP. This file lists the modules in layer order, lowest first: each
+//! uses only those before it.
 
 /// Files, clocks, threads and randomness. Other modules access them only through this one.
 pub mod platform;
@@ -28,7 +28,7 @@ pub mod node_state;
 pub mod checkpoint;
 /// Finds damage on the disk, and repairs it with the help of the other members of the shard.
 pub mod repair;
-/// A node's data directory with its slots, log and checkpoints. Upper crates use the storage through it.
+/// A node's data directory with its slots, log and checkpoints. Start reading here.
 pub mod store;
 /// The storage side of slot migration between shards.
 pub mod migration;

@@ -1,4 +1,4 @@
-//! The `holdfast` command.
+//! The `holdfast` command. Its subcommands are in [`holdfast_tools`]; ARCHITECTURE.md maps all crates.
 
 #[global_allocator]
 static ALLOCATOR: holdfast_storage::Allocator = holdfast_storage::Allocator;

@@ -122,9 +122,8 @@ impl ShardMember {
         }
     }
 
-    /// The log's positions for the cluster core. The bus's thread calls this all the time, so it waits
-    /// neither for a disk nor for work that a master asked for. The reported fence proves that work for older
-    /// epochs is finished.
+    /// The log's positions, for the cluster core. It never blocks, because the bus thread calls it often.
+    /// Once a fence is reported, no master of an older epoch can change the log any more.
     pub fn positions(&self, now_ms: u64) -> LogReport {
         // The fence is read first, so that the other values are never older than it.
         let fence = self.fence();

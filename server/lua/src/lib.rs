@@ -1,7 +1,10 @@
-//! Links the Lua 5.1 that scripts run in. `build.rs` takes its C sources from the crate `lua-src`, applies
-//! `edits.rs` and compiles them. The server uses it through `mlua`.
+//! Lua 5.1 for scripts and functions, apart from what needs a node (that is the server's `scripting`).
+//! [`scripts`] knows the cached and the running scripts: start reading there. [`end_check`], [`interrupt`]
+//! and [`coroutines`] end a script that runs for too long; [`values`], [`errors`] and [`libraries`] are what
+//! a script and its client see.
 //!
-//! The edited code looks for the entries below in Lua's registry. It works without them, too.
+//! `build.rs` takes Lua's C sources from the crate `lua-src`, applies `edits.rs` and compiles them. The
+//! edited code looks up this crate's constants in Lua's registry, and also works without them.
 
 /// Interrupts a thread with a signal.
 pub mod platform;

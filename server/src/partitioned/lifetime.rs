@@ -203,8 +203,8 @@ pub async fn delete_ended_sets(node: Arc<Node>, coordinator: Rc<Coordinator>) {
     }
 }
 
-/// Deletes the parts of each of these sets that no key in `slot` names any more. `slot` is the one in which
-/// the sets were created. Returns the number of deleted sets.
+/// Finds which of `sets` no key refers to any more, and deletes their parts. All of them were created in
+/// `slot`. Returns the number of deleted sets.
 pub(super) async fn delete_if_ended(
     masters: &impl Masters,
     slot: SlotId,

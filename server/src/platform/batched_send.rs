@@ -45,7 +45,8 @@ impl BatchSender {
 
     /// For each of `sends`, sends as many bytes as its socket accepts now, and calls `sent` with its index
     /// and the number of bytes sent. 0 means that the socket takes nothing now, or has failed; the next
-    /// ordinary call on it says which.
+    /// ordinary call on it says which. If io_uring fails, the remaining sockets get nothing and `sent` is not
+    /// called for them.
     pub fn send(&mut self, sends: &[PendingSend<'_>], mut sent: impl FnMut(usize, usize)) {
         for (first, sends) in (0..).step_by(BATCH_MAX).zip(sends.chunks(BATCH_MAX)) {
             let Some(ring) = &mut self.0 else { return };

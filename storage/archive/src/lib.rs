@@ -20,7 +20,7 @@ pub mod setup;
 pub mod timeline;
 /// Which timelines of a shard follow each other, and which have forked.
 mod branches;
-/// Deletes objects that no kept moment needs.
+/// Deletes objects that are not needed to restore any time within `archive-keep`.
 pub mod prune;
 /// Re-reads objects, and finds which moments can be restored.
 mod validity;

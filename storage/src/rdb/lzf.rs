@@ -1,10 +1,10 @@
 //! FORMAT: LZF, the compression that Redis uses for long strings.
 //!
 //! ```text
-//! packed   = (literal | copy)…
-//! literal  = 000 and 5 bits: count - 1 | count bytes
-//! copy     = 3 bits: length - 2 (1 to 6) and 5 bits | u8                  13 bits, high ones first: distance back - 1
-//!          | 111 and 5 bits | u8: length - 9 | u8                         the same for longer ones
+//! packed    = (literal | copy | long copy)…
+//! literal   = 000nnnnn, then n + 1 bytes
+//! copy      = lllddddd dddddddd              repeats l + 2 bytes (l is 1 to 6) that begin d + 1 bytes back
+//! long copy = 111ddddd llllllll dddddddd     repeats l + 9 bytes that begin d + 1 bytes back
 //! ```
 
 use super::unread::Bytes;

@@ -1,7 +1,8 @@
-//! The sizes up to which a collection keeps its small form: Redis's options of the same names, one set per
-//! process. They change only how values are stored, so the members of a shard may have different ones. The
-//! defaults for a stream's IDMP retention are here, too. A stream that uses them writes them to the log, so
-//! all members agree.
+//! Directives that data types and data commands read. They are global in the process; the server's
+//! `Config::apply_global_limits` sets them. Most are the sizes up to which a collection keeps its small form.
+//!
+//! The members of a shard may have different values. So a limit either changes only how a value is stored, or
+//! its effect is written into the mutation, as with the defaults for a stream's IDMP retention.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 

@@ -2,7 +2,7 @@
 //! is a table or a tree that grows without a pause. Clients see the form only in OBJECT ENCODING. Modules in
 //! layer order, lowest first.
 
-/// Size limits up to which a collection keeps its small form.
+/// Directives that data types and data commands read, such as the sizes of small collections.
 pub mod limits;
 /// When a key was last used, and how often.
 pub mod last_use;

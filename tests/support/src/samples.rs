@@ -1,6 +1,6 @@
 //! Golden samples: bytes that earlier versions of holdfast wrote. The tests of the formats compare them with
-//! what the code of today reads and writes. The file README.md beside this one says where the samples come
-//! from, and what to do when a format changes.
+//! what the code of today reads and writes. `tests/formats/README.md` says where the samples come from,
+//! and what to do when a format changes.
 
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Write as _};

@@ -74,7 +74,7 @@ pub(crate) fn longest_argument(nodes: &[(String, u16)], login: &Login) -> usize 
 pub(crate) struct Target {
     address: String,
     pub(crate) login: Login,
-    /// The nodes that have keys.
+    /// Host and port of each master that owns slots.
     pub(crate) masters: Vec<(String, u16)>,
     databases: BTreeMap<i64, Connection>,
 }

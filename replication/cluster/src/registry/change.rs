@@ -465,9 +465,9 @@ pub enum Refusal {
     NothingToAccept,
     /// A master is to hand over its shard and has no healthy replica, or the node is not a master.
     NoReplicaTakesOver(ShardId),
-    /// The rules have a number that this build does not know.
+    /// This build does not know the registry's rules of this version.
     UnknownRules(u32),
-    /// No majority of the voters answers, so that nothing can be decided.
+    /// A majority of the voters cannot be reached, so nothing can be decided.
     NoMajority,
     /// CLUSTER MEET between two clusters that each have more than one node, or keys.
     MergeRefused,

@@ -46,7 +46,7 @@ mod on_request;
 mod actions;
 /// Finds members that are not at their registry address.
 mod addresses;
-/// What this node does when other members reject it as a copy of the node, or as an older directory.
+/// Reacts when other members reject this process as a duplicate, or its data directory as outdated.
 mod own_start;
 /// Makes, fetches and keeps the key of a cluster without `cluster-secret`.
 mod member_key;

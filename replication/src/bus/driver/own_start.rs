@@ -1,5 +1,5 @@
-//! What this node does when other members reject it as a copy of the node, or as an outdated directory
-//! ([`holdfast_cluster::KnownStart`]).
+//! Reacts when other members reject this process: because another process runs with the same node id, or
+//! because its data directory is an old snapshot ([`holdfast_cluster::KnownStart`]).
 
 use holdfast_cluster::Verdict;
 use holdfast_cluster::interface::{Input, OwnRecord};

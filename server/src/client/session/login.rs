@@ -51,7 +51,7 @@ pub struct Login {
 }
 
 impl Login {
-    /// The login of this node or of another node. It has all permissions.
+    /// The login for requests that nodes make, not clients. It has all permissions.
     pub fn for_node() -> Self {
         static USER: LazyLock<Arc<User>> = LazyLock::new(|| Arc::new(User::from_password("")));
         Self::of(USER.clone(), 0, true)

@@ -34,7 +34,8 @@ const LAST_OUTPUT_TIMEOUT_MS: u64 = 5000;
 /// resets it, which can lose replies in flight.
 const LINGER_MS: u64 = 500;
 
-/// Serves a client of `service-port` until its connection ends.
+/// Serves a client of `service-port` until its connection ends. Each pass of the loop runs the session on one
+/// master; in a handover the session comes back in `carried`, and moves to the next master.
 pub async fn serve(worker: Rc<Worker>, links: Rc<Links>, stream: ClientStream, client: ConnectedClient) {
     let Some((mut input, outlet, start)) = connection::accept(&worker, stream, &client).await else { return };
     let (info, mut carried) = (&client.info, Carried { start, unread: Vec::new() });

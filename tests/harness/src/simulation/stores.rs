@@ -18,8 +18,8 @@ use super::trace::note;
 /// Bytes of the log that a replay reads at once.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// How soon after the end of a partitioned sorted set no node may have any of its parts. The masters look for
-/// such sets once a second.
+/// When a partitioned sorted set is deleted, all its parts must be gone within this time. The masters look
+/// for orphaned parts once a second.
 const PARTS_DELETED_AFTER: Duration = Duration::from_secs(5);
 
 /// Whether a node's memory must match its log: its data are complete, nothing is replacing them right now,
