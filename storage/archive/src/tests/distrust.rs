@@ -472,11 +472,14 @@ fn an_object_of_a_newer_version_is_refused_as_such_and_no_repair_touches_it() {
     for kind in ["/complete/", "/index/", "/log/", "/images/"] {
         let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
         let mut shard = Shard::open(directory.path(), &objects);
-        ["a", "b"].into_iter().for_each(|key| shard.set(key, b"in an image"));
-        shard.upload(ALWAYS);
+        // The first index has images only if the beginning of the log is gone.
+        ["b", "a", "a", "a"].into_iter().for_each(|key| shard.set(key, &[1; 600_000]));
+        shard.store.checkpoint().unwrap();
+        shard.upload(RARELY);
         shard.set("b", b"in the log");
         shard.upload(RARELY);
         let newer = named(&objects, kind);
+        assert!(!newer.is_empty(), "{kind}");
         for name in &newer {
             let mut bytes = objects.read(name, None).unwrap().to_vec();
             match kind {
