@@ -198,7 +198,7 @@ impl Users {
                         tracing::error!(
                             user = name,
                             why,
-                            "a newer version has stored this user: it may do nothing on this node"
+                            "another version has stored this user: it may do nothing on this node"
                         );
                         User::new(name, false)
                     }))

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 
 use holdfast_ids::{Epoch, Lsn, ShardId};
+use holdfast_storage::checkpoint::image_format::{ChunkHeader, ImageError};
 use holdfast_storage::log::format::{HeaderFault, SegmentHeader, Watermark, decode_record};
 use holdfast_storage::log::{
     EpochHistory, MORE_FOLLOWS, RecordView, SEGMENT_HEADER_SIZE, view_checked_record,
@@ -53,9 +54,13 @@ pub struct ImageObject {
 impl ImageObject {
     /// Checks all its bytes.
     pub(crate) fn check(&self, name: &str, bytes: &[u8]) -> Result<()> {
-        match (bytes.len() as u64, crc32fast::hash(bytes)) == (self.bytes, self.crc) {
-            true => Ok(()),
-            false => Err(damaged(name, "its size or its CRC is not what its index says")),
+        if (bytes.len() as u64, crc32fast::hash(bytes)) != (self.bytes, self.crc) {
+            return Err(damaged(name, "its size or its CRC is not what its index says"));
+        }
+        // One program wrote the whole object, so its first chunk has the version of all.
+        match ChunkHeader::decode(bytes) {
+            Err(ImageError::Newer { .. }) => Err(ArchiveError::Newer(name.to_owned())),
+            _ => Ok(()),
         }
     }
 

@@ -25,6 +25,8 @@ use crate::error::{ArchiveError, Result, damaged};
 use crate::objects::{Listed, Objects};
 
 const MAGIC: &[u8; 8] = b"HFcrypt1";
+/// The last byte of the magic is the version. Every version must keep the header's length and CRC.
+const VERSION: usize = MAGIC.len() - 1;
 const ID: Range<usize> = 8..16;
 const SALT: Range<usize> = 16..48;
 const LENGTH: Range<usize> = 48..56;
@@ -86,6 +88,9 @@ impl Keys {
             )),
             false => damaged(name, "it is not encrypted, or its header is garbled"),
         })?;
+        if header[VERSION] > MAGIC[VERSION] {
+            return Err(ArchiveError::Newer(name.to_owned()));
+        }
         let key = self.0.iter().find(|key| id_of(key) == header[ID]).ok_or_else(|| {
             let known: Vec<String> = self.0.iter().map(|key| hex(&id_of(key))).collect();
             ArchiveError::Key(format!(
@@ -135,7 +140,7 @@ fn ends_with_its_crc(bytes: &[u8]) -> bool {
 }
 
 fn header_of(frames: &[u8]) -> Option<&[u8]> {
-    frames.get(..HEADER_BYTES).filter(|header| header.starts_with(MAGIC) && ends_with_its_crc(header))
+    frames.get(..HEADER_BYTES).filter(|header| header.starts_with(&MAGIC[..VERSION]) && ends_with_its_crc(header))
 }
 
 /// Whether this looks like an unencrypted object of `contents.rs`. A master replaces damaged objects, but
@@ -230,6 +235,16 @@ mod tests {
     fn an_encrypted_object_has_the_bytes_of_the_sample() {
         let object = Keys::parse(OLD.as_bytes()).unwrap().encrypt("a/b", b"plain", [7; 32]);
         holdfast_test_support::samples::check("archive-encrypted", &[("object".to_owned(), object)]);
+    }
+
+    #[test]
+    fn a_newer_version_of_the_encryption_is_no_damage() {
+        let stored = Arc::<InMemory>::default();
+        let mut object = Keys::parse(OLD.as_bytes()).unwrap().encrypt("a/b", b"plain", [7; 32]);
+        crate::tests::raise_version(&mut object, VERSION, HEADER_BYTES - 4);
+        stored.put("a/b", object).unwrap();
+        assert!(matches!(with(&stored, OLD).read("a/b", None), Err(ArchiveError::Newer(_))));
+        assert!(matches!(with(&stored, "").read("a/b", None), Err(ArchiveError::Key(_))));
     }
 
     #[test]

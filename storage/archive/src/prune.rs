@@ -7,7 +7,7 @@ use holdfast_storage::platform::sabotage::{self, Switch};
 
 use crate::branches::heads;
 use crate::contents::{self, Complete, RestorePoint};
-use crate::error::{Result, if_valid};
+use crate::error::{ArchiveError, Result, if_valid};
 use crate::names::{self, Object, PASSES_PER_MS, TimelineId};
 use crate::objects::Objects;
 use crate::timeline::{CLOCKS_DIFFER_MS_MAX, ShardListing, Timeline};
@@ -111,8 +111,9 @@ fn prune_restore_points(
             continue;
         }
         // Keep an unreadable restore point: it may belong to a backup.
-        let Some(restore_point) = if_valid(contents::read::<RestorePoint>(objects, &listed.name))? else {
-            continue;
+        let restore_point = match contents::read::<RestorePoint>(objects, &listed.name) {
+            Err(ArchiveError::Damaged { .. } | ArchiveError::Newer(_)) => continue,
+            read => read?,
         };
         let is_over = match &restore_point.backup {
             Some(backup) => backup.keep_until_ms.is_some_and(|until_ms| until_ms < now_ms),

@@ -5,7 +5,7 @@ use holdfast_storage::checkpoint::image_format::{CHUNK_HEADER_SIZE, ChunkHeader}
 
 use super::*;
 use crate::catalog::Occurrence;
-use crate::contents::{self, Backup};
+use crate::contents::{self, Backup, ImageObject};
 use crate::encryption::{Encryption, Keys};
 use crate::names::{IndexName, SetupName};
 use crate::setup::{self, Setup};
@@ -265,8 +265,15 @@ fn a_backup_at_the_path_of_an_archive_stays_until_its_own_end() {
     shard.push("list");
     shard.upload(RARELY);
     let own = shard.uploader.progress.timeline.unwrap();
+    // One that a newer version wrote stays, and does not keep the others from being deleted.
+    let newer = format!("{}/newer", names::restore_points_folder(CLUSTER));
+    let mut bytes = contents::encode(&newer, &restore_point);
+    let covered = bytes.len() - 4;
+    raise_version(&mut bytes, 0, covered);
+    objects.put(&newer, bytes).unwrap();
     prune(&*objects, own, now_ms + 20 * DAY_MS, 14 * DAY_MS).unwrap();
-    assert_eq!(catalog(&objects).restore_points, ["kept"]);
+    assert_eq!(catalog(&objects).restore_points, ["kept", "newer"]);
+    objects.delete(&newer).unwrap();
     assert_eq!(digests(&objects, &Moment::RestorePoint(restore_point)).unwrap(), expected);
     prune(&*objects, own, now_ms + 31 * DAY_MS, 14 * DAY_MS).unwrap();
     assert!(names_in(&objects).iter().all(|name| !name.contains("backup") && !name.contains("marks")));
@@ -459,13 +466,6 @@ fn without_the_object_complete_a_time_can_still_be_restored() {
     assert_eq!(digests(&objects, &Moment::Time(at_ms)).unwrap(), expected);
 }
 
-/// Raises the version at `version_at`, and corrects the CRC that follows the first `covered` bytes.
-fn raise_version(bytes: &mut [u8], version_at: usize, covered: usize) {
-    bytes[version_at] += 1;
-    let crc = crc32fast::hash(&bytes[..covered]);
-    bytes[covered..covered + 4].copy_from_slice(&crc.to_le_bytes());
-}
-
 #[test]
 fn an_object_of_a_newer_version_is_refused_as_such_and_no_repair_touches_it() {
     use std::io::{Read as _, Write as _};
@@ -509,6 +509,10 @@ fn an_object_of_a_newer_version_is_refused_as_such_and_no_repair_touches_it() {
         let refusal = restored(&objects, &Moment::Newest, &[SlotId::from_key(b"b")]).err();
         assert!(matches!(refusal, Some(PlanError::Archive(ArchiveError::Newer(_)))), "{kind}: {refusal:?}");
         if kind == "/images/" {
+            // The index has the CRC of the older bytes. A newer version's index would have the right one.
+            let bytes = objects.read(&newer[0], None).unwrap();
+            let object = ImageObject { numbers: (0, 0, 0), bytes: bytes.len() as u64, crc: crc32fast::hash(&bytes) };
+            assert!(matches!(object.check(&newer[0], &bytes), Err(ArchiveError::Newer(_))));
             continue;
         }
         let read_newer = || Vec::from_iter(newer.iter().map(|name| objects.get(name, None).unwrap()));

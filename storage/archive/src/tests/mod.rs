@@ -165,6 +165,13 @@ fn names_in(objects: &Arc<dyn Objects>) -> Vec<String> {
     objects.list(&CLUSTER.to_string(), "").unwrap().into_iter().map(|object| object.name).collect()
 }
 
+/// Raises the version at `version_at`, and corrects the CRC that follows the first `covered` bytes.
+pub(crate) fn raise_version(bytes: &mut [u8], version_at: usize, covered: usize) {
+    bytes[version_at] += 1;
+    let crc = crc32fast::hash(&bytes[..covered]);
+    bytes[covered..covered + 4].copy_from_slice(&crc.to_le_bytes());
+}
+
 fn noise(bytes: usize) -> Vec<u8> {
     std::iter::repeat_with(|| fastrand::u8(..)).take(bytes).collect()
 }
