@@ -26,6 +26,16 @@ pub fn parse_address(address: &str) -> Result<(String, u16)> {
     Ok((bare.unwrap_or(host).to_owned(), port.parse().with_context(wrong)?))
 }
 
+/// The error of a call after which the [`NodeClient`] is useless. It holds the message.
+#[derive(Debug)]
+pub(crate) struct ConnectionLost(String);
+
+impl std::fmt::Display for ConnectionLost {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.fmt(formatter)
+    }
+}
+
 /// A connection to one node.
 pub struct NodeClient {
     connection: redis::Connection,
@@ -105,6 +115,7 @@ impl NodeClient {
                 }
                 Some("NOPERM") => anyhow!("{what}: NOPERM {}", error.detail().unwrap_or_default()),
                 _ if error.is_timeout() => anyhow!("{what}: the node does not answer; try another node"),
+                _ if error.is_connection_dropped() => anyhow::Error::msg(ConnectionLost(format!("{what}: {error}"))),
                 _ => anyhow!("{what}: {error}"),
             }
         })

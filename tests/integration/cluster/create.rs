@@ -51,6 +51,16 @@ fn a_node_with_keys_is_refused_before_anything_changes() {
 }
 
 #[test]
+fn a_replica_that_is_added_again_stays_with_its_master() {
+    let cluster = ClusterUnderTest::lone_nodes(SUITE, "added-twice", 4, &[]);
+    let addresses = cluster.addresses();
+    tool(&format!("cluster create {} --replicas=0", addresses[..3].join(" "))).expect("three masters");
+    let add = format!("cluster add {} --replica --port {}", addresses[3], cluster.nodes[0].port);
+    assert!(tool(&add).unwrap().contains("it copies its data"));
+    assert!(tool(&add).unwrap().contains("is a replica already"));
+}
+
+#[test]
 fn a_replica_can_be_reset_and_added_in_the_moment_after_it_was_forgotten() {
     let cluster = ClusterUnderTest::lone_nodes(SUITE, "forgotten", 2, &[]);
     tool(&format!("cluster create {}", cluster.addresses().join(" "))).expect("a master and its replica");

@@ -192,6 +192,10 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
         return Ok(writeln!(out, "{node} is a witness: it holds no data, and votes when a vote is free")?);
     }
     if *replica || is_replica_set {
+        // A repeated command must not take a replica away from its master, which may have no other.
+        if has_joined && new.cluster_nodes()?.iter().any(|line| line.id == id && line.has("slave")) {
+            return Ok(writeln!(out, "{node} is a replica already")?);
+        }
         return follow_a_master(cluster, &mut new, &id, out);
     }
     balance(cluster, &[], false, out)

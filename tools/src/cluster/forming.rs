@@ -10,7 +10,7 @@ use holdfast_server::health::state::ClusterState;
 
 use crate::interrupt::check_interrupted;
 use crate::login::Login;
-use crate::nodes::{NodeClient, NodeLine, parse_address};
+use crate::nodes::{ConnectionLost, NodeClient, NodeLine, parse_address};
 
 /// How long one step may take once all nodes answer.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -58,12 +58,12 @@ impl NodeToJoin {
     /// Makes the node a replica of the master with this id.
     fn replicate(&mut self, master: &str) -> Result<()> {
         // Retry: while the voters are still changing, the outcome of a change may be unknown.
-        retry(STEP_TIMEOUT, || self.client.call(&["CLUSTER", "REPLICATE", master]))
+        step(|| self.client.call(&["CLUSTER", "REPLICATE", master]))
     }
 
     /// Assigns these slots to the node, unless it already has slots.
     fn take_slots(&mut self, first: u32, last: u32) -> Result<()> {
-        retry(STEP_TIMEOUT, || {
+        step(|| {
             if self.client.cluster_nodes()?.iter().any(|line| line.has("myself") && !line.slots.is_empty()) {
                 return Ok(());
             }
@@ -81,7 +81,8 @@ impl NodeToJoin {
 /// can be repeated, so a second call completes an interrupted one.
 ///
 /// # Errors
-/// When the nodes are in two clusters, or a step does not succeed within a minute.
+/// When the nodes are in two clusters, a connection is lost, or a step does not succeed within
+/// [`STEP_TIMEOUT`].
 pub(crate) fn form(nodes: &mut [NodeToJoin], shards: &[Vec<usize>]) -> Result<()> {
     if nodes.iter().any(|node| node.replica_set.is_some()) { meet_master(nodes) } else { meet_all(nodes) }?;
     wait_until_all_are_known(nodes)?;
@@ -167,7 +168,7 @@ pub(super) fn check_no_strangers(nodes: &[NodeToJoin]) -> Result<()> {
 fn wait_until_all_are_known(nodes: &mut [NodeToJoin]) -> Result<()> {
     let total = nodes.len();
     for node in nodes {
-        retry(STEP_TIMEOUT, || {
+        step(|| {
             let count = node.client.cluster_nodes()?.len();
             ensure!(count == total, "{} knows only {count} nodes; its log says why", node.client.address);
             Ok(())
@@ -196,7 +197,7 @@ pub(super) fn wait_until_safe(nodes: &mut [NodeToJoin]) -> Result<ClusterState> 
     let began = Instant::now();
     let (mut copied, mut copied_before) = (0, 0);
     loop {
-        let waited = retry(STEP_TIMEOUT, || {
+        let waited = step(|| {
             let cluster = state_of(nodes)?;
             let unwell = || cluster.nodes.iter().filter(|node| !node.is_well);
             copied = unwell().filter(|node| node.master.is_some()).filter_map(|node| node.keys).sum();
@@ -215,6 +216,16 @@ pub(super) fn wait_until_safe(nodes: &mut [NodeToJoin]) -> Result<ClusterState> 
     }
 }
 
+/// Retries a step on the existing connections. It gives up at once when one is lost: nothing reconnects.
+fn step<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    retry(STEP_TIMEOUT, || match attempt() {
+        Err(error) if error.is::<ConnectionLost>() => {
+            Ok(Err(error.context("a node has gone away. Run this again when it is back")))
+        }
+        result => result.map(Ok),
+    })?
+}
+
 /// Tries until it succeeds, the time is up, or `holdfast up` is interrupted.
 pub(super) fn retry<T>(timeout: Duration, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     let began = Instant::now();
@@ -231,6 +242,22 @@ pub(super) fn retry<T>(timeout: Duration, mut attempt: impl FnMut() -> Result<T>
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_step_is_retried_after_a_refusal_but_not_on_a_lost_connection() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let (mut client, mut attempts) =
+            (NodeClient::connect("127.0.0.1", port, &Login::default()).unwrap(), 0);
+        drop(listener.accept().unwrap());
+        let failed = step::<()>(|| {
+            attempts += 1;
+            assert!(attempts <= 2, "the lost connection is used again");
+            ensure!(attempts == 2, "TRYAGAIN");
+            client.call(&["PING"])
+        });
+        assert!(format!("{:#}", failed.unwrap_err()).contains("gone away"));
+    }
 
     #[test]
     fn the_shares_of_slots_cover_all_without_overlap() {

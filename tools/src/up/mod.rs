@@ -76,8 +76,10 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
             arguments.dir.display()
         ));
     }
+    ensure!(!ports.is_empty(), "no node has data any more: use another --dir for a new cluster");
+    // An `up` that was killed may have left its nodes running, but not yet joined.
     ensure!(
-        running.len() < ports.len(),
+        running.len() < ports.len() || !config.formed,
         "all nodes of this cluster run already (holdfast status, holdfast down)"
     );
     for &port in ports.iter().filter(|port| !running.contains_key(port)) {
@@ -109,7 +111,7 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
             None => LocalNode::start(arguments, &config, &configuration, port)?,
         });
     }
-    if !running.is_empty() {
+    if (1..ports.len()).contains(&running.len()) {
         let started: Vec<String> =
             ports.iter().filter(|port| !running.contains_key(port)).map(u16::to_string).collect();
         print_line(format!("{} nodes run already; started: {}", running.len(), started.join(", ")));
@@ -143,7 +145,10 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
     if !config.formed {
         progress.show("joining the nodes");
         let nodes = config.ports().map(|port| NodeToJoin::ask(&address_text(&config.host, port), login()));
-        form(&mut nodes.collect::<Result<Vec<_>>>()?, &config.shards())?;
+        let formed =
+            nodes.collect::<Result<Vec<_>>>().and_then(|mut nodes| form(&mut nodes, &config.shards()));
+        // A node that has ended explains a failure better than what the others say about it.
+        cluster.check_alive().and(formed)?;
         config.formed = true;
         config.save(&arguments.dir)?;
     }
