@@ -140,7 +140,9 @@ fn ends_with_its_crc(bytes: &[u8]) -> bool {
 }
 
 fn header_of(frames: &[u8]) -> Option<&[u8]> {
-    frames.get(..HEADER_BYTES).filter(|header| header.starts_with(&MAGIC[..VERSION]) && ends_with_its_crc(header))
+    frames
+        .get(..HEADER_BYTES)
+        .filter(|header| header.starts_with(&MAGIC[..VERSION]) && ends_with_its_crc(header))
 }
 
 /// Whether this looks like an unencrypted object of `contents.rs`. A master replaces damaged objects, but

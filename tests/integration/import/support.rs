@@ -84,7 +84,10 @@ pub fn masters(cluster: &ClusterUnderTest) -> Vec<&Node> {
 
 pub fn wait_for_answer(node: &Node, command: &str, part: &str) {
     wait_for(part, TIMEOUT, || {
-        Some(node.say(command)).filter(|answer| !answer.contains(part)).map(|answer| answer + &node.log())
+        // A Sentinel closes all connections of a server whose role it changes.
+        let reply = node.client().try_call(&Vec::from_iter(command.split(' ')));
+        let answer = reply.map_or_else(|error| error.to_string(), |reply| reply.flat());
+        Some(answer).filter(|answer| !answer.contains(part)).map(|answer| answer + &node.log())
     });
 }
 

@@ -94,6 +94,8 @@ fn sessions_move_with_all_that_they_have() {
     let script = say(&mut admin, "SCRIPT LOAD return~~42");
     dialogue(&mut admin, &[("ACL SETUSER app on >secret ~* &* +@all", "OK"), ("XADD events 1-0 f v", "1-0")]);
     let mut operators = [0, 1, 2].map(|member| set.client(member));
+    // A connection that its node accepts only after the next line would need the password.
+    operators.iter_mut().for_each(|operator| dialogue(operator, &[("PING", "PONG")]));
     dialogue(&mut admin, &[("ACL SETUSER default >root", "OK")]);
     let all = [0, 1, 2].map(|member| Clients::of(&set, member));
     set.wait_until("the clients to wait", TIMEOUT, || {

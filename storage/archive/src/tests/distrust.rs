@@ -511,7 +511,8 @@ fn an_object_of_a_newer_version_is_refused_as_such_and_no_repair_touches_it() {
         if kind == "/images/" {
             // The index has the CRC of the older bytes. A newer version's index would have the right one.
             let bytes = objects.read(&newer[0], None).unwrap();
-            let object = ImageObject { numbers: (0, 0, 0), bytes: bytes.len() as u64, crc: crc32fast::hash(&bytes) };
+            let object =
+                ImageObject { numbers: (0, 0, 0), bytes: bytes.len() as u64, crc: crc32fast::hash(&bytes) };
             assert!(matches!(object.check(&newer[0], &bytes), Err(ArchiveError::Newer(_))));
             continue;
         }
