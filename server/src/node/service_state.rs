@@ -1,6 +1,7 @@
 //! The shared state of `service-port`: its target, and whether a new master may begin to run commands.
 //! `replica_set/service/master_watch.rs` keeps it up to date.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
@@ -44,6 +45,8 @@ pub struct ServiceState {
     pub service_route: watch::Sender<ServiceRoute>,
     /// Whether sessions may run here.
     pub arrivals: Arrivals,
+    /// The subscribers that have left for the next master.
+    pub departures: Departures,
     /// How many workers hold published messages back until the log is committed.
     pub workers_with_messages: AtomicUsize,
     /// The last attempt to open the port has failed. Another program may have taken it while it was closed.
@@ -57,9 +60,32 @@ impl Default for ServiceState {
         Self {
             service_route: watch::Sender::new(service_route),
             arrivals: Arrivals::default(),
+            departures: Departures::default(),
             workers_with_messages: AtomicUsize::new(0),
             cannot_listen: AtomicBool::new(false),
         }
+    }
+}
+
+/// The client ids of the subscribers that have left this node as master of the newest such epoch. On a busy
+/// node they can leave before the task that briefs the successor has counted them.
+#[derive(Default)]
+pub struct Departures(Mutex<(Epoch, BTreeSet<u64>)>);
+
+impl Departures {
+    /// Records that the subscriber `id` leaves the master of `epoch`. Call this before it unsubscribes.
+    pub fn record(&self, epoch: Epoch, id: u64) {
+        let (newest, ids) = &mut *self.0.lock();
+        if epoch > *newest {
+            (*newest, *ids) = (epoch, BTreeSet::new());
+        }
+        ids.extend((epoch == *newest).then_some(id));
+    }
+
+    /// Counts the subscribers that have left in `epoch`, except those that were `counted` while still here.
+    pub fn count_others(&self, epoch: Epoch, counted: impl Iterator<Item = u64>) -> usize {
+        let (newest, ids) = &*self.0.lock();
+        if epoch == *newest { ids.len() - counted.filter(|id| ids.contains(id)).count() } else { 0 }
     }
 }
 
@@ -140,6 +166,17 @@ impl Arrivals {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_subscriber_that_has_left_is_counted_once_and_only_for_its_epoch() {
+        let departures = Departures::default();
+        for (epoch, id) in [(3, 1), (4, 2), (4, 3), (3, 4)] {
+            departures.record(Epoch(epoch), id);
+        }
+        assert_eq!(departures.count_others(Epoch(4), [].into_iter()), 2);
+        assert_eq!(departures.count_others(Epoch(4), [3, 9].into_iter()), 1);
+        assert_eq!(departures.count_others(Epoch(5), [].into_iter()), 0);
+    }
 
     #[test]
     fn only_subscribers_that_come_from_the_predecessor_before_any_command_has_run_are_in_time() {

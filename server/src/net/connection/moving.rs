@@ -59,6 +59,9 @@ impl Connection {
             self.check_connected()?;
         }
         let mut moved = save(&self.session);
+        if self.session.subscriptions.count() > 0 && info.can_move() {
+            node.service.departures.record(Epoch(moved.epoch), info.id);
+        }
         self.session.unsubscribe_all(&node.channels);
         self.take_in_mail().await?;
         if !sabotage::is_on(Switch::RepliesLeftBehind) {

@@ -40,7 +40,8 @@ async fn try_to_brief(node: &Node, successor: NodeId, epoch: Epoch) -> Result<()
         let mut connection = set.dial_server(successor, FrameKind::Clients).await?;
         send_scripts(node, &mut connection.writer, &mut sent).await.map(|()| connection)
     };
-    // Count subscribers as soon as commands stop, because they leave as soon as the successor leads.
+    // Count subscribers as soon as commands stop. They leave as soon as the successor leads, which on a busy
+    // node can be earlier. So look at those that are here first, and then at those that have left.
     let count = async {
         while node.store.slots().are_open_to_commands() {
             platform::sleep_ms(CHECK_PERIOD_MS).await;
@@ -50,12 +51,13 @@ async fn try_to_brief(node: &Node, successor: NodeId, epoch: Epoch) -> Result<()
                 client.session_epoch.epoch() == Some(epoch) && !client.is_forwarded.load(Ordering::Relaxed);
             is_here && client.is_subscriber() && client.can_move()
         };
-        node.clients.all().into_iter().filter(will_move).collect::<Vec<_>>()
+        let here: Vec<_> = node.clients.all().into_iter().filter(will_move).collect();
+        (node.service.departures.count_others(epoch, here.iter().map(|client| client.id)), here)
     };
-    let (connection, subscribers) = tokio::join!(biased; connect, count);
+    let (connection, (departed, subscribers)) = tokio::join!(biased; connect, count);
     let mut connection = connection?;
     send_scripts(node, &mut connection.writer, &mut sent).await?;
-    announce(&mut connection.writer, epoch, subscribers.len()).await?;
+    announce(&mut connection.writer, epoch, departed + subscribers.len()).await?;
     let successor_has_begun = async {
         // The wait cannot fail: the node owns the sender.
         let mut service_route = node.service.service_route.subscribe();
@@ -69,7 +71,7 @@ async fn try_to_brief(node: &Node, successor: NodeId, epoch: Epoch) -> Result<()
     tokio::select! {
         biased;
         () = successor_has_begun => {}
-        recounted = recount(&mut connection.writer, epoch, subscribers) => if let Err(why) = recounted {
+        recounted = recount(&mut connection.writer, epoch, departed, subscribers) => if let Err(why) = recounted {
             tracing::info!(%successor, why, "the successor may wait for a subscriber that has disconnected");
         },
     }
@@ -80,13 +82,14 @@ async fn try_to_brief(node: &Node, successor: NodeId, epoch: Epoch) -> Result<()
 async fn recount(
     writer: &mut BusWriter,
     epoch: Epoch,
+    departed: usize,
     mut subscribers: Vec<Arc<ClientInfo>>,
 ) -> Result<(), String> {
     while let announced @ 1.. = subscribers.len() {
         platform::sleep_ms(RECOUNT_PERIOD_MS).await;
         subscribers.retain(|client| !client.killed.load(Ordering::Acquire));
         if subscribers.len() < announced {
-            announce(writer, epoch, subscribers.len()).await?;
+            announce(writer, epoch, departed + subscribers.len()).await?;
         }
     }
     Ok(())
