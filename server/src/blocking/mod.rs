@@ -6,7 +6,7 @@
 //! 2. A later command changes one of the keys. Before it commits, it pops the element for the client
 //!    ([`serve`]), so the push and the pop are logged atomically. Waking the client to rerun its command
 //!    would not be enough, because another client's LPOP could come first.
-//! 3. After the commit the client gets its answer ([`Served::finish`]), which waits for the log like any
+//! 3. After the commit the client gets its answer (`Served::finish`), which waits for the log like any
 //!    other.
 //!
 //! The modules are in layer order, lowest first.
@@ -14,7 +14,6 @@
 //! [`BlockingCommand::take`]: holdfast_commands::blocking::BlockingCommand::take
 //! [`BlockedRequest::begin`]: crate::blocking::BlockedRequest::begin
 //! [`serve`]: crate::blocking::serve
-//! [`Served::finish`]: crate::blocking::serving::Served::finish
 
 /// How a wait ends: with an element, the timeout, CLIENT UNBLOCK or a disconnect, whichever comes first.
 mod wait;
