@@ -33,21 +33,6 @@ pub fn with<R>(running: &Arc<RunningScript>, work: impl FnOnce() -> R) -> R {
     result
 }
 
-/// Counts the steps of a loop that can take long, and checks now and then whether the script may go on.
-#[derive(Default)]
-pub struct Steps(u32);
-
-impl Steps {
-    /// Counts one step.
-    ///
-    /// # Errors
-    /// As [`check`].
-    pub fn count(&mut self) -> mlua::Result<()> {
-        self.0 = (self.0 + 1) % 1024;
-        if self.0 == 0 { check() } else { Ok(()) }
-    }
-}
-
 /// Checks whether this thread's script may continue.
 ///
 /// # Errors

@@ -55,6 +55,7 @@ pub fn with<R>(node: &Node, work: impl FnOnce(&mut Vm) -> CommandResult<R>) -> C
             ),
         };
         let result = work(vm);
+        libraries::free_large_buffer();
         if vm.is_spent() {
             *slot = None;
         }

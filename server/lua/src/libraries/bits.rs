@@ -1,7 +1,12 @@
 //! `bit`: operations on numbers as 32 bits, as in LuaBitOp.
 
-use mlua::{Lua, Table, Variadic};
+use std::io::Write;
 
+use mlua::{Lua, Table};
+
+use super::call::{Call, Value, add_function};
+
+type Unary = fn(i32) -> i32;
 type Fold = fn(i32, i32) -> i32;
 type Shift = fn(i32, u32) -> i32;
 
@@ -14,15 +19,16 @@ fn bits(number: f64) -> i32 {
 /// Creates the library's table.
 pub fn library(lua: &Lua) -> mlua::Result<Table> {
     let table = lua.create_table()?;
-    table.raw_set("tobit", lua.create_function(|_, number: f64| Ok(bits(number)))?)?;
-    table.raw_set("bnot", lua.create_function(|_, number: f64| Ok(!bits(number)))?)?;
-    table.raw_set("bswap", lua.create_function(|_, number: f64| Ok(bits(number).swap_bytes()))?)?;
+    let unary: [(&str, Unary); 3] =
+        [("tobit", |bits| bits), ("bnot", |bits| !bits), ("bswap", i32::swap_bytes)];
+    for (name, run) in unary {
+        add_operation(lua, &table, name, move |call| run(bits(call.number(1))))?;
+    }
     let folds: [(&str, Fold); 3] = [("band", |a, b| a & b), ("bor", |a, b| a | b), ("bxor", |a, b| a ^ b)];
     for (name, fold) in folds {
-        let run = move |_: &Lua, (first, more): (f64, Variadic<f64>)| {
-            Ok(more.iter().fold(bits(first), |sum, &number| fold(sum, bits(number))))
-        };
-        table.raw_set(name, lua.create_function(run)?)?;
+        add_operation(lua, &table, name, move |call| {
+            (2..=call.count()).fold(bits(call.number(1)), |sum, number| fold(sum, bits(call.number(number))))
+        })?;
     }
     let shifts: [(&str, Shift); 5] = [
         ("lshift", |number, by| ((number as u32) << by) as i32),
@@ -32,15 +38,30 @@ pub fn library(lua: &Lua) -> mlua::Result<Table> {
         ("ror", i32::rotate_right),
     ];
     for (name, shift) in shifts {
-        let run = move |_: &Lua, (number, by): (f64, f64)| Ok(shift(bits(number), bits(by) as u32 & 31));
-        table.raw_set(name, lua.create_function(run)?)?;
+        add_operation(lua, &table, name, move |call| {
+            shift(bits(call.number(1)), bits(call.number(2)) as u32 & 31)
+        })?;
     }
-    let tohex = |_: &Lua, (number, digits): (f64, Option<f64>)| {
-        let digits = digits.map_or(8, bits);
-        let text = format!("{:08x}", bits(number));
-        let text = &text[8 - digits.unsigned_abs().min(8) as usize..];
-        Ok(if digits < 0 { text.to_uppercase() } else { text.to_owned() })
-    };
-    table.raw_set("tohex", lua.create_function(tohex)?)?;
+    add_function(lua, &table, "tohex", |call, text| {
+        let (number, digits) = (bits(call.number(1)), call.optional_number(2).map_or(8, bits));
+        write!(text, "{number:08x}").expect("a vector takes everything");
+        if digits < 0 {
+            text.make_ascii_uppercase();
+        }
+        call.push(Value::Text(&text[8 - digits.unsigned_abs().min(8) as usize..]));
+        Ok(())
+    })?;
     Ok(table)
+}
+
+fn add_operation(
+    lua: &Lua,
+    table: &Table,
+    name: &str,
+    run: impl Fn(&Call<'_>) -> i32 + 'static,
+) -> mlua::Result<()> {
+    add_function(lua, table, name, move |call, _| {
+        call.push(Value::Number(run(call).into()));
+        Ok(())
+    })
 }

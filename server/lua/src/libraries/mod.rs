@@ -1,7 +1,7 @@
 //! The Lua libraries that Redis gives to scripts, with Redis's error texts.
 
 mod errors;
-mod tables;
+mod call;
 
 mod bits;
 mod json;
@@ -13,6 +13,7 @@ use std::rc::Rc;
 
 use mlua::{Lua, Table};
 
+pub use call::free_large_buffer;
 pub use json::Settings as JsonSettings;
 
 /// Adds `cjson`, `cmsgpack`, `struct` and `bit` to `host`. The caller resets `json_settings` before each

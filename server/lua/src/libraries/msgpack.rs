@@ -1,67 +1,66 @@
 //! `cmsgpack`: packs and unpacks values in the format of lua-cmsgpack.
 
-use mlua::{Lua, MultiValue, Table, Value};
+use std::ops::ControlFlow;
 
-use super::errors::raised;
-use super::tables::{BYTES_MAX, RESULTS_MAX, list_length};
-use crate::end_check::{self, Steps};
+use mlua::Lua;
+
+use super::call::{BYTES_MAX, Call, Failure, Outcome, Table, Value, add_function, fail};
 use crate::errors::OWN_LIMIT;
 
 /// Deepest nesting of tables. Tables nested deeper are packed as nil.
 const DEPTH_MAX: usize = 16;
 
 /// Creates the library's table.
-pub fn library(lua: &Lua) -> mlua::Result<Table> {
+pub fn library(lua: &Lua) -> mlua::Result<mlua::Table> {
     let table = lua.create_table()?;
-    let pack = |lua: &Lua, values: MultiValue| {
-        if values.is_empty() {
-            return Err(raised(lua, "bad argument #0 to 'pack' (MessagePack pack needs input.)"));
+    add_function(lua, &table, "pack", |call, out| {
+        if call.count() == 0 {
+            return fail("bad argument #0 to 'pack' (MessagePack pack needs input.)");
         }
-        let mut bytes = Vec::new();
-        values.iter().try_for_each(|value| pack(value, &mut bytes, 0))?;
-        lua.create_string(bytes)
-    };
-    table.raw_set("pack", lua.create_function(pack)?)?;
-    let all = |lua: &Lua, text: mlua::LuaString| unpack(lua, &text.as_bytes(), 0, 0);
-    table.raw_set("unpack", lua.create_function(all)?)?;
-    let one = |lua: &Lua, (text, offset): (mlua::LuaString, Option<i64>)| {
-        unpack(lua, &text.as_bytes(), 1, offset.unwrap_or(0))
-    };
-    table.raw_set("unpack_one", lua.create_function(one)?)?;
-    let some = |lua: &Lua, (text, limit, offset): (mlua::LuaString, i64, Option<i64>)| {
-        unpack(lua, &text.as_bytes(), limit, offset.unwrap_or(0))
-    };
-    table.raw_set("unpack_limit", lua.create_function(some)?)?;
+        (1..=call.count()).try_for_each(|number| pack(call, call.argument(number), out, 0))?;
+        call.push(Value::Text(out));
+        Ok(())
+    })?;
+    let offset = |call: &Call<'_>, number| call.optional_number(number).unwrap_or(0.0) as i64;
+    add_function(lua, &table, "unpack", |call, _| unpack(call, 0, 0))?;
+    add_function(lua, &table, "unpack_one", move |call, _| unpack(call, 1, offset(call, 2)))?;
+    add_function(lua, &table, "unpack_limit", move |call, _| {
+        unpack(call, call.number(2) as i64, offset(call, 3))
+    })?;
     Ok(table)
 }
 
-/// Unpacks up to `limit` values from `offset` on. The first result is the offset of the rest, or -1 when
-/// nothing is left. If `limit` and `offset` are 0: unpacks all values, and returns no offset.
-fn unpack(lua: &Lua, text: &[u8], limit: i64, offset: i64) -> mlua::Result<MultiValue> {
+/// Unpacks up to `limit` values of the first argument, from `offset` on. The first result is the offset of
+/// the rest, or -1 when nothing is left. If `limit` and `offset` are 0: unpacks all values, and returns no
+/// offset.
+fn unpack(call: &mut Call<'_>, limit: i64, offset: i64) -> Outcome {
+    let text = call.text(1);
     let (Ok(limit), Ok(start)) = (usize::try_from(limit), usize::try_from(offset)) else {
-        let length = text.len();
-        let refusal = format!("Invalid request to unpack with offset of {offset} and limit of {length}.");
-        return Err(raised(lua, &refusal));
+        return fail(format!(
+            "Invalid request to unpack with offset of {offset} and limit of {}.",
+            text.len()
+        ));
     };
     let Some(bytes) = text.get(start..) else {
-        let refusal = format!("Start offset {offset} greater than input length {}.", text.len());
-        return Err(raised(lua, &refusal));
+        return fail(format!("Start offset {offset} greater than input length {}.", text.len()));
     };
     let wants_all = limit == 0 && start == 0;
-    let mut reader = Reader { bytes, steps: Steps::default() };
-    let mut values = Vec::new();
-    while !reader.bytes.is_empty() && (wants_all || values.len() < limit) {
-        if values.len() >= RESULTS_MAX {
-            return Err(raised(lua, "too many results to unpack"));
-        }
-        values.push(reader.value(lua, 0)?);
+    if !wants_all {
+        call.push(Value::Nil);
+    }
+    let (mut reader, mut count) = (Reader { bytes }, 0);
+    while !reader.bytes.is_empty() && (wants_all || count < limit) {
+        reader.push_value(call, 0)?;
+        count += 1;
     }
     if !wants_all {
-        let next = text.len() - reader.bytes.len();
-        let next = if reader.bytes.is_empty() { -1 } else { next as i64 };
-        values.insert(0, Value::Integer(next));
+        call.replace_first(if reader.bytes.is_empty() {
+            -1.0
+        } else {
+            (text.len() - reader.bytes.len()) as f64
+        });
     }
-    Ok(MultiValue::from_iter(values))
+    Ok(())
 }
 
 /// Writes a length in the shortest form: in the first byte if it is below `short.1`, otherwise as 8 bits (if
@@ -81,43 +80,46 @@ fn length(count: usize, short: (u8, usize), forms: [u8; 3], out: &mut Vec<u8>) {
     }
 }
 
-fn pack(value: &Value, out: &mut Vec<u8>, depth: usize) -> mlua::Result<()> {
+fn pack(call: &Call<'_>, value: Value<'_>, out: &mut Vec<u8>, depth: usize) -> Outcome {
     if out.len() > BYTES_MAX {
-        return Err(mlua::Error::RuntimeError("more than 512 MB cannot be packed".into()));
+        return fail("more than 512 MB cannot be packed");
     }
     match value {
-        Value::Boolean(truth) => out.push(0xc2 + u8::from(*truth)),
-        Value::Integer(number) => pack_integer(*number, out),
-        Value::Number(number) => pack_number(*number, out),
-        Value::String(text) => {
-            length(text.as_bytes().len(), (0xa0, 32), [0xd9, 0xda, 0xdb], out);
-            out.extend_from_slice(&text.as_bytes());
+        Value::Boolean(truth) => out.push(0xc2 + u8::from(truth)),
+        Value::Number(number) => pack_number(number, out),
+        Value::Text(text) => {
+            length(text.len(), (0xa0, 32), [0xd9, 0xda, 0xdb], out);
+            out.extend_from_slice(text);
         }
-        Value::Table(table) if depth < DEPTH_MAX => {
-            end_check::check()?;
-            if let Some(count) = list_length(table)? {
-                length(count, (0x90, 16), [0, 0xdc, 0xdd], out);
-                for index in 1..=count {
-                    pack(&table.raw_get::<Value>(index)?, out, depth + 1)?;
-                }
-                return Ok(());
-            }
-            length(table.pairs::<Value, Value>().count(), (0x80, 16), [0, 0xde, 0xdf], out);
-            for pair in table.pairs::<Value, Value>() {
-                let (key, value) = pair?;
-                pack(&key, out, depth + 1)?;
-                pack(&value, out, depth + 1)?;
-            }
-        }
+        Value::Table(table) if depth < DEPTH_MAX => pack_table(call, table, out, depth + 1)?,
         _ => out.push(0xc0),
     }
     Ok(())
 }
 
+/// Packs a table with the keys 1 to n and no others as a list, and any other as a map.
+fn pack_table(call: &Call<'_>, table: Table<'_>, out: &mut Vec<u8>, depth: usize) -> Outcome {
+    let (mut count, mut highest) = (0, 0);
+    call.pairs(table, |key, _| {
+        (count, highest) = (count + 1, highest.max(key.list_index().unwrap_or(usize::MAX)));
+        Ok(ControlFlow::Continue(()))
+    })?;
+    if let Some(elements) = i32::try_from(count).ok().filter(|_| count == highest) {
+        length(count, (0x90, 16), [0, 0xdc, 0xdd], out);
+        return call.elements(table, elements, |element| pack(call, element, out, depth));
+    }
+    length(count, (0x80, 16), [0, 0xde, 0xdf], out);
+    call.pairs(table, |key, value| {
+        pack(call, key, out, depth)?;
+        pack(call, value, out, depth).map(ControlFlow::Continue)
+    })
+}
+
 fn pack_number(number: f64, out: &mut Vec<u8>) {
-    const EXACT: f64 = (1u64 << 53) as f64;
-    if number.fract() == 0.0 && number.abs() <= EXACT {
-        return pack_integer(number as i64, out);
+    // The conversion saturates, and only 2^63 becomes `i64::MAX`.
+    let integer = number as i64;
+    if integer as f64 == number && integer < i64::MAX {
+        return pack_integer(integer, out);
     }
     if f64::from(number as f32) == number {
         out.push(0xca);
@@ -163,83 +165,75 @@ fn pack_integer(number: i64, out: &mut Vec<u8>) {
 
 struct Reader<'b> {
     bytes: &'b [u8],
-    steps: Steps,
 }
 
 impl<'b> Reader<'b> {
-    fn take(&mut self, lua: &Lua, count: usize) -> mlua::Result<&'b [u8]> {
-        let (taken, rest) =
-            self.bytes.split_at_checked(count).ok_or_else(|| raised(lua, "Missing bytes in input."))?;
-        self.bytes = rest;
-        Ok(taken)
+    fn take(&mut self, count: u64) -> Outcome<&'b [u8]> {
+        self.bytes.split_off(..count as usize).ok_or_else(|| Failure("Missing bytes in input.".into()))
     }
 
     /// Reads a big-endian number of `bytes` bytes.
-    fn number(&mut self, lua: &Lua, bytes: usize) -> mlua::Result<u64> {
-        Ok(self.take(lua, bytes)?.iter().fold(0, |sum, &byte| sum << 8 | u64::from(byte)))
+    fn number(&mut self, bytes: u64) -> Outcome<u64> {
+        Ok(self.take(bytes)?.iter().fold(0, |sum, &byte| sum << 8 | u64::from(byte)))
     }
 
-    fn value(&mut self, lua: &Lua, depth: usize) -> mlua::Result<Value> {
+    fn push_value(&mut self, call: &mut Call<'_>, depth: usize) -> Outcome {
         if depth > 128 {
-            return Err(raised(lua, &format!("the input is nested more than 128 deep, {OWN_LIMIT}")));
+            return fail(format!("the input is nested more than 128 deep, {OWN_LIMIT}"));
         }
-        self.steps.count()?;
-        let signed = |number: u64, bits: u32| Value::Integer((number << (64 - bits)) as i64 >> (64 - bits));
-        let kind = self.number(lua, 1)? as u8;
-        Ok(match kind {
-            0..=0x7f => Value::Integer(i64::from(kind)),
-            0xe0.. => Value::Integer(i64::from(kind as i8)),
-            0x80..=0x8f => self.map(lua, usize::from(kind & 0x0f), depth)?,
-            0x90..=0x9f => self.list(lua, usize::from(kind & 0x0f), depth)?,
-            0xa0..=0xbf => self.text(lua, usize::from(kind & 0x1f))?,
+        let kind = self.number(1)? as u8;
+        let value = match kind {
+            0..=0x7f | 0xe0.. => Value::Number((kind as i8).into()),
+            0x80..=0x8f => return self.push_map(call, (kind & 0x0f).into(), depth),
+            0x90..=0x9f => return self.push_list(call, (kind & 0x0f).into(), depth),
+            0xa0..=0xbf => Value::Text(self.take((kind & 0x1f).into())?),
             0xc0 => Value::Nil,
             0xc2 | 0xc3 => Value::Boolean(kind == 0xc3),
-            0xca => Value::Number(f64::from(f32::from_bits(self.number(lua, 4)? as u32))),
-            0xcb => Value::Number(f64::from_bits(self.number(lua, 8)?)),
-            0xcc..=0xce => Value::Integer(self.number(lua, 1 << (kind - 0xcc))? as i64),
-            0xcf => Value::Number(self.number(lua, 8)? as f64),
+            0xca => Value::Number(f32::from_bits(self.number(4)? as u32).into()),
+            0xcb => Value::Number(f64::from_bits(self.number(8)?)),
+            0xcc..=0xcf => Value::Number(self.number(1 << (kind - 0xcc))? as f64),
             0xd0..=0xd3 => {
                 let bytes = 1 << (kind - 0xd0);
-                signed(self.number(lua, bytes)?, 8 * bytes as u32)
+                let unused = 64 - 8 * bytes;
+                Value::Number(((self.number(bytes)? << unused) as i64 >> unused) as f64)
             }
-            0xd9..=0xdb => {
-                let count = self.number(lua, 1 << (kind - 0xd9))?;
-                self.text(lua, count as usize)?
-            }
-            0xc4..=0xc6 => {
-                let count = self.number(lua, 1 << (kind - 0xc4))?;
-                self.text(lua, count as usize)?
+            0xc4..=0xc6 | 0xd9..=0xdb => {
+                let count = self.number(1 << (kind - if kind < 0xd9 { 0xc4 } else { 0xd9 }))?;
+                Value::Text(self.take(count)?)
             }
             0xdc | 0xdd => {
-                let count = self.number(lua, 2 << (kind - 0xdc))?;
-                self.list(lua, count as usize, depth)?
+                let count = self.number(2 << (kind - 0xdc))?;
+                return self.push_list(call, count, depth);
             }
             0xde | 0xdf => {
-                let count = self.number(lua, 2 << (kind - 0xde))?;
-                self.map(lua, count as usize, depth)?
+                let count = self.number(2 << (kind - 0xde))?;
+                return self.push_map(call, count, depth);
             }
-            _ => return Err(raised(lua, "Bad data format in input.")),
-        })
+            _ => return fail("Bad data format in input."),
+        };
+        call.push(value);
+        Ok(())
     }
 
-    fn text(&mut self, lua: &Lua, count: usize) -> mlua::Result<Value> {
-        Ok(Value::String(lua.create_string(self.take(lua, count)?)?))
-    }
-
-    fn list(&mut self, lua: &Lua, count: usize, depth: usize) -> mlua::Result<Value> {
-        let table = lua.create_table()?;
-        for index in 1..=count {
-            table.raw_set(index, self.value(lua, depth + 1)?)?;
+    fn push_list(&mut self, call: &mut Call<'_>, count: u64, depth: usize) -> Outcome {
+        // No room is reserved: with nil among the elements, that would change the table's length.
+        call.push_table();
+        // A string has fewer bytes than this, so a greater count fails for lack of bytes.
+        for index in 1..=i32::try_from(count).unwrap_or(i32::MAX) {
+            self.push_value(call, depth + 1)?;
+            call.set_element(index);
         }
-        Ok(Value::Table(table))
+        Ok(())
     }
 
-    fn map(&mut self, lua: &Lua, count: usize, depth: usize) -> mlua::Result<Value> {
-        let table = lua.create_table()?;
+    fn push_map(&mut self, call: &mut Call<'_>, count: u64, depth: usize) -> Outcome {
+        // No room is reserved: that would change the order of the keys, which scripts see in Redis.
+        call.push_table();
         for _ in 0..count {
-            let (key, value) = (self.value(lua, depth + 1)?, self.value(lua, depth + 1)?);
-            table.raw_set(key, value)?;
+            self.push_value(call, depth + 1)?;
+            self.push_value(call, depth + 1)?;
+            call.set_field();
         }
-        Ok(Value::Table(table))
+        Ok(())
     }
 }

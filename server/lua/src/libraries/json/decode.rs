@@ -1,39 +1,41 @@
 //! `cjson.decode`. As in lua-cjson, strings are bytes and need not be UTF-8.
 
-use mlua::{Lua, Table, Value};
-
 use super::settings::Settings;
-use crate::end_check::Steps;
 use crate::errors::OWN_LIMIT;
-use crate::libraries::errors::raised;
+use crate::libraries::call::{Call, Outcome, Value, fail};
 
-/// Deepest nesting of lists and objects, whatever limit a script sets. Each open level holds a Lua reference,
-/// and the number of references is limited.
-const DEPTH_MAX: i64 = 1000;
+/// Deepest nesting of lists and objects, whatever limit a script sets. Each open level takes up to two places
+/// on Lua's stack, which is limited.
+const DEPTH_MAX: usize = 1000;
 
-/// Decodes a JSON text.
+/// Pushes the value of a JSON text. `unescaped` is scratch memory.
 ///
 /// # Errors
 /// When the text is not valid JSON, or lists and objects are nested too deeply.
-pub fn value(lua: &Lua, text: &[u8], settings: &Settings) -> mlua::Result<Value> {
+pub fn push(call: &mut Call<'_>, text: &[u8], settings: &Settings, unescaped: &mut Vec<u8>) -> Outcome {
     if text.len() >= 2 && text[..2].contains(&0) {
-        return Err(raised(lua, "JSON parser does not support UTF-16 or UTF-32"));
+        return fail("JSON parser does not support UTF-16 or UTF-32");
     }
-    let mut reader = Reader { lua, text, position: 0, settings };
-    let (token, position) = reader.next();
-    let value = reader.value(token, position)?;
+    let mut reader = Reader { text, position: 0, settings, unescaped };
+    reader.push_value(call)?;
     match reader.next() {
-        (Token::End, _) => Ok(value),
-        (token, position) => Err(reader.unexpected("the end", &token, position)),
+        (Token::End, _) => Ok(()),
+        (token, position) => unexpected("the end", token, position),
     }
 }
 
+fn unexpected<T>(wanted: &str, found: Token, position: usize) -> Outcome<T> {
+    fail(format!("Expected {wanted} but found {} at character {}", found.name(), position + 1))
+}
+
+#[derive(Clone, Copy)]
 enum Token {
     ObjectBegin,
     ObjectEnd,
     ListBegin,
     ListEnd,
-    Text(Vec<u8>),
+    /// A string, whose bytes are in [`Reader::unescaped`].
+    Text,
     Number(f64),
     Boolean(bool),
     Null,
@@ -45,13 +47,13 @@ enum Token {
 
 impl Token {
     /// The token's name in lua-cjson's error messages.
-    fn name(&self) -> &'static str {
+    fn name(self) -> &'static str {
         match self {
             Self::ObjectBegin => "T_OBJ_BEGIN",
             Self::ObjectEnd => "T_OBJ_END",
             Self::ListBegin => "T_ARR_BEGIN",
             Self::ListEnd => "T_ARR_END",
-            Self::Text(_) => "T_STRING",
+            Self::Text => "T_STRING",
             Self::Number(_) => "T_NUMBER",
             Self::Boolean(_) => "T_BOOLEAN",
             Self::Null => "T_NULL",
@@ -64,10 +66,11 @@ impl Token {
 }
 
 struct Reader<'t> {
-    lua: &'t Lua,
     text: &'t [u8],
     position: usize,
     settings: &'t Settings,
+    /// The bytes of the last string.
+    unescaped: &'t mut Vec<u8>,
 }
 
 impl Reader<'_> {
@@ -78,11 +81,6 @@ impl Reader<'_> {
 
     fn rest(&self) -> &[u8] {
         &self.text[self.position.min(self.text.len())..]
-    }
-
-    fn unexpected(&self, wanted: &str, found: &Token, position: usize) -> mlua::Error {
-        let text = format!("Expected {wanted} but found {} at character {}", found.name(), position + 1);
-        raised(self.lua, &text)
     }
 
     /// Returns the next token and its position. For an error in a string it is the position of the error.
@@ -136,11 +134,14 @@ impl Reader<'_> {
 
     fn quoted(&mut self) -> Token {
         self.position += 1;
-        let mut text = Vec::new();
+        self.unescaped.clear();
         loop {
+            let rest = &self.text[self.position..];
+            let plain = rest.iter().position(|byte| matches!(byte, b'"' | b'\\' | 0)).unwrap_or(rest.len());
+            self.unescaped.extend_from_slice(&rest[..plain]);
+            self.position += plain;
             match self.byte(self.position) {
                 b'"' => break,
-                0 => return Token::Error("unexpected end of string"),
                 b'\\' => {
                     let escaped = match self.byte(self.position + 1) {
                         sign @ (b'"' | b'\\' | b'/') => sign,
@@ -153,23 +154,20 @@ impl Reader<'_> {
                             let Some((letter, length)) = self.unicode() else {
                                 return Token::Error("invalid unicode escape code");
                             };
-                            text.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
+                            self.unescaped.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
                             self.position += length;
                             continue;
                         }
                         _ => return Token::Error("invalid escape code"),
                     };
-                    text.push(escaped);
+                    self.unescaped.push(escaped);
                     self.position += 2;
                 }
-                byte => {
-                    text.push(byte);
-                    self.position += 1;
-                }
+                _ => return Token::Error("unexpected end of string"),
             }
         }
         self.position += 1;
-        Token::Text(text)
+        Token::Text
     }
 
     /// Reads a `\uXXXX` escape, or a surrogate pair of them. Returns the character and the number of input
@@ -190,107 +188,87 @@ impl Reader<'_> {
         char::decode_utf16(both).next()?.ok().map(|letter| (letter, 12))
     }
 
-    /// Reads the value that begins with this token. Keeps the open lists and objects in a vector and not on
-    /// the worker's stack, so their nesting cannot exhaust the stack.
-    fn value(&mut self, mut token: Token, mut position: usize) -> mlua::Result<Value> {
-        let mut open: Vec<Open> = Vec::new();
-        let mut steps = Steps::default();
+    /// Reads a value and pushes it. The open lists and objects are on Lua's stack and not on the worker's, so
+    /// their nesting cannot exhaust the latter.
+    fn push_value(&mut self, call: &mut Call<'_>) -> Outcome {
+        /// Stands in `next_indexes` for an object. The name of its next field is on Lua's stack.
+        const OBJECT: i32 = 0;
+        // For each open list, the index of its next element.
+        let (mut next_indexes, mut depth) = ([OBJECT; DEPTH_MAX], 0);
+        let (mut token, mut position) = self.next();
         'values: loop {
-            steps.count()?;
-            let mut value = match token {
-                Token::Text(text) => Value::String(self.lua.create_string(text)?),
-                Token::Number(number) => Value::Number(number),
-                Token::Boolean(truth) => Value::Boolean(truth),
-                Token::Null => Value::NULL,
+            match token {
+                Token::Text => call.push(Value::Text(self.unescaped)),
+                Token::Number(number) => call.push(Value::Number(number)),
+                Token::Boolean(truth) => call.push(Value::Boolean(truth)),
+                Token::Null => call.push(Value::Null),
                 Token::ObjectBegin | Token::ListBegin => {
-                    self.check_depth(open.len() as i64 + 1)?;
-                    let (is_list, table) = (matches!(token, Token::ListBegin), self.lua.create_table()?);
-                    let (first, first_position) = self.next();
-                    match first {
-                        Token::ListEnd if is_list => Value::Table(table),
-                        Token::ObjectEnd if !is_list => Value::Table(table),
-                        first if is_list => {
-                            open.push(Open { table, next: Next::Index(1) });
-                            (token, position) = (first, first_position);
-                            continue 'values;
+                    self.check_depth(depth + 1)?;
+                    call.push_table();
+                    let is_list = matches!(token, Token::ListBegin);
+                    (token, position) = self.next();
+                    if !matches!((is_list, token), (true, Token::ListEnd) | (false, Token::ObjectEnd)) {
+                        next_indexes[depth] = if is_list { 1 } else { OBJECT };
+                        depth += 1;
+                        if !is_list {
+                            (token, position) = self.push_name(call, token, position)?;
                         }
-                        first => {
-                            let name = self.name(first, first_position)?;
-                            open.push(Open { table, next: Next::Field(name) });
-                            (token, position) = self.next();
-                            continue 'values;
-                        }
-                    }
-                }
-                other => return Err(self.unexpected("value", &other, position)),
-            };
-            // The value belongs to the innermost open list or object. If that container ends here, it becomes
-            // the next value for its own parent.
-            loop {
-                let Some(Open { table, next }) = open.last_mut() else { return Ok(value) };
-                match next {
-                    Next::Index(index) => {
-                        table.raw_set(*index, value)?;
-                        *index += 1;
-                    }
-                    Next::Field(name) => table.raw_set(self.lua.create_string(name)?, value)?,
-                }
-                let is_list = matches!(next, Next::Index(_));
-                match self.next() {
-                    (Token::Comma, _) => {
-                        if let Next::Field(name) = next {
-                            let (token, position) = self.next();
-                            *name = self.name(token, position)?;
-                        }
-                        (token, position) = self.next();
                         continue 'values;
                     }
-                    (Token::ListEnd, _) if is_list => {}
-                    (Token::ObjectEnd, _) if !is_list => {}
+                }
+                other => return unexpected("value", other, position),
+            }
+            // The value belongs to the innermost open list or object. If that container ends here, it becomes
+            // the next value for its own parent.
+            while let Some(next_index) = next_indexes[..depth].last_mut() {
+                let is_list = *next_index != OBJECT;
+                if is_list {
+                    call.set_element(*next_index);
+                    *next_index += 1;
+                } else {
+                    call.set_field();
+                }
+                match self.next() {
+                    (Token::Comma, _) => {
+                        (token, position) = self.next();
+                        if !is_list {
+                            (token, position) = self.push_name(call, token, position)?;
+                        }
+                        continue 'values;
+                    }
+                    (Token::ListEnd, _) if is_list => depth -= 1,
+                    (Token::ObjectEnd, _) if !is_list => depth -= 1,
                     (other, position) => {
                         let wanted = if is_list { "comma or array end" } else { "comma or object end" };
-                        return Err(self.unexpected(wanted, &other, position));
+                        return unexpected(wanted, other, position);
                     }
                 }
-                value = Value::Table(open.pop().expect("it was the last one").table);
             }
-        }
-    }
-
-    /// Reads a field's name, which is `token`, and the colon after it.
-    fn name(&mut self, token: Token, position: usize) -> mlua::Result<Vec<u8>> {
-        let Token::Text(name) = token else {
-            return Err(self.unexpected("object key string", &token, position));
-        };
-        match self.next() {
-            (Token::Colon, _) => Ok(name),
-            (other, position) => Err(self.unexpected("colon", &other, position)),
-        }
-    }
-
-    fn check_depth(&self, depth: i64) -> mlua::Result<()> {
-        if depth <= self.settings.decode_depth_max.min(DEPTH_MAX) {
             return Ok(());
         }
-        let mut text =
-            format!("Found too many nested data structures ({depth}) at character {}", self.position);
-        if depth <= self.settings.decode_depth_max {
-            text = format!("{text}, {OWN_LIMIT}");
-        }
-        Err(raised(self.lua, &text))
     }
-}
 
-/// A list or an object that is not complete yet.
-struct Open {
-    table: Table,
-    next: Next,
-}
+    /// Pushes a field's name, which is `token`, and reads the colon after it. Returns the first token of the
+    /// field's value.
+    fn push_name(&mut self, call: &mut Call<'_>, token: Token, position: usize) -> Outcome<(Token, usize)> {
+        if !matches!(token, Token::Text) {
+            return unexpected("object key string", token, position);
+        }
+        call.push(Value::Text(self.unescaped));
+        match self.next() {
+            (Token::Colon, _) => Ok(self.next()),
+            (other, position) => unexpected("colon", other, position),
+        }
+    }
 
-/// Where the next value of an open list or object goes.
-enum Next {
-    Index(i64),
-    Field(Vec<u8>),
+    fn check_depth(&self, depth: usize) -> Outcome {
+        let is_allowed = depth as i64 <= self.settings.decode_depth_max;
+        if is_allowed && depth <= DEPTH_MAX {
+            return Ok(());
+        }
+        let text = format!("Found too many nested data structures ({depth}) at character {}", self.position);
+        fail(if is_allowed { format!("{text}, {OWN_LIMIT}") } else { text })
+    }
 }
 
 /// Whether the text begins with a number that C's `strtod` reads, but that is not valid JSON.

@@ -10,6 +10,7 @@ use std::rc::Rc;
 
 use mlua::{IntoLuaMulti, Lua, MultiValue, Table, Value};
 
+use super::call::{self, Call, Outcome, add_function, fail};
 use super::errors::{raised, type_name};
 use settings::Invalid;
 
@@ -22,23 +23,17 @@ pub fn library(lua: &Lua, settings: &Rc<Cell<Settings>>) -> mlua::Result<Table> 
     table.raw_set("_NAME", "cjson")?;
     table.raw_set("_VERSION", "2.1.0")?;
     let own = settings.clone();
-    let encode = move |lua: &Lua, args: MultiValue| {
-        let value = only(lua, "encode", args)?;
-        encode::text(lua, &value, &own.get()).and_then(|text| lua.create_string(text))
-    };
-    table.raw_set("encode", lua.create_function(encode)?)?;
+    add_function(lua, &table, "encode", move |call, out| {
+        check_one_argument(call, "encode")?;
+        encode::write(call, call.argument(1), &own.get(), out)?;
+        call.push(call::Value::Text(out));
+        Ok(())
+    })?;
     let own = settings.clone();
-    let decode = move |lua: &Lua, args: MultiValue| {
-        let text = match only(lua, "decode", args)? {
-            Value::String(text) => text,
-            other => {
-                let number = lua.coerce_string(other.clone())?;
-                number.ok_or_else(|| not_a("string", lua, "decode", 1, &other))?
-            }
-        };
-        decode::value(lua, &text.as_bytes(), &own.get())
-    };
-    table.raw_set("decode", lua.create_function(decode)?)?;
+    add_function(lua, &table, "decode", move |call, unescaped| {
+        check_one_argument(call, "decode")?;
+        decode::push(call, call.text(1), &own.get(), unescaped)
+    })?;
     for (name, args_max, choose) in SETTING_FUNCTIONS {
         let own = settings.clone();
         let run = move |lua: &Lua, args: MultiValue| {
@@ -143,11 +138,11 @@ impl SettingArguments<'_> {
     }
 }
 
-fn only(lua: &Lua, name: &str, args: MultiValue) -> mlua::Result<Value> {
-    let mut args = args.into_vec();
-    match (args.pop(), args.is_empty()) {
-        (Some(word), true) => Ok(word),
-        _ => Err(bad_argument(lua, name, 1, "expected 1 argument")),
+fn check_one_argument(call: &Call<'_>, name: &str) -> Outcome {
+    if call.count() == 1 {
+        Ok(())
+    } else {
+        fail(format!("bad argument #1 to '{name}' (expected 1 argument)"))
     }
 }
 

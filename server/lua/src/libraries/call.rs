@@ -1,0 +1,359 @@
+//! A call of a library function, on Lua's C interface. mlua's safe interface copies each value through a
+//! second stack and protects each allocation with a call of its own: cjson, cmsgpack and struct took three to
+//! five times as long as in Redis that way.
+//!
+//! Lua raises errors by `longjmp`, which skips destructors, and most methods of [`Call`] can raise one. So a
+//! library function owns no heap memory: it builds texts in the buffer that it is lent, and a [`Failure`] is
+//! only ever on its way out.
+
+#![expect(unsafe_code, reason = "the safe way takes much longer; see the module")]
+
+use std::cell::{Cell, UnsafeCell};
+use std::ffi::{CStr, c_int};
+use std::marker::PhantomData;
+use std::ops::ControlFlow;
+use std::rc::Rc;
+
+use mlua::ffi::{self, lua_State};
+use mlua::{LightUserData, Lua};
+
+use crate::lua_stack::{push_string, string_at};
+
+/// Largest output that a library produces from one value, in bytes. The text for a table that contains itself
+/// several times would never end.
+pub const BYTES_MAX: usize = 512 << 20;
+/// Number of values after which a function checks whether the script must end.
+const STEPS_PER_CHECK: u32 = 1024;
+
+thread_local! {
+    static BUFFER: UnsafeCell<Vec<u8>> = const { UnsafeCell::new(Vec::new()) };
+}
+
+/// The text of an error. The script gets it after its own name and line.
+pub struct Failure(pub String);
+
+/// What a library function returns.
+pub type Outcome<T = ()> = Result<T, Failure>;
+
+/// Fails with this text.
+pub fn fail<T>(text: impl Into<String>) -> Outcome<T> {
+    Err(Failure(text.into()))
+}
+
+/// A value that stays on Lua's stack during `'s`.
+#[derive(Clone, Copy)]
+pub enum Value<'s> {
+    Nil,
+    /// `cjson.null`
+    Null,
+    Boolean(bool),
+    Number(f64),
+    Text(&'s [u8]),
+    Table(Table<'s>),
+    /// Any other value, with the name of its type.
+    Other(&'static str),
+}
+
+impl Value<'_> {
+    /// The name of the value's type in Lua's error messages.
+    pub fn type_name(self) -> &'static str {
+        match self {
+            Self::Nil => "nil",
+            Self::Null => "userdata",
+            Self::Boolean(_) => "boolean",
+            Self::Number(_) => "number",
+            Self::Text(_) => "string",
+            Self::Table(_) => "table",
+            Self::Other(name) => name,
+        }
+    }
+
+    /// The value as an index of a list. `None` when it is not a positive integer.
+    pub fn list_index(self) -> Option<usize> {
+        let Self::Number(number) = self else { return None };
+        Some(number as usize).filter(|&index| index > 0 && index as f64 == number)
+    }
+}
+
+/// The position of a table on Lua's stack.
+#[derive(Clone, Copy)]
+pub struct Table<'s>(c_int, PhantomData<&'s ()>);
+
+/// The arguments of a call, and the values that it has pushed. Those that are left at its end are its
+/// results. The arguments stay on the stack during `'c`.
+pub struct Call<'c> {
+    state: *mut lua_State,
+    arguments: c_int,
+    pushed: c_int,
+    steps: Cell<u32>,
+    lifetime: PhantomData<&'c ()>,
+}
+
+/// Adds a function to a library. `run` gets the call and an empty buffer.
+pub fn add_function<F>(lua: &Lua, library: &mlua::Table, name: &str, run: F) -> mlua::Result<()>
+where
+    F: Fn(&mut Call<'_>, &mut Vec<u8>) -> Outcome + 'static,
+{
+    let run = Rc::new(run);
+    let upvalues = (LightUserData(Rc::as_ptr(&run).cast_mut().cast()), lua.create_any_userdata(run)?);
+    // SAFETY: both upvalues are on the stack. The second keeps alive what the first points to.
+    let push = |state| unsafe { ffi::lua_pushcclosure(state, enter::<F>, 2) };
+    // SAFETY: the closure uses the state only while it runs, and has nothing to drop.
+    library.raw_set(name, unsafe { lua.exec_raw::<mlua::Function>(upvalues, push) }?)
+}
+
+/// Frees the libraries' buffer if it has grown large. Call this after a script, which may have ended in the
+/// middle of a library function.
+pub fn free_large_buffer() {
+    const KEPT_BYTES: usize = 64 << 10;
+    // SAFETY: the only other reference is made by `enter`, whose functions never call this one.
+    let buffer = unsafe { &mut *BUFFER.with(UnsafeCell::get) };
+    if buffer.capacity() > KEPT_BYTES {
+        *buffer = Vec::new();
+    }
+}
+
+/// The C function behind each library function.
+unsafe extern "C-unwind" fn enter<F>(state: *mut lua_State) -> c_int
+where
+    F: Fn(&mut Call<'_>, &mut Vec<u8>) -> Outcome,
+{
+    // SAFETY: `add_function` made the upvalue. No script code runs during a library function, so there is no
+    // second reference to the buffer. The failure is dropped before Lua is called again.
+    unsafe {
+        let run = &*ffi::lua_touserdata(state, ffi::lua_upvalueindex(1)).cast::<F>();
+        let buffer = &mut *BUFFER.with(UnsafeCell::get);
+        buffer.clear();
+        let arguments = ffi::lua_gettop(state);
+        let mut call = Call { state, arguments, pushed: 0, steps: Cell::new(0), lifetime: PhantomData };
+        match run(&mut call, buffer) {
+            Ok(()) => return call.pushed,
+            Err(Failure(text)) => *buffer = text.into_bytes(),
+        }
+        ffi::lua_settop(state, 0);
+        ffi::luaL_where(state, 1);
+        push_string(state, buffer);
+        ffi::lua_concat(state, 2);
+        ffi::lua_error(state)
+    }
+}
+
+impl<'c> Call<'c> {
+    /// Number of arguments.
+    pub fn count(&self) -> usize {
+        self.arguments as usize
+    }
+
+    /// The position of an argument, counted from 1. The stack has no value there if the argument is missing.
+    fn position(&self, number: usize) -> c_int {
+        if (1..=self.count()).contains(&number) {
+            return number as c_int;
+        }
+        // Lua's error for a missing argument names this position, so nothing may be pushed yet.
+        assert_eq!(self.pushed, 0, "arguments are read before results are pushed");
+        self.make_room(1);
+        self.arguments + 1
+    }
+
+    /// An argument, counted from 1.
+    pub fn argument(&self, number: usize) -> Value<'c> {
+        // SAFETY: no method removes an argument from the stack.
+        if number > self.count() { Value::Nil } else { unsafe { self.value_at(self.position(number)) } }
+    }
+
+    /// An argument that is a number, or the text of one. Otherwise raises Lua's own error.
+    pub fn number(&self, number: usize) -> f64 {
+        // SAFETY: the position is within the stack.
+        unsafe { ffi::luaL_checknumber(self.state, self.position(number)) }
+    }
+
+    /// As [`Self::number`]; `None` when the argument is missing or nil.
+    pub fn optional_number(&self, number: usize) -> Option<f64> {
+        (!matches!(self.argument(number), Value::Nil)).then(|| self.number(number))
+    }
+
+    /// An argument that is a string or a number. Otherwise raises Lua's own error.
+    pub fn text(&self, number: usize) -> &'c [u8] {
+        let mut length = 0;
+        // SAFETY: the position is within the stack. A number is replaced there by its text, and Lua does not
+        // move strings.
+        unsafe {
+            let bytes = ffi::luaL_checklstring(self.state, self.position(number), &raw mut length);
+            std::slice::from_raw_parts(bytes.cast(), length)
+        }
+    }
+
+    /// # Safety
+    /// `position` is positive, and its value stays on the stack during `'s`.
+    unsafe fn value_at<'s>(&self, position: c_int) -> Value<'s> {
+        // SAFETY: each function reads a value of the type that it expects.
+        unsafe {
+            match ffi::lua_type(self.state, position) {
+                ffi::LUA_TNIL => Value::Nil,
+                ffi::LUA_TBOOLEAN => Value::Boolean(ffi::lua_toboolean(self.state, position) != 0),
+                ffi::LUA_TNUMBER => Value::Number(ffi::lua_tonumber(self.state, position)),
+                ffi::LUA_TSTRING => Value::Text(string_at(self.state, position)),
+                ffi::LUA_TTABLE => Value::Table(Table(position, PhantomData)),
+                ffi::LUA_TLIGHTUSERDATA if ffi::lua_touserdata(self.state, position).is_null() => Value::Null,
+                ffi::LUA_TFUNCTION => Value::Other("function"),
+                ffi::LUA_TTHREAD => Value::Other("thread"),
+                _ => Value::Other("userdata"),
+            }
+        }
+    }
+
+    /// Raises an error if the stack cannot take this many more values. It takes 8000 in all.
+    fn make_room(&self, values: c_int) {
+        const WHY: &CStr = c"too many results to unpack";
+        // SAFETY: the state is the running one.
+        unsafe { ffi::luaL_checkstack(self.state, values, WHY.as_ptr()) }
+    }
+
+    /// Counts a step of a loop that can take long. Now and then raises an error if the script must end. Each
+    /// value that is read from a table or pushed counts by itself.
+    #[inline]
+    pub fn step(&self) {
+        self.steps.set(self.steps.get().wrapping_add(1));
+        if self.steps.get().is_multiple_of(STEPS_PER_CHECK) {
+            self.check_end();
+        }
+    }
+
+    #[cold]
+    fn check_end(&self) {
+        self.make_room(1);
+        // SAFETY: there is room for one value, and the stack is left as it was.
+        unsafe {
+            push_string(self.state, crate::CHECK_END.as_bytes());
+            match ffi::lua_rawget(self.state, ffi::LUA_REGISTRYINDEX) {
+                ffi::LUA_TFUNCTION => ffi::lua_call(self.state, 0, 0),
+                _ => ffi::lua_pop(self.state, 1),
+            }
+        }
+    }
+
+    /// Calls `visit` with each key of a table and its value, until it breaks.
+    pub fn pairs(
+        &self,
+        table: Table<'_>,
+        mut visit: impl FnMut(Value<'_>, Value<'_>) -> Outcome<ControlFlow<()>>,
+    ) -> Outcome {
+        self.make_room(2);
+        // SAFETY: there is room for key and value. They stay during `visit`, which cannot change the stack
+        // below them or a table, because that takes `&mut self`.
+        unsafe {
+            let top = ffi::lua_gettop(self.state);
+            let mut flow = Ok(ControlFlow::Continue(()));
+            ffi::lua_pushnil(self.state);
+            while matches!(flow, Ok(ControlFlow::Continue(()))) && ffi::lua_next(self.state, table.0) != 0 {
+                self.step();
+                flow = visit(self.value_at(top + 1), self.value_at(top + 2));
+                ffi::lua_settop(self.state, top + 1);
+            }
+            ffi::lua_settop(self.state, top);
+            flow.map(drop)
+        }
+    }
+
+    /// Calls `visit` with the elements 1 to `length` of a table, including those that are nil.
+    pub fn elements(
+        &self,
+        table: Table<'_>,
+        length: c_int,
+        mut visit: impl FnMut(Value<'_>) -> Outcome,
+    ) -> Outcome {
+        self.make_room(1);
+        // SAFETY: as in `pairs`.
+        unsafe {
+            let top = ffi::lua_gettop(self.state);
+            (1..=length).try_for_each(|index| {
+                self.step();
+                ffi::lua_rawgeti(self.state, table.0, index.into());
+                let outcome = visit(self.value_at(top + 1));
+                ffi::lua_settop(self.state, top);
+                outcome
+            })
+        }
+    }
+
+    /// Pushes a value.
+    ///
+    /// # Panics
+    /// For a table or `Other`.
+    #[inline]
+    pub fn push(&mut self, value: Value<'_>) {
+        self.begin_push();
+        // SAFETY: there is room for it.
+        unsafe {
+            match value {
+                Value::Nil => ffi::lua_pushnil(self.state),
+                Value::Null => ffi::lua_pushlightuserdata(self.state, std::ptr::null_mut()),
+                Value::Boolean(truth) => ffi::lua_pushboolean(self.state, truth.into()),
+                Value::Number(number) => ffi::lua_pushnumber(self.state, number),
+                Value::Text(text) => push_string(self.state, text),
+                Value::Table(_) | Value::Other(_) => unreachable!("only simple values are pushed"),
+            }
+        }
+    }
+
+    /// Pushes an empty table.
+    pub fn push_table(&mut self) {
+        self.begin_push();
+        // SAFETY: there is room for it.
+        unsafe { ffi::lua_createtable(self.state, 0, 0) }
+    }
+
+    #[inline]
+    fn begin_push(&mut self) {
+        self.step();
+        // Lua gives every C function this much room.
+        if self.pushed >= ffi::LUA_MINSTACK {
+            self.make_room(1);
+        }
+        self.pushed += 1;
+    }
+
+    /// Takes `values` off the count of pushed values, after a check that a pushed table lies below them.
+    fn take_for_table(&mut self, values: c_int) {
+        // SAFETY: the position is among the pushed values.
+        let is_table = self.pushed > values && unsafe { ffi::lua_istable(self.state, -values - 1) } != 0;
+        assert!(is_table, "a table is pushed before its contents");
+        self.pushed -= values;
+    }
+
+    /// Moves the last pushed value into the table that was pushed before it.
+    pub fn set_element(&mut self, index: c_int) {
+        self.take_for_table(1);
+        // SAFETY: the table and the value are there.
+        unsafe { ffi::lua_rawseti(self.state, -2, index.into()) }
+    }
+
+    /// Moves the last two pushed values, a key and its value, into the table that was pushed before them.
+    pub fn set_field(&mut self) {
+        self.take_for_table(2);
+        // SAFETY: the table and both values are there.
+        unsafe { ffi::lua_rawset(self.state, -3) }
+    }
+
+    /// Removes the last pushed value. `None` when there is none, or it is not a number.
+    pub fn pop_number(&mut self) -> Option<f64> {
+        if self.pushed == 0 {
+            return None;
+        }
+        // SAFETY: the value is there, and a number is copied before it is removed.
+        let value = unsafe { self.value_at(self.arguments + self.pushed) };
+        self.pushed -= 1;
+        // SAFETY: it is not an argument.
+        unsafe { ffi::lua_pop(self.state, 1) };
+        if let Value::Number(number) = value { Some(number) } else { None }
+    }
+
+    /// Replaces the first pushed value by a number.
+    pub fn replace_first(&mut self, number: f64) {
+        assert!(self.pushed > 0, "a value is pushed before it is replaced");
+        self.push(Value::Number(number));
+        self.pushed -= 1;
+        // SAFETY: the position is that of a pushed value.
+        unsafe { ffi::lua_replace(self.state, self.arguments + 1) }
+    }
+}
