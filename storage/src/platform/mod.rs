@@ -28,6 +28,8 @@ pub mod heap;
 pub mod panics;
 /// Random bytes and ids.
 pub mod random;
+/// Wide vector instructions, where the processor has them.
+pub mod vectors;
 /// Threads.
 pub mod threads;
 /// Locks that are held during long work.

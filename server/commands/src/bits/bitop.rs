@@ -4,6 +4,7 @@ use foldhash::{HashMap, HashMapExt};
 use holdfast_protocol::command_table::arguments::is;
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_storage::mutation::{DeleteReason, Expiry, Mutation};
+use holdfast_storage::platform::vectors::with_wide_vectors;
 use holdfast_storage::types::StringRef;
 
 use crate::context::{CommandResult, DataContext, TypedValues};
@@ -80,7 +81,7 @@ impl Operation {
 
 /// Combines `other` into `block` with `rule`, byte by byte. Bytes beyond the end of `other` are unchanged.
 fn merge(block: &mut [u8], other: &[u8], rule: impl Fn(u8, u8) -> u8) {
-    block.iter_mut().zip(other).for_each(|(byte, other)| *byte = rule(*byte, *other));
+    with_wide_vectors(|| block.iter_mut().zip(other).for_each(|(byte, other)| *byte = rule(*byte, *other)));
 }
 
 /// `BITOP AND|OR|XOR|NOT|DIFF|DIFF1|ANDOR|ONE destination key [key …]`

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use holdfast_protocol::command_table::arguments::{integer, is};
 use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_storage::platform::vectors::with_wide_vectors;
 
 use crate::context::{CommandResult, DataContext, TypedValues};
 
@@ -105,7 +106,8 @@ fn parts(range: Range<usize>) -> (Range<usize>, Range<usize>, Range<usize>) {
 fn count(bytes: &[u8], range: Range<usize>) -> usize {
     let (head, whole, tail) = parts(range);
     let (words, rest) = bytes[whole].as_chunks::<8>();
-    let in_words: usize = words.iter().map(|word| u64::from_ne_bytes(*word).count_ones() as usize).sum();
+    let in_words: usize =
+        with_wide_vectors(|| words.iter().map(|word| u64::from_ne_bytes(*word).count_ones() as usize).sum());
     let in_rest: usize = rest.iter().map(|byte| byte.count_ones() as usize).sum();
     in_words + in_rest + head.chain(tail).filter(|index| is_set(bytes, *index)).count()
 }

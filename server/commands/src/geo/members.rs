@@ -87,9 +87,22 @@ pub fn geodist(context: &mut DataContext<'_, '_>) -> CommandResult {
 pub fn reply_position(reply: &mut ReplyWriter<'_>, position: GeoPosition) {
     reply.array(2);
     for degrees in [position.longitude, position.latitude] {
-        let text = format!("{degrees:.17}");
+        let text = with_17_decimals(degrees);
         reply.double_text(text.trim_end_matches('0').trim_end_matches('.').as_bytes());
     }
+}
+
+/// As `format!("{degrees:.17}")`, which computes with numbers of a thousand bits. `degrees` is at most 180.
+fn with_17_decimals(degrees: f64) -> String {
+    const SCALE: u128 = 10u128.pow(17);
+    // The magnitude is `mantissa / 2^shift`. With a greater shift it rounds to 0 all the same.
+    let bits = degrees.abs().to_bits();
+    let (mantissa, shift) = (bits & ((1 << 52) - 1) | 1 << 52, (1075 - (bits >> 52)).min(120));
+    let exact = u128::from(mantissa) * SCALE;
+    // Ties go to the even number.
+    let rounded = ((exact + (1 << (shift - 1)) - 1 + (exact >> shift & 1)) >> shift) as u64;
+    let sign = if degrees.is_sign_negative() { "-" } else { "" };
+    format!("{sign}{}.{:017}", rounded / SCALE as u64, rounded % SCALE as u64)
 }
 
 /// Writes a distance with four digits after the decimal point, always as a string.
@@ -97,4 +110,19 @@ pub fn reply_distance(reply: &mut ReplyWriter<'_>, distance: f64) {
     let ten_thousandths = (distance * 10_000.0).round_ties_even() as u64;
     let (whole, rest) = (ten_thousandths / 10_000, ten_thousandths % 10_000);
     reply.bulk(format!("{whole}.{rest:04}").as_bytes());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn degrees_are_rounded_as_the_standard_library_rounds_them() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        let random = (0..20_000).map(|round| (rng.f64() - 0.5) * 360.0 / 2f64.powi(round % 80));
+        let ties = (0..100).map(|number| f64::from(number) / f64::from(1 << 18));
+        for degrees in random.chain(ties).chain([180.0, -180.0, -0.0]) {
+            assert_eq!(with_17_decimals(degrees), format!("{degrees:.17}"));
+        }
+    }
 }

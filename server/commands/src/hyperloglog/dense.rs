@@ -1,6 +1,7 @@
 //! The dense form: six bits for each register, the lowest bits first. So four registers take three bytes.
 
-use super::estimate::Histogram;
+use holdfast_storage::platform::vectors::with_wide_vectors;
+
 use super::registers::{REGISTERS, Registers};
 
 /// Size of all registers in bytes.
@@ -8,13 +9,16 @@ pub const BYTES: usize = REGISTERS * 6 / 8;
 
 const MASK: u32 = 0x3f;
 
+#[inline(always)]
 fn joined([low, middle, high]: [u8; 3]) -> u32 {
     u32::from_le_bytes([low, middle, high, 0])
 }
 
+/// The four ranks of three bytes. They are moved within one word, which the compiler can vectorise.
+#[inline(always)]
 fn of_group(group: [u8; 3]) -> [u8; 4] {
-    let joined = joined(group);
-    [0, 6, 12, 18].map(|shift| (joined >> shift & MASK) as u8)
+    let word = joined(group);
+    (word & MASK | word << 2 & MASK << 8 | word << 4 & MASK << 16 | word << 6 & MASK << 24).to_le_bytes()
 }
 
 /// The rank of one register.
@@ -30,24 +34,27 @@ pub fn set_rank(bytes: &mut [u8], index: usize, rank: u8) {
     *group = [low, middle, high];
 }
 
-/// All ranks, in order.
-pub fn ranks(bytes: &[u8]) -> impl Iterator<Item = u8> {
-    bytes.as_chunks::<3>().0.iter().flat_map(|group| of_group(*group))
+/// Raises each of `registers` to the rank that it has in `bytes`, if that is higher.
+pub fn merge_into(bytes: &[u8], registers: &mut Registers) {
+    let mut ranks = [0; REGISTERS];
+    with_wide_vectors(|| {
+        for (ranks, group) in ranks.as_chunks_mut().0.iter_mut().zip(bytes.as_chunks().0) {
+            *ranks = of_group(*group);
+        }
+    });
+    with_wide_vectors(|| {
+        registers.iter_mut().zip(&ranks).for_each(|(known, rank)| *known = *rank.max(known))
+    });
 }
 
-/// Number of registers with each rank.
-pub fn histogram(bytes: &[u8]) -> Histogram {
-    let mut histogram = [0; 64];
-    for group in bytes.as_chunks::<3>().0 {
-        of_group(*group).iter().for_each(|rank| histogram[usize::from(*rank)] += 1);
-    }
-    histogram
-}
-
-/// Appends all registers to `bytes`.
-pub fn append(registers: &Registers, bytes: &mut Vec<u8>) {
-    for ranks in registers.as_chunks::<4>().0 {
-        let joined = ranks.iter().rev().fold(0, |joined, rank| joined << 6 | u32::from(*rank));
-        bytes.extend_from_slice(&joined.to_le_bytes()[..3]);
-    }
+/// Writes all registers to `bytes`.
+pub fn write(registers: &Registers, bytes: &mut [u8]) {
+    with_wide_vectors(|| {
+        for (group, ranks) in bytes.as_chunks_mut().0.iter_mut().zip(registers.as_chunks().0) {
+            let word = u32::from_le_bytes(*ranks);
+            let joined =
+                word & MASK | word >> 2 & MASK << 6 | word >> 4 & MASK << 12 | word >> 6 & MASK << 18;
+            *group = [joined as u8, (joined >> 8) as u8, (joined >> 16) as u8];
+        }
+    });
 }

@@ -11,9 +11,12 @@ pub type Histogram = [u32; 64];
 
 /// The estimated count for these registers.
 pub fn of_registers(registers: &Registers) -> u64 {
-    let mut histogram = [0; 64];
-    registers.iter().for_each(|rank| histogram[usize::from(*rank)] += 1);
-    of_histogram(&histogram)
+    // Most registers have one of a few ranks. With a single histogram each increment would wait for the last.
+    let mut parts = [[0; 64]; 4];
+    for ranks in registers.as_chunks::<4>().0 {
+        parts.iter_mut().zip(ranks).for_each(|(part, rank)| part[usize::from(rank % 64)] += 1);
+    }
+    of_histogram(&std::array::from_fn(|rank| parts.iter().map(|part| part[rank]).sum()))
 }
 
 /// The estimated count for registers with these ranks.

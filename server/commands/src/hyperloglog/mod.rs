@@ -131,10 +131,12 @@ pub fn pfmerge(context: &mut DataContext<'_, '_>) -> CommandResult {
     let (registers, is_dense) = merged(data, &arguments[1..])?;
     let mut sketch = data.string(destination)?.map_or_else(|| Ok(Sketch::empty()), Sketch::read)?;
     if is_dense {
-        sketch.make_dense()?;
-    }
-    for (index, &rank) in registers.iter().enumerate().filter(|(_, rank)| **rank > 0) {
-        sketch.raise(index, rank)?;
+        // The destination's own registers are among the merged ones.
+        sketch.set_dense(&registers);
+    } else {
+        for (index, &rank) in registers.iter().enumerate().filter(|(_, rank)| **rank > 0) {
+            sketch.raise(index, rank)?;
+        }
     }
     sketch.invalidate_count();
     let value = sketch.into_bytes();

@@ -101,11 +101,12 @@ impl<'a> Sketch<'a> {
     /// # Errors
     /// INVALIDOBJ when the number of registers is wrong; the same for the methods below.
     pub fn count(&self) -> CommandResult<u64> {
-        let histogram = match self.is_dense() {
-            true => dense::histogram(self.registers()),
-            false => sparse::histogram(self.registers()).ok_or_else(corrupted)?,
-        };
-        Ok(estimate::of_histogram(&histogram))
+        if self.is_dense() {
+            let mut registers = [0; REGISTERS];
+            self.merge_into(&mut registers)?;
+            return Ok(estimate::of_registers(&registers));
+        }
+        Ok(estimate::of_histogram(&sparse::histogram(self.registers()).ok_or_else(corrupted)?))
     }
 
     /// Adds an element. Returns whether that has changed a register.
@@ -142,8 +143,7 @@ impl<'a> Sketch<'a> {
     /// Raises each of `registers` to the rank that it has in this sketch, if that is higher.
     pub fn merge_into(&self, registers: &mut Registers) -> CommandResult {
         if self.is_dense() {
-            let ranks = dense::ranks(self.registers());
-            registers.iter_mut().zip(ranks).for_each(|(known, rank)| *known = rank.max(*known));
+            dense::merge_into(self.registers(), registers);
             return Ok(());
         }
         let mut position = 0;
@@ -163,12 +163,17 @@ impl<'a> Sketch<'a> {
         }
         let mut registers = [0; REGISTERS];
         self.merge_into(&mut registers)?;
-        let mut bytes = Vec::with_capacity(HEADER + dense::BYTES);
-        bytes.extend_from_slice(&self.0[..HEADER]);
-        bytes[FORM] = DENSE;
-        dense::append(&registers, &mut bytes);
-        self.0 = bytes.into();
+        self.set_dense(&registers);
         Ok(())
+    }
+
+    /// Replaces the registers, and stores them in the dense form.
+    pub fn set_dense(&mut self, registers: &Registers) {
+        let mut bytes = vec![0; HEADER + dense::BYTES];
+        bytes[..HEADER].copy_from_slice(&self.0[..HEADER]);
+        bytes[FORM] = DENSE;
+        dense::write(registers, &mut bytes[HEADER..]);
+        self.0 = bytes.into();
     }
 
     /// The runs of sparse registers as PFDEBUG shows them. `None` when the registers are dense.
