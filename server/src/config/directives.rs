@@ -380,7 +380,7 @@ pub static DIRECTIVES: &[Directive] = &[
     flag("lazyfree-lazy-server-del", "no").not_needed(NO_LAZY),
     flag("lazyfree-lazy-user-del", "no").not_needed(NO_LAZY),
     flag("lazyfree-lazy-user-flush", "no").not_needed(NO_LAZY),
-    integer("hash-max-listpack-entries", 0, i64::MAX, "128").alias("hash-max-ziplist-entries"),
+    integer("hash-max-listpack-entries", 0, i64::MAX, "512").alias("hash-max-ziplist-entries"),
     row("hash-max-listpack-value", ValueKind::Memory { min: 0, max: i64::MAX as u64 }, "64")
         .alias("hash-max-ziplist-value"),
     integer("list-max-listpack-size", i32::MIN as i64, i32::MAX as i64, "-2").alias("list-max-ziplist-size"),

@@ -86,10 +86,6 @@ const NOTES: &[(&str, &str)] = &[
         "client-output-buffer-limit",
         "With 1 MB of unread replies no more commands of a client are run, so that only larger replies reach larger limits. `slave` limits nothing: replicas read the log.",
     ),
-    (
-        "hash-max-listpack-entries",
-        "Redis: 512 by default. Larger ones take a table less memory, and longer to look into.",
-    ),
     ("loglevel", "`verbose` says what `notice` says."),
     ("log-format", "Valkey's `legacy` and `logfmt` are taken as `text`, with a line in the log."),
     (

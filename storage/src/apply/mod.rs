@@ -21,7 +21,7 @@ use crate::mutations_of;
 use crate::types::entry::{HeaderValue, STRING_MAX};
 use crate::types::sorted_set::Added;
 use crate::types::value_format;
-use crate::types::{Hash, List, Set, SortedSet, StringRef, ValueRef};
+use crate::types::{Hash, List, Set, SortedSet, StringRef, Value, ValueRef};
 pub use outcome::{Applied, ApplyError};
 
 /// Changes the collection of the given type at a key. A missing key is created only with `$create`.
@@ -67,10 +67,15 @@ pub fn apply(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Applied, Ap
             }
         }
         Mutation::Copy { from, to } => {
-            let mut bytes = Vec::new();
             let value = keys.peek(from, 0).ok_or(ApplyError::Missing("Copy"))?;
+            let expiry = keys.expiry_ms(from).map_or(Expiry::Clear, Expiry::At);
+            if let ValueRef::List(list) = value {
+                keys.put_value(to, Value::List(list.copy()), expiry);
+                return Ok(Applied::ONE);
+            }
+            let mut bytes = Vec::new();
             value_format::encode(value, &mut bytes);
-            restore(keys, to, &bytes, keys.expiry_ms(from).map_or(Expiry::Clear, Expiry::At))
+            restore(keys, to, &bytes, expiry)
         }
         Mutation::Restore { key, value, expiry } => restore(keys, key, value, *expiry),
         Mutation::FlushSlot => {
@@ -145,7 +150,7 @@ fn splice(keys: &mut Keyspace, key: &[u8], offset: u64, bytes: &[u8]) -> Result<
 fn hash_set(keys: &mut Keyspace, key: &[u8], pairs: &[(Bin<'_>, Bin<'_>)]) -> Result<Applied, ApplyError> {
     let create = || HeaderValue::Hash(Hash::default());
     let applied = change!(keys, key, Hash, Some(create), "HashSet", |hash| {
-        let added = pairs.iter().filter(|(field, value)| hash.set(field, value)).count();
+        let added = hash.set_all(pairs.iter().map(|(field, value)| (&**field, &**value)));
         Applied { changed: pairs.len(), added }
     })?;
     Ok(applied.unwrap_or_default())
@@ -254,6 +259,7 @@ fn sorted_set_add(
     let create = || HeaderValue::SortedSet(SortedSet::default());
     let applied = change!(keys, key, SortedSet, Some(create), "SortedSetAdd", |set| {
         let mut applied = Applied::NOTHING;
+        set.expect(entries.len());
         for (score, member) in entries {
             match set.add(member, *score) {
                 Added::New => applied.added += 1,

@@ -32,7 +32,7 @@ impl Limit {
 }
 
 /// `hash-max-listpack-entries`
-pub static HASH_MAX_LISTPACK_ENTRIES: Limit = Limit::new(128);
+pub static HASH_MAX_LISTPACK_ENTRIES: Limit = Limit::new(512);
 /// `hash-max-listpack-value`, bytes
 pub static HASH_MAX_LISTPACK_VALUE: Limit = Limit::new(64);
 /// `list-max-listpack-size`: elements, or -1 to -5 for 4 to 64 KiB

@@ -112,9 +112,9 @@ impl List {
             Kind::Large(nodes) => {
                 let nodes = nodes.header();
                 if index + 1 == nodes.length
-                    && let (Some(start), Some(last)) = (nodes.tail.last(), nodes.nodes.back())
+                    && let Some(last) = nodes.known_last()
                 {
-                    return Some(last.packed.item_at(start));
+                    return Some(last);
                 }
                 let (node, place) = (index < nodes.length).then(|| nodes.locate(index))?;
                 nodes.nodes[node].packed.item(place)
@@ -129,7 +129,12 @@ impl List {
 
     /// The elements from tail to head.
     pub fn iter_rev(&self) -> impl Iterator<Item = &[u8]> {
-        self.runs().rev().flat_map(items_rev)
+        // Reliable queues look for the element that they pushed last, which needs no walk of its node.
+        let last = match self.0.view() {
+            Kind::Small(_) => None,
+            Kind::Large(nodes) => nodes.header().known_last(),
+        };
+        last.into_iter().chain(self.runs().rev().flat_map(items_rev).skip(last.iter().len()))
     }
 
     /// `length` elements from `start` on, fewer when the list ends.
@@ -162,6 +167,23 @@ impl List {
         let first: Option<Items<'_>> = first.map(|run| run.items());
         let rest = rest.into_iter().flatten().flat_map(|node| node.packed.items());
         first.into_iter().flatten().skip(place).chain(rest).take(length)
+    }
+
+    /// A list with the same elements, copied run by run.
+    pub(crate) fn copy(&self) -> Self {
+        let copy = |run: &Packed| Packed::new((), run.count() as u32, &[run.bytes()]);
+        Self(match self.0.view() {
+            Kind::Small(packed) => SmallOrLarge::small(copy(packed)),
+            Kind::Large(large) => {
+                let Nodes { length, bytes, ref tail, .. } = *large.header();
+                let nodes = self.runs().map(|run| Node::of(copy(run))).collect();
+                SmallOrLarge::large(HeapBlock::new(
+                    Nodes { nodes, length, bytes, tail: tail.clone() },
+                    (),
+                    &[],
+                ))
+            }
+        })
     }
 
     /// The nodes of the list; a small list becomes a large one first.
@@ -278,6 +300,11 @@ impl Node {
 }
 
 impl Nodes {
+    /// The last element, if its offset is remembered.
+    fn known_last(&self) -> Option<&[u8]> {
+        Some(self.nodes.back()?.packed.item_at(self.tail.last()?))
+    }
+
     /// The index of the node that has the element at `index`, and the element's index in that node. `index`
     /// must be below the length.
     fn locate(&self, index: usize) -> (usize, usize) {
@@ -467,9 +494,17 @@ impl Nodes {
     }
 
     fn remove(&mut self, indexes: &[u64]) {
-        let (mut rest, mut first) = (indexes, 0);
+        let Some(lowest) = indexes.first().map(|&index| index as usize) else { return };
+        if lowest + 1 == self.length {
+            return self.pop(ListEnd::Right, 1);
+        }
+        let (start, place) = self.locate(lowest);
+        let (mut rest, mut first, mut end) = (indexes, lowest - place, start);
         self.tail.forget();
-        for node in &mut self.nodes {
+        for node in self.nodes.range_mut(start..) {
+            #[cfg(test)]
+            NODES_PASSED.set(NODES_PASSED.get() + 1);
+            end += 1;
             let count = node.count as usize;
             let here = rest.partition_point(|&index| (index as usize) < first + count);
             if here > 0 {
@@ -486,7 +521,14 @@ impl Nodes {
             }
         }
         self.length -= indexes.len() - rest.len();
-        self.nodes.retain(|node| node.count > 0);
+        let mut kept = start;
+        for index in start..end {
+            if self.nodes[index].count > 0 {
+                self.nodes.swap(kept, index);
+                kept += 1;
+            }
+        }
+        self.nodes.drain(kept..end);
         self.shrink_node_queue();
     }
 }
@@ -566,6 +608,8 @@ mod tests {
                 assert_eq!(list.len(), model.len());
                 assert_eq!(list.get(index), model.get(index).map(Vec::as_slice));
                 if step % 100 == 0 {
+                    list = list.copy();
+                    check(&list);
                     assert!(list.iter().eq(model.iter().map(Vec::as_slice)));
                     assert!(list.iter_rev().eq(model.iter().rev().map(Vec::as_slice)));
                     let expected = model.iter().skip(index).take(400).map(Vec::as_slice);
@@ -588,6 +632,18 @@ mod tests {
         ));
         list.remove(&(0..list.len() as u64).collect::<Vec<_>>());
         assert!(list.is_empty() && matches!(list.0.view(), Kind::Small(_)));
+    }
+
+    #[test]
+    fn a_removal_near_an_end_passes_only_the_nodes_at_that_end() {
+        let mut list = List::default();
+        (0..20_000u32).for_each(|number| list.push(ListEnd::Right, &number.to_le_bytes()));
+        NODES_PASSED.set(0);
+        for indexes in [&[19_999][..], &[19_990, 19_998], &[3]] {
+            list.remove(indexes);
+        }
+        assert!(NODES_PASSED.get() <= 4, "{} nodes", NODES_PASSED.get());
+        check(&list);
     }
 
     #[test]

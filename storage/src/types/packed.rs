@@ -119,10 +119,9 @@ impl Integer {
 
     /// Reads an integer of at most eight bytes.
     pub(crate) fn value(bytes: &[u8]) -> i64 {
-        let is_negative = bytes.last().is_some_and(|&last| last & 0x80 != 0);
-        let mut wide = [if is_negative { 0xff } else { 0 }; 8];
-        wide[..bytes.len()].copy_from_slice(bytes);
-        i64::from_le_bytes(wide)
+        // A loop, because a copy of a variable length is a call of `memcpy`.
+        let sign = bytes.last().map_or(0, |&last| i64::from(last as i8 >> 7));
+        bytes.iter().rev().fold(sign, |value, &byte| value << 8 | i64::from(byte))
     }
 }
 

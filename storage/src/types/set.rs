@@ -62,10 +62,11 @@ impl<'a> Integers<'a> {
     }
 
     fn get(self, index: usize) -> i64 {
-        let bytes = &self.bytes[index * self.width..][..self.width];
-        let mut wide = [if bytes[self.width - 1] & 0x80 != 0 { 0xff } else { 0 }; 8];
-        wide[..self.width].copy_from_slice(bytes);
-        i64::from_le_bytes(wide)
+        match self.width {
+            2 => i16::from_le_bytes(self.bytes.as_chunks().0[index]).into(),
+            4 => i32::from_le_bytes(self.bytes.as_chunks().0[index]).into(),
+            _ => i64::from_le_bytes(self.bytes.as_chunks().0[index]),
+        }
     }
 
     fn iter(self) -> impl Iterator<Item = i64> + 'a {

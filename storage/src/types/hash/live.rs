@@ -16,7 +16,8 @@ impl Hash {
     pub fn at(&self, now_ms: u64) -> Option<LiveHash<'_>> {
         let is_due = self.next_expiry_ms().is_some_and(|at_ms| at_ms <= now_ms);
         let live = LiveHash { hash: self, now_ms: is_due.then_some(now_ms) };
-        (live.len() > 0).then_some(live)
+        // Counting the fields of a small hash walks it.
+        (if is_due { live.len() > 0 } else { !self.is_empty() }).then_some(live)
     }
 }
 

@@ -7,7 +7,7 @@ mod fields;
 mod live;
 
 use super::heap_block::{HeapBlock, Kind, SmallOrLarge};
-use super::key_hash::hashes_of;
+use super::key_hash::{hash_of, hashes_of};
 use super::limits::{HASH_MAX_LISTPACK_ENTRIES, HASH_MAX_LISTPACK_VALUE};
 use super::packed::{Items, Uncounted};
 use super::table::KeyInElement;
@@ -35,6 +35,16 @@ fn find(packed: &Uncounted, field: &[u8]) -> Result<usize, usize> {
         fields += 1;
     }
     Err(fields)
+}
+
+/// The run of these fields; `None` when one is too long for a run, or two may have the same name.
+fn pack_if_distinct<'p>(pairs: impl Iterator<Item = (&'p [u8], &'p [u8])> + Clone) -> Option<Uncounted> {
+    let items = pairs.clone().flat_map(|(field, value)| [field, value]);
+    let fits = items.clone().all(|item| item.len() <= HASH_MAX_LISTPACK_VALUE.get())
+        && Uncounted::empty().has_room_for(items.clone().map(|item| item.len() + 5).sum());
+    let mut hashes: Vec<u64> = pairs.map(|(field, _)| hash_of(field)).collect();
+    hashes.sort_unstable();
+    (fits && hashes.is_sorted_by(|a, b| a < b)).then(|| Uncounted::of(items))
 }
 
 fn pair(field: &Field) -> (&[u8], &[u8]) {
@@ -233,6 +243,25 @@ impl Hash {
         fields.header_mut().set(field, value)
     }
 
+    /// Adds `pairs` as [`Self::set`] would, and returns how many fields are new. Many fields for an empty hash
+    /// take linear time, whereas each `set` on a small hash walks it.
+    pub(crate) fn set_all<'p>(
+        &mut self,
+        pairs: impl ExactSizeIterator<Item = (&'p [u8], &'p [u8])> + Clone,
+    ) -> usize {
+        const MANY: usize = 16;
+        let count = pairs.len();
+        if count > MANY && self.is_empty() {
+            if count > HASH_MAX_LISTPACK_ENTRIES.get() {
+                self.make_large();
+            } else if let Some(packed) = pack_if_distinct(pairs.clone()) {
+                self.0 = SmallOrLarge::small(packed);
+                return count;
+            }
+        }
+        pairs.filter(|(field, value)| self.set(field, value)).count()
+    }
+
     fn make_large(&mut self) {
         let mut fields = Fields::default();
         for (name, value) in self.iter() {
@@ -347,14 +376,32 @@ mod tests {
     }
 
     #[test]
+    fn many_fields_at_once_give_the_same_hash_as_one_after_the_other() {
+        for (count, names, longest) in
+            [(100, 100, 64), (100, 99, 64), (100, 100, 65), (512, 512, 1), (513, 513, 1)]
+        {
+            let pair = |number: usize| (format!("{}", number % names), "v".repeat(number % (longest + 1)));
+            let pairs: Vec<_> = (0..count).map(pair).collect();
+            let pairs = pairs.iter().map(|(field, value)| (field.as_bytes(), value.as_bytes()));
+            let (mut at_once, mut single) = (Hash::default(), Hash::default());
+            assert_eq!(
+                at_once.set_all(pairs.clone()),
+                pairs.filter(|(field, value)| single.set(field, value)).count()
+            );
+            assert_eq!((at_once.encoding(), at_once.len()), (single.encoding(), single.len()));
+            assert!(single.iter().all(|(field, value)| at_once.get(field) == Some(value)));
+        }
+    }
+
+    #[test]
     fn the_encoding_follows_number_and_length() {
         let mut hash = Hash::default();
-        for number in 0..128 {
+        for number in 0..512 {
             hash.set(format!("{number}").as_bytes(), b"v");
         }
         assert_eq!(hash.encoding(), "listpack");
         hash.set(b"one more", b"v");
-        assert_eq!((hash.encoding(), hash.len()), ("hashtable", 129));
+        assert_eq!((hash.encoding(), hash.len()), ("hashtable", 513));
         let mut hash = Hash::default();
         hash.set(b"f", &[b'v'; 64]);
         assert_eq!(hash.encoding(), "listpack");

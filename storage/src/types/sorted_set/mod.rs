@@ -134,7 +134,8 @@ pub struct Entries<'s, const DOWN: bool>(Walking<'s, DOWN>);
 
 enum Walking<'s, const DOWN: bool> {
     Up(std::iter::Skip<Pairs<'s>>),
-    Down(std::iter::Rev<std::vec::IntoIter<(&'s [u8], f64)>>),
+    /// Scores and members, not decoded yet.
+    Down(Vec<&'s [u8]>),
     Tree(&'s MemberStore, Walk<'s, Ranked, DOWN>),
 }
 
@@ -144,7 +145,7 @@ impl<'s, const DOWN: bool> Iterator for Entries<'s, DOWN> {
     fn next(&mut self) -> Option<Self::Item> {
         match &mut self.0 {
             Walking::Up(pairs) => pairs.next(),
-            Walking::Down(pairs) => pairs.next(),
+            Walking::Down(items) => Some((items.pop()?, ScoreBytes::score(items.pop()?))),
             Walking::Tree(store, walk) => walk.next().map(|ranked| store.get(ranked.number)),
         }
     }
@@ -225,8 +226,7 @@ impl SortedSet {
     pub fn iter_rev_from(&self, rank: usize) -> Entries<'_, true> {
         Entries(match self.0.view() {
             Kind::Small(packed) => {
-                let up_to: Vec<_> = pairs(packed).take(rank.saturating_add(1)).collect();
-                Walking::Down(up_to.into_iter().rev())
+                Walking::Down(packed.items().take(rank.saturating_add(1).saturating_mul(2)).collect())
             }
             Kind::Large(ordered) => {
                 let ordered = ordered.header();
@@ -338,6 +338,14 @@ impl SortedSet {
         ordered.header_mut().add(member, score)
     }
 
+    /// Announces that `count` members will be added. An empty set that will outgrow its run begins large,
+    /// because each addition to a run walks it.
+    pub(crate) fn expect(&mut self, count: usize) {
+        if count > ZSET_MAX_LISTPACK_ENTRIES.get() && self.is_empty() {
+            self.make_large();
+        }
+    }
+
     fn make_large(&mut self) {
         let mut ordered = Ordered::default();
         for (member, score) in self.iter_from(0) {
@@ -388,7 +396,9 @@ impl Ordered {
     }
 
     fn add(&mut self, member: &[u8], score: f64) -> Added {
-        let added = match self.find(member) {
+        let hash = hash_of(member);
+        let known = self.members.find(hash, |&number| self.store.get(number).0 == member);
+        let added = match known.map(|&number| (number, self.store.get(number).1)) {
             Some((_, known)) if known == score => return Added::Same,
             Some((number, known)) => {
                 self.remove_from_order(number, member, known);
@@ -397,7 +407,7 @@ impl Ordered {
             }
             None => {
                 let number = self.store.add(member, score);
-                self.members.insert(&self.store, hash_of(member), number);
+                self.members.insert(&self.store, hash, number);
                 (Added::New, number)
             }
         };

@@ -215,6 +215,17 @@ impl<T> Table<T> {
         self.segments().flat_map(|elements| elements.iter())
     }
 
+    /// As [`Self::iter`], for a caller that reads all keys. The keys of each segment are fetched at once.
+    pub fn iter_prefetching(&self) -> impl Iterator<Item = &T>
+    where
+        T: Keyed,
+    {
+        self.segments().flat_map(|elements| {
+            elements.iter().for_each(Keyed::prefetch);
+            elements.iter()
+        })
+    }
+
     /// A random element, each equally likely; `None` when the table is empty.
     pub fn random(&self, rng: &mut fastrand::Rng) -> Option<&T> {
         if self.is_empty() {
@@ -266,6 +277,7 @@ impl<T> Table<T> {
                     (&segment.elements, segment.depth)
                 }
             };
+            elements.iter().for_each(|element| keys.prefetch(element));
             let order = |element: &T| scan_position(hash_of(keys.key(element)));
             let mut ahead: Vec<(u64, &T)> = elements
                 .iter()

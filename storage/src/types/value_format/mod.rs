@@ -22,6 +22,9 @@
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
 use super::entry::STRING_MAX;
+use smallvec::SmallVec;
+
+use super::limits::HASH_MAX_LISTPACK_ENTRIES;
 use super::list::ListEnd;
 use super::sorted_set::Added;
 use super::stream::StreamEntry;
@@ -455,7 +458,32 @@ struct Begun {
 }
 
 /// Reads the items that a collection still lacks. They must end where the bytes end.
-fn read_items(Begun { kind, mut value, left }: Begun, mut reader: Reader<'_>) -> Result<Value, ValueFault> {
+fn read_items(
+    Begun { kind, mut value, mut left }: Begun,
+    mut reader: Reader<'_>,
+) -> Result<Value, ValueFault> {
+    match &mut value {
+        Value::SortedSet(set) => set.expect(left as usize),
+        Value::Hash(hash) if kind == Kind::Hash && hash.is_empty() => {
+            // One more than a small hash takes. The remaining fields go into a table one by one.
+            let first = left.min(HASH_MAX_LISTPACK_ENTRIES.get() as u64 + 1);
+            let pair = |_| {
+                let start = reader.at;
+                reader.item().and_then(|field| Some((field, reader.item()?))).ok_or(ValueFault::Length(start))
+            };
+            let pairs = (0..first).map(pair).collect::<Result<SmallVec<[_; 16]>, _>>()?;
+            if hash.set_all(pairs.iter().copied()) < pairs.len() {
+                return Err(ValueFault::Contents(reader.at));
+            }
+            left -= first;
+        }
+        Value::Int(_)
+        | Value::Bytes(_)
+        | Value::Hash(_)
+        | Value::List(_)
+        | Value::Set(_)
+        | Value::Stream(_) => {}
+    }
     for _ in 0..left {
         let start = reader.at;
         if !item(kind, &mut value, &mut reader).ok_or(ValueFault::Length(start))? {

@@ -73,9 +73,8 @@ impl Pair {
     /// Starts the servers. The options are those of the node.
     pub fn start(binary: Binary, peers: &[Peer], directory: &Path, options: &[&str]) -> Self {
         let node = Node::started(binary, &directory.join("ours"), options);
-        // `hz` is how often per second redis-server checks the timeouts of blocked clients. The listpack
-        // limit of hashes is set to holdfast's default.
-        let options = ["--save", "", "--hz", "500", "--hash-max-listpack-entries", "128"];
+        // `hz` is how often per second redis-server checks the timeouts of blocked clients.
+        let options = ["--save", "", "--hz", "500"];
         let start = |peer: &Peer| {
             let mut server = Node::from_program(&peer.command(), &directory.join(peer.to_string()), &options);
             server.start();
