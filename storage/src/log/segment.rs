@@ -348,6 +348,24 @@ impl ActiveSegment {
         self.end_lsn = self.end_lsn.advance(length as u64);
     }
 
+    /// The LSN of the first record that begins at `lsn` or after it; `None` when the index has no such record.
+    pub(super) fn first_record_from(&self, lsn: Lsn) -> Option<Lsn> {
+        let (_, offset) = self.index.first_from(offset_of(lsn.max(self.first_lsn), self.first_lsn))?;
+        Some(self.first_lsn.advance(offset - SEGMENT_HEADER_SIZE))
+    }
+
+    /// Forgets the records from `lsn` on; the caller truncates the file. Returns `false`, and does nothing,
+    /// when the index has no record that begins there.
+    pub(super) fn forget_from(&mut self, lsn: Lsn) -> bool {
+        let offset = offset_of(lsn, self.first_lsn);
+        let Some((count, _)) = self.index.first_from(offset).filter(|(_, found)| *found == offset) else {
+            return false;
+        };
+        self.index.truncate(count);
+        (self.end_lsn, self.written_once, self.writing_out) = (lsn, 0, 0);
+        true
+    }
+
     /// File offset after the last record.
     pub fn end_offset(&self) -> u64 {
         offset_of(self.end_lsn, self.first_lsn)

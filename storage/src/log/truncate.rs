@@ -20,6 +20,9 @@ use crate::platform::files;
 
 /// Folder inside the log's directory for removed parts of the log.
 pub const QUARANTINE: &str = "set-aside";
+/// How much of the active segment before a tail is quarantined with it. These records show what led up to the
+/// tail, and name those of its writers that have logged a note in them.
+const CONTEXT_BYTES: u64 = 4 << 20;
 
 impl Log {
     /// Truncates the log at `at`. The removed tail is kept as a readable log in a directory of its own, which
@@ -59,7 +62,7 @@ impl Log {
         self.truncate_files(&mut writer, at).map_err(|error| self.fail_for_good("cutting the log", &error))
     }
 
-    /// Copies all segments that contain something at or above `at`. The copy can be read like any log.
+    /// Copies the log from `at` on, and some of what precedes it. The copy can be read like any log.
     fn copy_tail(&self, writer: &Writer, at: Lsn) -> io::Result<PathBuf> {
         let directory = unused_directory(&self.directory.join(QUARANTINE), &format!("{:020}", at.0))?;
         if let Err(error) = Self::copy_segments(writer, at, &directory) {
@@ -71,6 +74,20 @@ impl Log {
     }
 
     fn copy_segments(writer: &Writer, at: Lsn, directory: &Path) -> io::Result<()> {
+        let active = &writer.active;
+        let context = active.first_record_from(Lsn(at.0.saturating_sub(CONTEXT_BYTES)));
+        if let Some(first_lsn) = context.filter(|&lsn| lsn <= at && at < active.end_lsn) {
+            // A record's CRC depends on its LSN, not on its place in a file.
+            let history = writer.history.iter().copied().filter(|&(_, start)| start < first_lsn).collect();
+            let header = SegmentHeader { shard: writer.owner, first_lsn, history };
+            let watermark = Watermark { durable_lsn: active.end_lsn, ..writer.watermark };
+            let copy = files::create_new(&directory.join(file_name(first_lsn)))?;
+            copy.write_all_at(&header.encode(&watermark), 0)?;
+            let records = offset_of(first_lsn, active.first_lsn)..active.end_offset();
+            copy_range(&active.file, records, &copy, SEGMENT_HEADER_SIZE)?;
+            copy.sync_all()?;
+            return files::sync_directory(directory);
+        }
         let sealed = writer.sealed.iter().map(|segment| (&segment.file, segment.first_lsn, segment.end_lsn));
         let all = sealed.chain([(&writer.active.file, writer.active.first_lsn, writer.active.end_lsn)]);
         for (file, first_lsn, _) in all.filter(|(_, _, end_lsn)| *end_lsn > at) {
@@ -118,7 +135,7 @@ impl Log {
             writer.active = rescan(&previous, at.max(previous.first_lsn).min(previous.end_lsn))?;
         }
         let active = &mut writer.active;
-        if active.end_lsn > at {
+        if active.end_lsn > at && !active.forget_from(at) {
             let sealed = SealedSegment {
                 path: active.path.clone(),
                 first_lsn: active.first_lsn,

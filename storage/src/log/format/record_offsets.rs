@@ -43,6 +43,23 @@ impl RecordOffsets {
         self.pieces.last().map_or(0, |last| (self.pieces.len() - 1) * PIECE + last.count)
     }
 
+    /// The first record at this file offset or after it: the number of records before it, and its offset.
+    pub fn first_from(&self, offset: u64) -> Option<(usize, u64)> {
+        self.pieces().enumerate().find_map(|(piece, (_, offsets))| {
+            let place = offsets.partition_point(|&known| u64::from(known) < offset);
+            Some((piece * PIECE + place, u64::from(*offsets.get(place)?)))
+        })
+    }
+
+    /// Keeps only the first `count` records.
+    pub fn truncate(&mut self, count: usize) {
+        self.pieces.truncate(count.div_ceil(PIECE));
+        let before = self.pieces.len().saturating_sub(1) * PIECE;
+        if let Some(last) = self.pieces.last_mut() {
+            last.count = last.count.min(count - before);
+        }
+    }
+
     /// All records in order, one piece at a time: its slots, and in a second slice their offsets.
     pub fn pieces(&self) -> impl Iterator<Item = (&[u16], &[u32])> {
         self.pieces.iter().map(|piece| (&piece.slots[..piece.count], &piece.offsets[..piece.count]))
@@ -69,6 +86,19 @@ mod tests {
             assert_eq!(offsets.count(), count);
             let back = offsets.pieces().flat_map(|(slots, offsets)| slots.iter().zip(offsets));
             assert_eq!(back.map(|(&slot, &offset)| (slot, offset)).collect::<Vec<_>>(), records);
+        }
+    }
+
+    #[test]
+    fn records_are_found_by_offset_and_go_on_after_a_truncation() {
+        for count in [0, 1, PIECE - 1, PIECE, PIECE + 1, 2 * PIECE] {
+            let mut offsets: RecordOffsets = (1..=3 * PIECE as u32).map(|n| (0, 10 * n)).collect();
+            let next = 10 * (count as u64 + 1);
+            assert_eq!([next - 9, next].map(|offset| offsets.first_from(offset)), [Some((count, next)); 2]);
+            offsets.truncate(count);
+            assert_eq!((offsets.count(), offsets.first_from(next)), (count, None));
+            offsets.push(0, next as u32 + 5);
+            assert_eq!(offsets.first_from(next), Some((count, next + 5)));
         }
     }
 }

@@ -253,6 +253,39 @@ fn a_kept_tail_contains_records_that_were_not_written_yet() {
 }
 
 #[test]
+fn a_short_tail_is_kept_without_most_of_its_segment_and_the_seal_lacks_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let (log, ..) = open(directory.path()).unwrap();
+    log.set_segment_size(16 << 20);
+    // The first record does not fit into the segment that the log began with.
+    let ends: Vec<Lsn> = (0..100).map(|_| append(&log, 1, &[7; 100_000])).collect();
+    let kept = log.truncate_keeping_tail(ends[97]).unwrap();
+    let mut tail = Vec::new();
+    let mut visitor = |record: &RecordView<'_>| -> Result<(), VisitError> {
+        tail.push(record.end());
+        Ok(())
+    };
+    reader::read(&kept, Lsn::ZERO, &mut visitor).unwrap();
+    assert!((3..50).contains(&tail.len()) && ends.ends_with(&tail), "{} records", tail.len());
+
+    append(&log, 2, b"new history");
+    for _ in 0..100 {
+        append(&log, 3, &[7; 100_000]);
+    }
+    log.sync().unwrap();
+    let sealed = || {
+        let mut segments = reader::open_segments(directory.path()).unwrap().segments.into_iter();
+        segments.find(|segment| segment.sealed_end > Some(ends[97]))
+    };
+    wait_until("the seal", || sealed().is_some());
+    let cut_segment = sealed().unwrap();
+    let (first_lsn, seal) = (cut_segment.header.first_lsn, cut_segment.read_seal().unwrap().unwrap());
+    let offset = |lsn: &Lsn| offset_of(*lsn, first_lsn) as u32;
+    assert_eq!((seal.index[0].0, seal.index[0].1.last()), (1, Some(&offset(&ends[96]))));
+    assert_eq!(seal.index[1], (2, vec![offset(&ends[97])]));
+}
+
+#[test]
 fn without_space_for_the_tail_the_log_is_not_truncated() {
     let directory = tempfile::tempdir().unwrap();
     let (log, ..) = open(directory.path()).unwrap();

@@ -78,7 +78,7 @@ pub(super) fn dump(logs: &Logs, filter: &Filter, out: &mut dyn Write) -> Result<
 }
 
 /// The LSN at which a quarantined log was truncated, from the name of its directory. The log begins earlier,
-/// with a whole segment, but records before this LSN are still part of the shard's log.
+/// but records before this LSN are still part of the shard's log.
 fn truncation_lsn(directory: &Path) -> Option<u64> {
     let is_quarantined = directory.parent()?.file_name()? == QUARANTINE;
     let digits = directory.file_name()?.to_str()?.split('.').next()?;
