@@ -9,7 +9,7 @@ use holdfast_ids::DatabaseId;
 use holdfast_lua::scripts::LuaMemory;
 use holdfast_protocol::command_table::RowNumber;
 use holdfast_storage::log::LogHealth;
-use holdfast_storage::slots::Survey;
+use holdfast_storage::slots::{ExpiryEstimate, WatcherSurvey};
 
 use super::context::{Next, NodeContext};
 use super::info_replication;
@@ -22,8 +22,13 @@ use crate::node::service_state::ServiceTarget;
 use crate::platform;
 use crate::stats::counters::{DurationBucket, Rate};
 
-/// A survey of all slots. It is computed at most once per INFO, and only if a requested section needs it.
-type LazySurvey<'s> = LazyCell<Survey, &'s dyn Fn() -> Survey>;
+/// What INFO learns by looking into slots. Each part is computed at most once per INFO, and only if a
+/// requested section needs it.
+struct LazySurvey<'s> {
+    watchers: LazyCell<WatcherSurvey, &'s dyn Fn() -> WatcherSurvey>,
+    /// By the number of the database.
+    expiries: LazyCell<Vec<ExpiryEstimate>, &'s dyn Fn() -> Vec<ExpiryEstimate>>,
+}
 
 /// The function that writes a section.
 #[derive(Clone, Copy)]
@@ -63,17 +68,28 @@ pub fn info(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 }
 
 fn describe(node: &Node, wanted: &[String]) -> String {
-    describe_with(node, wanted, &|| node.store.slots().survey(platform::wall_clock_ms()))
+    let (slots, now_ms) = (node.store.slots(), platform::wall_clock_ms());
+    let estimate = |number| slots.estimate_expiries(DatabaseId(number as u8), now_ms);
+    let (survey, expiries) =
+        (|| slots.survey_watchers(), || (0..node.databases.count).map(estimate).collect());
+    describe_with(
+        node,
+        wanted,
+        &LazySurvey { watchers: LazyCell::new(&survey), expiries: LazyCell::new(&expiries) },
+    )
 }
 
 /// Plain INFO, without locking a slot: fields that require access to the keys are 0.
 pub fn without_locks(node: &Node) -> String {
-    describe_with(node, &[], &Survey::default)
+    describe_with(
+        node,
+        &[],
+        &LazySurvey { watchers: LazyCell::new(&WatcherSurvey::default), expiries: LazyCell::new(&Vec::new) },
+    )
 }
 
-fn describe_with(node: &Node, wanted: &[String], make_survey: &dyn Fn() -> Survey) -> String {
+fn describe_with(node: &Node, wanted: &[String], survey: &LazySurvey<'_>) -> String {
     let mut text = String::new();
-    let survey = LazySurvey::new(make_survey);
     for &(name, by_default, section) in SECTIONS {
         let chosen = if wanted.is_empty() {
             by_default
@@ -91,7 +107,7 @@ fn describe_with(node: &Node, wanted: &[String], make_survey: &dyn Fn() -> Surve
             line(&mut text, format_args!("# {name}"));
             match section {
                 Section::Plain(write) => write(node, &mut text),
-                Section::Surveyed(write) => write(node, &survey, &mut text),
+                Section::Surveyed(write) => write(node, survey, &mut text),
             }
         }
     }
@@ -147,8 +163,12 @@ fn clients(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
     let count =
         |is: fn(&crate::client::clients::ClientInfo) -> bool| all.iter().filter(|client| is(client)).count();
     let watching = count(|client| client.watched.load(Relaxed) > 0);
-    let nothing = Survey::default();
-    let keys = if watching + count(|client| client.blocked.lock().is_some()) > 0 { survey } else { &nothing };
+    let nothing = WatcherSurvey::default();
+    let keys = if watching + count(|client| client.blocked.lock().is_some()) > 0 {
+        &survey.watchers
+    } else {
+        &nothing
+    };
     fields!(text,
         "connected_clients": all.len(),
         "cluster_connections": node.cluster.as_ref().map_or(0, |cluster| cluster.link_count()),
@@ -370,7 +390,8 @@ fn stats(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
     let catch_ups = node.replication().map(|peers| peers.catch_ups()).unwrap_or_default();
     let (slots, rates) = (node.store.slots(), &stats.rates);
     let kbps = |rate: &Rate| format!("{:.2}", rate.per_second() as f64 / 1024.0);
-    let expired_percent = if slots.volatile_count() > 0 { survey.expired_percent() } else { 0.0 };
+    let sum = |of: fn(&ExpiryEstimate) -> u64| survey.expiries.iter().map(of).sum::<u64>();
+    let expired_percent = 100.0 * sum(|found| found.expired) as f64 / sum(|found| found.keys).max(1) as f64;
     let if_threaded = |count| if node.worker_count > 1 { count } else { 0 };
     fields!(text,
         "total_connections_received": stats.connections.get(),
@@ -522,8 +543,7 @@ fn keyspace(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
     for number in 0..node.databases.count {
         let (keys, volatile) = slots.counts_of(DatabaseId(number as u8));
         if keys > 0 {
-            let surveyed = if volatile > 0 { survey.databases.get(number as usize) } else { None };
-            let ttl_ms = surveyed.map_or(0, |database| database.average_ttl_ms());
+            let ttl_ms = survey.expiries.get(number as usize).map_or(0, |found| found.average_ttl_ms);
             text.push_str(&format!("db{number}:keys={keys},expires={volatile},avg_ttl={ttl_ms}"));
             // Valkey and Redis have different names for the number of hashes with fields that expire. Both
             // names come after the fields that older clients know.

@@ -133,7 +133,7 @@ fn write_stats(reply: &mut ReplyWriter<'_>, node: &Node) {
     let (memory, slots) = (MemoryStats::of(node), node.store.slots());
     let mut databases = Vec::new();
     let mut keys = 0;
-    for (database, number) in slots.survey(platform::wall_clock_ms()).databases.into_iter().zip(0..=u8::MAX) {
+    for (database, number) in slots.survey_databases().into_iter().zip(0..=u8::MAX) {
         if let (count @ 1.., _) = slots.counts_of(DatabaseId(number)) {
             keys += count;
             databases.push((number, database));

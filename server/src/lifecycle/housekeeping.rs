@@ -32,24 +32,28 @@ const SCRUB_PERIOD_MS: u64 = 1000;
 const SCRUB_PAUSE_MS: u64 = 10_000;
 /// Most keys deleted per acquisition of a slot's lock, so that other threads get the lock in between.
 const EXPIRY_BATCH: usize = 32;
-/// Slots visited per reading of the clocks. A reading costs more than visiting a slot with no expired keys.
-const SLOTS_PER_CLOCK_READ: u16 = 64;
 /// Most hash fields deleted per acquisition of a slot's lock.
 const FIELD_BATCH: usize = 256;
 
-/// Deletes expired keys of all slots in turn, for a limited share of the time. Runs on a thread of its own,
+/// Deletes expired keys slot by slot, for a limited share of the time. Runs on a thread of its own,
 /// which also polls for changes that other nodes have made to the ACL users.
 pub async fn expire_keys(node: Arc<Node>) {
     let mut scratch = Scratch::default();
-    let mut next = 0;
+    let mut last = SlotId::default();
     let mut due = Vec::new();
     let mut followed = FollowedUsers::default();
     loop {
         platform::sleep_ms(EXPIRY_PERIOD_MS).await;
         followed.follow(&node).await;
-        if node.active_expiry() && node.store.slots().has_volatile() {
-            let began_us = platform::monotonic_us();
-            next = expire_for_a_while(&node, &mut scratch, next, &mut due);
+        if !node.active_expiry() {
+            continue;
+        }
+        let began_us = platform::monotonic_us();
+        let mut slots = node.store.slots().due_slots(platform::wall_clock_ms());
+        if !slots.is_empty() {
+            let served = slots.partition_point(|id| *id <= last);
+            slots.rotate_left(served);
+            last = expire_for_a_while(&node, &mut scratch, &slots, &mut due);
             let took_us = platform::monotonic_us().saturating_sub(began_us);
             node.stats.expiry_us.add(took_us);
             node.stats.expiry_time_outs.add((took_us > EXPIRY_BUDGET_US).into());
@@ -58,22 +62,19 @@ pub async fn expire_keys(node: Arc<Node>) {
     }
 }
 
-/// Goes through the slots from `first` on until all were seen or the time is used up. Returns the slot to go
-/// on with.
-fn expire_for_a_while(node: &Node, scratch: &mut Scratch, first: u16, due: &mut Vec<Box<[u8]>>) -> u16 {
+/// Goes through `slots` until all were seen or the time is used up. Returns the last slot that had its turn.
+fn expire_for_a_while(
+    node: &Node,
+    scratch: &mut Scratch,
+    slots: &[SlotId],
+    due: &mut Vec<Box<[u8]>>,
+) -> SlotId {
     let deadline_us = platform::monotonic_us() + EXPIRY_BUDGET_US;
     let events = Recorder::new(&node.config.snapshot());
     let mut newest_lsn = None;
-    let (mut slot, mut now_ms) = (first, 0);
-    'slots: for seen in 0..holdfast_ids::SLOT_COUNT {
-        if seen.is_multiple_of(SLOTS_PER_CLOCK_READ) {
-            if platform::monotonic_us() > deadline_us {
-                break;
-            }
-            now_ms = platform::wall_clock_ms();
-        }
-        let id = SlotId::new(slot).expect("slots wrap around below their count");
-        slot = (slot + 1) % holdfast_ids::SLOT_COUNT;
+    let (mut slot, now_ms) = (SlotId::default(), platform::wall_clock_ms());
+    'slots: for &id in slots {
+        slot = id;
         let mut due_in: SmallVec<[DatabaseId; 1]> =
             node.store.slots().with(id, |slot| expiry::due_databases(slot, now_ms).collect());
         while let Some(&database) = due_in.last() {

@@ -23,7 +23,7 @@ pub(crate) mod permission;
 pub(crate) mod user_changes;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use holdfast_replication::Published;
 use holdfast_storage::log::{AckLevel, LogHealth};
@@ -151,8 +151,6 @@ pub struct Node {
     pub supervised: bool,
     /// Number of workers.
     pub worker_count: usize,
-    /// Number of the slot in which a key to evict was found last.
-    pub evictable_slot: AtomicU16,
     is_sharded: bool,
     queue_numbers: AtomicU64,
     active_expiry: AtomicBool,
@@ -220,7 +218,6 @@ impl Node {
             ),
             supervised: std::env::var_os("NOTIFY_SOCKET").is_some(),
             worker_count,
-            evictable_slot: AtomicU16::new(0),
             queue_numbers: AtomicU64::new(0),
             active_expiry: AtomicBool::new(true),
             scripts_may_call_all: AtomicBool::new(false),

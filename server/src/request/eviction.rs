@@ -1,13 +1,11 @@
 //! Evicts keys when the data exceed `maxmemory`, as `maxmemory-policy` says, choosing each from a few samples
 //! as Redis does. An eviction is logged like any deletion, so that replicas and restarts see the same.
 
-use std::sync::atomic::Ordering;
-
 use holdfast_commands::partitioned_set::is_partitioned;
-use holdfast_ids::{DatabaseId, SLOT_COUNT, SlotId};
-use holdfast_storage::keyspace::Keyspace;
+use holdfast_ids::{DATABASE_COUNT_MAX, DatabaseId, SlotId};
 use holdfast_storage::mutation::{DeleteReason, Mutation};
-use holdfast_storage::slots::{MigrationPhase, Scratch};
+use holdfast_storage::slots::{MigrationPhase, Scratch, Slot, SlotCounts, Slots};
+use smallvec::SmallVec;
 
 use crate::client::key_events::Recorder;
 use crate::config::{Config, MaxmemoryPolicy};
@@ -16,11 +14,8 @@ use crate::{blocking, platform};
 
 /// Keys sampled for each one that is evicted (Redis: `maxmemory-samples`).
 const SAMPLES: usize = 5;
-/// Number of slots searched, starting at a random one. If the keys are in few slots, that may find none. The
-/// search then continues from the slot of the last hit.
-const SLOTS_SEARCHED: u16 = 32;
-/// Random keys drawn from a slot to find one with an expiry, when only such keys may be evicted.
-const KEY_DRAWS: usize = 16;
+/// Most draws for these samples. A draw fails when its slot is locked or migrating, or its key must stay.
+const DRAWS_MAX: usize = 32;
 /// Eviction before one command stops after this many keys, provided that it has freed as many bytes as the
 /// command adds. So the command neither waits until all of the excess is evicted, nor makes the data grow.
 const KEYS_PER_COMMAND: usize = 64;
@@ -87,8 +82,7 @@ fn evict_one(
     events: Option<&Recorder>,
 ) -> Option<usize> {
     let now_ms = platform::wall_clock_ms();
-    let sampled = (0..SAMPLES).filter_map(|_| sample(node, policy, now_ms, rng));
-    let Candidate { slot, database, key, .. } = sampled.max_by_key(|candidate| candidate.urgency)?;
+    let Candidate { slot, database, key, .. } = choose(node.store.slots(), policy, now_ms, rng)?;
     let mut data = node.store.lock(&[slot], now_ms, scratch);
     data.select(database);
     if let Some(events) = events {
@@ -104,61 +98,84 @@ fn evict_one(
     Some(bytes.unwrap_or(0))
 }
 
-/// A key from a random slot, or from the slot in which one was found last.
-fn sample(node: &Node, policy: MaxmemoryPolicy, now_ms: u64, rng: &mut fastrand::Rng) -> Option<Candidate> {
+fn is_volatile_only(policy: MaxmemoryPolicy) -> bool {
     use MaxmemoryPolicy as Policy;
-    let only_volatile = matches!(
-        policy,
-        Policy::VolatileLru | Policy::VolatileLfu | Policy::VolatileRandom | Policy::VolatileTtl
-    );
-    let slots = node.store.slots();
-    if slots.key_count() == 0 || (only_volatile && slots.volatile_count() == 0) {
+    matches!(policy, Policy::VolatileLru | Policy::VolatileLfu | Policy::VolatileRandom | Policy::VolatileTtl)
+}
+
+/// The most urgent of a few keys. Every key that the policy allows is drawn with the same probability,
+/// however the keys are spread over databases and slots.
+fn choose(slots: &Slots, policy: MaxmemoryPolicy, now_ms: u64, rng: &mut fastrand::Rng) -> Option<Candidate> {
+    let counts_of = |database| -> &SlotCounts {
+        let counts = slots.counts(database);
+        if is_volatile_only(policy) { &counts.volatile } else { &counts.keys }
+    };
+    let databases = (0..DATABASE_COUNT_MAX as u8).map(DatabaseId);
+    let totals = databases.map(|database| (database, counts_of(database).total()));
+    let totals: SmallVec<[(DatabaseId, u64); 4]> = totals.filter(|(_, total)| *total > 0).collect();
+    let all: u64 = totals.iter().map(|(_, total)| total).sum();
+    let draw = |_| {
+        let mut rank = rng.u64(..all.max(1));
+        let (database, _) = *totals
+            .iter()
+            .find(|(_, total)| rank.checked_sub(*total).inspect(|left| rank = *left).is_none())?;
+        let (id, _) = counts_of(database).locate(rank)?;
+        let mut found = None;
+        slots.with_if_unlocked(id, |slot| found = sample(id, slot, database, policy, now_ms, rng));
+        found
+    };
+    let drawn = (0..DRAWS_MAX).filter_map(draw).take(SAMPLES).max_by_key(|candidate| candidate.urgency);
+    // Before a write is refused for lack of memory, every slot with keys is asked.
+    drawn.or_else(|| {
+        totals.iter().find_map(|&(database, _)| {
+            let counts = counts_of(database);
+            std::iter::successors(counts.next_slot(0), |id| counts.next_slot(id.number() + 1)).find_map(
+                |id| {
+                    slots.with(id, |slot| {
+                        (0..DRAWS_MAX).find_map(|_| sample(id, slot, database, policy, now_ms, rng))
+                    })
+                },
+            )
+        })
+    })
+}
+
+/// A random key of one slot and database; `None` if that key must not be evicted.
+fn sample(
+    id: SlotId,
+    slot: &Slot,
+    database: DatabaseId,
+    policy: MaxmemoryPolicy,
+    now_ms: u64,
+    rng: &mut fastrand::Rng,
+) -> Option<Candidate> {
+    use MaxmemoryPolicy as Policy;
+    if slot.migration_phase() != MigrationPhase::None {
+        // The slot belongs to another shard, or soon will.
         return None;
     }
-    let first = rng.u16(..SLOT_COUNT);
-    let known = node.evictable_slot.load(Ordering::Relaxed);
-    let mut all =
-        (0..SLOTS_SEARCHED).map(|step| first + step).chain((0..SLOT_COUNT).map(|step| known + step));
-    let found = all.find_map(|number| {
-        let slot = SlotId::new(number % SLOT_COUNT)?;
-        slots.with(slot, |held| {
-            if held.migration_phase() != MigrationPhase::None {
-                // The slot belongs to another shard, or soon will.
-                return None;
-            }
-            let has_some = |(database, keys): &(DatabaseId, &Keyspace)| match only_volatile {
-                true => keys.volatile_len() > 0,
-                false => !keys.is_empty() && database.is_selectable(),
-            };
-            let count = held.databases().filter(has_some).count();
-            let drawn = if count > 1 { rng.usize(..count) } else { 0 };
-            let (database, keyspace) = held.databases().filter(has_some).nth(drawn)?;
-            let mut draw = |_| keyspace.random_key(rng, now_ms);
-            // Never evict the directory of a partitioned set: it takes hardly any memory, and the set's
-            // members would be lost on all masters.
-            let fits = |key: &&[u8]| {
-                (!only_volatile || keyspace.expiry_ms(key).is_some())
-                    && !is_partitioned(keyspace.peek(key, now_ms))
-            };
-            let key = (0..KEY_DRAWS).filter_map(&mut draw).find(fits)?;
-            let idle = keyspace.idle_seconds(key, now_ms).unwrap_or(0);
-            let urgency = match policy {
-                Policy::VolatileTtl => u64::MAX - keyspace.expiry_ms(key).unwrap_or(u64::MAX),
-                Policy::VolatileRandom | Policy::AllkeysRandom => 0,
-                // Least frequently used first; ties go to the key that has been idle longest.
-                Policy::VolatileLfu | Policy::AllkeysLfu => {
-                    let frequency = keyspace.frequency(key, now_ms).unwrap_or(0);
-                    (u64::from(u8::MAX - frequency) << u32::BITS) + idle
-                }
-                _ => idle,
-            };
-            Some(Candidate { slot, database, key: key.into(), urgency })
-        })
-    });
-    if let Some(candidate) = &found {
-        node.evictable_slot.store(candidate.slot.number(), Ordering::Relaxed);
+    let keyspace = slot.keyspace(database);
+    let key = match is_volatile_only(policy) {
+        true => keyspace.random_volatile_key(rng, now_ms)?,
+        false => keyspace.random_key(rng, now_ms)?,
+    };
+    // Never evict the directory of a partitioned set: it takes hardly any memory, and the set's members would
+    // be lost on all masters.
+    if is_partitioned(keyspace.peek(key, now_ms)) {
+        return None;
     }
-    found
+    let idle = keyspace.idle_seconds(key, now_ms).unwrap_or(0);
+    let urgency = match policy {
+        Policy::VolatileTtl => u64::MAX - keyspace.expiry_ms(key).unwrap_or(u64::MAX),
+        Policy::VolatileRandom | Policy::AllkeysRandom => 0,
+        // Least frequently used first; ties go to the key that has been idle longest.
+        Policy::VolatileLfu | Policy::AllkeysLfu => {
+            let frequency = keyspace.frequency(key, now_ms).unwrap_or(0);
+            (u64::from(u8::MAX - frequency) << u32::BITS) + idle
+        }
+        _ => idle,
+    };
+    Some(Candidate { slot: id, database, key: key.into(), urgency })
 }
 
 #[cfg(test)]
@@ -179,10 +196,32 @@ mod tests {
         data.mutate(&Mutation::SortedSetAdd { key: b"{s}et"[..].into(), entries });
         data.commit().expect("the log takes it");
         let mut rng = fastrand::Rng::with_seed(1);
-        let mut evicted =
-            || sample(&test.node, MaxmemoryPolicy::AllkeysRandom, now_ms, &mut rng).map(|found| found.key);
+        let mut evicted = || {
+            choose(test.node.store.slots(), MaxmemoryPolicy::AllkeysRandom, now_ms, &mut rng)
+                .map(|found| found.key)
+        };
         assert_eq!(evicted(), None);
         assert_eq!(test.client().call("SET {s}tring 1"), "OK");
         assert_eq!(evicted().as_deref(), Some(&b"{s}tring"[..]));
+    }
+
+    #[test]
+    fn keys_are_chosen_equally_often_whatever_their_slots_and_databases() {
+        let test = TestNode::standalone();
+        let (mut client, mut rng) = (test.client(), fastrand::Rng::with_seed(1));
+        for (database, prefix, count) in [(0, "{tag}", 500), (0, "plain", 300), (3, "other", 200)] {
+            client.call(&format!("SELECT {database}"));
+            (0..count).for_each(|number| assert_eq!(client.call(&format!("SET {prefix}{number} 1")), "OK"));
+        }
+        let mut chosen = |policy| choose(test.node.store.slots(), policy, 1, &mut rng).map(|found| found.key);
+        let keys: Vec<_> = (0..4000).filter_map(|_| chosen(MaxmemoryPolicy::AllkeysRandom)).collect();
+        for (prefix, expected) in [(b"{tag}", 2000), (b"plain", 1200), (b"other", 800)] {
+            let count = keys.iter().filter(|key| key.starts_with(prefix)).count();
+            assert!(count.abs_diff(expected) < 200, "{count} instead of {expected}");
+        }
+
+        assert_eq!(chosen(MaxmemoryPolicy::VolatileRandom), None);
+        assert_eq!(["SELECT 0", "EXPIRE {tag}7 1000"].map(|command| client.call(command)), ["OK", "1"]);
+        assert!((0..100).all(|_| chosen(MaxmemoryPolicy::VolatileRandom).as_deref() == Some(b"{tag}7")));
     }
 }

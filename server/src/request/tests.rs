@@ -32,6 +32,27 @@ fn a_client_is_queued_only_when_the_lease_covers_that_there_was_nothing_to_take(
 }
 
 #[test]
+fn a_read_waits_for_its_own_keys_but_a_sort_by_pattern_or_a_script_for_the_whole_slot() {
+    let cluster = TestNode::cluster();
+    let mut client = cluster.client();
+    let mut held_until = |command: &str| {
+        assert!(matches!(client.request(command), Outcome::Done), "{command}");
+        client.output.first_held_lsn().expect("the reply is gated")
+    };
+    // These requests do not write the log, so it is not committed beyond its start.
+    let first = held_until("RPUSH {t}list 1");
+    assert_eq!(held_until("GET {t}other"), first);
+    let second = held_until("SET {t}1 new");
+    for command in ["GET {t}other", "LRANGE {t}list 0 -1"] {
+        assert_eq!(held_until(command), first, "{command}");
+    }
+    let script = "EVAL return(redis.call('GET','{t}1')) 1 {t}list";
+    for command in ["GET {t}1", "MGET {t}other {t}1", "SORT_RO {t}list GET {t}*", script] {
+        assert_eq!(held_until(command), second, "{command}");
+    }
+}
+
+#[test]
 fn a_request_that_is_tried_again_leaves_no_trace() {
     let cluster = TestNode::cluster_with(&["--cluster-databases", "2"]);
     let (mut alone, mut queues) = (cluster.client(), cluster.client());

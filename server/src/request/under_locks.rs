@@ -113,8 +113,11 @@ pub(super) fn run_under_locks(
     // Commit: append the records to the log, and unlock the slots.
     let (era, as_master) = (data.era(), data.may_change());
     let waits_for_disk = matches!(call.handler, Handler::Durable(_)) && data.has_changes();
+    let mut keys_lsn = None;
     if data.has_changes() {
         node.writer_numbers.sign(&mut data, &session.info, &mut session.writer);
+    } else if !needs.writes && matches!(call.handler, Handler::Data(_)) && data.database().is_selectable() {
+        keys_lsn = Some(data.lsn_of_keys(call.keys(), || node.ack_level()));
     }
     let committed = data.commit();
 
@@ -131,7 +134,7 @@ pub(super) fn run_under_locks(
     let lsn = committed.map_err(|error| CommandError::misconf(&error))?;
     turn.shown_lsn = lsn;
 
-    // Gate the reply: it leaves when the log is safe up to its LSN.
+    // Gate the reply: it leaves when the log is safe up to its LSN. A plain read waits only for its own keys.
     let outcome = match next? {
         Next::Reply => Outcome::Done,
         Next::Close => Outcome::Close,
@@ -139,7 +142,7 @@ pub(super) fn run_under_locks(
     };
     let is_ungated = sabotage::is_on(Switch::ReadsNotGated) && !needs.writes
         || sabotage::is_on(Switch::TokensUnsafe) && matches!(call.handler, Handler::Durable(_));
-    let lsn = if is_ungated { Lsn::ZERO } else { lsn };
+    let lsn = if is_ungated { Lsn::ZERO } else { keys_lsn.unwrap_or(lsn) };
     if needs.reads == Reads::Keys {
         witness_execution(node, session, lsn, as_master);
     }

@@ -3,6 +3,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use holdfast_ids::SlotId;
 use parking_lot::Mutex;
 
 use crate::checkpoint::image_files::{ImageFile, ImageFileError};
@@ -73,7 +74,18 @@ pub fn load_all(
     threads: usize,
     visitor: &impl ImageVisitor,
 ) -> Result<LoadReport, LoadError> {
+    load_some(manifest, |_| true, threads, visitor)
+}
+
+/// As [`load_all`], for the slots that `is_wanted` chooses.
+pub(crate) fn load_some(
+    manifest: &Manifest,
+    is_wanted: impl Fn(SlotId) -> bool,
+    threads: usize,
+    visitor: &impl ImageVisitor,
+) -> Result<LoadReport, LoadError> {
     let mut rows: Vec<(ImageOf, ImageRow)> = manifest.rows().rows.into_iter().collect();
+    rows.retain(|(ImageOf::Slot(id), _)| is_wanted(*id));
     // In the order on disk, so that all threads together read the files from front to back.
     rows.sort_unstable_by_key(|(_, row)| (row.file, row.offset));
     let next = AtomicUsize::new(0);

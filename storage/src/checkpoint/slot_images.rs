@@ -113,7 +113,7 @@ pub(crate) struct LoadIntoSlots<'s>(pub(crate) &'s Slots);
 
 impl ImageVisitor for LoadIntoSlots<'_> {
     fn on_image(&self, stamp: &ImageStamp, keys: u64) {
-        self.0.with(stamp.slot, |slot| slot.begin_load(stamp.sequence, stamp.lsn));
+        self.0.begin_load(stamp.slot, stamp.sequence, stamp.lsn);
         // The slot's keys are counted when the image is complete.
         self.0.load(stamp.slot, false, |slot| slot.reserve_for_keys(keys as usize));
     }

@@ -146,6 +146,12 @@ impl Keyspace {
         if self.is_empty() { None } else { (0..DRAWS).find_map(draw).map(Entry::key) }
     }
 
+    /// A random key that has an expiry and has not expired, each equally likely.
+    pub fn random_volatile_key(&self, rng: &mut fastrand::Rng, now_ms: u64) -> Option<&[u8]> {
+        let live = self.expiries.rank(|(at_ms, _)| *at_ms <= now_ms)..self.expiries.len();
+        Some(self.key_of_expiry(self.expiries.get(rng.choice(live)?)?))
+    }
+
     /// Calls `show` with about `count` keys from `cursor` on, including expired ones; see [`Table::scan`].
     pub fn scan(
         &self,
@@ -160,9 +166,9 @@ impl Keyspace {
 
     /// Calls `show` with every key, its value and its expiry, including expired ones.
     pub fn for_each(&self, mut show: impl FnMut(&[u8], ValueRef<'_>, Option<u64>)) {
-        for entry in self.keys.iter() {
-            show(entry.key(), entry.value(), entry.expires_at_ms());
-        }
+        self.keys
+            .iter_prefetching()
+            .for_each(|entry| show(entry.key(), entry.value(), entry.expires_at_ms()));
     }
 
     /// Bytes of memory of keys, values and indexes. Takes constant time.
@@ -191,23 +197,32 @@ impl Keyspace {
         self.expiries.first().map(|(at_ms, _)| at_ms)
     }
 
+    /// The earliest expiry time of all keys and of all hashes' fields, in milliseconds since 1970.
+    #[inline]
+    pub(crate) fn next_due_ms(&self) -> Option<u64> {
+        let of_fields = self.field_expiries.as_ref().and_then(|expiries| expiries.first());
+        match (self.next_expiry_ms(), of_fields) {
+            (of_keys, None) => of_keys,
+            (of_keys, Some((at_ms, _))) => Some(at_ms.min(of_keys.unwrap_or(at_ms))),
+        }
+    }
+
     /// Whether the expiry time of a key or of a hash's field has passed.
     pub fn is_due(&self, now_ms: u64) -> bool {
-        let of_fields = self.field_expiries.as_ref().and_then(|expiries| expiries.first());
-        let is_past = |at_ms| at_ms <= now_ms;
-        self.next_expiry_ms().is_some_and(is_past) || of_fields.is_some_and(|(at_ms, _)| is_past(at_ms))
+        self.next_due_ms().is_some_and(|at_ms| at_ms <= now_ms)
+    }
+
+    /// The key that an element of `expiries` stands for.
+    fn key_of_expiry(&self, (at_ms, hash): (u64, u64)) -> &[u8] {
+        let is_it = |entry: &Entry| entry.expires_at_ms() == Some(at_ms) && hash_of(entry.key()) == hash;
+        self.keys.find(hash, is_it).expect("every indexed expiry belongs to a key").key()
     }
 
     /// Adds expired keys to `out`, earliest expiry first, until it has `limit` keys.
     pub fn collect_expired(&self, now_ms: u64, limit: usize, out: &mut Vec<Box<[u8]>>) {
         let room = limit.saturating_sub(out.len());
         let due = self.expiries.iter_from(0).take_while(|(at_ms, _)| *at_ms <= now_ms);
-        for (at_ms, hash) in due.take(room) {
-            let entry = self
-                .keys
-                .find(hash, |entry| entry.expires_at_ms() == Some(at_ms) && hash_of(entry.key()) == hash);
-            out.push(entry.expect("every indexed expiry belongs to a key").key().into());
-        }
+        out.extend(due.take(room).map(|expiry| self.key_of_expiry(expiry).into()));
     }
 
     /// Adds expired fields and their keys to `out`, until there are `limit` fields, or a megabyte of names.

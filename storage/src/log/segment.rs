@@ -348,7 +348,7 @@ impl ActiveSegment {
         self.end_lsn = self.end_lsn.advance(length as u64);
     }
 
-    /// The LSN of the first record that begins at `lsn` or after it; `None` when the index has no such record.
+    /// The LSN of the first record that begins at `lsn` or after it; `None` when the index has none.
     pub(super) fn first_record_from(&self, lsn: Lsn) -> Option<Lsn> {
         let (_, offset) = self.index.first_from(offset_of(lsn.max(self.first_lsn), self.first_lsn))?;
         Some(self.first_lsn.advance(offset - SEGMENT_HEADER_SIZE))

@@ -1,6 +1,7 @@
 //! How much memory the machine, the control group and this process have, as Linux reports it.
 
 use std::path::Path;
+use std::sync::LazyLock;
 
 /// Memory that the machine, or a control group of this process, has left, bytes; `u64::MAX` if the system
 /// does not tell.
@@ -36,9 +37,12 @@ fn left_in_group(group: &Path) -> Option<u64> {
     Some(limit.saturating_sub(used.saturating_sub(cached)))
 }
 
-/// Memory of the machine, bytes; 0 if the system does not tell.
+/// Memory of the machine at the first call, bytes; 0 if the system does not tell.
 pub fn total_memory_bytes() -> u64 {
-    field(&read("/proc/meminfo".as_ref()), "MemTotal:").unwrap_or(0) << 10
+    // Read once, because the kernel takes longer to write the file than INFO needs for everything else.
+    static BYTES: LazyLock<u64> =
+        LazyLock::new(|| field(&read("/proc/meminfo".as_ref()), "MemTotal:").unwrap_or(0) << 10);
+    *BYTES
 }
 
 /// Memory of the process that is in RAM.

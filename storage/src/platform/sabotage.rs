@@ -35,6 +35,8 @@ pub enum Switch {
     LeaseIgnored,
     /// Replies to reads are sent before the data that they return are committed.
     ReadsNotGated,
+    /// A read that waits only for its own key does not wait for the key's newest changes.
+    ChangedKeysForgotten,
     /// Replies that waited for a commit are sent although their node has become a replica.
     RepliesSentAfterDemotion,
     /// A node continues as before when an election fences its epoch, and accepts records from the master of

@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use holdfast_ids::{DatabaseId, Lsn, SLOT_COUNT, SlotId, SlotSequence};
 use parking_lot::{Mutex, MutexGuard, RwLock};
+use smallvec::SmallVec;
 
-use super::counts::DatabaseCounts;
+use super::counts::{DatabaseCounts, Totals};
+use super::expiry::NextExpiries;
 use super::notes::{IMPORT_NOTE, PSYNC_NOTE};
 use super::observer::ChangeObserver;
 use super::slot::{MigrationPhase, ReplayError, Slot};
@@ -15,6 +17,7 @@ use super::watch::WatchFlag;
 use crate::log::format::view_checked_record;
 use crate::log::{MORE_FOLLOWS, RecordKind, RecordView};
 use crate::types::ValueRef;
+use crate::types::key_hash::BATCH_MAX;
 use crate::types::prefetch::prefetch_all;
 use crate::types::table::KeyInElement;
 
@@ -22,7 +25,11 @@ use crate::types::table::KeyInElement;
 pub struct Slots {
     pub(super) slots: Box<[SlotLock]>,
     /// Key counts of each database. They are updated after each command.
-    counts: Box<[DatabaseCounts]>,
+    totals: Totals,
+    next_expiries: NextExpiries,
+    /// For each slot, whether it may have clients that watch keys or are blocked on them. Changed under the
+    /// slot's lock.
+    pub(super) has_watchers: Box<[AtomicBool]>,
     /// Incremented when [`DatabaseId::SYSTEM`] may have changed.
     system_version: AtomicU64,
     /// Bytes of memory of keys and values in all slots.
@@ -49,7 +56,9 @@ impl Default for Slots {
         let slots = (0..SLOT_COUNT).map(|_| SlotLock::default()).collect();
         Self {
             slots,
-            counts: (0..=DatabaseId::SYSTEM.0).map(|_| DatabaseCounts::default()).collect(),
+            totals: Totals::default(),
+            next_expiries: NextExpiries::default(),
+            has_watchers: SlotId::all().map(|_| AtomicBool::new(false)).collect(),
             system_version: AtomicU64::new(0),
             memory_bytes: AtomicI64::new(0),
             expired_fields: AtomicU64::new(0),
@@ -83,12 +92,17 @@ impl std::ops::Deref for SlotLock {
 impl Slots {
     /// Locks one slot to read it or to load data into it. Commands use [`super::LockedSlots`] instead.
     pub fn with<R>(&self, id: SlotId, work: impl FnOnce(&mut Slot) -> R) -> R {
-        self.with_locked(self.slots[id.index()].lock(), work)
+        self.with_locked(id, self.slots[id.index()].lock(), work)
     }
 
-    fn with_locked<R>(&self, mut slot: MutexGuard<'_, Slot>, work: impl FnOnce(&mut Slot) -> R) -> R {
+    fn with_locked<R>(
+        &self,
+        id: SlotId,
+        mut slot: MutexGuard<'_, Slot>,
+        work: impl FnOnce(&mut Slot) -> R,
+    ) -> R {
         let result = work(&mut slot);
-        self.update_totals(&mut slot);
+        self.update_totals(id, &mut slot);
         result
     }
 
@@ -97,9 +111,16 @@ impl Slots {
     pub(crate) fn with_fairly<R>(&self, id: SlotId, work: impl FnOnce(&mut Slot) -> R) -> R {
         let mut slot = self.slots[id.index()].lock();
         let result = work(&mut slot);
-        self.update_totals(&mut slot);
+        self.update_totals(id, &mut slot);
         MutexGuard::unlock_fair(slot);
         result
+    }
+
+    /// See [`Slot::begin_load`].
+    pub(crate) fn begin_load(&self, id: SlotId, sequence: SlotSequence, newest_lsn: Lsn) {
+        // The image may lack keys because of deletions that are not committed yet.
+        self.totals.emptied_lsn.fetch_max(newest_lsn.0, Ordering::Relaxed);
+        self.with(id, |slot| slot.begin_load(sequence, newest_lsn));
     }
 
     /// Locks one slot to load an image into it. Pass `is_whole` with the image's last part: only then are the
@@ -112,7 +133,7 @@ impl Slots {
         let result = work(&mut slot);
         slot.is_loading = !is_whole;
         if is_counted {
-            self.update_totals(&mut slot);
+            self.update_totals(id, &mut slot);
         }
         result
     }
@@ -139,14 +160,20 @@ impl Slots {
         self.observer.get().map(|observer| &**observer)
     }
 
-    /// Prefetches a slot's own memory.
-    pub(crate) fn prefetch(&self, id: SlotId) {
-        prefetch_all(&self.slots[id.index()]);
-    }
-
-    /// Prefetches the cache line of the slot's table to which `hash` maps, unless the slot is locked.
-    pub(crate) fn prefetch_line(&self, id: SlotId, hash: u64) {
-        self.with_if_unlocked(id, |slot| slot.keyspace(DatabaseId::ZERO).keys.prefetch_home(hash));
+    /// Prefetches the keys with these hashes in database 0, except in slots that are locked.
+    pub(crate) fn prefetch_keys(&self, keys: &[(SlotId, u64)]) {
+        keys.iter().for_each(|(id, _)| prefetch_all(&self.slots[id.index()]));
+        // All slots are locked first. The processor finishes its reads before each lock and unlock, so in
+        // between it would wait for one large table after the other.
+        let mut held = SmallVec::<[(SlotId, MutexGuard<'_, Slot>); BATCH_MAX]>::new();
+        let mut found = SmallVec::<[(usize, u64); BATCH_MAX]>::new();
+        for &(id, hash) in keys {
+            held.extend(self.slots[id.index()].try_lock().map(|slot| (id, slot)));
+            found.extend(held.iter().rposition(|(known, _)| *known == id).map(|position| (position, hash)));
+        }
+        let table = |position: usize| &held[position].1.keyspace(DatabaseId::ZERO).keys;
+        found.iter().for_each(|&(position, hash)| table(position).prefetch_home(hash));
+        found.iter().for_each(|&(position, hash)| table(position).prefetch_elements(&KeyInElement, hash));
     }
 
     /// Calls `work` with the slot, unless the slot is locked.
@@ -156,32 +183,33 @@ impl Slots {
         }
     }
 
-    /// Prefetches the entries that the table has for this hash, unless the slot is locked.
-    pub(crate) fn prefetch_entry(&self, id: SlotId, hash: u64) {
-        self.with_if_unlocked(id, |slot| {
-            slot.keyspace(DatabaseId::ZERO).keys.prefetch_elements(&KeyInElement, hash)
-        });
-    }
-
     /// Number of keys in all slots that hold clients' data. [`DatabaseId::SYSTEM`] does not count: a node
     /// that has only function libraries is empty.
     pub fn key_count(&self) -> u64 {
-        self.counts[..usize::from(DatabaseId::SYSTEM.0)]
-            .iter()
-            .map(|counts| counts.keys.load(Ordering::Relaxed).max(0) as u64)
-            .sum()
+        let of_clients = &self.totals.databases[..usize::from(DatabaseId::SYSTEM.0)];
+        of_clients.iter().map(|counts| counts.keys.total()).sum()
+    }
+
+    /// The counts of a database's keys.
+    pub fn counts(&self, database: DatabaseId) -> &DatabaseCounts {
+        &self.totals.databases[usize::from(database.0)]
     }
 
     /// Number of keys of a database, and how many of them expire.
     pub fn counts_of(&self, database: DatabaseId) -> (u64, u64) {
-        let counts = &self.counts[usize::from(database.0)];
-        let read = |count: &AtomicI64| count.load(Ordering::Relaxed).max(0) as u64;
-        (read(&counts.keys), read(&counts.volatile))
+        let counts = self.counts(database);
+        (counts.keys.total(), counts.volatile.total())
+    }
+
+    /// The LSN for which a reply has to wait that shows, from [`Self::counts`], that slots have no keys. Call
+    /// it after reading the counts.
+    pub(super) fn emptied_lsn(&self) -> Lsn {
+        Lsn(self.totals.emptied_lsn.load(Ordering::Relaxed))
     }
 
     /// Number of a database's hashes with fields that expire.
     pub fn with_volatile_fields(&self, database: DatabaseId) -> u64 {
-        self.counts[usize::from(database.0)].with_volatile_fields.load(Ordering::Relaxed).max(0) as u64
+        self.counts(database).with_volatile_fields.load(Ordering::Relaxed).max(0) as u64
     }
 
     /// Number of fields of hashes that this node has deleted because they had expired.
@@ -219,13 +247,13 @@ impl Slots {
         drop(self.multi_slot_lock.write());
         // Commands read the flag while they hold their slots' locks. So after taking each lock once, no
         // command that saw the old value is still running.
-        for slot in &self.slots {
+        for (id, slot) in SlotId::all().zip(&self.slots) {
             let mut slot = slot.lock();
             if slot.only_keyspace().is_some() {
                 // A slot with only database 0 has no notes, so the totals need no update.
                 slot.heeds_note = true;
             } else {
-                self.with_locked(slot, |slot| slot.heeds_note = true);
+                self.with_locked(id, slot, |slot| slot.heeds_note = true);
             }
         }
     }
@@ -293,7 +321,7 @@ impl Slots {
     ) -> bool {
         let Some(mut slot) = self.slots[id.index()].try_lock_for(timeout) else { return false };
         let before = std::mem::replace(&mut slot.migration_phase, migration_phase);
-        self.update_totals(&mut slot);
+        self.update_totals(id, &mut slot);
         drop(slot);
         self.count_undecided(before, migration_phase);
         true
@@ -335,27 +363,32 @@ impl Slots {
         self.with(SlotId::from_key(key), dequeue_client);
     }
 
-    /// Number of keys that expire, in all slots and databases.
-    pub fn volatile_count(&self) -> u64 {
-        self.counts.iter().map(|counts| counts.volatile.load(Ordering::Relaxed).max(0) as u64).sum()
+    /// The slots in which a key or a field has expired by `now_ms`, ascending. Locks no slot. Only one thread
+    /// may call this at a time.
+    pub fn due_slots(&self, now_ms: u64) -> Vec<SlotId> {
+        self.next_expiries.due(now_ms)
     }
 
-    /// Whether any key or field expires, in any slot or database.
-    pub fn has_volatile(&self) -> bool {
-        let has = |count: &AtomicI64| count.load(Ordering::Relaxed) > 0;
-        self.counts.iter().any(|counts| has(&counts.volatile) || has(&counts.with_volatile_fields))
-    }
-
-    /// Updates the totals after a change of a slot, before its lock is released. Returns by how many bytes
-    /// the slot has grown.
-    pub(super) fn update_totals(&self, slot: &mut Slot) -> i64 {
-        let added_bytes = slot.recount(&self.counts);
-        if added_bytes != 0 {
-            self.memory_bytes.fetch_add(added_bytes, Ordering::Relaxed);
+    /// Updates the totals after a change of a slot, before its lock is released. The change's record must be
+    /// in the log, because other commands read the totals without the lock.
+    pub(super) fn update_totals(&self, id: SlotId, slot: &mut Slot) {
+        slot.recount_keys(id, &self.totals);
+        self.update_memory(slot);
+        let next_ms = slot.next_due_ms();
+        if std::mem::replace(&mut slot.has_next_expiry, next_ms.is_some()) || next_ms.is_some() {
+            self.next_expiries.set(id, next_ms);
         }
         if slot.take_system_change() {
             self.system_version.fetch_add(1, Ordering::Release);
             self.follow_import_note(slot);
+        }
+    }
+
+    /// Updates only [`Self::memory_bytes`]. Returns by how many bytes the slot has grown.
+    pub(super) fn update_memory(&self, slot: &mut Slot) -> i64 {
+        let added_bytes = slot.recount_bytes();
+        if added_bytes != 0 {
+            self.memory_bytes.fetch_add(added_bytes, Ordering::Relaxed);
         }
         added_bytes
     }
@@ -442,7 +475,7 @@ impl Slots {
         let Some(slot) = self.slots[first.header.slot.index()].try_lock_for(timeout) else {
             return Ok(None);
         };
-        self.with_locked(slot, |slot| {
+        self.with_locked(first.header.slot, slot, |slot| {
             let (mut record, mut length) = (first, 0);
             loop {
                 slot.apply_record(&record, self.observer())?;
@@ -463,9 +496,23 @@ impl Slots {
     /// Empties all slots and resets their sequences, before the node is rebuilt from a checkpoint or a full
     /// copy.
     pub fn clear(&self) {
-        for id in SlotId::all() {
-            self.with(id, |slot| slot.begin_load(SlotSequence::ZERO, Lsn::ZERO));
-        }
+        SlotId::all().for_each(|id| self.begin_load(id, SlotSequence::ZERO, Lsn::ZERO));
+        self.totals.emptied_lsn.store(0, Ordering::Relaxed);
         self.notify_replaced();
+    }
+
+    /// Empties the slots that have a record beyond `lsn`, at which the log was truncated, and returns them in
+    /// ascending order. Each comes with [`Slot::unimaged_from`] as it was.
+    pub(crate) fn clear_beyond(&self, lsn: Lsn) -> Vec<(SlotId, Option<Lsn>)> {
+        let clear = |id: SlotId, slot: &mut Slot| {
+            // A copy of several slots is as of one LSN, which may be gone.
+            slot.end_copies();
+            let cleared = (slot.newest_lsn > lsn).then(|| (id, slot.unimaged_from()))?;
+            slot.begin_load(SlotSequence::ZERO, Lsn::ZERO);
+            Some(cleared)
+        };
+        let cleared = SlotId::all().filter_map(|id| self.with(id, |slot| clear(id, slot))).collect();
+        self.totals.emptied_lsn.fetch_min(lsn.0, Ordering::Relaxed);
+        cleared
     }
 }

@@ -1,51 +1,163 @@
-//! Counts of keys: what one slot has in one database, and what all slots have together.
+//! Counts of keys, by database and slot. They are read without a slot's lock, so that eviction, RANDOMKEY
+//! and SCAN find the slots with keys without visiting the others.
 
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicI64, AtomicU32, AtomicU64, Ordering};
+
+use holdfast_ids::{DatabaseId, Lsn, SLOT_COUNT, SlotId};
 
 use crate::keyspace::Keyspace;
 
-/// Number of keys of one database in all slots.
+/// Number of slots in a group, and number of groups.
+const GROUP: usize = SLOT_COUNT.isqrt() as usize;
+
+/// A count for each slot, with sums by group of slots and in total. While other threads change it, these
+/// three may disagree for a moment.
 #[derive(Default)]
-pub(super) struct DatabaseCounts {
-    pub(super) keys: AtomicI64,
+pub struct SlotCounts {
+    total: AtomicI64,
+    /// Allocated with the first key: most databases never get one.
+    parts: OnceLock<Parts>,
+}
+
+struct Parts {
+    groups: Box<[AtomicU64]>,
+    slots: Box<[AtomicU32]>,
+}
+
+impl SlotCounts {
+    /// The sum over all slots.
+    pub fn total(&self) -> u64 {
+        self.total.load(Ordering::Relaxed).max(0) as u64
+    }
+
+    /// Changes the count of a slot, which the caller has locked.
+    fn change(&self, id: SlotId, before: u32, now: u32) {
+        if now == before {
+            return;
+        }
+        let parts = self.parts.get_or_init(|| Parts {
+            groups: (0..GROUP).map(|_| AtomicU64::new(0)).collect(),
+            slots: (0..SLOT_COUNT).map(|_| AtomicU32::new(0)).collect(),
+        });
+        let added = i64::from(now) - i64::from(before);
+        parts.slots[id.index()].store(now, Ordering::Release);
+        parts.groups[id.index() / GROUP].fetch_add(added as u64, Ordering::Release);
+        self.total.fetch_add(added, Ordering::Relaxed);
+    }
+
+    /// Numbers the counted keys from 0, slot by slot. Returns the slot of the key with the number `rank`, and
+    /// the key's number within that slot; `None` when there are fewer keys.
+    pub fn locate(&self, mut rank: u64) -> Option<(SlotId, usize)> {
+        let parts = self.parts.get()?;
+        let mut contains = |count: u64| rank.checked_sub(count).inspect(|left| rank = *left).is_none();
+        let first = GROUP * parts.groups.iter().position(|count| contains(count.load(Ordering::Relaxed)))?;
+        let group = &parts.slots[first..first + GROUP];
+        let offset = group.iter().position(|count| contains(count.load(Ordering::Relaxed).into()))?;
+        Some((SlotId::new((first + offset) as u16)?, rank as usize))
+    }
+
+    /// The first slot from the number `from` on whose count is not 0.
+    pub fn next_slot(&self, from: u16) -> Option<SlotId> {
+        let (parts, from) = (self.parts.get()?, usize::from(from));
+        let groups = (from / GROUP..GROUP).filter(|&group| parts.groups[group].load(Ordering::Acquire) > 0);
+        let mut slots = groups.flat_map(|group| from.max(group * GROUP)..(group + 1) * GROUP);
+        SlotId::new(slots.find(|&slot| parts.slots[slot].load(Ordering::Acquire) > 0)? as u16)
+    }
+}
+
+/// The keys of one database in all slots, as of the last command that has ended in each. Keys that have
+/// expired count until they are deleted.
+#[derive(Default)]
+pub struct DatabaseCounts {
+    /// All keys.
+    pub keys: SlotCounts,
     /// Keys that expire.
-    pub(super) volatile: AtomicI64,
+    pub volatile: SlotCounts,
     /// Hashes with fields that expire.
     pub(super) with_volatile_fields: AtomicI64,
 }
 
-impl DatabaseCounts {
-    /// Replaces a slot's previous contribution to the totals, `counted`, by its current counts, `now`.
-    pub(super) fn recount(&self, counted: &mut KeyCounts, now: KeyCounts) {
-        if *counted == now {
-            return;
+/// The counts of all databases.
+pub(super) struct Totals {
+    pub(super) databases: Box<[DatabaseCounts]>,
+    /// The newest LSN at which a slot lost its last key of a database. A reply that passes over empty slots
+    /// shows that they are empty, so it waits for this LSN.
+    pub(super) emptied_lsn: AtomicU64,
+}
+
+impl Default for Totals {
+    fn default() -> Self {
+        let databases = (0..=DatabaseId::SYSTEM.0).map(|_| DatabaseCounts::default()).collect();
+        Self { databases, emptied_lsn: AtomicU64::new(0) }
+    }
+}
+
+impl Totals {
+    /// Replaces a slot's previous contribution to the totals, `before`, by its counts as of `lsn`.
+    pub(super) fn recount(
+        &self,
+        id: SlotId,
+        database: DatabaseId,
+        before: KeyCounts,
+        now: KeyCounts,
+        lsn: Lsn,
+    ) {
+        if now.keys == 0 {
+            // Before the count changes, so that whoever sees the 0 sees this LSN.
+            self.emptied_lsn.fetch_max(lsn.0, Ordering::Relaxed);
         }
-        let before = std::mem::replace(counted, now);
-        let add = |count: &AtomicI64, before: i64, now: i64| {
-            if now != before {
-                count.fetch_add(now - before, Ordering::Relaxed);
-            }
-        };
-        add(&self.keys, before.keys as i64, now.keys as i64);
-        add(&self.volatile, before.volatile.into(), now.volatile.into());
-        add(&self.with_volatile_fields, before.with_volatile_fields.into(), now.with_volatile_fields.into());
+        let counts = &self.databases[usize::from(database.0)];
+        counts.keys.change(id, before.keys, now.keys);
+        counts.volatile.change(id, before.volatile, now.volatile);
+        if now.with_volatile_fields != before.with_volatile_fields {
+            let added = i64::from(now.with_volatile_fields) - i64::from(before.with_volatile_fields);
+            counts.with_volatile_fields.fetch_add(added, Ordering::Relaxed);
+        }
     }
 }
 
 /// Number of keys of one slot in one database. There are 16384 slots, so it is kept small.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct KeyCounts {
-    pub(super) keys: usize,
+    pub(super) keys: u32,
     volatile: u32,
     with_volatile_fields: u32,
 }
 
 impl KeyCounts {
     pub(super) fn of(keys: &Keyspace) -> Self {
+        let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         Self {
-            keys: keys.len(),
-            volatile: keys.volatile_len() as u32,
-            with_volatile_fields: keys.with_volatile_fields() as u32,
+            keys: count(keys.len()),
+            volatile: count(keys.volatile_len()),
+            with_volatile_fields: count(keys.with_volatile_fields()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    #[test]
+    fn every_rank_and_every_slot_with_keys_is_found_while_counts_rise_and_fall() {
+        let (counts, mut model) = (SlotCounts::default(), BTreeMap::new());
+        assert_eq!((counts.locate(0), counts.next_slot(0)), (None, None));
+        let mut rng = fastrand::Rng::with_seed(1);
+        let numbers = [0, 1, 127, 128, 129, 255, 256, 9000, SLOT_COUNT - 129, SLOT_COUNT - 1];
+        for _ in 0..500 {
+            let (id, now) = (SlotId::new(rng.choice(numbers).unwrap()).unwrap(), rng.u32(..3));
+            counts.change(id, model.insert(id, now).unwrap_or(0), now);
+            let keys = model.iter().flat_map(|(&id, &count)| (0..count as usize).map(move |rank| (id, rank)));
+            assert!((0..).map_while(|rank| counts.locate(rank)).eq(keys.clone()));
+            assert_eq!(counts.total(), keys.clone().count() as u64);
+            for from in numbers.into_iter().flat_map(|number| [number, number + 1]) {
+                let next = keys.clone().map(|(id, _)| id).find(|id| id.number() >= from);
+                assert_eq!(counts.next_slot(from), next);
+            }
         }
     }
 }

@@ -1,10 +1,67 @@
-//! Finds the databases of a slot that have expired keys or fields. The caller deletes these through
-//! mutations.
+//! Finds the slots, and the databases of a slot, that have expired keys or fields. The caller deletes these
+//! through mutations.
 
-use holdfast_ids::DatabaseId;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
+use holdfast_ids::{DatabaseId, SlotId};
+
+use super::slot::{MigrationPhase, Slot};
 use crate::keyspace::Keyspace;
-use crate::slots::{MigrationPhase, Slot};
+
+const NEVER: u64 = u64::MAX;
+
+/// When the next key or field of each slot expires, in milliseconds since 1970. Read without the slots'
+/// locks.
+pub(super) struct NextExpiries {
+    slots: Box<[AtomicU64]>,
+    /// No slot's time is before this, so that an idle node reads a single word.
+    earliest: AtomicU64,
+}
+
+impl Default for NextExpiries {
+    fn default() -> Self {
+        Self {
+            slots: SlotId::all().map(|_| AtomicU64::new(NEVER)).collect(),
+            earliest: AtomicU64::new(NEVER),
+        }
+    }
+}
+
+impl NextExpiries {
+    /// Sets the time of a slot, which the caller has locked.
+    pub(super) fn set(&self, id: SlotId, at_ms: Option<u64>) {
+        let (known, at_ms) = (&self.slots[id.index()], at_ms.unwrap_or(NEVER));
+        let before = known.load(Relaxed);
+        if at_ms > before {
+            known.store(at_ms, Relaxed);
+        } else if at_ms < before {
+            // In this order, a concurrent `due` either sees the slot's new time or has its bound lowered.
+            known.store(at_ms, SeqCst);
+            if at_ms < self.earliest.load(SeqCst) {
+                self.earliest.fetch_min(at_ms, SeqCst);
+            }
+        }
+    }
+
+    /// The slots whose time has come, ascending. Only one thread may call this at a time.
+    pub(super) fn due(&self, now_ms: u64) -> Vec<SlotId> {
+        if now_ms < self.earliest.load(SeqCst) {
+            return Vec::new();
+        }
+        self.earliest.store(NEVER, SeqCst);
+        let (mut due, mut earliest) = (Vec::new(), NEVER);
+        for (id, at_ms) in SlotId::all().zip(&self.slots) {
+            let at_ms = at_ms.load(SeqCst);
+            earliest = earliest.min(at_ms);
+            if at_ms <= now_ms {
+                due.push(id);
+            }
+        }
+        self.earliest.fetch_min(earliest, SeqCst);
+        due
+    }
+}
 
 /// The slot's databases that have expired keys or fields. Empty while the slot migrates, because nothing
 /// expires then.
@@ -12,4 +69,42 @@ pub fn due_databases(slot: &Slot, now_ms: u64) -> impl Iterator<Item = DatabaseI
     let is_here = slot.migration_phase() == MigrationPhase::None;
     let is_due = move |keys: &Keyspace| is_here && keys.is_due(now_ms);
     slot.databases().filter(move |(_, keys)| is_due(keys)).map(|(database, _)| database)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mutation::{DeleteReason, Mutation};
+    use crate::slots::Scratch;
+    use crate::store::testing::{open, set};
+
+    #[test]
+    fn only_slots_with_an_expired_key_are_due_and_stay_due_until_it_is_deleted() {
+        let temp = tempfile::tempdir().unwrap();
+        let store = open(temp.path());
+        let change = |mutation: Mutation<'_>| {
+            let mut scratch = Scratch::default();
+            let mut data = store.lock(&[SlotId::from_key(mutation.key().unwrap())], 1, &mut scratch);
+            data.mutate(&mutation);
+            data.commit().unwrap();
+        };
+        let [a, b] = [b"a", b"b"].map(|key| SlotId::from_key(key));
+        for (key, at_ms) in [("a", 100), ("b", 200), ("{b}2", 300)] {
+            set(&store, key, "1");
+            change(Mutation::ExpireAt { key: key.as_bytes().into(), at_ms });
+        }
+        let due = |store: &crate::store::Store, now_ms| store.slots().due_slots(now_ms);
+        assert_eq!([99, 100, 100, 200].map(|ms| due(&store, ms)), [vec![], vec![a], vec![a], vec![b, a]]);
+        for key in [b"a", b"b"] {
+            change(Mutation::Delete { key: key[..].into(), reason: DeleteReason::Expired });
+        }
+        assert_eq!([299, 300].map(|ms| due(&store, ms)), [vec![], vec![b]]);
+        change(Mutation::ExpireAt { key: b"{b}2"[..].into(), at_ms: 50 });
+        assert_eq!(due(&store, 50), [b]);
+        store.checkpoint().unwrap();
+        store.slots().clear();
+        assert_eq!(due(&store, 1000), []);
+        store.rebuild().unwrap();
+        assert_eq!([49, 50].map(|ms| due(&store, ms)), [vec![], vec![b]]);
+    }
 }

@@ -17,8 +17,12 @@ mod watch;
 pub(crate) mod copy;
 /// FORMAT: the notes that a slot has because it migrates between shards.
 pub(crate) mod notes;
+/// The keys that a slot's newest records have changed.
+mod recent_changes;
 /// One slot.
 mod slot;
+/// Finds expired keys and fields.
+pub mod expiry;
 /// All slots of a node.
 mod all_slots;
 /// Stats for INFO that have no running total.
@@ -33,8 +37,6 @@ pub(crate) mod records;
 mod set;
 /// Clients that watch the keys of these slots or are blocked on them.
 mod waiting_clients;
-/// Finds expired keys and fields.
-pub mod expiry;
 /// Prefetches the memory that a batch of requests or records will need.
 pub mod prefetch_batch;
 
@@ -43,11 +45,12 @@ use holdfast_ids::{Lsn, SlotId};
 use crate::log::AppendError;
 use crate::types::ValueRef;
 pub use all_slots::Slots;
+pub use counts::{DatabaseCounts, SlotCounts};
 pub use lookups::Lookups;
 pub use observer::{ChangeObserver, KeyEventListener};
 pub use set::{LockedSlots, NotHeld, Refusal, Scratch, SlotSize};
 pub use slot::{MigrationPhase, ReplayError, Slot};
-pub use survey::{DatabaseSurvey, Survey};
+pub use survey::{DatabaseSurvey, ExpiryEstimate, WatcherSurvey};
 pub use waiting_clients::DatabaseKey;
 pub use watch::{QueuedClientRef, WatchFlag};
 

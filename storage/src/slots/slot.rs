@@ -6,9 +6,10 @@ use std::num::NonZeroU64;
 use holdfast_ids::{DatabaseId, Epoch, Lsn, SlotId, SlotSequence};
 
 use super::copy::{CopyNumber, EmitOfSlot, SlotCopies, Stepped};
-use super::counts::{DatabaseCounts, KeyCounts};
+use super::counts::{KeyCounts, Totals};
 use super::notes::{self, MigrationNote};
 use super::observer::ChangeObserver;
+use super::recent_changes::RecentChanges;
 use super::watch::{WatchFlag, Watchers};
 use crate::apply::{Applied, ApplyError, apply};
 use crate::keyspace::{Keyspace, expiry_as_logged};
@@ -74,7 +75,11 @@ pub struct Slot {
     /// The node's totals have recorded that this slot has the note [`notes::IMPORT_NOTE`].
     pub(super) has_import_note: bool,
     /// See [`Self::reserve_for_keys`].
-    expected_keys: usize,
+    expected_keys: u16,
+    /// The node's totals have a time at which something in this slot expires.
+    pub(super) has_next_expiry: bool,
+    /// Exists while reads meet uncommitted changes of the slot.
+    pub(super) recent_changes: Option<Box<RecentChanges>>,
     /// An image is being loaded; until it is complete, the totals do not count its keys.
     pub(super) is_loading: bool,
     /// Copies of the slot that are being made, step by step.
@@ -214,32 +219,42 @@ impl Slot {
         bytes_of(&self.first) + others.map_or(0, |others| others.values().map(bytes_of).sum::<usize>())
     }
 
-    /// Counts the slot's keys in `totals`, one for each database, as they are now. Returns by how many bytes
-    /// the slot has grown since the last call. While an image is being loaded, nothing is counted; keys that
-    /// clients do not see count only as memory.
-    pub(super) fn recount(&mut self, totals: &[DatabaseCounts]) -> i64 {
-        let are_counted = !self.is_loading && !self.is_hidden();
-        self.first.recount(&totals[0], are_counted);
-        if self.others.is_some() {
-            self.recount_others(totals, are_counted);
+    /// When the slot's next key or field expires, in milliseconds since 1970.
+    pub(super) fn next_due_ms(&self) -> Option<u64> {
+        match self.only_keyspace() {
+            Some(keys) => keys.next_due_ms(),
+            None => self.databases().filter_map(|(_, keys)| keys.next_due_ms()).min(),
         }
-        let bytes = if self.is_loading { 0 } else { self.memory_bytes() };
-        bytes as i64 - std::mem::replace(&mut self.counted_bytes, bytes) as i64
     }
 
-    #[cold]
-    fn recount_others(&mut self, totals: &[DatabaseCounts], are_counted: bool) {
-        for (id, other) in self.others.iter_mut().flat_map(|others| others.iter_mut()) {
-            other.recount(&totals[usize::from(id.0)], are_counted);
+    /// Counts the slot's keys in `totals`, as they are now. Keys that clients do not see, and those of an
+    /// image that is being loaded, do not count.
+    pub(super) fn recount_keys(&mut self, id: SlotId, totals: &Totals) {
+        let (are_counted, lsn) = (!self.is_loading && !self.is_hidden(), self.newest_lsn);
+        let recount = |database: DatabaseId, part: &mut Database| {
+            let now = if are_counted { KeyCounts::of(&part.keys) } else { KeyCounts::default() };
+            if now != part.counted {
+                totals.recount(id, database, std::mem::replace(&mut part.counted, now), now, lsn);
+            }
+        };
+        recount(DatabaseId::ZERO, &mut self.first);
+        if let Some(others) = &mut self.others {
+            others.iter_mut().for_each(|(database, other)| recount(*database, other));
+            self.free_empty_databases();
         }
-        self.free_empty_databases();
+    }
+
+    /// By how many bytes the slot has grown since the last call. An image counts once it is loaded.
+    pub(super) fn recount_bytes(&mut self) -> i64 {
+        let bytes = if self.is_loading { 0 } else { self.memory_bytes() };
+        bytes as i64 - std::mem::replace(&mut self.counted_bytes, bytes) as i64
     }
 
     /// Number of the database's keys that the totals do not count yet; negative when they count too many.
     pub(super) fn uncounted_keys(&self, database: DatabaseId) -> i64 {
         let now = if self.is_loading { 0 } else { self.visible_keys(database).len() };
         let counted = self.known_database(database).map_or(0, |known| known.counted.keys);
-        now as i64 - counted as i64
+        now as i64 - i64::from(counted)
     }
 
     /// A number that depends only on what the databases hold. Equal slots have equal digests.
@@ -275,6 +290,7 @@ impl Slot {
         self.unimaged_from = None;
         self.newest_lsn = newest_lsn;
         self.copies.clear();
+        self.recent_changes = None;
         self.is_loading = false;
         let others = self.others.iter_mut().flat_map(|others| others.values_mut());
         [&mut self.first].into_iter().chain(others).for_each(|database| database.touch_all(|_| true));
@@ -309,7 +325,7 @@ impl Slot {
         let expected_keys = std::mem::take(&mut self.expected_keys);
         let keys = &mut self.database(database).keys;
         if expected_keys > 0 {
-            keys.reserve(expected_keys);
+            keys.reserve(expected_keys.into());
         }
         keys.load(key, value, expires_at_ms, is_more)?;
         Ok(())
@@ -317,7 +333,7 @@ impl Slot {
 
     /// Announces that about `count` keys will be loaded.
     pub fn reserve_for_keys(&mut self, count: usize) {
-        self.expected_keys = count;
+        self.expected_keys = u16::try_from(count).unwrap_or(u16::MAX);
     }
 
     /// Begins a copy of the slot as of now.
@@ -342,6 +358,11 @@ impl Slot {
     /// Whether a copy is being made.
     pub(super) fn is_being_copied(&self) -> bool {
         self.copies.are_running()
+    }
+
+    /// Ends all copies; they must begin anew.
+    pub(super) fn end_copies(&mut self) {
+        self.copies.clear();
     }
 
     /// Ends a copy before it is complete.
@@ -370,6 +391,9 @@ impl Slot {
         mutation: &Mutation<'_>,
         change: impl FnOnce(&mut Keyspace) -> Result<Applied, ApplyError>,
     ) -> Result<Applied, ApplyError> {
+        if self.recent_changes.as_mut().is_some_and(|recent| !recent.note(database, mutation)) {
+            self.recent_changes = None;
+        }
         if let Mutation::SwapDatabases { one, other } = *mutation {
             return Ok(self.swap_databases(one, other));
         }
@@ -465,6 +489,8 @@ impl Slot {
                 lsn: record.lsn,
             });
         }
+        // Only commands tell it the LSNs of their changes.
+        self.recent_changes = None;
         let (mut failed, mut database) = (None, DatabaseId::ZERO);
         decode_body(record.body, |mutation| {
             if let Mutation::Database { database: next } = mutation {
@@ -541,11 +567,6 @@ impl Slot {
 }
 
 impl Database {
-    fn recount(&mut self, total: &DatabaseCounts, are_counted: bool) {
-        let now = if are_counted { KeyCounts::of(&self.keys) } else { KeyCounts::default() };
-        total.recount(&mut self.counted, now);
-    }
-
     fn touch_all(&mut self, is_there: impl Fn(&[u8]) -> bool) {
         self.watchers.iter_mut().for_each(|watchers| watchers.touch_all(&is_there));
     }

@@ -1,58 +1,70 @@
 //! Stats for INFO that have no running total, because one would cost every command time. They are collected
-//! from all slots on request.
+//! on request. Locked slots are skipped instead of waited for, so a command that holds slots may ask.
 
-use holdfast_ids::{DatabaseId, SlotId};
+use std::sync::atomic::Ordering::Relaxed;
+
+use holdfast_ids::{DATABASE_COUNT_MAX, DatabaseId, SlotId};
 
 use super::all_slots::Slots;
-use crate::keyspace::Keyspace;
 
-/// At least this many of a database's expiring keys are sampled, and fewer than twice as many.
-const SAMPLES: u64 = 256;
+/// Number of a database's expiring keys that are sampled.
+const SAMPLES: u64 = 32;
 
-/// What [`Slots::survey`] has found.
+/// What [`Slots::survey_watchers`] has found.
 #[derive(Default, Debug)]
-pub struct Survey {
+pub struct WatcherSurvey {
     /// Keys that clients watch.
     pub watched_keys: usize,
     /// Keys on which clients are blocked.
     pub awaited_keys: usize,
     /// Keys whose deletion would unblock a client.
     pub keys_with_awaited_deletion: usize,
-    /// The databases that clients can select, by number.
-    pub databases: Vec<DatabaseSurvey>,
 }
 
-/// What [`Slots::survey`] has found in one database.
+/// What [`Slots::survey_databases`] has found in one database.
 #[derive(Default, Debug)]
 pub struct DatabaseSurvey {
     /// Memory of the tables of keys, bytes.
     pub table_bytes: u64,
     /// Memory of the indexes of keys that expire, bytes.
     pub expiries_bytes: u64,
-    /// One in this many expiring keys is sampled.
-    step: usize,
-    /// Number of expiring keys to skip before the next sample.
-    to_skip: usize,
-    live_samples: u64,
-    expired_samples: u64,
-    ttl_sum_ms: u128,
+}
+
+/// What [`Slots::estimate_expiries`] has found.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct ExpiryEstimate {
+    /// Number of keys with an expiry.
+    pub keys: u64,
+    /// How many of them have expired and are not deleted yet.
+    pub expired: u64,
+    /// Average TTL of the others; 0 without such keys.
+    pub average_ttl_ms: u64,
 }
 
 impl Slots {
-    /// Looks at every slot once, but skips locked slots instead of waiting. So a command that holds slots may
-    /// call this.
-    pub fn survey(&self, now_ms: u64) -> Survey {
-        let selectable = (0..=u8::MAX).map(DatabaseId).filter(|database| database.is_selectable());
-        let databases = selectable.map(|database| {
-            let step = (self.counts_of(database).1 / SAMPLES).max(1) as usize;
-            DatabaseSurvey { step, to_skip: step / 2, ..DatabaseSurvey::default() }
-        });
-        let mut survey = Survey { databases: databases.collect(), ..Survey::default() };
+    /// The databases that clients can select, by number. Looks at every slot.
+    pub fn survey_databases(&self) -> Vec<DatabaseSurvey> {
+        let mut found: Vec<_> = (0..DATABASE_COUNT_MAX).map(|_| DatabaseSurvey::default()).collect();
         for id in SlotId::all() {
             self.with_if_unlocked(id, |slot| {
                 for (database, _) in slot.databases().filter(|(database, _)| database.is_selectable()) {
-                    survey.databases[usize::from(database.0)].add(slot.visible_keys(database), now_ms);
-                    let Some(watchers) = slot.watchers(database) else { continue };
+                    let (found, keys) = (&mut found[usize::from(database.0)], slot.visible_keys(database));
+                    found.table_bytes += keys.table_bytes() as u64;
+                    found.expiries_bytes += keys.expiries_bytes() as u64;
+                }
+            });
+        }
+        found
+    }
+
+    /// Counts the keys that clients wait for. Skips the slots that have had none since the last call.
+    pub fn survey_watchers(&self) -> WatcherSurvey {
+        let mut survey = WatcherSurvey::default();
+        for (id, flag) in SlotId::all().zip(&self.has_watchers).filter(|(_, flag)| flag.load(Relaxed)) {
+            self.with_if_unlocked(id, |slot| {
+                flag.store(slot.may_have_watchers(), Relaxed);
+                let selectable = slot.databases().filter(|(database, _)| database.is_selectable());
+                for watchers in selectable.filter_map(|(database, _)| slot.watchers(database)) {
                     survey.watched_keys += watchers.watched_keys();
                     for is_deletion_awaited in watchers.awaited_keys() {
                         survey.awaited_keys += 1;
@@ -63,63 +75,46 @@ impl Slots {
         }
         survey
     }
-}
 
-impl Survey {
-    /// Estimated percentage of the keys with an expiry that have expired and are not deleted yet.
-    pub fn expired_percent(&self) -> f64 {
-        let (mut expired, mut all) = (0, 0);
-        for database in &self.databases {
-            expired += database.expired_samples * database.step as u64;
-            all += (database.expired_samples + database.live_samples) * database.step as u64;
+    /// Looks at a few evenly spaced keys among those of a database that expire.
+    pub fn estimate_expiries(&self, database: DatabaseId, now_ms: u64) -> ExpiryEstimate {
+        let counts = &self.counts(database).volatile;
+        let keys = counts.total();
+        let (wanted, mut samples, mut live, mut ttl_sum_ms) = (keys.min(SAMPLES), 0, 0, 0);
+        for (id, rank) in (0..wanted).filter_map(|step| counts.locate((2 * step + 1) * keys / (2 * wanted))) {
+            self.with_if_unlocked(id, |slot| {
+                let Some(at_ms) = slot.visible_keys(database).expiry_ms_at(rank) else { return };
+                samples += 1;
+                live += u64::from(at_ms > now_ms);
+                ttl_sum_ms += u128::from(at_ms.saturating_sub(now_ms));
+            });
         }
-        100.0 * expired as f64 / all.max(1) as f64
-    }
-}
-
-impl DatabaseSurvey {
-    fn add(&mut self, keys: &Keyspace, now_ms: u64) {
-        self.table_bytes += keys.table_bytes() as u64;
-        self.expiries_bytes += keys.expiries_bytes() as u64;
-        while self.to_skip < keys.volatile_len() {
-            match keys.expiry_ms_at(self.to_skip).filter(|&at_ms| at_ms > now_ms) {
-                Some(at_ms) => {
-                    self.live_samples += 1;
-                    self.ttl_sum_ms += u128::from(at_ms - now_ms);
-                }
-                None => self.expired_samples += 1,
-            }
-            self.to_skip += self.step;
-        }
-        self.to_skip -= keys.volatile_len();
-    }
-
-    /// Estimated average TTL of the keys with an expiry; 0 without such keys.
-    pub fn average_ttl_ms(&self) -> u64 {
-        (self.ttl_sum_ms / u128::from(self.live_samples.max(1))) as u64
+        let average_ttl_ms = (ttl_sum_ms / u128::from(live.max(1))) as u64;
+        ExpiryEstimate { keys, expired: keys * (samples - live) / samples.max(1), average_ttl_ms }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mutation::Expiry;
-    use crate::types::StringRef;
+    use crate::mutation::{Expiry, Mutation};
 
     #[test]
     fn a_slot_counts_in_the_estimates_by_its_number_of_keys() {
-        let mut found = DatabaseSurvey { step: 10, to_skip: 5, ..DatabaseSurvey::default() };
+        let slots = Slots::default();
+        let mut ids = SlotId::all();
         let mut add_slot = |count: u32, at_ms| {
-            let mut keys = Keyspace::default();
-            for number in 0..count {
-                keys.put_string(&number.to_le_bytes(), StringRef::Bytes(b"v"), Expiry::At(at_ms));
-            }
-            found.add(&keys, 1000);
+            slots.with(ids.next().unwrap(), |slot| {
+                for key in (0..count).map(u32::to_le_bytes) {
+                    let (key, value) = (key[..].into(), b"v"[..].into());
+                    slot.load(&Mutation::SetString { key, value, expiry: Expiry::At(at_ms) }).unwrap();
+                }
+            });
         };
-        add_slot(300, 2000);
-        (0..100).for_each(|_| add_slot(1, 6000));
-        add_slot(100, 1000);
-        assert_eq!(found.average_ttl_ms(), 2000);
-        assert_eq!(Survey { databases: vec![found], ..Survey::default() }.expired_percent(), 20.0);
+        add_slot(600, 2000);
+        (0..200).for_each(|_| add_slot(1, 6000));
+        add_slot(800, 1000);
+        let found = slots.estimate_expiries(DatabaseId::ZERO, 1000);
+        assert_eq!((found.keys, found.expired, found.average_ttl_ms), (1600, 800, 2000));
     }
 }

@@ -20,8 +20,7 @@ pub struct DatabaseKey {
 impl LockedSlots<'_> {
     /// From now on a change of `key` sets `flag`.
     pub fn watch(&mut self, key: &[u8], flag: &WatchFlag) {
-        let position = self.position_of_key(key);
-        self.held[position].slot.add_watcher(self.database).watch(key, flag);
+        self.add_watcher(key).watch(key, flag);
     }
 
     /// Ends [`Self::watch`] of `key` for this flag.
@@ -38,8 +37,7 @@ impl LockedSlots<'_> {
 
     /// Queues a client that is blocked on `key`, behind all with a lower number.
     pub fn enqueue_client(&mut self, key: &[u8], number: u64, client: &QueuedClientRef) {
-        let position = self.position_of_key(key);
-        self.held[position].slot.add_watcher(self.database).enqueue_client(key, number, client);
+        self.add_watcher(key).enqueue_client(key, number, client);
     }
 
     /// Removes the client with this number from the queue of `key`.

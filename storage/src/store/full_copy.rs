@@ -224,7 +224,7 @@ impl Store {
         if header.index == 0 {
             // The sender may begin an image anew, because the slot was emptied meanwhile.
             receiver.abandon_image();
-            self.slots.with(stamp.slot, |slot| slot.begin_load(stamp.sequence, stamp.lsn));
+            self.slots.begin_load(stamp.slot, stamp.sequence, stamp.lsn);
         }
         let mut failed = None;
         receiver.push_chunk(chunk, |stamp, entry| {

@@ -1,8 +1,8 @@
-//! Truncates the log, and reloads the slots, because they may contain changes from the removed tail.
+//! Truncates the log, and reloads the slots that have changes from the removed tail.
 
 use std::path::PathBuf;
 
-use holdfast_ids::Lsn;
+use holdfast_ids::{Lsn, SlotId};
 
 use super::data_state::DataState;
 use super::replay;
@@ -65,8 +65,8 @@ impl Store {
         lsn >= self.log.first_lsn() && newest_imaged(self.manifest()) <= lsn
     }
 
-    /// Truncates the log at `lsn`, quarantines the tail in a directory of its own, and loads the slots again.
-    /// Returns that directory's path.
+    /// Truncates the log at `lsn`, quarantines the tail in a directory of its own, and loads the slots again
+    /// that the tail has changed. Returns that directory's path.
     ///
     /// # Errors
     /// When images cover a part of the tail, or the disk has no space to keep it; nothing was changed then.
@@ -81,10 +81,17 @@ impl Store {
         let mut received = self.receiving.lock();
         threads::yield_in_simulation();
         let kept = self.log.truncate_keeping_tail(lsn)?;
+        // A record that waits may have been applied in part, and the slot does not show that.
+        let has_applied_all = self.is_complete() && received.waiting.is_empty();
         received.waiting.clear();
         self.limit_quarantine();
         threads::yield_in_simulation();
-        self.rebuild()?;
+        if !has_applied_all {
+            return self.rebuild().map(|()| kept);
+        }
+        let cleared = self.slots.clear_beyond(lsn);
+        let from = cleared.iter().map(|(_, unimaged_from)| unimaged_from.unwrap_or_default()).min();
+        self.load_slots(&|id| cleared.binary_search_by_key(&id, |(id, _)| *id).is_ok(), from.unwrap_or(lsn))?;
         Ok(kept)
     }
 
@@ -132,16 +139,20 @@ impl Store {
         Ok(true)
     }
 
-    /// Empties the slots and loads them again from images and log. Needed after the log was truncated,
-    /// because memory may be ahead of it.
+    /// Empties the slots and loads them again from images and log.
     ///
     /// # Errors
     /// When images or log cannot be read. The node must not serve then.
     pub fn rebuild(&self) -> Result<(), RebuildError> {
         self.slots.clear();
-        load::load_all(self.manifest(), self.config.load_threads, &LoadIntoSlots(&self.slots))?;
+        self.load_slots(&|_| true, Lsn::ZERO)
+    }
+
+    /// Loads empty slots from their images and the log. Their images have all their records before `from`.
+    fn load_slots(&self, is_wanted: &dyn Fn(SlotId) -> bool, from: Lsn) -> Result<(), RebuildError> {
+        load::load_some(self.manifest(), is_wanted, self.config.load_threads, &LoadIntoSlots(&self.slots))?;
         replay::on_threads(&self.slots, self.config.load_threads, |replay| {
-            let fed = self.feed(replay);
+            let fed = self.feed(replay, is_wanted, from);
             replay.close().map_err(|(_, error)| error)?;
             fed
         })
@@ -150,11 +161,16 @@ impl Store {
         Ok(())
     }
 
-    /// Sends all records that no image covers to `replay`.
-    fn feed(&self, replay: &mut replay::Replay<'_>) -> Result<(), RebuildError> {
+    /// Sends the wanted slots' records from `from` on to `replay`, except those that all images cover.
+    fn feed(
+        &self,
+        replay: &mut replay::Replay<'_>,
+        is_wanted: &dyn Fn(SlotId) -> bool,
+        from: Lsn,
+    ) -> Result<(), RebuildError> {
         const CHUNK_BYTES: usize = 1 << 20;
         let end = self.log.positions().written_lsn();
-        let mut at = self.manifest().covered_lsn();
+        let mut at = from.max(self.manifest().covered_lsn());
         let mut chunk = Vec::new();
         while at < end {
             chunk.clear();
@@ -163,7 +179,7 @@ impl Store {
             while offset < chunk.len() {
                 let lsn = at.advance(offset as u64);
                 let record = view_checked_record(&chunk[offset..], lsn);
-                if !replay.push(&record) {
+                if is_wanted(record.header.slot) && !replay.push(&record) {
                     return Ok(());
                 }
                 offset += record.bytes.len();

@@ -65,7 +65,11 @@ fn expiry_shows_in_the_average_time_to_live_and_in_the_count_of_expired_fields()
     assert!((199e6..=200e6).contains(&ttl_ms), "{ttl_ms}");
     wait_for(&mut client, "expired_subkeys", || {});
     assert_eq!(stats(&mut client, ["expired_fields"]), [2.0]);
-    wait_for(&mut client, "expire_cycle_cpu_milliseconds", || {});
+    // The cycle takes time only while keys expire.
+    let mut writer = node.client();
+    wait_for(&mut client, "expire_cycle_cpu_milliseconds", || {
+        (0..100).for_each(|number| run(&mut writer, &format!("SET short:{number} 1 PX 1")));
+    });
     run(&mut client, "CONFIG RESETSTAT");
     assert_eq!(stats(&mut client, ["expired_fields"]), [0.0]);
 }

@@ -1,6 +1,8 @@
 //! Commands that work on all slots: KEYS SCAN RANDOMKEY DBSIZE FLUSHALL FLUSHDB SWAPDB. FLUSHALL, FLUSHDB and
 //! SWAPDB lock all slots at once. Outside a transaction, the others lock each slot only while they read it.
 
+use std::ops::Range;
+
 use holdfast_ids::{SLOT_COUNT, SlotId};
 use holdfast_protocol::command_table::arguments::{cursor, is, within};
 use holdfast_protocol::command_table::errors::CommandError;
@@ -67,6 +69,22 @@ fn within_int(text: &[u8]) -> Option<i64> {
     within(text, i32::MIN.into()..=i32::MAX.into()).ok()
 }
 
+/// The numbers of the slots in which keys can match `pattern`.
+fn slots_of(pattern: Option<&[u8]>) -> Range<u16> {
+    pattern.and_then(glob::only_slot).map_or(0..SLOT_COUNT, |slot| slot.number()..slot.number() + 1)
+}
+
+/// Those of `slots` that may have keys in the command's database.
+fn slots_with_keys<'d>(
+    data: &'d LockedSlots<'_>,
+    mut slots: Range<u16>,
+) -> impl Iterator<Item = SlotId> + 'd {
+    std::iter::from_fn(move || {
+        let next = if slots.is_empty() { None } else { data.next_slot_with_keys(slots.start) };
+        next.filter(|slot| slots.contains(&slot.number())).inspect(|slot| slots.start = slot.number() + 1)
+    })
+}
+
 /// KEYS pattern
 pub fn keys(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
@@ -74,7 +92,8 @@ pub fn keys(context: &mut DataContext<'_, '_>) -> CommandResult {
     let everything = pattern == b"*";
     let start = reply.begin_aggregate();
     let mut found = 0;
-    for slot in SlotId::all() {
+    let slots = slots_of(Some(pattern));
+    for slot in slots_with_keys(data, slots) {
         data.visit(slot, |keyspace| {
             keyspace.for_each(|key, _, expiry_ms| {
                 let exists = expiry_ms.is_none_or(|at_ms| at_ms > now_ms);
@@ -97,30 +116,13 @@ const RANDOM_KEY_TRIES: usize = 10;
 pub fn randomkey(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { data, reply, rng, .. } = context;
     let now_ms = data.now_ms();
-    let by_lot = (0..RANDOM_KEY_TRIES).find_map(|_| random_key(data, rng));
-    let found = by_lot.or_else(|| {
-        SlotId::all()
-            .find_map(|slot| data.visit(slot, |keyspace| keyspace.random_key(rng, now_ms).map(Box::from)))
-    });
+    let key_in = |slot, rng: &mut fastrand::Rng| {
+        data.visit(slot, |keyspace| keyspace.random_key(rng, now_ms).map(Box::<[u8]>::from))
+    };
+    let drawn = (0..RANDOM_KEY_TRIES).find_map(|_| key_in(data.slot_of_random_key(rng)?, rng));
+    let found = drawn.or_else(|| slots_with_keys(data, 0..SLOT_COUNT).find_map(|slot| key_in(slot, rng)));
     reply.bulk_or_null(found.as_deref());
     Ok(())
-}
-
-/// A random key. All keys are equally likely. `None` when there are none, or when the chosen one has expired.
-fn random_key(data: &LockedSlots<'_>, rng: &mut fastrand::Rng) -> Option<Box<[u8]>> {
-    let now_ms = data.now_ms();
-    let mut left = rng.u64(0..data.key_count().max(1));
-    SlotId::all()
-        .find_map(|slot| {
-            data.visit(slot, |keyspace| match left.checked_sub(keyspace.len() as u64) {
-                Some(after) => {
-                    left = after;
-                    None
-                }
-                None => Some(keyspace.random_key(rng, now_ms).map(Box::from)),
-            })
-        })
-        .flatten()
 }
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
@@ -130,7 +132,7 @@ pub fn scan(context: &mut DataContext<'_, '_>) -> CommandResult {
     let scan = ScanOptions::parse(arguments, 2, Scanned::Keys)?;
     let now_ms = data.now_ms();
     reply_page(reply, |page| {
-        walk(data, position, scan.count, |key, value, expiry_ms| {
+        walk(data, position, slots_of(scan.pattern), scan.count, |key, value, expiry_ms| {
             let exists = expiry_ms.is_none_or(|at_ms| at_ms > now_ms);
             if exists && scan.wants_key(key, value) {
                 page.push(key);
@@ -166,36 +168,54 @@ impl ScanPosition {
     }
 }
 
-/// Visits keys from `position` on until it has seen `count` of them. Returns where to continue.
+/// Visits the keys of `slots` from `position` on, until it has seen `count` of them. Returns where to
+/// continue.
 fn walk(
     data: &LockedSlots<'_>,
-    mut position: ScanPosition,
+    position: ScanPosition,
+    slots: Range<u16>,
     count: usize,
     mut visit: impl FnMut(&[u8], ValueRef<'_>, Option<u64>),
 ) -> ScanPosition {
     let mut seen = 0;
-    while seen < count
-        && let Some(slot) = SlotId::new(position.slot)
-    {
-        position.inner = data.visit(slot, |keyspace| {
-            if keyspace.is_empty() {
-                return 0;
-            }
-            keyspace.scan(position.inner, count - seen, |key, value, expiry_ms| {
+    for id in slots_with_keys(data, position.slot.max(slots.start)..slots.end) {
+        let slot = id.number();
+        if seen >= count {
+            return ScanPosition { slot, inner: 0 };
+        }
+        let from = if slot == position.slot { position.inner } else { 0 };
+        let inner = data.visit(id, |keyspace| {
+            keyspace.scan(from, count - seen, |key, value, expiry_ms| {
                 seen += 1;
                 visit(key, value, expiry_ms);
             })
         });
-        if position.inner == 0 {
-            position.slot += 1;
+        if inner != 0 {
+            return ScanPosition { slot, inner };
         }
     }
-    position
+    ScanPosition { slot: SLOT_COUNT, inner: 0 }
 }
 
 #[cfg(test)]
 mod tests {
+    use holdfast_protocol::resp::Protocol;
+
     use super::*;
+    use crate::testing::CommandTester;
+
+    #[test]
+    fn a_pattern_with_a_hash_tag_looks_only_at_the_keys_of_its_slot() {
+        let mut tester = CommandTester::new(Protocol::Resp2);
+        let own_lsn = (tester.run("SET {q}:1 1"), tester.gate_lsn).1;
+        (0..500).for_each(|number| drop(tester.run(&format!("SET key:{number} 1"))));
+        // A visit to any other slot would make the reply wait for that slot's record.
+        for dialogue in ["KEYS {q}:* => [{q}:1]", "SCAN 0 MATCH {q}:* COUNT 2 => [0 [{q}:1]]"] {
+            tester.run_dialogue(dialogue);
+            assert_eq!(tester.gate_lsn, own_lsn);
+        }
+        tester.run_dialogue("KEYS *q}:1 => [{q}:1]\nKEYS {[q]}:1 => [{q}:1]\nKEYS key:77 => [key:77]");
+    }
 
     #[test]
     fn a_cursor_gives_back_its_position_and_only_the_end_is_zero() {

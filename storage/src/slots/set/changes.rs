@@ -49,7 +49,9 @@ impl LockedSlots<'_> {
     /// Removes all keys of the selected database from a held slot.
     pub fn flush_slot(&mut self, id: SlotId) -> Applied {
         let position = self.position(id).expect("a command touches only the slots it holds");
-        if self.is_arriving_among_others(position) {
+        // Applying the mutation would create the database in each of the 16384 slots.
+        let has_nothing = self.may_change && self.held[position].slot.keyspace(self.database).is_empty();
+        if has_nothing || self.is_arriving_among_others(position) {
             return Applied::default();
         }
         self.mutate_at(position, &Mutation::FlushSlot)
@@ -233,7 +235,7 @@ impl LockedSlots<'_> {
         let mut changed: BTreeMap<_, _> = held.map(|(held, _)| (held.id, &mut *held.slot)).collect();
         let places: Vec<_> = changed.values().map(|slot| (slot.newest_lsn, slot.unimaged_from())).collect();
         restore(&mut changed)?;
-        for (slot, (newest_lsn, unimaged_from)) in changed.into_values().zip(places) {
+        for ((id, slot), (newest_lsn, unimaged_from)) in changed.into_iter().zip(places) {
             // Restore the saved value: the replay set `newest_lsn` to the end of the slot's last record, not
             // to the end of that record's group.
             slot.newest_lsn = newest_lsn;
@@ -241,7 +243,7 @@ impl LockedSlots<'_> {
                 slot.mark_imaged(slot.sequence, lsn);
                 slot.note_record_from(lsn);
             }
-            self.slots.update_totals(slot);
+            self.slots.update_totals(id, slot);
         }
         self.scratch.records.iter_mut().for_each(SlotRecords::clear);
         (self.has_changes, self.scratch.uncommitted) = (false, Uncommitted::default());
@@ -286,8 +288,11 @@ impl LockedSlots<'_> {
         for (held, records) in held.iter_mut().zip(records).filter(|(_, records)| !records.is_empty()) {
             held.slot.newest_lsn = newest_lsn;
             held.slot.note_record_from(first_lsn);
+            if let Some(recent) = &mut held.slot.recent_changes {
+                recent.logged(newest_lsn, self.log.positions().reached(recent.level));
+            }
             records.clear();
-            self.slots.update_totals(&mut held.slot);
+            self.slots.update_totals(held.id, &mut held.slot);
         }
         self.has_changes = false;
         self.scratch.uncommitted = Uncommitted::default();

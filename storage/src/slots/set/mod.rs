@@ -9,9 +9,10 @@ mod whole_values;
 
 use std::cell::Cell;
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use holdfast_ids::{DatabaseId, Lsn, SlotId};
+use holdfast_ids::{DatabaseId, Lsn, SLOT_COUNT, SlotId};
 use parking_lot::{MutexGuard, RwLockReadGuard, RwLockWriteGuard};
 use smallvec::SmallVec;
 
@@ -20,12 +21,14 @@ use super::copy::CopyNumber;
 use super::lookups::Lookups;
 use super::notes;
 use super::observer::KeyEventListener;
+use super::recent_changes::RecentChanges;
 use super::records::SlotRecords;
 use super::slot::{MigrationPhase, Slot};
 pub use super::uncommitted::Refusal;
 use super::uncommitted::Uncommitted;
+use super::watch::Watchers;
 use crate::keyspace::{ExpiredFields, Keyspace};
-use crate::log::Log;
+use crate::log::{AckLevel, Log};
 use crate::types::ValueRef;
 
 /// Number of slots for which a worker keeps the records' memory from one command to the next. Each may keep
@@ -40,6 +43,9 @@ pub struct Scratch {
     uncommitted: Uncommitted,
     /// Keys that the command has changed and on which clients are blocked, each once.
     pub(super) changed_keys: VecDeque<(DatabaseId, Box<[u8]>)>,
+    /// How far the log was safe when this worker last looked. It only decides whether
+    /// [`LockedSlots::lsn_of_keys`] is worth the work.
+    safe_lsn: Lsn,
 }
 
 impl Scratch {
@@ -307,6 +313,9 @@ impl LockedSlots<'_> {
     }
 
     fn position(&self, id: SlotId) -> Option<usize> {
+        if self.held.len() == usize::from(SLOT_COUNT) {
+            return Some(id.index());
+        }
         self.held.binary_search_by_key(&id, |held| held.id).ok()
     }
 
@@ -321,6 +330,14 @@ impl LockedSlots<'_> {
             return 0;
         }
         self.position_among_several(key)
+    }
+
+    /// The clients that wait for changes in the slot of `key`, to add one.
+    pub(super) fn add_watcher(&mut self, key: &[u8]) -> &mut Watchers {
+        let position = self.position_of_key(key);
+        let Held { id, slot } = &mut self.held[position];
+        self.slots.has_watchers[id.index()].store(true, Ordering::Relaxed);
+        slot.add_watcher(self.database)
     }
 
     #[cold]
@@ -430,6 +447,26 @@ impl LockedSlots<'_> {
         self.slots.counts_of(self.database).0.saturating_add_signed(uncounted)
     }
 
+    /// The first slot from the number `from` on that may have keys in the database. The reply then shows that
+    /// the slots before it have none, and waits as if they were visited.
+    pub fn next_slot_with_keys(&self, from: u16) -> Option<SlotId> {
+        let counted = self.slots.counts(self.database).keys.next_slot(from);
+        // The counts do not have this command's own changes yet.
+        let held = self.held.get(self.held.partition_point(|held| held.id.number() < from));
+        let next = counted.into_iter().chain(held.map(|held| held.id)).min();
+        if next != SlotId::new(from) {
+            self.note_shown_lsn(self.slots.emptied_lsn());
+        }
+        next
+    }
+
+    /// The slot of a random key of the database, each key equally likely, except those that this command has
+    /// added. `None` when there is no key, and now and then while other commands delete keys.
+    pub fn slot_of_random_key(&self, rng: &mut fastrand::Rng) -> Option<SlotId> {
+        let counts = &self.slots.counts(self.database).keys;
+        counts.locate(rng.u64(..counts.total().max(1))).map(|(id, _)| id)
+    }
+
     /// The command has seen data that were changed or read at this LSN: its reply has to wait for it.
     pub fn note_shown_lsn(&self, lsn: Lsn) {
         self.visited_lsn.set(self.visited_lsn.get().max(lsn));
@@ -509,6 +546,46 @@ impl LockedSlots<'_> {
     /// The LSN for which a reply that shows the held slots has to wait, when the command has changed nothing.
     pub fn newest_lsn(&self) -> Lsn {
         self.held.iter().map(|held| held.slot.newest_lsn).max().unwrap_or_default()
+    }
+
+    /// As [`Self::newest_lsn`], for a command that has read nothing but `keys` and has changed nothing. Newer
+    /// changes of other keys may be left out. `level` gives the position of the log that replies wait for.
+    #[inline]
+    pub fn lsn_of_keys<'k>(
+        &mut self,
+        keys: impl Iterator<Item = &'k [u8]>,
+        level: impl FnOnce() -> AckLevel,
+    ) -> Lsn {
+        let newest_lsn = self.newest_lsn();
+        if newest_lsn <= self.scratch.safe_lsn || !self.may_change {
+            return newest_lsn;
+        }
+        self.lsn_of_recently_changed(keys, level()).unwrap_or(newest_lsn)
+    }
+
+    #[inline(never)]
+    fn lsn_of_recently_changed<'k>(
+        &mut self,
+        keys: impl Iterator<Item = &'k [u8]>,
+        level: AckLevel,
+    ) -> Option<Lsn> {
+        let safe_lsn = self.log.positions().reached(level);
+        self.scratch.safe_lsn = safe_lsn;
+        // The worker writes the log itself before it sends replies, so that position is never a wait.
+        if level == AckLevel::Written {
+            return None;
+        }
+        let lsn_of = |key| {
+            let position = self.position_of_key(key);
+            let slot = &mut *self.held[position].slot;
+            let newest_lsn = slot.newest_lsn;
+            if newest_lsn <= safe_lsn {
+                return newest_lsn;
+            }
+            let begin = || Box::new(RecentChanges::after(newest_lsn, level));
+            slot.recent_changes.get_or_insert_with(begin).lsn_of(key).min(newest_lsn)
+        };
+        keys.map(lsn_of).max()
     }
 
     /// The log's era ([`Positions::era`](crate::log::Positions::era)).

@@ -47,7 +47,7 @@ impl LockedSlots<'_> {
     pub fn count_memory(&mut self, slots: impl Iterator<Item = SlotId>) {
         for id in slots {
             if let Some(position) = self.position(id) {
-                let grown_bytes = self.slots.update_totals(&mut self.held[position].slot);
+                let grown_bytes = self.slots.update_memory(&mut self.held[position].slot);
                 self.scratch.uncommitted.grown_bytes += grown_bytes;
             }
         }

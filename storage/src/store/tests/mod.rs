@@ -5,6 +5,7 @@ mod long_command;
 mod long_read;
 mod scrub;
 mod shared_scratch;
+mod truncation;
 mod whole_value;
 
 use std::path::Path;
@@ -207,29 +208,6 @@ fn an_image_of_another_shard_or_a_damaged_one_is_refused() {
     assert!(matches!(replica.receive_image(&mut receiver, &chunk), Err(CopyError::Receive(_))));
     chunk[last] ^= 1;
     assert!(replica.receive_image(&mut receiver, &chunk).unwrap().last);
-}
-
-#[test]
-fn a_truncation_removes_later_changes_unless_an_image_has_them() {
-    let temp = tempfile::tempdir().unwrap();
-    let store = open(temp.path());
-    store.log().start_epoch(Epoch(1), store.node_id(), 1).unwrap();
-    set(&store, "kept", "1");
-    store.log().write_up_to(store.log().end().lsn).unwrap();
-    let (at, digest) = (store.log().end().lsn, store.digest());
-    set(&store, "kept", "2");
-    set(&store, "taken back", "3");
-    let era = store.log().positions().era();
-    assert!(store.can_truncate_at(at));
-    let kept = store.truncate_at(at).unwrap();
-    assert!(kept.is_dir() && store.log().positions().era() > era);
-    assert_eq!((store.digest(), store.log().end().lsn), (digest, at));
-    set(&store, "kept", "4");
-    store.checkpoint().unwrap();
-    // A checkpoint may run between `can_truncate_at` and `truncate_at`, so `truncate_at` has to check again.
-    let (digest, end) = (store.digest(), store.log().end().lsn);
-    assert!(matches!(store.truncate_at(at), Err(RebuildError::Imaged { .. })));
-    assert_eq!((store.digest(), store.log().end().lsn), (digest, end), "a refused truncation changed data");
 }
 
 #[test]

@@ -243,8 +243,8 @@ impl Hash {
         fields.header_mut().set(field, value)
     }
 
-    /// Adds `pairs` as [`Self::set`] would, and returns how many fields are new. Many fields for an empty hash
-    /// take linear time, whereas each `set` on a small hash walks it.
+    /// Adds `pairs` as [`Self::set`] would, and returns how many fields are new. Many fields for an empty
+    /// hash take linear time, whereas each `set` on a small hash walks it.
     pub(crate) fn set_all<'p>(
         &mut self,
         pairs: impl ExactSizeIterator<Item = (&'p [u8], &'p [u8])> + Clone,

@@ -36,6 +36,8 @@ pub struct Shape {
     pub clients: u32,
     /// Number of registers.
     pub registers: usize,
+    /// How many registers share a hash tag.
+    pub registers_per_slot: usize,
     /// Number of counters.
     pub counters: usize,
     /// The longest pause between two operations of a client, ms.
@@ -55,6 +57,7 @@ impl Default for Shape {
         Self {
             clients: 5,
             registers: 6,
+            registers_per_slot: 1,
             counters: 3,
             pause_ms: 30,
             readers: 0,
@@ -74,7 +77,10 @@ impl Load {
 
 impl Shape {
     fn registers(self) -> impl Iterator<Item = Arc<str>> {
-        (0..self.registers).map(|number| Arc::from(format!("r{number}")))
+        (0..self.registers).map(move |number| match self.registers_per_slot {
+            1 => Arc::from(format!("r{number}")),
+            shared => Arc::from(format!("{{r{}}}{number}", number / shared)),
+        })
     }
 
     fn counters(self) -> impl Iterator<Item = Arc<str>> {

@@ -27,13 +27,14 @@ const fn broken(switch: Switch, scripted: ScriptedScenario, seeds: u64, finding:
 /// All rules whose breaking shows in runs of whole nodes. [`Switch::SequenceCheckSkipped`] shows only in the
 /// simulation of storage, and [`Switch::DeltaLeftOut`] only in `replication/raft/tests/simulated_sync.rs`:
 /// this cluster is too small for it.
-pub const ALL: [Sabotage; 53] = [
+pub const ALL: [Sabotage; 54] = [
     broken(Switch::AckBeforeReplica, ScriptedScenario::IsolatedMaster, 3, Finding::Acknowledged),
     broken(Switch::ShrinkBeforeCommit, ScriptedScenario::IsolatedMaster, 6, Finding::Acknowledged),
     broken(Switch::LeaseIgnored, ScriptedScenario::IsolatedMaster, 24, Finding::TwoMasters),
     broken(Switch::RepliesSentAfterDemotion, ScriptedScenario::PatientClients, 6, Finding::Acknowledged),
     broken(Switch::LoneMasterAcksUndurable, ScriptedScenario::LoneMaster, 6, Finding::Acknowledged),
     broken(Switch::ReadsNotGated, ScriptedScenario::IsolatedMaster, 6, Finding::History),
+    broken(Switch::ChangedKeysForgotten, ScriptedScenario::IsolatedHashTags, 12, Finding::History),
     broken(Switch::PromotionOutsideInSyncSet, ScriptedScenario::LoneMaster, 6, Finding::Acknowledged),
     broken(Switch::FsyncSkipped, ScriptedScenario::AllWithoutPower, 6, Finding::DoesNotStart),
     broken(Switch::BootIdIgnored, ScriptedScenario::QuickPowerCut, 6, Finding::Acknowledged),

@@ -56,6 +56,9 @@ pub enum ScriptedScenario {
     LeftAloneWithoutData,
     /// A master hands over while the third member lags. Then the two members that have everything die.
     HandOverOfThree,
+    /// As [`Self::IsolatedMaster`], with many registers in each slot, so that a read passes the uncommitted
+    /// changes of other registers.
+    IsolatedHashTags,
     /// As [`Self::IsolatedMaster`], with applications.
     IsolatedApplications,
     /// All machines lose their power while their disks are slow, and scripts run.
@@ -130,7 +133,7 @@ pub enum ScriptedScenario {
 }
 
 /// All scenarios.
-pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 40] = [
+pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 41] = [
     ScriptedScenario::IsolatedMaster,
     ScriptedScenario::PatientClients,
     ScriptedScenario::LoneMaster,
@@ -144,6 +147,7 @@ pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 40] = [
     ScriptedScenario::LeftAloneWithoutData,
     ScriptedScenario::HandOverOfThree,
     ScriptedScenario::IsolatedApplications,
+    ScriptedScenario::IsolatedHashTags,
     ScriptedScenario::PowerCutInScripts,
     ScriptedScenario::MovingSlots,
     ScriptedScenario::ShortHandovers,
@@ -219,6 +223,9 @@ impl Simulation {
             | ScriptedScenario::TakeOver
             | ScriptedScenario::MovingSlots
             | ScriptedScenario::ShortHandovers => Shape { clients: 8, readers: 3, registers: 30, ..usual },
+            ScriptedScenario::IsolatedHashTags => {
+                Shape { clients: 8, readers: 3, registers: 30, registers_per_slot: 5, pause_ms: 10, ..usual }
+            }
             ScriptedScenario::IsolatedApplications => Shape {
                 clients: 1,
                 applications: &[
@@ -287,6 +294,7 @@ impl Simulation {
         note(format_args!("SCENARIO {scripted:?}: master n{master}, replica n{replica}"));
         match scripted {
             ScriptedScenario::IsolatedMaster
+            | ScriptedScenario::IsolatedHashTags
             | ScriptedScenario::PatientClients
             | ScriptedScenario::IsolatedApplications
             | ScriptedScenario::ArchivedFailover => {
