@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use holdfast_ids::{DatabaseId, Lsn, SLOT_COUNT, SlotId, SlotSequence};
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use smallvec::SmallVec;
 
 use super::counts::{DatabaseCounts, Totals};
 use super::expiry::NextExpiries;
@@ -17,7 +16,6 @@ use super::watch::WatchFlag;
 use crate::log::format::view_checked_record;
 use crate::log::{MORE_FOLLOWS, RecordKind, RecordView};
 use crate::types::ValueRef;
-use crate::types::key_hash::BATCH_MAX;
 use crate::types::prefetch::prefetch_all;
 use crate::types::table::KeyInElement;
 
@@ -160,20 +158,14 @@ impl Slots {
         self.observer.get().map(|observer| &**observer)
     }
 
-    /// Prefetches the keys with these hashes in database 0, except in slots that are locked.
-    pub(crate) fn prefetch_keys(&self, keys: &[(SlotId, u64)]) {
-        keys.iter().for_each(|(id, _)| prefetch_all(&self.slots[id.index()]));
-        // All slots are locked first. The processor finishes its reads before each lock and unlock, so in
-        // between it would wait for one large table after the other.
-        let mut held = SmallVec::<[(SlotId, MutexGuard<'_, Slot>); BATCH_MAX]>::new();
-        let mut found = SmallVec::<[(usize, u64); BATCH_MAX]>::new();
-        for &(id, hash) in keys {
-            held.extend(self.slots[id.index()].try_lock().map(|slot| (id, slot)));
-            found.extend(held.iter().rposition(|(known, _)| *known == id).map(|position| (position, hash)));
-        }
-        let table = |position: usize| &held[position].1.keyspace(DatabaseId::ZERO).keys;
-        found.iter().for_each(|&(position, hash)| table(position).prefetch_home(hash));
-        found.iter().for_each(|&(position, hash)| table(position).prefetch_elements(&KeyInElement, hash));
+    /// Prefetches a slot's own memory.
+    pub(crate) fn prefetch(&self, id: SlotId) {
+        prefetch_all(&self.slots[id.index()]);
+    }
+
+    /// Prefetches the cache line of the slot's table to which `hash` maps, unless the slot is locked.
+    pub(crate) fn prefetch_line(&self, id: SlotId, hash: u64) {
+        self.with_if_unlocked(id, |slot| slot.keyspace(DatabaseId::ZERO).keys.prefetch_home(hash));
     }
 
     /// Calls `work` with the slot, unless the slot is locked.
@@ -181,6 +173,13 @@ impl Slots {
         if let Some(slot) = self.slots[id.index()].try_lock() {
             work(&slot);
         }
+    }
+
+    /// Prefetches the entries that the table has for this hash, unless the slot is locked.
+    pub(crate) fn prefetch_entry(&self, id: SlotId, hash: u64) {
+        self.with_if_unlocked(id, |slot| {
+            slot.keyspace(DatabaseId::ZERO).keys.prefetch_elements(&KeyInElement, hash)
+        });
     }
 
     /// Number of keys in all slots that hold clients' data. [`DatabaseId::SYSTEM`] does not count: a node

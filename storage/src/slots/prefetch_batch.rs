@@ -72,7 +72,9 @@ impl PrefetchBatch {
     pub fn fetch(&mut self, slots: &Slots) {
         // For a single key, a prefetch gains nothing over the read itself.
         if self.keys.len() > 1 {
-            slots.prefetch_keys(&self.keys);
+            self.keys.iter().for_each(|&(slot, _)| slots.prefetch(slot));
+            self.keys.iter().for_each(|&(slot, hash)| slots.prefetch_line(slot, hash));
+            self.keys.iter().for_each(|&(slot, hash)| slots.prefetch_entry(slot, hash));
         }
         self.keys.clear();
     }
