@@ -104,7 +104,7 @@ impl Totals {
         lsn: Lsn,
     ) {
         if now.keys == 0 {
-            // Before the count changes, so that whoever sees the 0 sees this LSN.
+            // The LSN is raised before the count changes. So a reader that sees 0 also sees the LSN.
             self.emptied_lsn.fetch_max(lsn.0, Ordering::Relaxed);
         }
         let counts = &self.databases[usize::from(database.0)];

@@ -90,6 +90,7 @@ impl Store {
             return self.rebuild().map(|()| kept);
         }
         let cleared = self.slots.clear_beyond(lsn);
+        // If a slot does not know where its records begin, the replay reads all log that no image covers.
         let from = cleared.iter().map(|(_, unimaged_from)| unimaged_from.unwrap_or_default()).min();
         self.load_slots(&|id| cleared.binary_search_by_key(&id, |(id, _)| *id).is_ok(), from.unwrap_or(lsn))?;
         Ok(kept)
