@@ -71,6 +71,29 @@ pub const EDITS: &[Edit] = &[
     // Lua's plain search takes O(n * m) time. The C library's `memmem` takes O(n + m).
     edit("lstrlib.c", "= lmemfind(", Replace("= memmem(")),
 
+    // Converting a long text to a number takes time, and one call of a function can convert thousands.
+    edit("lauxlib.c", "lua_Number d = lua_tonumber(L, narg);", After(
+        "if (lua_type(L, narg) == LUA_TSTRING) holdfast_count_steps(L, lua_objlen(L, narg));")),
+
+    // A table can be sealed, and is read-only then. The checks are in the four places where Lua changes a
+    // table that exists already. `seal(table, is_sealed)` is for the prelude, which hides it from scripts.
+    edit("lobject.h", "lu_byte lsizenode;", Before("lu_byte is_sealed;")),
+    edit("ltable.c", "t->metatable = NULL;", After("t->is_sealed = 0;")),
+    edit("ldebug.h", "#include \"lstate.h\"", After(r#"
+#define holdfast_check_writable(L, table) \
+    if ((table)->is_sealed) luaG_runerror(L, "Attempt to modify a readonly table");"#)),
+    edit("lvm.c", "TValue *oldval =", Before("holdfast_check_writable(L, h)")),
+    edit("lapi.c", "setobj2t(L, luaH_set(", Before("holdfast_check_writable(L, hvalue(t))")),
+    edit("lapi.c", "setobj2t(L, luaH_setnum(", Before("holdfast_check_writable(L, hvalue(o))")),
+    edit("lapi.c", "hvalue(obj)->metatable = mt;", Before("holdfast_check_writable(L, hvalue(obj))")),
+    edit("lapi.c", "LUA_API void lua_rawset (", Before(r#"
+        int holdfast_seal(lua_State *L) {
+            if (lua_istable(L, 1)) hvalue(L->base)->is_sealed = lua_toboolean(L, 2);
+            return 0;
+        }"#)),
+    edit("lbaselib.c", "static const luaL_Reg base_funcs", Before("int holdfast_seal(lua_State *L);")),
+    edit("lbaselib.c", "{\"xpcall\", luaB_xpcall},", After("{\"seal\", holdfast_seal},")),
+
     // The server has to know which coroutine runs, in order to interrupt it. It also converts the errors of
     // coroutines.
     edit("lbaselib.c", "= lua_resume(", Replace("= holdfast_resume(L, ")),

@@ -81,6 +81,13 @@ extern "C" fn on_interrupt(_: c_int) {
     set_checks(ffi::LUA_MASKCOUNT | ffi::LUA_MASKCALL, 1);
 }
 
+/// Whether this thread's script was interrupted, and has not checked yet whether it must end.
+pub(crate) fn is_pending() -> bool {
+    let state = STATE.with(|running| running.load(Ordering::Relaxed));
+    // SAFETY: the state runs on this thread, and the call only reads a field.
+    !state.is_null() && unsafe { ffi::lua_gethookcount(state) } == 1
+}
+
 /// Makes the running Lua state call its hook at the events in `mask`, with a count event every `instructions`
 /// instructions. Resets the instruction counter.
 fn set_checks(mask: c_int, instructions: u32) {

@@ -1,39 +1,14 @@
 -- The tables that scripts see. All clients' scripts share them, so no script may change them. Returns the functions that run scripts.
 local host = ...
-local next = next
 local error, pairs, select, tostring, type, unpack = error, pairs, select, tostring, type, unpack
-local pcall, xpcall, rawget, rawset, setmetatable = pcall, xpcall, rawget, rawset, setmetatable
+local pcall, xpcall, rawget, rawset, setmetatable, setfenv = pcall, xpcall, rawget, rawset, setmetatable, setfenv
 local loadstring, sub, find, concat = loadstring, string.sub, string.find, table.concat
-local globals = _G
+-- `seal` is from server/lua/edits.rs.
+local globals, seal = _G, seal
 
-local protected = {}
-local function refuse()
-    error("Attempt to modify a readonly table", 2)
-end
--- The same error for functions that a script calls. Like the errors of Redis's own functions, it has no position.
-local function refuse_call()
-    error({ err = "ERR Attempt to modify a readonly table" })
-end
--- What getmetatable returns for tables that scripts must not change.
-local sealed = setmetatable({}, { __newindex = refuse, __metatable = false })
-protected[sealed] = true
--- For each read-only table, the table that has its fields. A script must never get hold of that one.
-local behind = {}
-local function readonly(real)
-    local shown = setmetatable({}, { __index = real, __newindex = refuse, __metatable = sealed })
-    protected[shown], behind[shown] = true, real
-    return shown
-end
--- `next` for read-only tables: first their own fields (KEYS and ARGV of the globals), then those behind them.
-local function next_shown(shown, key)
-    if key == nil or rawget(shown, key) ~= nil then
-        local found, value = next(shown, key)
-        if found ~= nil then
-            return found, value
-        end
-        key = nil
-    end
-    return next(behind[shown], key)
+local function readonly(table)
+    seal(table, true)
+    return table
 end
 
 local redis = {
@@ -72,19 +47,6 @@ local tables = {}
 for name, run in pairs(table) do
     tables[name] = run
 end
-for _, name in pairs({ "insert", "remove", "sort", "setn" }) do
-    local run = table[name]
-    tables[name] = run and function(list, ...)
-        if protected[list] then
-            refuse_call()
-        end
-        if type(list) == "table" and #list > 1e4 then
-            host.check_end()
-        end
-        return run(list, ...)
-    end
-end
-
 function tables.concat(list, ...)
     if type(list) == "table" and #list > 1e4 then
         host.check_end()
@@ -111,6 +73,9 @@ end
 local sort = tables.sort
 function tables.sort(list, order)
     local length = type(list) == "table" and #list or 0
+    if length > 1e4 then
+        host.check_end()
+    end
     -- Numbers are compared fast. But there are orders of 100,000 numbers for which sorting takes a minute.
     if order == nil and (length > 1e4 or length > 50 and type(rawget(list, 1)) == "string") then
         order = is_less
@@ -120,7 +85,7 @@ end
 
 local base = {
     assert = assert, error = error, getmetatable = getmetatable,
-    gcinfo = host.kilobytes, ipairs = ipairs, rawequal = rawequal, rawget = rawget, select = select,
+    gcinfo = host.kilobytes, ipairs = ipairs, next = next, pairs = pairs, rawequal = rawequal, rawget = rawget, rawset = rawset, select = select,
     setmetatable = setmetatable, tonumber = tonumber, tostring = tostring, type = type, unpack = unpack, _VERSION = _VERSION,
     string = readonly(string), table = readonly(tables), math = readonly(math), os = readonly({ clock = os.clock }),
     coroutine = readonly(coroutine),
@@ -128,20 +93,6 @@ local base = {
     cjson = readonly(host.cjson), cmsgpack = readonly(host.cmsgpack), struct = readonly(host.struct), bit = readonly(host.bit),
     _G = globals,
 }
-function base.next(table, key)
-    if type(table) ~= "table" then
-        error("bad argument #1 to 'next' (table expected, got " .. type(table) .. ")", 2)
-    elseif behind[table] then
-        return next_shown(table, key)
-    end
-    return next(table, key)
-end
-function base.pairs(table)
-    if type(table) ~= "table" then
-        error("bad argument #1 to 'pairs' (table expected, got " .. type(table) .. ")", 2)
-    end
-    return behind[table] and base.next or next, table, nil
-end
 local function settled(is_done, ...)
     if is_done then
         return true, ...
@@ -150,18 +101,6 @@ local function settled(is_done, ...)
 end
 function base.pcall(...)
     return settled(pcall(...))
-end
-function base.setmetatable(table, metatable)
-    if protected[table] then
-        refuse_call()
-    end
-    return setmetatable(table, metatable)
-end
-function base.rawset(table, key, value)
-    if protected[table] then
-        refuse_call()
-    end
-    return rawset(table, key, value)
 end
 -- The handler runs after the error has been caught, and not while Lua handles it. So a handler that never ends can be stopped.
 local function handled(handler, is_done, ...)
@@ -196,58 +135,70 @@ function base.load(reader, name)
     end
     return base.loadstring(concat(pieces), name)
 end
-local nothing_else = {
+local nothing_else = readonly({
     __index = function(_, name)
         error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
     end,
-}
-setmetatable(base, nothing_else)
+})
 
 -- Scripts do not control the garbage collector.
 function base.collectgarbage(what)
     return what == "count" and host.kilobytes() or 0
 end
-getmetatable("").__metatable = sealed
+getmetatable("").__metatable = readonly({})
 for name in pairs(globals) do
     globals[name] = nil
 end
-protected[globals], behind[globals] = true, base
-local around = { __index = base, __newindex = refuse, __metatable = sealed }
-setmetatable(globals, around)
+for name, value in base.pairs(base) do
+    globals[name] = value
+end
+readonly(setmetatable(globals, nothing_else))
 
-local on_error = host.on_error
-local function run(script, keys, arguments)
+-- If this fails in the middle, no script runs before it has been called again.
+local function set_arguments(keys, arguments)
+    seal(globals, false)
     rawset(globals, "KEYS", keys)
     rawset(globals, "ARGV", arguments)
+    seal(globals, true)
+end
+local on_error = host.on_error
+local function run(script, keys, arguments)
+    set_arguments(keys, arguments)
     return xpcall(script, on_error)
 end
 local function run_function(script, keys, arguments)
-    rawset(globals, "KEYS", nil)
-    rawset(globals, "ARGV", nil)
+    set_arguments(nil, nil)
     return xpcall(function()
         return script(keys, arguments)
     end, on_error)
 end
 
 -- What a library's text sees while it registers its functions. As in Redis, there is nothing else.
-local library_redis = { register_function = host.only_at_load }
+local library_redis = {}
 for _, name in pairs({
     "log", "LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING", "REDIS_VERSION", "REDIS_VERSION_NUM",
 }) do
     library_redis[name] = redis[name]
 end
 setmetatable(library_redis, nothing_else)
-local library_base = { redis = readonly(library_redis), server = readonly(library_redis) }
-setmetatable(library_base, nothing_else)
+local library_base = setmetatable({ redis = library_redis, server = library_redis }, nothing_else)
+-- The globals of all libraries: `library_base` while one is loaded, and those of scripts at other times.
+local library_lookup = { __index = globals }
+local library_globals = readonly(setmetatable({}, library_lookup))
+local function set_register(register)
+    seal(library_redis, false)
+    rawset(library_redis, "register_function", register)
+    seal(library_redis, true)
+end
 local function load_library(library, register)
     -- Those of the last script are another client's.
-    rawset(globals, "KEYS", nil)
-    rawset(globals, "ARGV", nil)
-    library_redis.register_function = register
-    around.__index = library_base
+    set_arguments(nil, nil)
+    set_register(register)
+    setfenv(library, library_globals)
+    library_lookup.__index = library_base
     local is_done, problem = xpcall(library, on_error)
-    around.__index = base
-    library_redis.register_function = host.only_at_load
+    library_lookup.__index = globals
+    set_register(host.only_at_load)
     return is_done, problem
 end
 return run, run_function, load_library

@@ -206,6 +206,10 @@ fn no_script_stops_the_node() {
         // Each step takes long.
         "local s = string.rep('0', 5e7) while true do local x = s + 1 end",
         "local s = string.rep('0', 5e7) while true do coroutine.wrap(function() local x = s + 1 end)() end",
+        "local s = string.rep('0', 2e7) local t = {} for i = 1, 7000 do t[i] = s end bit.band(unpack(t))",
+        "local s = string.rep('0', 2e7) local t = {} for i = 1, 7000 do t[i] = s end math.max(unpack(t))",
+        "local t, all = {}, {} for i = 1, 2^23 do t[i] = 1 end for i = 1, 2^23 do t[i] = nil end
+         for i = 1, 1e5 do all[i] = t end cmsgpack.pack(all)",
         "local s = string.rep('a', 5e7) local other = s .. 'b' while true do local x = s < other end",
         "local s = string.rep('a', 5e7) local t = {} for i = 1, 1e5 do t[i] = s end table.sort(t)",
         "local s = string.rep('0', 5e7) local t = {} for i = 1, 1e5 do t[i] = s end table.sort(t, string.byte)",

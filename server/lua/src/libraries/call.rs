@@ -18,6 +18,7 @@ use mlua::ffi::{self, lua_State};
 use mlua::{LightUserData, Lua};
 
 use crate::lua_stack::{push_string, string_at};
+use crate::{end_check, interrupt};
 
 /// Largest output that a library produces from one value, in bytes. The text for a table that contains itself
 /// several times would never end.
@@ -163,8 +164,14 @@ impl<'c> Call<'c> {
 
     /// An argument that is a number, or the text of one. Otherwise raises Lua's own error.
     pub fn number(&self, number: usize) -> f64 {
+        let position = self.position(number);
         // SAFETY: the position is within the stack.
-        unsafe { ffi::luaL_checknumber(self.state, self.position(number)) }
+        unsafe {
+            match ffi::lua_type(self.state, position) {
+                ffi::LUA_TNUMBER => ffi::lua_tonumber(self.state, position),
+                _ => ffi::luaL_checknumber(self.state, position),
+            }
+        }
     }
 
     /// As [`Self::number`]; `None` when the argument is missing or nil.
@@ -204,9 +211,14 @@ impl<'c> Call<'c> {
 
     /// Raises an error if the stack cannot take this many more values. It takes 8000 in all.
     fn make_room(&self, values: c_int) {
-        const WHY: &CStr = c"too many results to unpack";
-        // SAFETY: the state is the running one.
-        unsafe { ffi::luaL_checkstack(self.state, values, WHY.as_ptr()) }
+        const WHY: &CStr = c"stack overflow (too many results to unpack)";
+        // SAFETY: the state is the running one. Lua keeps a few places beyond the limit for an error.
+        unsafe {
+            // mlua's `luaL_checkstack` would ask for twenty more.
+            if ffi::lua_checkstack(self.state, values) == 0 {
+                ffi::luaL_error(self.state, WHY.as_ptr());
+            }
+        }
     }
 
     /// Counts a step of a loop that can take long. Now and then raises an error if the script must end. Each
@@ -221,6 +233,11 @@ impl<'c> Call<'c> {
 
     #[cold]
     fn check_end(&self) {
+        // Lua is called only to raise the error. A call can collect garbage, which would remove entries from
+        // a weak table between two walks through it.
+        if end_check::check().is_ok() {
+            return;
+        }
         self.make_room(1);
         // SAFETY: there is room for one value, and the stack is left as it was.
         unsafe {
@@ -238,6 +255,10 @@ impl<'c> Call<'c> {
         table: Table<'_>,
         mut visit: impl FnMut(Value<'_>, Value<'_>) -> Outcome<ControlFlow<()>>,
     ) -> Outcome {
+        // A table that was large once takes long to walk, however few pairs it has left.
+        if interrupt::is_pending() {
+            self.check_end();
+        }
         self.make_room(2);
         // SAFETY: there is room for key and value. They stay during `visit`, which cannot change the stack
         // below them or a table, because that takes `&mut self`.
@@ -335,17 +356,18 @@ impl<'c> Call<'c> {
         unsafe { ffi::lua_rawset(self.state, -3) }
     }
 
-    /// Removes the last pushed value. `None` when there is none, or it is not a number.
+    /// Removes the last pushed value. `None` when there is none, or it is not a number or the text of one.
     pub fn pop_number(&mut self) -> Option<f64> {
         if self.pushed == 0 {
             return None;
         }
-        // SAFETY: the value is there, and a number is copied before it is removed.
-        let value = unsafe { self.value_at(self.arguments + self.pushed) };
         self.pushed -= 1;
-        // SAFETY: it is not an argument.
-        unsafe { ffi::lua_pop(self.state, 1) };
-        if let Value::Number(number) = value { Some(number) } else { None }
+        // SAFETY: the value is there, and is not an argument.
+        unsafe {
+            let number = (ffi::lua_isnumber(self.state, -1) != 0).then(|| ffi::lua_tonumber(self.state, -1));
+            ffi::lua_pop(self.state, 1);
+            number
+        }
     }
 
     /// Replaces the first pushed value by a number.
