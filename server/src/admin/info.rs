@@ -252,7 +252,7 @@ fn memory(node: &Node, text: &mut String) {
         "mem_cluster_links": memory.links,
         "mem_aof_buffer": memory.log_buffer,
         "mem_allocator": "mimalloc",
-        "active_defrag_running": 0,
+        "active_defrag_running": u8::from(node.stats.is_defragmenting.load(Relaxed)),
         "lazyfree_pending_objects": pending,
         "lazyfreed_objects": freed,
     );
@@ -417,6 +417,8 @@ fn stats(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
         "expired_stale_perc": format_args!("{expired_percent:.2}"),
         "expired_time_cap_reached_count": stats.expiry_time_outs.get(),
         "expire_cycle_cpu_milliseconds": stats.expiry_us.get() / 1000,
+        "active_defrag_hits": stats.defrag_moves.get(),
+        "active_defrag_key_hits": stats.defrag_moves.get(),
         "evicted_keys": stats.evicted_keys.get(),
         "evicted_clients": node.clients.evicted.get(),
         "evicted_scripts": node.scripts.evicted.load(Relaxed),
@@ -446,10 +448,9 @@ fn stats(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
         "acl_access_denied_tls_cert": stats.denied_certificates.get(),
         "acl_access_denied_db": stats.denied_databases.get(),
     );
-    // holdfast has no fork and no defragmentation. Its replicas take no writes, and run no commands
-    // of their master.
-    zeros(text, &["latest_fork_usec", "total_forks", "active_defrag_hits", "active_defrag_misses"]);
-    zeros(text, &["active_defrag_key_hits", "active_defrag_key_misses"]);
+    // holdfast has no fork, and its defragmentation moves every key. Its replicas take no writes, and run no
+    // commands of their master.
+    zeros(text, &["latest_fork_usec", "total_forks", "active_defrag_misses", "active_defrag_key_misses"]);
     zeros(text, &["slave_expires_tracked_keys", "unexpected_error_replies"]);
 }
 

@@ -402,7 +402,7 @@ pub static DIRECTIVES: &[Directive] = &[
     text("hash-seed", "").fixed().not_needed(OWN_LAYOUT),
     flag("key-memory-histograms", "no").not_needed("INFO has no histograms of keys"),
     flag("activerehashing", "yes").not_needed(OWN_LAYOUT),
-    flag("activedefrag", "no").not_needed(OWN_LAYOUT),
+    flag("activedefrag", "yes"),
     memory("active-defrag-ignore-bytes", "104857600").not_needed(OWN_LAYOUT),
     integer("active-defrag-threshold-lower", 0, 1000, "10").not_needed(OWN_LAYOUT),
     integer("active-defrag-threshold-upper", 0, 1000, "100").not_needed(OWN_LAYOUT),

@@ -193,6 +193,8 @@ settings! {
     maxmemory: u64 = "maxmemory",
     /// Which keys are evicted when `maxmemory` is exceeded.
     maxmemory_policy: MaxmemoryPolicy = "maxmemory-policy",
+    /// Whether keys are moved in the background when the process takes much more memory than they do.
+    activedefrag: bool = "activedefrag",
     /// With an `lfu` policy: the greater, the more uses it takes until a key counts as used often.
     lfu_log_factor: i64 = "lfu-log-factor",
     /// With an `lfu` policy: minutes without a use after which a key counts as used less often; 0 for never.

@@ -8,11 +8,13 @@ use holdfast_ids::{DatabaseId, SlotId};
 use holdfast_storage::checkpoint::pass::PassError;
 use holdfast_storage::keyspace::ExpiredFields;
 use holdfast_storage::mutation::{DeleteReason, Mutation};
+use holdfast_storage::repair::scrub::ScrubStats;
 use holdfast_storage::repair::sources::no_source;
 use holdfast_storage::slots::{Scratch, expiry};
 use smallvec::SmallVec;
 use tokio::sync::mpsc::UnboundedReceiver;
 
+use super::defrag::Defrag;
 use crate::client::client_memory;
 use crate::client::key_events::Recorder;
 use crate::cluster::route;
@@ -28,23 +30,27 @@ const EXPIRY_PERIOD_MS: u64 = 100;
 const EXPIRY_BUDGET_US: u64 = 25_000;
 /// How often `scrub-rate` is checked while there is nothing to do.
 const SCRUB_PERIOD_MS: u64 = 1000;
-/// Pause after a pass of the scrub through all log and images.
+/// Least pause after a pass of the scrub through all log and images.
 const SCRUB_PAUSE_MS: u64 = 10_000;
+/// Passes begin no more often than if they had this many bytes to read: at the default rate, once in 17
+/// minutes. Otherwise a small node would read the same files all day.
+const SCRUB_PASS_BYTES: u64 = 10 << 30;
 /// Most keys deleted per acquisition of a slot's lock, so that other threads get the lock in between.
 const EXPIRY_BATCH: usize = 32;
 /// Most hash fields deleted per acquisition of a slot's lock.
 const FIELD_BATCH: usize = 256;
 
 /// Deletes expired keys slot by slot, for a limited share of the time. Runs on a thread of its own,
-/// which also polls for changes that other nodes have made to the ACL users.
+/// which also defragments memory, and polls for changes that other nodes have made to the ACL users.
 pub async fn expire_keys(node: Arc<Node>) {
     let mut scratch = Scratch::default();
     let mut last = SlotId::default();
     let mut due = Vec::new();
-    let mut followed = FollowedUsers::default();
+    let (mut followed, mut defrag) = (FollowedUsers::default(), Defrag::default());
     loop {
         platform::sleep_ms(EXPIRY_PERIOD_MS).await;
         followed.follow(&node).await;
+        defrag.take_turn(&node, EXPIRY_BUDGET_US);
         if !node.active_expiry() {
             continue;
         }
@@ -199,11 +205,16 @@ fn keep_to_maxmemory(node: &Node) {
 /// Reads log and images at `scrub-rate` to find damage, again and again.
 pub async fn scrub(node: Arc<Node>) {
     let mut rest_ms = SCRUB_PERIOD_MS;
+    // The rate of the last pass, and when the next one begins unless the rate is changed.
+    let mut next_pass = (0, 0);
     loop {
         platform::sleep_ms(rest_ms).await;
         let rate = node.config.snapshot().scrub_rate;
         rest_ms = SCRUB_PERIOD_MS;
-        if rate == 0 {
+        if rate != next_pass.0 {
+            next_pass = (rate, 0);
+        }
+        if rate == 0 || platform::monotonic_ms() < next_pass.1 {
             continue;
         }
         let scrubbed = node.clone();
@@ -219,10 +230,18 @@ pub async fn scrub(node: Arc<Node>) {
             Ok((bytes, pass_is_done)) => {
                 let cost_ms = bytes.saturating_mul(1000) / rate;
                 rest_ms = if pass_is_done { cost_ms + SCRUB_PAUSE_MS } else { cost_ms.max(1) };
+                if pass_is_done {
+                    next_pass.1 = platform::monotonic_ms() + scrub_rest_ms(&node.store.scrub_stats(), rate);
+                }
             }
             Err(error) => tracing::error!(%error, "a step of the scrub failed; the scrub goes on"),
         }
     }
+}
+
+/// How long the scrub rests after a pass. Damage that it could not repair is tried again soon.
+fn scrub_rest_ms(stats: &ScrubStats, rate: u64) -> u64 {
+    if stats.unrepaired > 0 { 0 } else { SCRUB_PASS_BYTES.saturating_sub(stats.pass_bytes) * 1000 / rate }
 }
 
 /// Disconnects clients whose unread output was above the soft `client-output-buffer-limit` for too long.
@@ -288,5 +307,18 @@ pub async fn take_checkpoints(node: Arc<Node>, mut wanted: UnboundedReceiver<&'s
             Err(error) => error.to_string(),
         };
         tracing::error!(reason, %error, "the checkpoint failed; the log keeps everything, so nothing is lost");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_scrub_rests_only_after_a_short_pass_that_left_no_damage() {
+        let rest_s = |(pass_bytes, unrepaired)| {
+            scrub_rest_ms(&ScrubStats { pass_bytes, unrepaired, ..ScrubStats::default() }, 10 << 20) / 1000
+        };
+        assert_eq!([(100 << 20, 0), (100 << 20, 1), (20 << 30, 0)].map(rest_s), [1014, 0, 0]);
     }
 }

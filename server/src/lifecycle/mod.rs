@@ -3,6 +3,8 @@
 
 /// Runs a worker and its connections.
 pub(crate) mod worker_loop;
+/// Decides when keys are moved to newly allocated memory.
+mod defrag;
 /// Background work: expiry, checkpoints, the scrub, limits.
 pub(crate) mod housekeeping;
 /// Stops a node gracefully, so that no client loses a write.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use holdfast_protocol::command_table::RowNumber;
 use parking_lot::Mutex;
@@ -239,6 +239,10 @@ pub struct Stats {
     pub expiry_us: Counter,
     /// Searches for expired keys that used up their time.
     pub expiry_time_outs: Counter,
+    /// Keys that defragmentation has moved.
+    pub defrag_moves: Counter,
+    /// Whether a pass of defragmentation runs.
+    pub is_defragmenting: AtomicBool,
     /// For how long memory was above `maxmemory` in all, ms.
     pub over_memory_total_ms: Counter,
     /// Duration of the current period above `maxmemory`, ms.
@@ -338,6 +342,7 @@ impl Stats {
             &self.denied_databases,
             &self.expiry_us,
             &self.expiry_time_outs,
+            &self.defrag_moves,
             &self.over_memory_total_ms,
             &self.over_memory_now_ms,
             &self.expired_keys,

@@ -430,6 +430,22 @@ impl Keyspace {
         self.keys.scan(&KeyInElement, cursor, count, show)
     }
 
+    /// Moves about `count` entries from `cursor` on to newly allocated memory; see [`Table::scan`]. Returns
+    /// the next cursor and the number of entries.
+    pub(crate) fn relocate(&mut self, cursor: u64, count: usize) -> (u64, usize) {
+        let mut found = Vec::with_capacity(count);
+        let next = self.scan_entries(cursor, count, |entry| {
+            found.push((hash_of(entry.key()), std::ptr::from_ref(entry)));
+        });
+        for &(hash, place) in &found {
+            self.keys
+                .find_mut(hash, |entry| std::ptr::eq(entry, place))
+                .into_iter()
+                .for_each(Entry::relocate);
+        }
+        (next, found.len())
+    }
+
     /// Takes the key's value out and leaves an empty one of the same type. `None` for a string that is stored
     /// inline with its key.
     pub(crate) fn detach(&mut self, key: &[u8]) -> Option<HeaderValue> {

@@ -1,7 +1,7 @@
 //! What mimalloc holds, and how it returns free memory to the system (MEMORY MALLOC-STATS, PURGE).
 #![expect(unsafe_code, reason = "mimalloc has these functions only in C")]
 
-use std::ffi::{CStr, c_char, c_void};
+use std::ffi::{CStr, c_char, c_int, c_long, c_void};
 
 // Links mimalloc. Its functions are declared by hand below, because `libmimalloc_sys` would need an extra
 // dependency to declare them.
@@ -9,7 +9,17 @@ use libmimalloc_sys as _;
 
 unsafe extern "C" {
     safe fn mi_collect(force: bool);
+    safe fn mi_option_set_default(option: c_int, value: c_long);
     fn mi_stats_print_out(out: unsafe extern "C" fn(*const c_char, *mut c_void), argument: *mut c_void);
+}
+
+/// Limits the partly used pages that a thread keeps for itself. Without a limit, a thread that deletes most
+/// keys keeps all their pages, and nothing that another thread frees there is given back while it is idle.
+/// Defragmentation would then only add memory.
+pub fn share_sparse_pages() {
+    /// `mi_option_page_max_reclaim` in mimalloc.h: pages for each size class.
+    const PAGE_MAX_RECLAIM: c_int = 41;
+    mi_option_set_default(PAGE_MAX_RECLAIM, 64);
 }
 
 /// Returns free memory to the system now instead of after the allocator's delay. Free blocks in pages that

@@ -49,6 +49,6 @@ pub mod member_log;
 /// Repairs the log of a data directory whose start found it damaged.
 pub mod at_start;
 /// Checks and repairs everything in the background, pass after pass.
-pub(crate) mod scrub;
+pub mod scrub;
 /// The last resort: goes on with the valid part of the data.
 pub mod salvage;

@@ -25,6 +25,8 @@ mod slot;
 pub mod expiry;
 /// All slots of a node.
 mod all_slots;
+/// Moves keys to newly allocated memory.
+mod defrag;
 /// Stats for INFO that have no running total.
 mod survey;
 /// FORMAT: the writer of a record.
@@ -46,6 +48,7 @@ use crate::log::AppendError;
 use crate::types::ValueRef;
 pub use all_slots::Slots;
 pub use counts::{DatabaseCounts, SlotCounts};
+pub use defrag::DefragPass;
 pub use lookups::Lookups;
 pub use observer::{ChangeObserver, KeyEventListener};
 pub use set::{LockedSlots, NotHeld, Refusal, Scratch, SlotSize};

@@ -182,6 +182,12 @@ impl Slot {
         other_database(&mut self.others, id)
     }
 
+    /// See [`Keyspace::relocate`].
+    pub(super) fn relocate(&mut self, id: DatabaseId, cursor: u64, count: usize) -> (u64, usize) {
+        let is_left_out = id == DatabaseId::SYSTEM || self.keyspace(id).is_empty();
+        if is_left_out { (0, 0) } else { self.database(id).keys.relocate(cursor, count) }
+    }
+
     pub(super) fn take_system_change(&mut self) -> bool {
         std::mem::take(&mut self.has_system_change)
     }

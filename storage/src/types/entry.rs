@@ -2,15 +2,16 @@
 //! short string, the value. Any other value is in the block's header.
 //!
 //! ```text
-//! bytes = lead u8 | key length, if long | expiry u64, if any | key | value, if a small string
-//! lead  = EXPIRES | INTEGER | key length (63: it is long and follows in LEB128)
-//! word  = when the key was last used, and how often: see `last_use`
+//! bytes  = lead u8 | key length, if long | expiry, if any | key | value, if a small string
+//! lead   = EXPIRES | INTEGER | key length (63: it is long and follows in LEB128)
+//! expiry = 40 bits of milliseconds since 2026, big endian; any other time is 0xff | u64 since 1970
+//! word   = when the key was last used, and how often: see `last_use`
 //! ```
 
 use std::cell::Cell;
 use std::ops::Range;
 
-use super::heap_block::{HEAP_BLOCK_MAX, HeapBlock, Kind, SmallOrLarge};
+use super::heap_block::{HEAP_BLOCK_MAX, HeapBlock, Kind, ShortBlockWord, SmallOrLarge, Word};
 use super::packed::{Integer, Length, take_length};
 use super::table::Keyed;
 use super::{Hash, List, Set, SortedSet, Stream, StringRef, Value, ValueRef};
@@ -22,6 +23,16 @@ const EXPIRES: u8 = 0x80;
 /// The value is an integer in as few bytes as it needs.
 const INTEGER: u8 = 0x40;
 const LONG_KEY: u8 = 0x3f;
+/// Longest key, in bytes, whose block can also hold a string.
+const INLINE_KEY_MAX: usize = u16::MAX as usize - INLINE_MAX - FRONT_MAX;
+/// Most bytes before a key.
+const FRONT_MAX: usize = 15;
+/// Short expiries count from here: 1 January 2026, in ms since 1970. They reach into 2060.
+const SHORT_EXPIRY_BASE_MS: u64 = 1_767_225_600_000;
+/// The first byte of an expiry that is not short.
+const LONG_EXPIRY: u8 = 0xff;
+/// Largest string, in bytes, that [`Entry::relocate`] moves. A larger one has pages to itself.
+const RELOCATED_MAX: usize = 128 << 10;
 
 /// A value that is not in the bytes of its key's block.
 pub(crate) enum HeaderValue {
@@ -75,7 +86,7 @@ impl HeaderValue {
 }
 
 /// A key with its value, expiry and last use.
-pub(crate) struct Entry(SmallOrLarge<(), HeaderValue, Cell<u32>, Cell<u32>>);
+pub(crate) struct Entry(SmallOrLarge<(), HeaderValue, ShortBlockWord, Cell<u32>>);
 
 impl Keyed for Entry {
     fn key(&self) -> &[u8] {
@@ -103,20 +114,24 @@ impl Parts {
             length => (usize::from(length), 0),
         };
         let expiry_at = 1 + header;
-        let key_at = expiry_at + if lead & EXPIRES != 0 { 8 } else { 0 };
+        let key_at = match lead & EXPIRES {
+            0 => expiry_at,
+            _ => expiry_at + if bytes[expiry_at] == LONG_EXPIRY { 9 } else { 5 },
+        };
         Self { expiry_at, key: key_at..key_at + length }
     }
 }
 
 /// The bytes before a key, built without a heap allocation.
+#[derive(Default)]
 struct Front {
-    bytes: [u8; 14],
+    bytes: [u8; FRONT_MAX],
     used: usize,
 }
 
 impl Front {
     fn new(key: &[u8], expires_at_ms: Option<u64>, is_integer: bool) -> Self {
-        let mut front = Self { bytes: [0; 14], used: 1 };
+        let mut front = Self { bytes: [0; FRONT_MAX], used: 1 };
         front.bytes[0] = if is_integer { INTEGER } else { 0 };
         if key.len() < usize::from(LONG_KEY) {
             front.bytes[0] |= key.len() as u8;
@@ -126,11 +141,22 @@ impl Front {
         }
         if let Some(at_ms) = expires_at_ms {
             front.bytes[0] |= EXPIRES;
-            front.add(&at_ms.to_le_bytes());
+            front.add_expiry(at_ms);
         }
         front
     }
 
+    fn add_expiry(&mut self, at_ms: u64) {
+        match at_ms.wrapping_sub(SHORT_EXPIRY_BASE_MS).to_be_bytes() {
+            [0, 0, 0, short @ ..] if short[0] != LONG_EXPIRY => self.add(&short),
+            _ => {
+                self.add(&[LONG_EXPIRY]);
+                self.add(&at_ms.to_le_bytes());
+            }
+        }
+    }
+
+    #[inline]
     fn add(&mut self, bytes: &[u8]) {
         self.bytes[self.used..self.used + bytes.len()].copy_from_slice(bytes);
         self.used += bytes.len();
@@ -149,27 +175,18 @@ impl Entry {
         expires_at_ms: Option<u64>,
         last_use: u32,
     ) -> Self {
-        let last_use = Cell::new(last_use);
+        let small = |value: &[u8], is_integer| {
+            let (front, word) = (Front::new(key, expires_at_ms, is_integer), ShortBlockWord(last_use.into()));
+            Self(SmallOrLarge::small(HeapBlock::new((), word, &[front.bytes(), key, value])))
+        };
+        let is_key_short = key.len() <= INLINE_KEY_MAX;
         match string {
-            StringRef::Int(number) => {
-                let front = Front::new(key, expires_at_ms, true);
-                let integer = Integer::of(number);
-                Self(SmallOrLarge::small(HeapBlock::new(
-                    (),
-                    last_use,
-                    &[front.bytes(), key, integer.bytes()],
-                )))
+            StringRef::Int(number) if is_key_short => small(Integer::of(number).bytes(), true),
+            StringRef::Bytes(bytes) if is_key_short && bytes.len() <= INLINE_MAX => small(bytes, false),
+            _ => {
+                let text = Box::new(string.bytes(&mut itoa::Buffer::new()).to_vec());
+                Self::with_header_value(key, HeaderValue::Text(text), expires_at_ms, last_use)
             }
-            StringRef::Bytes(bytes) if bytes.len() <= INLINE_MAX => {
-                let front = Front::new(key, expires_at_ms, false);
-                Self(SmallOrLarge::small(HeapBlock::new((), last_use, &[front.bytes(), key, bytes])))
-            }
-            StringRef::Bytes(bytes) => Self::with_header_value(
-                key,
-                HeaderValue::Text(Box::new(bytes.to_vec())),
-                expires_at_ms,
-                last_use.get(),
-            ),
         }
     }
 
@@ -247,7 +264,13 @@ impl Entry {
         if bytes[0] & EXPIRES == 0 {
             return None;
         }
-        bytes[Parts::of(bytes).expiry_at..].first_chunk().map(|at_ms| u64::from_le_bytes(*at_ms))
+        match &bytes[Parts::of(bytes).expiry_at..] {
+            [LONG_EXPIRY, long @ ..] => long.first_chunk().map(|at_ms| u64::from_le_bytes(*at_ms)),
+            short => {
+                let [a, b, c, d, e] = *short.first_chunk()?;
+                Some(SHORT_EXPIRY_BASE_MS + u64::from_be_bytes([0, 0, 0, a, b, c, d, e]))
+            }
+        }
     }
 
     /// The earliest expiry of a hash's fields, or of the messages that a stream remembers, in ms since 1970;
@@ -265,19 +288,15 @@ impl Entry {
 
     /// Sets or removes the key's expiry.
     pub(crate) fn set_expiry(&mut self, expires_at_ms: Option<u64>) {
-        fn change<H, const TAG: usize>(block: &mut HeapBlock<H, Cell<u32>, TAG>, expires_at_ms: Option<u64>) {
-            let at = Parts::of(block.bytes()).expiry_at;
-            let had = if block.bytes()[0] & EXPIRES != 0 { 8 } else { 0 };
-            match expires_at_ms {
-                Some(at_ms) => {
-                    block.splice(at..at + had, &[&at_ms.to_le_bytes()]);
-                    block.bytes_mut()[0] |= EXPIRES;
-                }
-                None => {
-                    block.splice(at..at + had, &[]);
-                    block.bytes_mut()[0] &= !EXPIRES;
-                }
-            }
+        fn change<H, W: Word, const TAG: usize>(
+            block: &mut HeapBlock<H, W, TAG>,
+            expires_at_ms: Option<u64>,
+        ) {
+            let (parts, mut expiry) = (Parts::of(block.bytes()), Front::default());
+            expires_at_ms.inspect(|at_ms| expiry.add_expiry(*at_ms));
+            block.splice(parts.expiry_at..parts.key.start, &[expiry.bytes()]);
+            let lead = &mut block.bytes_mut()[0];
+            *lead = if expires_at_ms.is_some() { *lead | EXPIRES } else { *lead & !EXPIRES };
         }
         match self.0.view_mut() {
             Kind::Small(block) => change(block, expires_at_ms),
@@ -287,7 +306,7 @@ impl Entry {
 
     fn used(&self) -> &Cell<u32> {
         match self.0.view() {
-            Kind::Small(block) => block.word(),
+            Kind::Small(block) => &block.word().0,
             Kind::Large(block) => block.word(),
         }
     }
@@ -399,6 +418,30 @@ impl Entry {
         text[offset..end].copy_from_slice(bytes);
     }
 
+    /// Moves the key, and its value if that is a string or a packed collection, to newly allocated memory.
+    pub(crate) fn relocate(&mut self) {
+        let block = match self.0.view_mut() {
+            Kind::Small(block) => return block.relocate(),
+            Kind::Large(block) => block,
+        };
+        if block.len() <= RELOCATED_MAX {
+            block.relocate();
+        }
+        match block.header_mut() {
+            HeaderValue::Text(text) if text.capacity() <= RELOCATED_MAX => {
+                // With the same capacity, which is what the keyspace has counted.
+                let mut moved = Box::new(Vec::with_capacity(text.capacity()));
+                moved.extend_from_slice(text);
+                drop(std::mem::replace(text, moved));
+            }
+            HeaderValue::Hash(hash) => hash.relocate(),
+            HeaderValue::List(list) => list.relocate(),
+            HeaderValue::Set(set) => set.relocate(),
+            HeaderValue::SortedSet(set) => set.relocate(),
+            HeaderValue::Text(_) | HeaderValue::Stream(_) => {}
+        }
+    }
+
     /// Memory of the entry with its value in bytes, known without a walk.
     pub(crate) fn memory_bytes(&self) -> usize {
         match self.0.view() {
@@ -425,11 +468,12 @@ mod tests {
     }
 
     #[test]
-    fn a_key_of_16_and_a_value_of_100_bytes_take_125() {
-        let entry = Entry::with_string(&[b'k'; 16], StringRef::Bytes(&[b'v'; 100]), None, 0);
-        assert_eq!(entry.memory_bytes(), 125);
+    fn a_key_of_16_and_a_value_of_100_bytes_take_123_and_an_expiry_five_more() {
+        let bytes =
+            |at_ms| Entry::with_string(&[b'k'; 16], StringRef::Bytes(&[b'v'; 100]), at_ms, 0).memory_bytes();
+        assert_eq!([None, Some(SHORT_EXPIRY_BASE_MS + (1 << 39)), Some(1)].map(bytes), [123, 128, 132]);
         let entry = Entry::with_string(&[b'k'; 16], StringRef::Int(1_000_000), None, 0);
-        assert_eq!(entry.memory_bytes(), 28);
+        assert_eq!(entry.memory_bytes(), 26);
         let entry = Entry::with_header_value(&[b'k'; 16], HeaderValue::Set(Set::default()), None, 0);
         assert_eq!(entry.memory_bytes(), 24 + 1 + 16 + Set::default().memory_bytes());
     }
@@ -452,8 +496,8 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(if cfg!(miri) { 4 } else { 256 }))]
         #[test]
         fn an_entry_keeps_its_key_value_expiry_and_last_use(
-            key_length in prop::sample::select(vec![0usize, 1, 62, 63, 64, 200, 20_000]),
-            steps in prop::collection::vec((0..7u8, any::<u32>(), 0..1_500usize), 1..20)
+            key_length in prop::sample::select(vec![0usize, 1, 62, 63, 64, 200, 20_000, INLINE_KEY_MAX, INLINE_KEY_MAX + 1, 70_000]),
+            steps in prop::collection::vec((0..9u8, any::<u32>(), 0..1_500usize), 1..20)
         ) {
             let key: Vec<u8> = (0..key_length).map(|byte| byte as u8).collect();
             let mut entry = Entry::with_string(&key, StringRef::Int(-5), None, 1);
@@ -483,6 +527,16 @@ mod tests {
                         text.resize(text.len().max(offset + bytes.len()), 0);
                         text[offset..offset + bytes.len()].copy_from_slice(&bytes);
                         entry.splice_string(&key, offset, &bytes);
+                    }
+                    7 => {
+                        let limit_ms = SHORT_EXPIRY_BASE_MS + u64::from(number % 3) * (0xff << 31);
+                        expiry = Some(limit_ms - 1 + length as u64 % 2);
+                        entry.set_expiry(expiry);
+                    }
+                    8 => {
+                        let bytes = entry.memory_bytes();
+                        entry.relocate();
+                        prop_assert_eq!(entry.memory_bytes(), bytes);
                     }
                     5 => entry = entry.renamed(b"other").renamed(&key),
                     _ => entry = Entry::with_value(&key, Value::Bytes(text.clone()), expiry, used),

@@ -3,7 +3,7 @@
 //! per entry.
 //!
 //! ```text
-//! HeapBlock<H, W> → | header H | word W | length u32 | bytes … |
+//! HeapBlock<H, W> → | header H | word W | length u32 or u16 | bytes … |
 //! ```
 //!
 //! [`SmallOrLarge`] holds a block of one of two kinds in the same eight bytes; the pointer's lowest bit tells
@@ -33,6 +33,7 @@
 )]
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
+use std::cell::Cell;
 use std::marker::PhantomData;
 use std::mem::{ManuallyDrop, offset_of};
 use std::ops::Range;
@@ -40,12 +41,37 @@ use std::ptr::NonNull;
 
 use super::prefetch::prefetch;
 
+/// The word of a block. Its type also chooses how wide the block's length is.
+pub trait Word {
+    /// The type of the length. It limits the number of bytes.
+    type Length: Copy + Into<u32> + TryFrom<usize>;
+}
+
+impl Word for () {
+    type Length = u32;
+}
+
+impl Word for u32 {
+    type Length = u32;
+}
+
+impl Word for Cell<u32> {
+    type Length = u32;
+}
+
+/// The word of a block of less than 64 KiB, which saves two bytes.
+pub struct ShortBlockWord(pub Cell<u32>);
+
+impl Word for ShortBlockWord {
+    type Length = u16;
+}
+
 /// The fields before a block's bytes. The bytes follow `length` directly.
 #[repr(C)]
-struct Prefix<H, W> {
+struct Prefix<H, W: Word> {
     header: H,
     word: W,
-    length: u32,
+    length: W::Length,
     bytes: [u8; 0],
 }
 
@@ -55,30 +81,35 @@ pub const HEAP_BLOCK_MAX: usize = (u32::MAX / 2) as usize;
 /// An owned block. `TAG` says which variant of a [`SmallOrLarge`] the block can be stored as: 0 small, 1
 /// large.
 #[repr(transparent)]
-pub struct HeapBlock<H = (), W = (), const TAG: usize = 0> {
+pub struct HeapBlock<H = (), W: Word = (), const TAG: usize = 0> {
     /// The block's address plus `TAG`.
     tagged: NonNull<u8>,
     owns: PhantomData<(H, W)>,
 }
 
 // SAFETY: a `HeapBlock` owns its block as a `Box` would.
-unsafe impl<H: Send, W: Send, const TAG: usize> Send for HeapBlock<H, W, TAG> {}
+unsafe impl<H: Send, W: Word + Send, const TAG: usize> Send for HeapBlock<H, W, TAG> {}
 // SAFETY: as above; a `&HeapBlock` gives out only `&H`, `&W` and bytes.
-unsafe impl<H: Sync, W: Sync, const TAG: usize> Sync for HeapBlock<H, W, TAG> {}
+unsafe impl<H: Sync, W: Word + Sync, const TAG: usize> Sync for HeapBlock<H, W, TAG> {}
 
-fn layout<H, W>(length: usize) -> Layout {
-    assert!(length <= HEAP_BLOCK_MAX, "a block of {length} bytes is too large");
+fn as_length<W: Word>(length: usize) -> W::Length {
+    let fitting = W::Length::try_from(length).ok().filter(|_| length <= HEAP_BLOCK_MAX);
+    fitting.unwrap_or_else(|| panic!("a block of {length} bytes is too large"))
+}
+
+fn layout<H, W: Word>(length: usize) -> Layout {
+    let length = as_length::<W>(length).into() as usize;
     let size = offset_of!(Prefix<H, W>, bytes) + length;
     Layout::from_size_align(size, align_of::<Prefix<H, W>>()).expect("far below the address space")
 }
 
-impl<H, W, const TAG: usize> HeapBlock<H, W, TAG> {
+impl<H, W: Word, const TAG: usize> HeapBlock<H, W, TAG> {
     const BYTES: usize = offset_of!(Prefix<H, W>, bytes);
 
     /// A new block whose bytes are these pieces, one after the other.
     ///
     /// # Panics
-    /// When the pieces have more than [`HEAP_BLOCK_MAX`] bytes together.
+    /// When the pieces have more than [`HEAP_BLOCK_MAX`] bytes together, or than [`Word::Length`] can count.
     pub fn new(header: H, word: W, pieces: &[&[u8]]) -> Self {
         const { assert!(TAG < align_of::<Prefix<H, W>>()) };
         let length = pieces.iter().fold(0, |sum: usize, piece| sum.saturating_add(piece.len()));
@@ -92,7 +123,7 @@ impl<H, W, const TAG: usize> HeapBlock<H, W, TAG> {
         unsafe {
             (&raw mut (*prefix).header).write(header);
             (&raw mut (*prefix).word).write(word);
-            (&raw mut (*prefix).length).write(length as u32);
+            (&raw mut (*prefix).length).write(as_length::<W>(length));
             let mut to = block.as_ptr().add(Self::BYTES);
             for piece in pieces {
                 to.copy_from_nonoverlapping(piece.as_ptr(), piece.len());
@@ -119,7 +150,7 @@ impl<H, W, const TAG: usize> HeapBlock<H, W, TAG> {
     /// Number of bytes, without header and word.
     pub fn len(&self) -> usize {
         // SAFETY: initialised by `new`.
-        unsafe { (&raw const (*self.prefix()).length).read() as usize }
+        unsafe { (&raw const (*self.prefix()).length).read().into() as usize }
     }
 
     /// The bytes.
@@ -162,7 +193,7 @@ impl<H, W, const TAG: usize> HeapBlock<H, W, TAG> {
     /// Changes the number of bytes. Added bytes are zeros.
     ///
     /// # Panics
-    /// When `length` is more than [`HEAP_BLOCK_MAX`].
+    /// As [`Self::new`].
     pub fn resize(&mut self, length: usize) {
         let before = self.len();
         if length == before {
@@ -180,14 +211,14 @@ impl<H, W, const TAG: usize> HeapBlock<H, W, TAG> {
             if length > before {
                 block.as_ptr().add(Self::BYTES + before).write_bytes(0, length - before);
             }
-            (&raw mut (*self.prefix()).length).write(length as u32);
+            (&raw mut (*self.prefix()).length).write(as_length::<W>(length));
         }
     }
 
     /// Replaces a range of the bytes by these pieces.
     ///
     /// # Panics
-    /// When the range is not within the bytes, or the block would have more than [`HEAP_BLOCK_MAX`] bytes.
+    /// When the range is not within the bytes, and as [`Self::new`].
     pub fn splice(&mut self, range: Range<usize>, pieces: &[&[u8]]) {
         let before = self.len();
         assert!(range.start <= range.end && range.end <= before, "{range:?} of {before} bytes");
@@ -211,6 +242,20 @@ impl<H, W, const TAG: usize> HeapBlock<H, W, TAG> {
         }
     }
 
+    /// Moves the block to newly allocated memory.
+    pub fn relocate(&mut self) {
+        let (old, layout) = (self.block(), layout::<H, W>(self.len()));
+        // SAFETY: the layout's size is not zero.
+        let Some(block) = NonNull::new(unsafe { alloc(layout) }) else { handle_alloc_error(layout) };
+        // SAFETY: both blocks have this layout. Header and word are moved, because the old block is freed
+        // without dropping them.
+        unsafe {
+            block.as_ptr().copy_from_nonoverlapping(old, layout.size());
+            dealloc(old, layout);
+            self.tagged = block.byte_add(TAG);
+        }
+    }
+
     /// Takes the header out and frees the block.
     pub fn into_header(self) -> H {
         let this = ManuallyDrop::new(self);
@@ -231,7 +276,7 @@ impl<H, W, const TAG: usize> HeapBlock<H, W, TAG> {
     }
 }
 
-impl<H, W, const TAG: usize> Drop for HeapBlock<H, W, TAG> {
+impl<H, W: Word, const TAG: usize> Drop for HeapBlock<H, W, TAG> {
     fn drop(&mut self) {
         let layout = layout::<H, W>(self.len());
         // SAFETY: initialised by `new` and dropped here only; allocated with this layout.
@@ -246,16 +291,16 @@ impl<H, W, const TAG: usize> Drop for HeapBlock<H, W, TAG> {
 /// A block of one of two kinds, in eight bytes. `A` and `B` are the header types, `WA` and `WB` the word
 /// types.
 #[repr(transparent)]
-pub struct SmallOrLarge<A, B, WA = (), WB = ()> {
+pub struct SmallOrLarge<A, B, WA: Word = (), WB: Word = ()> {
     /// The tagged address of a `HeapBlock<A, WA, 0>` or of a `HeapBlock<B, WB, 1>`.
     tagged: NonNull<u8>,
     owns: PhantomData<(HeapBlock<A, WA, 0>, HeapBlock<B, WB, 1>)>,
 }
 
 // SAFETY: a `SmallOrLarge` owns its block as `HeapBlock` does.
-unsafe impl<A: Send, B: Send, WA: Send, WB: Send> Send for SmallOrLarge<A, B, WA, WB> {}
+unsafe impl<A: Send, B: Send, WA: Word + Send, WB: Word + Send> Send for SmallOrLarge<A, B, WA, WB> {}
 // SAFETY: as above.
-unsafe impl<A: Sync, B: Sync, WA: Sync, WB: Sync> Sync for SmallOrLarge<A, B, WA, WB> {}
+unsafe impl<A: Sync, B: Sync, WA: Word + Sync, WB: Word + Sync> Sync for SmallOrLarge<A, B, WA, WB> {}
 
 /// The block of a [`SmallOrLarge`], by its kind.
 pub enum Kind<X, Y> {
@@ -265,7 +310,7 @@ pub enum Kind<X, Y> {
     Large(Y),
 }
 
-impl<A, B, WA, WB> SmallOrLarge<A, B, WA, WB> {
+impl<A, B, WA: Word, WB: Word> SmallOrLarge<A, B, WA, WB> {
     /// Holds the block of a small form.
     pub fn small(block: HeapBlock<A, WA, 0>) -> Self {
         Self { tagged: ManuallyDrop::new(block).tagged, owns: PhantomData }
@@ -315,6 +360,13 @@ impl<A, B, WA, WB> SmallOrLarge<A, B, WA, WB> {
         }
     }
 
+    /// Moves a small form to newly allocated memory. A large one stays where it is.
+    pub fn relocate_small(&mut self) {
+        if let Kind::Small(block) = self.view_mut() {
+            block.relocate();
+        }
+    }
+
     /// Takes the block out.
     pub fn take(self) -> Kind<HeapBlock<A, WA, 0>, HeapBlock<B, WB, 1>> {
         let this = ManuallyDrop::new(self);
@@ -326,7 +378,7 @@ impl<A, B, WA, WB> SmallOrLarge<A, B, WA, WB> {
     }
 }
 
-impl<A, B, WA, WB> Drop for SmallOrLarge<A, B, WA, WB> {
+impl<A, B, WA: Word, WB: Word> Drop for SmallOrLarge<A, B, WA, WB> {
     fn drop(&mut self) {
         if self.is_small() {
             drop(HeapBlock::<A, WA, 0> { tagged: self.tagged, owns: PhantomData });
@@ -339,7 +391,6 @@ impl<A, B, WA, WB> Drop for SmallOrLarge<A, B, WA, WB> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::cell::Cell;
     use std::rc::Rc;
 
     #[test]
@@ -386,6 +437,7 @@ mod tests {
         if let Kind::Large(block) = value.view_mut() {
             block.splice(1..2, &[&[b'y'; 500]]);
             *block.header_mut() = counted.clone();
+            block.relocate();
         }
         assert_eq!(Rc::strong_count(&counted), 2);
         assert!(

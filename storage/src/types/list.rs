@@ -72,6 +72,11 @@ fn items_rev(packed: &Packed) -> impl Iterator<Item = &[u8]> {
 }
 
 impl List {
+    /// Moves the packed form to newly allocated memory.
+    pub(crate) fn relocate(&mut self) {
+        self.0.relocate_small();
+    }
+
     /// Number of elements.
     pub fn len(&self) -> usize {
         match self.0.view() {

@@ -2,7 +2,7 @@
 //! and the nodes of lists are such runs. They need no allocation per element and have no unused bytes. To
 //! find an element, the run is walked.
 
-use super::heap_block::HeapBlock;
+use super::heap_block::{HeapBlock, Word};
 
 /// A run of strings; the block's word holds their count.
 pub(crate) type Packed = HeapBlock<(), u32>;
@@ -15,7 +15,7 @@ pub(crate) type Uncounted = HeapBlock<(), ()>;
 const SMALL_BYTES_MAX: usize = 1 << 30;
 
 /// The string count that a run stores, if it stores one.
-pub(crate) trait Count {
+pub(crate) trait Count: Word {
     fn of(count: usize) -> Self;
     /// `None`: no count is stored, and the run has to be walked.
     fn known(&self) -> Option<usize>;

@@ -103,6 +103,11 @@ fn integer_text<'a>(number: i64) -> Cow<'a, [u8]> {
 }
 
 impl Set {
+    /// Moves the packed form to newly allocated memory.
+    pub(crate) fn relocate(&mut self) {
+        self.0.relocate_small();
+    }
+
     /// Number of members.
     pub fn len(&self) -> usize {
         match self.0.view() {

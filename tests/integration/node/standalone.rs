@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use holdfast_harness::client::{Client, Reply, encode};
 use holdfast_harness::process::Node;
 use holdfast_test_support::skip::skip_test;
-use holdfast_test_support::wait::wait_until;
+use holdfast_test_support::wait::{TIMEOUT, wait_for, wait_until};
 
 use crate::BINARY;
 
@@ -447,4 +447,27 @@ fn only_a_large_node_may_use_huge_pages() {
         client.call(&["BITOP", "NOT", &format!("ones:{number}"), "zeros"]);
     }
     wait_until("huge pages are allowed", || may_use_them(&node.pid().to_string()));
+}
+
+#[test]
+fn memory_that_a_few_remaining_keys_pin_is_given_back() {
+    let node = Node::temporary(BINARY, &["--activedefrag", "no", "--enable-debug-command", "yes"]);
+    let (mut client, empty_kib) = (node.client(), node.resident_kib());
+    for call in ["redis.call('set', i, string.rep('v', 1000))", "if i % 20 > 0 then redis.call('del', i) end"]
+    {
+        for first in (0..160_000).step_by(4000) {
+            let script = format!("for i = {first}, {first} + 3999 do {call} end");
+            assert_eq!(client.call(&["EVAL", &script, "0"]), Reply::Null);
+        }
+    }
+    let digest = client.say("DEBUG DIGEST");
+    assert_eq!(client.say("MEMORY PURGE"), "OK");
+    let pinned_kib = node.resident_kib() - empty_kib;
+    assert!(pinned_kib > 120_000, "8 MB of keys pin only {pinned_kib} KiB, so this tests nothing");
+    assert_eq!(client.say("CONFIG SET activedefrag yes"), "OK");
+    wait_for("the memory to be given back", TIMEOUT, || {
+        let left_kib = node.resident_kib().saturating_sub(empty_kib);
+        (left_kib > pinned_kib / 2).then(|| format!("{left_kib} of {pinned_kib} KiB are left"))
+    });
+    assert_eq!(client.say("DEBUG DIGEST"), digest);
 }

@@ -12,6 +12,9 @@ use super::super::packed::{Length, take_length};
 use super::super::rank_tree::RankTree;
 use super::super::table::{KeyInElement, Keyed, Table};
 
+/// A hash of at most this many fields is searched for expiries, which saves the memory of an index.
+const UNINDEXED_MAX: usize = 8;
+
 /// A field with its value and expiry, in one block.
 pub(super) struct Field(HeapBlock);
 
@@ -81,9 +84,11 @@ pub(super) struct Fields {
     pub(super) table: Table<Field>,
     /// Memory of the fields' blocks, bytes.
     pub(super) bytes: usize,
-    /// `(expiry, hash of the name)` of every field that expires, soonest first. `None` as long as
-    /// no field has had an expiry.
+    /// `(expiry, hash of the name)` of every field that expires, soonest first. `None` until a hash of
+    /// more than [`UNINDEXED_MAX`] fields has one.
     expiries: Option<Box<RankTree<(u64, u64)>>>,
+    /// Number of fields that expire.
+    volatile: usize,
 }
 
 impl Fields {
@@ -100,6 +105,7 @@ impl Fields {
         let new = Field::new(name, value, None);
         self.bytes += new.memory_bytes();
         self.table.insert(&KeyInElement, hash, new);
+        self.index_if_large();
         true
     }
 
@@ -132,31 +138,64 @@ impl Fields {
         if before == after {
             return;
         }
-        move_expiry(self.expiries.get_or_insert_default(), hash, before, after);
+        self.volatile = self.volatile + usize::from(after.is_some()) - usize::from(before.is_some());
+        match &mut self.expiries {
+            Some(expiries) => move_expiry(expiries, hash, before, after),
+            None => self.index_if_large(),
+        }
+    }
+
+    fn index_if_large(&mut self) {
+        if self.volatile > 0 && self.expiries.is_none() && self.table.len() > UNINDEXED_MAX {
+            let mut expiries = RankTree::default();
+            for (at_ms, name) in self.unindexed() {
+                move_expiry(&mut expiries, hash_of(name), None, Some(at_ms));
+            }
+            self.expiries = Some(Box::new(expiries));
+        }
+    }
+
+    /// Expiry and name of the fields that expire, in no order. Empty when there is an index.
+    fn unindexed(&self) -> impl Iterator<Item = (u64, &[u8])> {
+        let fields = (self.volatile > 0 && self.expiries.is_none()).then(|| self.table.iter());
+        let parts = fields.into_iter().flatten().map(Field::parts);
+        parts.filter_map(|parts| Some((parts.expires_at_ms?, parts.name))).take(self.volatile)
     }
 
     /// The earliest expiry of a field, in ms since 1970.
+    #[inline]
     pub(super) fn next_expiry_ms(&self) -> Option<u64> {
-        self.expiries.as_ref()?.first().map(|(at_ms, _)| at_ms)
+        match &self.expiries {
+            _ if self.volatile == 0 => None,
+            Some(expiries) => expiries.first().map(|(at_ms, _)| at_ms),
+            None => self.unindexed().map(|(at_ms, _)| at_ms).min(),
+        }
     }
 
     pub(super) fn volatile_len(&self) -> usize {
-        self.expiries.as_ref().map_or(0, |expiries| expiries.len())
+        self.volatile
     }
 
     /// Number of fields whose expiry has passed.
     pub(super) fn expired_len(&self, now_ms: u64) -> usize {
-        self.expiries.as_ref().map_or(0, |expiries| expiries.rank(|(at_ms, _)| *at_ms <= now_ms))
+        match &self.expiries {
+            _ if self.volatile == 0 => 0,
+            Some(expiries) => expiries.rank(|(at_ms, _)| *at_ms <= now_ms),
+            None => self.unindexed().filter(|(at_ms, _)| *at_ms <= now_ms).count(),
+        }
     }
 
     /// The fields whose expiry has passed, earliest first.
     pub(super) fn expired_fields(&self, now_ms: u64) -> impl Iterator<Item = &[u8]> {
+        let mut few: Vec<_> = self.unindexed().filter(|(at_ms, _)| *at_ms <= now_ms).collect();
+        few.sort_unstable();
         let expiries = self.expiries.iter().flat_map(|expiries| expiries.iter_from(0));
-        expiries.take_while(move |(at_ms, _)| *at_ms <= now_ms).map(|(at_ms, hash)| {
+        let indexed = expiries.take_while(move |(at_ms, _)| *at_ms <= now_ms).map(|(at_ms, hash)| {
             let is_it =
                 |field: &Field| field.parts().expires_at_ms == Some(at_ms) && hash_of(field.key()) == hash;
             self.table.find(hash, is_it).expect("each indexed expiry has a field").key()
-        })
+        });
+        few.into_iter().map(|(_, name)| name).chain(indexed)
     }
 
     /// Memory of the table, the fields and the expiry index, bytes, without `Self`.

@@ -72,6 +72,11 @@ impl<'h> Iterator for Pairs<'h> {
 }
 
 impl Hash {
+    /// Moves the packed form to newly allocated memory.
+    pub(crate) fn relocate(&mut self) {
+        self.0.relocate_small();
+    }
+
     /// Number of fields.
     pub fn len(&self) -> usize {
         match self.0.view() {
@@ -309,7 +314,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(if cfg!(miri) { 3 } else { 64 }))]
         #[test]
         fn a_hash_behaves_like_a_map(
-            range in prop::sample::select(vec![20u16, 90, 600]),
+            range in prop::sample::select(vec![6u16, 12, 20, 90, 600]),
             steps in prop::collection::vec((any::<u16>(), 0..12u8, 0..90usize), 0..if cfg!(miri) { 60 } else { 1_200 })
         ) {
             let (mut hash, mut model) = (Hash::default(), BTreeMap::new());

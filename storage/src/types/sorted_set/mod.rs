@@ -152,6 +152,11 @@ impl<'s, const DOWN: bool> Iterator for Entries<'s, DOWN> {
 }
 
 impl SortedSet {
+    /// Moves the packed form to newly allocated memory.
+    pub(crate) fn relocate(&mut self) {
+        self.0.relocate_small();
+    }
+
     /// Number of members.
     pub fn len(&self) -> usize {
         match self.0.view() {
