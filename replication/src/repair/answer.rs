@@ -1,12 +1,12 @@
-//! Answers another member that asks for log bytes: reads them from this node's log, verifies them, and sends
-//! none from beyond the point where the two logs diverge.
+//! Answers another member that asks for log bytes or an image: reads them from this node's files, verifies
+//! them, and sends nothing from beyond the point where the two logs diverge.
 
 use holdfast_ids::{Epoch, Lsn, ShardId};
 use holdfast_net::wire::log_stream::Message;
 use holdfast_storage::log::{ReadError, record_length};
-use holdfast_storage::store::Store;
+use holdfast_storage::store::{ReplaceImageError, Store};
 
-use super::question::LogDescription;
+use super::question::{LogDescription, Wanted};
 use crate::log_span::common_point;
 
 /// Approximate size limit of the log bytes in one answer.
@@ -35,6 +35,9 @@ pub enum AnswerError {
     /// This node's log was truncated while the answer was prepared, so it may not be the same log any more.
     #[error("this node's log was truncated meanwhile")]
     Truncated,
+    /// The image cannot be made.
+    #[error(transparent)]
+    Image(#[from] ReplaceImageError),
 }
 
 /// Answers a question from this node's log. `leads` is the epoch at which this node leads the shard, if it
@@ -46,8 +49,8 @@ pub fn answer(
     store: &Store,
     leads: Option<Epoch>,
     question: Message<'_>,
-) -> Result<Message<'static>, AnswerError> {
-    let (description, from) = LogDescription::read(question).ok_or(AnswerError::NotAQuestion)?;
+) -> Result<Vec<Message<'static>>, AnswerError> {
+    let (description, wanted) = LogDescription::read(question).ok_or(AnswerError::NotAQuestion)?;
     let log = store.log();
     let era = log.positions().era();
     let mine = LogDescription::of(store);
@@ -56,11 +59,22 @@ pub fn answer(
     }
     let common = common_point(&mine.span, &description.span);
     let same = common.unwrap_or(Lsn::ZERO);
+    let from = match wanted {
+        Wanted::Records(from) => from,
+        Wanted::Image(slot) => {
+            let (chunks, epoch) = (store.past_image(slot, same)?, mine.span.end.epoch.0);
+            if log.positions().era() != era {
+                return Err(AnswerError::Truncated);
+            }
+            let chunks = chunks.into_iter().map(|bytes| Message::Image { epoch, bytes });
+            return Ok(chunks.chain([Message::CopyEnds { epoch }]).collect());
+        }
+    };
     if from >= same {
         // Only a master of a later epoch can declare the records void, because it has everything that was
         // acknowledged under older epochs. A replica may just be lagging.
         return match leads.filter(|epoch| common.is_some() && *epoch > description.span.end.epoch) {
-            Some(epoch) => Ok(Message::OtherHistory { epoch: epoch.0, same: same.0 }),
+            Some(epoch) => Ok(vec![Message::OtherHistory { epoch: epoch.0, same: same.0 }]),
             None => Err(AnswerError::Diverged { same, from }),
         };
     }
@@ -73,7 +87,7 @@ pub fn answer(
             |epoch: &Epoch| *epoch > description.span.end.epoch || same >= description.span.end.lsn;
         return match leads.filter(has_everything) {
             Some(epoch) if matches!(error, ReadError::TooOld { .. }) => {
-                Ok(Message::OtherHistory { epoch: epoch.0, same: from.0 })
+                Ok(vec![Message::OtherHistory { epoch: epoch.0, same: from.0 }])
             }
             _ => Err(error.into()),
         };
@@ -85,7 +99,7 @@ pub fn answer(
     if bytes.is_empty() {
         Err(AnswerError::Diverged { same, from })
     } else {
-        Ok(Message::LogBytes { at: from.0, bytes })
+        Ok(vec![Message::LogBytes { at: from.0, bytes }])
     }
 }
 

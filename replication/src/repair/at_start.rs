@@ -16,6 +16,7 @@ use holdfast_net::wire::member_key::MemberKey;
 use holdfast_net::wire::secrets::{Membership, Secrets};
 use holdfast_net::wire::start_book::own_start;
 use holdfast_raft::offline::OfflineGroup;
+use holdfast_storage::checkpoint::load::LoadError;
 use holdfast_storage::data_dir::DataDir;
 use holdfast_storage::repair::at_start::{Abandoned, Extent, RepairLogError, abandon_tail, repair_log};
 use holdfast_storage::repair::damage::SegmentDamage;
@@ -32,6 +33,9 @@ const AGAIN_MS: u64 = 1000;
 
 /// After this long without the bytes, the node logs an error that asks an operator to act.
 const TIMEOUT_MS: u64 = 15_000;
+
+/// With more damaged images than this, a full copy is made.
+const REPLACED_IMAGES_MAX: usize = 64;
 
 /// Called with a status text while the start waits, for the program that supervises this node.
 pub type SetStatus<'a> = &'a dyn Fn(&str);
@@ -76,8 +80,8 @@ pub fn open_without_repair(root: &Path, config: &StoreConfig) -> Result<(Arc<Sto
 }
 
 /// Opens the store as [`open_without_repair`] does. If the data are damaged and the shard has other members,
-/// they help first: a damaged log is repaired in place; with damaged images the store is opened so that all
-/// data are copied from a master.
+/// they help first: a damaged log is repaired in place, and a few damaged images are replaced. If images
+/// remain damaged, the store is opened so that all data are copied from a master.
 ///
 /// # Errors
 /// As [`Store::open`]. Damage is an error only when the shard has no other member, or when the repair failed.
@@ -88,11 +92,12 @@ pub fn open_store(
     certificates: &Certificates,
     set_status: SetStatus<'_>,
 ) -> Result<(Arc<Store>, Restart), StoreError> {
-    let (mut last, mut repaired) = (None, Vec::new());
+    let (mut last, mut repaired, mut replaced) = (None, Vec::new(), None);
     loop {
         let error = match open_without_repair(root, config) {
             Ok((store, restart)) => {
                 store.note_repaired_at_start(&repaired);
+                replaced.into_iter().for_each(|damage| store.note_images_replaced(damage));
                 return Ok((store, restart));
             }
             Err(error) => error,
@@ -120,6 +125,18 @@ pub fn open_store(
             Damage::Log => error,
             Damage::Images => match Store::open_damaged(root, config.clone(), &error) {
                 Ok((store, restart)) => {
+                    // After any other error it is not known which images the node should have.
+                    if matches!(error, StoreError::Load(LoadError::File(_))) && replaced.is_none() {
+                        match replace_images(&store, &shard) {
+                            Ok(()) => {
+                                replaced = Some(error.to_string());
+                                continue;
+                            }
+                            Err(why) => {
+                                tracing::info!(why, "the damaged images cannot be fetched one by one")
+                            }
+                        }
+                    }
                     store.note_repaired_at_start(&repaired);
                     tracing::warn!(
                         "slot images are damaged: this node serves nothing, and leads nothing, before it has copied everything from \
@@ -178,6 +195,34 @@ fn known_shard(
         OtherMember { node: other, bus: places.and_then(|places| places.first().copied()) }
     });
     Ok(Some(KnownShard { me, epoch: shard_config.epoch, others: others.collect() }))
+}
+
+/// Replaces each damaged image by another member's. Waits for no member: a full copy works in every case.
+fn replace_images(store: &Store, shard: &KnownShard) -> Result<(), String> {
+    let damaged = store.damaged_images(REPLACED_IMAGES_MAX + 1);
+    if damaged.len() > REPLACED_IMAGES_MAX {
+        return Err(format!("more than {REPLACED_IMAGES_MAX} are damaged"));
+    }
+    let runtime = platform::runtime().map_err(|error| error.to_string())?;
+    let (description, mut refusals) = (LogDescription::of(store), Vec::new());
+    let mut damaged = damaged.into_iter().peekable();
+    for OtherMember { node, bus } in &shard.others {
+        let replace_rest = async {
+            let bus = bus.ok_or(PeerError::UnknownAddress)?;
+            let mut connection = LogByteConnection::dial(&shard.me, *node, bus).await?;
+            while let Some(&slot) = damaged.peek() {
+                store.replace_image(slot, &connection.image(&description, slot).await?)?;
+                tracing::warn!(%slot, member = %node, "a damaged slot image was replaced by another member's");
+                damaged.next();
+            }
+            Ok::<(), Box<dyn std::error::Error>>(())
+        };
+        match runtime.block_on(replace_rest) {
+            Ok(()) => return Ok(()),
+            Err(error) => refusals.push(format!("{node}: {error}")),
+        }
+    }
+    Err(refusals.join("; "))
 }
 
 /// Repairs the log, and returns the repaired locations. Waits for as long as no member has the bytes, unless

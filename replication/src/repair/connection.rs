@@ -1,16 +1,16 @@
-//! The connection on which a node asks another member of its shard for log bytes.
+//! The connection on which a node asks another member of its shard for log bytes or an image.
 
 use std::net::SocketAddr;
 use std::ops::Range;
 
-use holdfast_ids::{Epoch, Lsn, NodeId};
+use holdfast_ids::{Epoch, Lsn, NodeId, SlotId};
 use holdfast_net::links::connect::{BusConnection, connect};
 use holdfast_net::links::peer_error::{PeerError, next_body};
 use holdfast_net::wire::frame::FrameKind;
 use holdfast_net::wire::hello::Identity;
 use holdfast_net::wire::log_stream::Message;
 
-use super::question::LogDescription;
+use super::question::{LogDescription, Wanted};
 
 /// If a member does not answer within this time, the next one is asked.
 const ANSWER_MS: u64 = 10_000;
@@ -69,6 +69,27 @@ impl LogByteConnection {
             }
             Message::Refused { reason } => Err(PeerError::Refused(reason).into()),
             _ => Err(PeerError::UnexpectedMessage("it is not the answer to the question").into()),
+        }
+    }
+
+    /// The chunks of an image of a slot that the described log reaches.
+    ///
+    /// # Errors
+    /// As [`Self::records`].
+    pub async fn image(
+        &mut self,
+        description: &LogDescription,
+        slot: SlotId,
+    ) -> Result<Vec<Vec<u8>>, LogByteError> {
+        self.connection.writer.send(&description.ask_for(Wanted::Image(slot)).encode()?).await?;
+        let mut chunks = Vec::new();
+        loop {
+            match Message::decode(&next_body(&mut self.connection.reader, ANSWER_MS).await?)? {
+                Message::Image { bytes, .. } => chunks.push(bytes),
+                Message::CopyEnds { .. } => return Ok(chunks),
+                Message::Refused { reason } => return Err(PeerError::Refused(reason).into()),
+                _ => return Err(PeerError::UnexpectedMessage("it is not the answer to the question").into()),
+            }
         }
     }
 

@@ -1,11 +1,20 @@
-//! The request for log bytes that a node sends to another member of its shard. It describes the asking node's
-//! own log.
+//! The request for log bytes or an image that a node sends to another member of its shard. It describes the
+//! asking node's own log.
 
-use holdfast_ids::{Epoch, LogPoint, Lsn, ShardId};
+use holdfast_ids::{Epoch, LogPoint, Lsn, ShardId, SlotId};
 use holdfast_net::wire::log_stream::Message;
 use holdfast_storage::store::Store;
 
 use crate::log_span::LogSpan;
+
+/// What a node asks for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Wanted {
+    /// The records from this LSN on.
+    Records(Lsn),
+    /// An image of this slot.
+    Image(SlotId),
+}
 
 /// What a node knows of its own damaged log.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -24,20 +33,35 @@ impl LogDescription {
 
     /// The request for the records that start at `from`.
     pub fn question(&self, from: Lsn) -> Message<'static> {
+        self.ask_for(Wanted::Records(from))
+    }
+
+    /// The request for this.
+    pub fn ask_for(&self, wanted: Wanted) -> Message<'static> {
         let LogSpan { history, first_lsn, end } = &self.span;
-        Message::AskLog {
-            shard: self.shard.0.to_vec(),
-            history: history.iter().map(|(epoch, lsn)| (epoch.0, lsn.0)).collect(),
-            first_lsn: first_lsn.0,
-            end_epoch: end.epoch.0,
-            end_lsn: end.lsn.0,
-            from: from.0,
+        let history = history.iter().map(|(epoch, lsn)| (epoch.0, lsn.0)).collect();
+        let (shard, first_lsn, end_epoch, end_lsn) =
+            (self.shard.0.to_vec(), first_lsn.0, end.epoch.0, end.lsn.0);
+        match wanted {
+            Wanted::Records(Lsn(from)) => {
+                Message::AskLog { shard, history, first_lsn, end_epoch, end_lsn, from }
+            }
+            Wanted::Image(slot) => {
+                Message::AskImage { shard, history, first_lsn, end_epoch, end_lsn, slot: slot.number() }
+            }
         }
     }
 
-    /// Reads a question: what the asking node knows of its log, and the first LSN that it wants.
-    pub fn read(question: Message) -> Option<(Self, Lsn)> {
-        let Message::AskLog { shard, history, first_lsn, end_epoch, end_lsn, from } = question else {
+    /// Reads a question: what the asking node knows of its log, and what it wants.
+    pub fn read(question: Message) -> Option<(Self, Wanted)> {
+        let wanted = match question {
+            Message::AskLog { from, .. } => Wanted::Records(Lsn(from)),
+            Message::AskImage { slot, .. } => Wanted::Image(SlotId::new(slot)?),
+            _ => return None,
+        };
+        let (Message::AskLog { shard, history, first_lsn, end_epoch, end_lsn, .. }
+        | Message::AskImage { shard, history, first_lsn, end_epoch, end_lsn, .. }) = question
+        else {
             return None;
         };
         let span = LogSpan {
@@ -45,6 +69,6 @@ impl LogDescription {
             first_lsn: Lsn(first_lsn),
             end: LogPoint { epoch: Epoch(end_epoch), lsn: Lsn(end_lsn) },
         };
-        Some((Self { shard: ShardId(shard.try_into().ok()?), span }, Lsn(from)))
+        Some((Self { shard: ShardId(shard.try_into().ok()?), span }, wanted))
     }
 }

@@ -172,7 +172,7 @@ impl Sender {
     ) -> Result<std::convert::Infallible, SendError> {
         let body = next_body(reader, self.node_timeout_ms).await?;
         let first_message = Message::decode(&body)?;
-        if let Message::AskLog { .. } = first_message {
+        if let Message::AskLog { .. } | Message::AskImage { .. } = first_message {
             return self.serve_log_bytes(peer, body.clone(), reader, writer).await;
         }
         let Message::Follow { shard, history, first_lsn, end_epoch, end_lsn, fence, copy, data_port } =
@@ -213,7 +213,7 @@ impl Sender {
         self.member.store.log().positions().era()
     }
 
-    /// Sends another member the bytes that are damaged in its log, as far as this node has them.
+    /// Sends another member the bytes that are damaged in its log or images, as far as this node has them.
     async fn serve_log_bytes(
         &self,
         peer: NodeId,
@@ -231,9 +231,13 @@ impl Sender {
             let work = move || Ok::<_, BodyError>(answer(&store, leads, Message::decode(&question)?));
             let answered = platform::spawn_blocking(work).await;
             match answered.map_err(|error| SendError::Image(error.to_string()))?? {
-                Ok(bytes) => writer.send(&bytes.encode()?).await?,
+                Ok(messages) => {
+                    for message in messages {
+                        writer.send(&message.encode()?).await?;
+                    }
+                }
                 Err(error) => {
-                    tracing::info!(member = %peer, %error, "a member asked for damaged bytes of its log, and this node does not have them");
+                    tracing::info!(member = %peer, %error, "a member asked for damaged bytes of its log or images, and this node does not have them");
                     writer.send(&Message::Refused { reason: error.to_string() }.encode()?).await?;
                     return Err(SendError::Answered);
                 }

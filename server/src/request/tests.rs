@@ -510,3 +510,17 @@ fn in_a_cluster_the_patterns_of_sort_may_name_keys_of_the_same_slot() {
         }
     }
 }
+
+#[test]
+fn nothing_is_read_while_slots_are_loaded_again() {
+    let test = TestNode::standalone();
+    let mut client = test.client();
+    assert_eq!(client.call("RPUSH list a"), "1");
+    test.node.store.slots().reload(|| {
+        for line in ["LLEN list", "KEYS *", "DBSIZE", "EVAL return(redis.call('llen','list')) 0"] {
+            assert!(client.call(line).contains("LOADING"), "{line}");
+        }
+        assert!(client.call("PING").contains("PONG"));
+    });
+    assert_eq!(client.call("LLEN list"), "1");
+}

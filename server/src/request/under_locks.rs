@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use holdfast_commands::context::DataContext;
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
-use holdfast_protocol::command_table::CommandId;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+use holdfast_protocol::command_table::{CommandId, Flag};
 use holdfast_protocol::resp::ReplyWriter;
 use holdfast_storage::log::ReplyPoint;
 use holdfast_storage::slots::LockedSlots;
@@ -76,7 +76,7 @@ pub(super) fn run_under_locks(
     check_role(node, session, &data, *needs)?;
 
     // Call the command.
-    let start = output.bytes.len();
+    let (start, reloads) = (output.bytes.len(), store.slots().reloads());
     data.select(session.database());
     let bytes_max = match &turn.partitioned {
         Some(sets) if session.database() == DatabaseId::PARTS => start + sets.check_parts(&data, call)?,
@@ -100,6 +100,12 @@ pub(super) fn run_under_locks(
 
     // Serve blocked clients, in the same group of records.
     let served = blocking::serve(&mut data);
+    if store.slots().were_reloaded_since(reloads)
+        && (has_read(&data, needs.reads) || call.spec.has(Flag::Readonly))
+        && !data.has_changes()
+    {
+        return Err(CommandError::Loading.into());
+    }
     check_lease(node, &data, needs.reads, turn)?;
     // From here on nothing is tried again. So a client that has found nothing to take can be queued now.
     let blocked = match (&next, call.handler) {
@@ -223,19 +229,24 @@ fn check_role(node: &Node, session: &Session, data: &LockedSlots<'_>, needs: Nee
     if waits { Err(Stop::TryAgain) } else { Ok(()) }
 }
 
+/// Whether a request that has run has read data.
+#[inline]
+fn has_read(data: &LockedSlots<'_>, reads: Reads) -> bool {
+    match reads {
+        Reads::OnlyWatches => false,
+        Reads::Nothing => data.ids().next().is_some(),
+        Reads::AnySlot | Reads::Keys => true,
+    }
+}
+
 /// Retries a read on a master whose lease ended before the read did, because another master may have
 /// acknowledged newer data. The read is refused if the lease does not come back. A write needs no lease,
 /// because it is not acknowledged once its epoch is over.
 #[inline]
 fn check_lease(node: &Node, data: &LockedSlots<'_>, reads: Reads, turn: &mut Turn) -> Result<(), Stop> {
     let Some(cluster) = &node.cluster else { return Ok(()) };
-    let has_read = match reads {
-        Reads::OnlyWatches => false,
-        Reads::Nothing => data.ids().next().is_some(),
-        Reads::AnySlot | Reads::Keys => true,
-    };
     // If commands may not change the slots, this node reads as a replica and needs no lease.
-    let reads_as_master = has_read && data.may_change() && !data.has_changes();
+    let reads_as_master = has_read(data, reads) && data.may_change() && !data.has_changes();
     let is_stale = reads_as_master && !cluster.had_lease_at(turn.clock.read());
     if is_stale && !sabotage::is_on(Switch::LeaseIgnored) { Err(Stop::TryAgain) } else { Ok(()) }
 }

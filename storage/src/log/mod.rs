@@ -61,6 +61,8 @@ mod append;
 mod group_commit;
 /// Reads records of an open log.
 mod read;
+/// Reads the records of a few slots.
+mod read_slots;
 /// The full segments of an open log.
 mod sealed_segments;
 /// Truncates and replaces the log; keeps the removed parts.

@@ -152,7 +152,7 @@ pub struct ActiveSegment {
     /// to make durable.
     pub(super) written_once: u64,
     /// Slot and file offset of each record, in the order of the log.
-    index: RecordOffsets,
+    pub(super) index: RecordOffsets,
     /// The disk has been told to begin writing up to this file offset.
     pub(super) writing_out: u64,
 }

@@ -3,8 +3,8 @@
 use serde::de::{self, DeserializeSeed, Deserializer, SeqAccess, Visitor};
 
 use super::Mutation;
-use super::fields::Elements;
-use super::msgpack::{ARRAY_32, BIN_8, Encoder, FIX_ARRAY, FIX_ARRAY_MAX};
+use super::fields::{Elements, Expiry};
+use super::msgpack::{ARRAY_32, BIN_8, Encoder, FIX_ARRAY, FIX_ARRAY_MAX, UINT_64};
 
 /// The body is not an array of known mutations, though the record's CRC was right. A newer version wrote it,
 /// or there is a bug.
@@ -129,12 +129,37 @@ pub(crate) fn peek_key(body: &[u8]) -> Option<&[u8]> {
     }
 }
 
+/// The mutation of a body that only sets a key to a string, each of less than 256 bytes. This is the most
+/// common record, and the generic decoder took an eighth of a start for it.
+#[inline]
+fn short_string(body: &[u8]) -> Option<Mutation<'_>> {
+    fn bin(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+        let [BIN_8, length, rest @ ..] = bytes else { return None };
+        rest.split_at_checked(usize::from(*length))
+    }
+    // One mutation of four elements, with the opcode of `SetString`.
+    let (key, rest) = bin(body.strip_prefix(&[FIX_ARRAY | 1, FIX_ARRAY | 4, 1])?)?;
+    let (value, expiry) = bin(rest)?;
+    let expiry = match expiry {
+        [0] => Expiry::Clear,
+        [UINT_64, at_ms @ ..] => {
+            Expiry::At(i64::from_be_bytes(at_ms.try_into().ok()?).try_into().ok().filter(|at_ms| *at_ms > 0)?)
+        }
+        _ => return None,
+    };
+    Some(Mutation::SetString { key: key.into(), value: value.into(), expiry })
+}
+
 /// Calls `each` with the mutations of a record's body, in order; returns how many there were.
 ///
 /// # Errors
 /// When the body is not an array of known mutations; `each` was called for those before the first unknown
 /// one.
-pub fn decode_body<'a>(body: &'a [u8], each: impl FnMut(Mutation<'a>)) -> Result<usize, DecodeError> {
+pub fn decode_body<'a>(body: &'a [u8], mut each: impl FnMut(Mutation<'a>)) -> Result<usize, DecodeError> {
+    if let Some(mutation) = short_string(body) {
+        each(mutation);
+        return Ok(1);
+    }
     let mut index = 0;
     let mut deserializer = rmp_serde::Deserializer::from_read_ref(body);
     match deserializer.deserialize_seq(BodyVisitor { each, index: &mut index }) {

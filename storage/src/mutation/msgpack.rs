@@ -10,6 +10,8 @@ pub(super) const FIX_ARRAY_MAX: u32 = 15;
 pub(super) const ARRAY_32: u8 = 0xdd;
 /// Marker of a byte string whose length takes 8 bits.
 pub(super) const BIN_8: u8 = 0xc4;
+/// Marker of an unsigned number of 64 bits.
+pub(super) const UINT_64: u8 = 0xcf;
 
 /// Appends values to these bytes.
 pub(super) struct Encoder<'o>(pub(super) &'o mut Vec<u8>);
@@ -65,7 +67,7 @@ impl Encoder<'_> {
             0..=0xff => self.number(0xcc, [number as u8]),
             0x100..=0xffff => self.number(0xcd, (number as u16).to_be_bytes()),
             0x1_0000..=0xffff_ffff => self.number(0xce, (number as u32).to_be_bytes()),
-            _ => self.number(0xcf, number.to_be_bytes()),
+            _ => self.number(UINT_64, number.to_be_bytes()),
         }
     }
 

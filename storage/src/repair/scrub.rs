@@ -165,9 +165,9 @@ impl Scrub {
         }
     }
 
-    /// Counts damage in a part of the log that images cover. Recovery has discarded this part, so that
-    /// nothing is left to repair.
-    pub fn note_given_up(&mut self, damage: String) {
+    /// Counts damage of which the start has left nothing to repair: it has replaced an image, or discarded a
+    /// part of the log that images cover.
+    pub fn note_overcome(&mut self, damage: String) {
         self.stats.found += 1;
         self.stats.repaired += 1;
         self.stats.last_damage = damage;

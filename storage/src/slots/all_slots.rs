@@ -15,7 +15,9 @@ use super::slot::{MigrationPhase, ReplayError, Slot};
 use super::watch::WatchFlag;
 use crate::log::format::view_checked_record;
 use crate::log::{MORE_FOLLOWS, RecordKind, RecordView};
+use crate::mutation::peek_key;
 use crate::types::ValueRef;
+use crate::types::key_hash::{BATCH_MAX, hashes_of};
 use crate::types::prefetch::prefetch_all;
 use crate::types::table::KeyInElement;
 
@@ -37,6 +39,8 @@ pub struct Slots {
     /// Set while commands must not change anything, because another node is the slots' master or is about to
     /// be.
     closed: AtomicBool,
+    /// See [`Self::reloads`].
+    reloads: AtomicU64,
     /// The text of the note [`IMPORT_NOTE`], and whether there is one.
     import_source: Mutex<Option<String>>,
     is_import_target: AtomicBool,
@@ -61,6 +65,7 @@ impl Default for Slots {
             memory_bytes: AtomicI64::new(0),
             expired_fields: AtomicU64::new(0),
             closed: AtomicBool::new(false),
+            reloads: AtomicU64::new(0),
             import_source: Mutex::default(),
             is_import_target: AtomicBool::new(false),
             undecided: AtomicUsize::new(0),
@@ -267,6 +272,27 @@ impl Slots {
         !self.closed.load(Ordering::SeqCst)
     }
 
+    /// Runs `work`, which empties slots and loads them again. Calls must not overlap.
+    pub fn reload<R>(&self, work: impl FnOnce() -> R) -> R {
+        self.reloads.fetch_add(1, Ordering::SeqCst);
+        let result = work();
+        self.reloads.fetch_add(1, Ordering::SeqCst);
+        result
+    }
+
+    /// Number of times that a [`Self::reload`] has begun or ended. Take it before a read, for
+    /// [`Self::were_reloaded_since`].
+    #[inline]
+    pub fn reloads(&self) -> u64 {
+        self.reloads.load(Ordering::SeqCst)
+    }
+
+    /// Whether a read may have seen a slot that was loaded in part.
+    #[inline]
+    pub fn were_reloaded_since(&self, reloads: u64) -> bool {
+        !reloads.is_multiple_of(2) || self.reloads() != reloads
+    }
+
     /// Sets the slot's migration state. When this returns, every command that was admitted before has
     /// appended its record.
     pub fn set_migration_phase(&self, id: SlotId, migration_phase: MigrationPhase) {
@@ -441,6 +467,30 @@ impl Slots {
             let applied = slot.apply_record(record, self.observer());
             self.observer().inspect(|observer| observer.changes_reported());
             applied
+        })
+    }
+
+    /// As [`Self::apply_record`], for mutation records of one slot, which is locked once. Returns how many of
+    /// them were new.
+    ///
+    /// # Errors
+    /// The first record that cannot be applied, and why.
+    pub(crate) fn apply_records(&self, records: &[RecordView<'_>]) -> Result<u64, (Lsn, ReplayError)> {
+        let Some(first) = records.first() else { return Ok(0) };
+        self.with(first.header.slot, |slot| {
+            let mut applied = 0;
+            let outcome = records.chunks(BATCH_MAX).try_for_each(|records| {
+                let new = records.iter().filter(|record| record.header.sequence > slot.sequence());
+                let hashes = hashes_of(new.filter_map(|record| peek_key(record.body)));
+                slot.keyspace(DatabaseId::ZERO).keys.prefetch(&KeyInElement, &hashes);
+                records.iter().try_for_each(|record| {
+                    let is_new = slot.apply_record(record, self.observer());
+                    applied += u64::from(is_new.map_err(|error| (record.lsn, error))?);
+                    Ok(())
+                })
+            });
+            self.observer().inspect(|observer| observer.changes_reported());
+            outcome.map(|()| applied)
         })
     }
 

@@ -35,6 +35,8 @@ mod erase;
 mod repair;
 /// Full copies of a master's data.
 mod full_copy;
+/// Replaces a damaged image by another member's.
+mod replace_image;
 /// All data as of one moment.
 mod snapshot;
 /// Opens the data of a directory.
@@ -48,6 +50,7 @@ pub use full_copy::{CopyError, ReceivedImage, SendImageError};
 pub use new_directory::NewDirectory;
 pub use open::Restart;
 pub use receive::ReceiveError;
+pub use replace_image::ReplaceImageError;
 pub use snapshot::{Snapshot, SnapshotError, TemporaryFile};
 pub use state::{NeededByReplicas, Store, StoreConfig};
 pub use truncate::RebuildError;

@@ -182,7 +182,7 @@ impl Store {
             }),
         };
         if let Some(damage) = &restart.recovery.given_up {
-            store.with_scrub(|scrub| scrub.note_given_up(damage.clone()));
+            store.with_scrub(|scrub| scrub.note_overcome(damage.clone()));
         }
         // Limits the quarantined data: the recovery after a crash may have added segments.
         store.limit_quarantine();

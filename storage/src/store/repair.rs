@@ -52,6 +52,11 @@ impl Store {
         self.with_scrub(|scrub| scrub.note_repaired_at_start(damage));
     }
 
+    /// Records in INFO's stats that the start found damaged images and replaced them.
+    pub fn note_images_replaced(&self, damage: String) {
+        self.with_scrub(|scrub| scrub.note_overcome(damage));
+    }
+
     /// Stats of the scrub for INFO.
     pub fn scrub_stats(&self) -> ScrubStats {
         self.scrub_stats.lock().clone()

@@ -1,6 +1,6 @@
 //! Rolls back the uncommitted changes of a transaction or script. No old values are kept for that, because
 //! every command would pay for them. The changed slots are loaded again from their images and the log, which
-//! takes about as long as reading the log since the last checkpoint twice.
+//! reads the slots' images and records twice.
 //!
 //! A checkpoint may run meanwhile. It cannot release a record that a locked slot still needs, because it has
 //! to lock the slot to mark it as imaged. But it can replace the slot's image, and release log that has no
@@ -20,8 +20,6 @@ use crate::log::format::view_checked_record;
 use crate::log::{ReadError, RecordKind, RecordView};
 use crate::node_state::ImageOf;
 use crate::slots::{LockedSlots, ReplayError, Slot};
-
-const CHUNK_BYTES: usize = 1 << 20;
 
 impl Store {
     /// Rolls back all changes of `data`, which stays locked. Clients that watch keys of the changed slots are
@@ -53,7 +51,7 @@ impl Store {
             self.load_image(id, &stamp)?;
             reached.insert(id, stamp.0.into_inner());
         }
-        self.for_each_record(from, |record| {
+        self.for_each_record(&|id| slots.contains_key(&id), from, |record| {
             let header = &record.header;
             if let Some(known) = reached.get_mut(&header.slot).filter(|known| known.next() == header.sequence)
             {
@@ -75,14 +73,17 @@ impl Store {
             slot.begin_load(SlotSequence::ZERO, Lsn::ZERO);
             self.load_image(id, &LoadsSlot(Mutex::new(slot)))?;
         }
-        self.for_each_record(from, |record| match slots.get_mut(&record.header.slot) {
-            Some(slot) => slot.replay(record).map(drop),
-            None => Ok(()),
+        let ids: Vec<SlotId> = slots.keys().copied().collect();
+        self.for_each_record(&|id| ids.binary_search(&id).is_ok(), from, |record| {
+            match slots.get_mut(&record.header.slot) {
+                Some(slot) => slot.replay(record).map(drop),
+                None => Ok(()),
+            }
         })
     }
 
     /// Reads the slot's newest image, if it has one.
-    fn load_image(&self, id: SlotId, visitor: &impl ImageVisitor) -> Result<(), RebuildError> {
+    pub(super) fn load_image(&self, id: SlotId, visitor: &impl ImageVisitor) -> Result<(), RebuildError> {
         loop {
             let row = self.manifest().row(ImageOf::Slot(id));
             match load_one(self.manifest(), ImageOf::Slot(id), visitor) {
@@ -93,36 +94,33 @@ impl Store {
         }
     }
 
-    /// Visits the mutation records from `from` on that the images may lack, including those still in the
-    /// log's buffer.
+    /// Visits the wanted slots' mutation records from `from` on that the images may lack, including those
+    /// still in the log's buffer.
     fn for_each_record(
         &self,
+        is_wanted: &dyn Fn(SlotId) -> bool,
         from: Lsn,
         mut visit: impl FnMut(&RecordView<'_>) -> Result<(), ReplayError>,
     ) -> Result<(), RebuildError> {
-        let mut visit_all = |mut bytes: &[u8], mut lsn: Lsn| {
-            while !bytes.is_empty() {
-                let record = view_checked_record(bytes, lsn);
-                if record.header.kind == RecordKind::Mutations {
-                    visit(&record)?;
-                }
-                (lsn, bytes) = (record.end(), &bytes[record.bytes.len()..]);
-            }
-            Ok::<(), ReplayError>(())
+        let mut visit = |record: &RecordView<'_>| -> Result<(), RebuildError> {
+            let is_visited = record.header.kind == RecordKind::Mutations && is_wanted(record.header.slot);
+            if is_visited { Ok(visit(record)?) } else { Ok(()) }
         };
         // Read buffered records from memory. Writing them out first could fail: a full disk is one of the
         // reasons for rolling back.
-        let (written, unwritten) = self.log.unwritten();
-        let (mut at, mut chunk) = (from.max(self.manifest().covered_lsn()), Vec::new());
-        while at < written {
-            chunk.clear();
-            let bytes = CHUNK_BYTES.min(written.since(at) as usize);
-            match self.log.read_records(at, bytes, &mut chunk) {
-                Err(ReadError::TooOld { first, .. }) => at = first,
-                result => visit_all(&chunk, std::mem::replace(&mut at, result?))?,
-            }
+        let (mut lsn, unwritten) = self.log.unwritten();
+        let mut from = from.max(self.manifest().covered_lsn());
+        while let Err(error) = self.log.for_each_record_of(is_wanted, from..lsn, &mut visit) {
+            let RebuildError::Read(ReadError::TooOld { first, .. }) = error else { return Err(error) };
+            from = first;
         }
-        Ok(visit_all(&unwritten, written)?)
+        let mut rest = &unwritten[..];
+        while !rest.is_empty() {
+            let record = view_checked_record(rest, lsn);
+            visit(&record)?;
+            (lsn, rest) = (record.end(), &rest[record.bytes.len()..]);
+        }
+        Ok(())
     }
 }
 

@@ -11,7 +11,6 @@ use crate::checkpoint::load::{self, LoadError};
 use crate::checkpoint::manifest::{Manifest, ManifestError};
 use crate::checkpoint::slot_images::LoadIntoSlots;
 use crate::data_dir::DataDirError;
-use crate::log::format::view_checked_record;
 use crate::log::{AppendError, ReadError};
 use crate::platform::sabotage::{self, Switch};
 use crate::platform::threads;
@@ -80,20 +79,24 @@ impl Store {
         let _applying = self.applying.lock();
         let mut received = self.receiving.lock();
         threads::yield_in_simulation();
-        let kept = self.log.truncate_keeping_tail(lsn)?;
-        // A record that waits may have been applied in part, and the slot does not show that.
-        let has_applied_all = self.is_complete() && received.waiting.is_empty();
-        received.waiting.clear();
-        self.limit_quarantine();
-        threads::yield_in_simulation();
-        if !has_applied_all {
-            return self.rebuild().map(|()| kept);
-        }
-        let cleared = self.slots.clear_beyond(lsn);
-        // If a slot does not know where its records begin, the replay reads all log that no image covers.
-        let from = cleared.iter().map(|(_, unimaged_from)| unimaged_from.unwrap_or_default()).min();
-        self.load_slots(&|id| cleared.binary_search_by_key(&id, |(id, _)| *id).is_ok(), from.unwrap_or(lsn))?;
-        Ok(kept)
+        // Reads end before the log changes. Otherwise one could take a value of the tail, and its reply would
+        // be sent when the new master's records have reached the same LSN.
+        self.slots.reload(|| {
+            let kept = self.log.truncate_keeping_tail(lsn)?;
+            // A record that waits may have been applied in part, and the slot does not show that.
+            let has_applied_all = self.is_complete() && received.waiting.is_empty();
+            received.waiting.clear();
+            self.limit_quarantine();
+            threads::yield_in_simulation();
+            if !has_applied_all {
+                return self.load_all_again().map(|()| kept);
+            }
+            let cleared = self.slots.clear_beyond(lsn);
+            // If a slot does not know where its records begin, the replay reads all log that no image covers.
+            let from = cleared.iter().map(|(_, unimaged_from)| unimaged_from.unwrap_or_default()).min();
+            let is_cleared = |id| cleared.binary_search_by_key(&id, |(id, _)| *id).is_ok();
+            self.load_slots(&is_cleared, from.unwrap_or(lsn)).map(|()| kept)
+        })
     }
 
     /// Applies the remaining received records before this node becomes master. If the slots do not fit the
@@ -145,6 +148,10 @@ impl Store {
     /// # Errors
     /// When images or log cannot be read. The node must not serve then.
     pub fn rebuild(&self) -> Result<(), RebuildError> {
+        self.slots.reload(|| self.load_all_again())
+    }
+
+    fn load_all_again(&self) -> Result<(), RebuildError> {
         self.slots.clear();
         self.load_slots(&|_| true, Lsn::ZERO)
     }
@@ -153,40 +160,17 @@ impl Store {
     fn load_slots(&self, is_wanted: &dyn Fn(SlotId) -> bool, from: Lsn) -> Result<(), RebuildError> {
         load::load_some(self.manifest(), is_wanted, self.config.load_threads, &LoadIntoSlots(&self.slots))?;
         replay::on_threads(&self.slots, self.config.load_threads, |replay| {
-            let fed = self.feed(replay, is_wanted, from);
+            let range = from.max(self.manifest().covered_lsn())..self.log.positions().written_lsn();
+            // After a record that cannot be applied, `close` has the error.
+            let fed = self.log.for_each_record_of::<RebuildError>(is_wanted, range, &mut |record| {
+                replay.push(record);
+                Ok(())
+            });
             replay.close().map_err(|(_, error)| error)?;
             fed
         })
         .map_err(RebuildError::Thread)??;
         self.slots.notify_replaced();
-        Ok(())
-    }
-
-    /// Sends the wanted slots' records from `from` on to `replay`, except those that all images cover.
-    fn feed(
-        &self,
-        replay: &mut replay::Replay<'_>,
-        is_wanted: &dyn Fn(SlotId) -> bool,
-        from: Lsn,
-    ) -> Result<(), RebuildError> {
-        const CHUNK_BYTES: usize = 1 << 20;
-        let end = self.log.positions().written_lsn();
-        let mut at = from.max(self.manifest().covered_lsn());
-        let mut chunk = Vec::new();
-        while at < end {
-            chunk.clear();
-            let next = self.log.read_records(at, CHUNK_BYTES, &mut chunk)?;
-            let mut offset = 0;
-            while offset < chunk.len() {
-                let lsn = at.advance(offset as u64);
-                let record = view_checked_record(&chunk[offset..], lsn);
-                if is_wanted(record.header.slot) && !replay.push(&record) {
-                    return Ok(());
-                }
-                offset += record.bytes.len();
-            }
-            at = next;
-        }
         Ok(())
     }
 }

@@ -193,6 +193,33 @@ fn a_node_with_a_damaged_log_waits_for_the_member_that_has_the_bytes() {
 }
 
 #[test]
+fn a_damaged_image_is_fetched_from_a_member_that_has_gone_on_and_nothing_else_is_copied() {
+    let mut shard = Shard::filled("one-image");
+    let (master, replica) = (shard.master, shard.replica);
+    let copies = shard.number(master, "sync_full");
+    assert!(shard.cluster.ask(replica, &["SAVE"]).is_ok());
+    shard.cluster.kill9(replica);
+    let image = files(&shard.cluster.nodes[replica].directory().join("images"), ".img").pop().unwrap();
+    flip(&image, fs::metadata(&image).unwrap().len() / 2);
+    // Applied twice, these would count to two.
+    for key in &shard.keys[..8] {
+        assert_eq!(shard.cluster.ask(master, &["INCR", &format!("{key}:count")]).integer(), 1);
+    }
+    shard.cluster.restart(replica);
+    shard.assert_nothing_is_lost();
+    let log = shard.cluster.nodes[replica].log();
+    assert_eq!(log.matches("a damaged slot image was replaced").count(), 1, "{log}");
+    assert_eq!(
+        (shard.number(master, "sync_full"), shard.number(replica, "scrub_damage_repaired")),
+        (copies, 1)
+    );
+    shard.cluster.kill9(replica);
+    shard.cluster.restart(replica);
+    shard.assert_nothing_is_lost();
+    assert_eq!(shard.number(replica, "scrub_damage_found"), 0);
+}
+
+#[test]
 fn a_node_with_damaged_slot_images_serves_only_after_a_full_copy() {
     let mut shard = Shard::filled("images");
     for index in [shard.replica, shard.master] {
@@ -202,6 +229,11 @@ fn a_node_with_damaged_slot_images_serves_only_after_a_full_copy() {
         let half = fs::metadata(&image).unwrap().len() / 2;
         if index == shard.replica {
             flip(&image, half);
+            // The master's images are then too new to stand in for the damaged one.
+            for key in &shard.keys[..8] {
+                assert!(shard.cluster.ask(shard.master, &["SET", key, &value(key)]).is_ok());
+            }
+            assert!(shard.cluster.ask(shard.master, &["SAVE"]).is_ok());
         } else {
             fs::File::options().write(true).open(&image).unwrap().set_len(half).unwrap();
         }

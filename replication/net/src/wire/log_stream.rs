@@ -6,6 +6,7 @@
 //!
 //! member → member    AskLog, repeatedly: asks for records that are damaged in its own log
 //! member → member    LogBytes to each AskLog, or OtherHistory or Refused, which end the connection
+//! member → member    AskImage, for an image that is damaged; it is answered by Image… CopyEnds, or Refused
 //! ```
 //!
 //! Variants are written by name and fields by position: new ones go to the end. A node that receives a
@@ -148,6 +149,23 @@ pub enum Message<'a> {
         /// The epoch in which the replica follows.
         epoch: u64,
     },
+    /// Sent in place of Follow to any member of the shard: asks for an image of one slot that has no record
+    /// from beyond the point where the two logs diverge. The other fields are those of AskLog.
+    AskImage {
+        /// The shard (20 bytes).
+        #[serde(with = "serde_bytes")]
+        shard: Vec<u8>,
+        /// Epochs of the asking node's log: (epoch, LSN of the first record), ascending.
+        history: Vec<(u64, u64)>,
+        /// LSN at which that log begins.
+        first_lsn: u64,
+        /// Epoch of its last record.
+        end_epoch: u64,
+        /// LSN at which it ends.
+        end_lsn: u64,
+        /// The slot.
+        slot: u16,
+    },
 }
 
 /// How far a full copy has come.
@@ -201,6 +219,7 @@ impl<'a> Message<'a> {
             Self::Follow { .. }
             | Self::Refused { .. }
             | Self::AskLog { .. }
+            | Self::AskImage { .. }
             | Self::LogBytes { .. }
             | Self::OtherHistory { .. } => None,
         }
@@ -244,6 +263,14 @@ mod tests {
             Message::LogBytes { at: 600, bytes: vec![0, 255, 3] },
             Message::Leaves { epoch: 4 },
             Message::OtherHistory { epoch: 4, same: 500 },
+            Message::AskImage {
+                shard: vec![7; 20],
+                history: vec![(1, 0)],
+                first_lsn: 1,
+                end_epoch: 1,
+                end_lsn: 900,
+                slot: 16383,
+            },
         ]
     }
 

@@ -504,7 +504,10 @@ impl FollowTask {
             Message::Follow { .. }
             | Message::Ack { .. }
             | Message::Leaves { .. }
-            | Message::AskLog { .. } => Err(PeerError::UnexpectedMessage("only a replica sends that").into()),
+            | Message::AskLog { .. }
+            | Message::AskImage { .. } => {
+                Err(PeerError::UnexpectedMessage("only a replica sends that").into())
+            }
             Message::LogBytes { .. } | Message::OtherHistory { .. } => {
                 Err(PeerError::UnexpectedMessage("an answer without a question").into())
             }

@@ -101,7 +101,10 @@ async fn log_bytes_of_another_shard_or_beyond_the_common_point_are_refused() {
     drop(replica.actions);
     master.leads(2).await;
     master.fill(0..100);
-    let of = |shard, from| answer(&master.store, None, replica_question(&replica.store, shard, from));
+    let of = |shard, from| {
+        answer(&master.store, None, replica_question(&replica.store, shard, from))
+            .map(|mut all| all.remove(0))
+    };
     assert!(of(ShardId([1; 20]), Lsn::ZERO).is_err());
     let Ok(Message::LogBytes { at: 0, bytes }) = of(SHARD, Lsn::ZERO) else {
         panic!("the beginning is the same")
@@ -113,7 +116,7 @@ async fn log_bytes_of_another_shard_or_beyond_the_common_point_are_refused() {
     };
     assert!(as_master(1, same).is_err(), "of the same epoch both may have acknowledged something");
     let replaced = Message::OtherHistory { epoch: 2, same: same.0 };
-    assert_eq!(as_master(2, same).ok(), Some(replaced));
+    assert_eq!(as_master(2, same).ok(), Some(vec![replaced]));
     // The last record before that point is sent, and nothing after it.
     let mut last = Vec::new();
     let mut at = Lsn::ZERO;
@@ -200,7 +203,7 @@ async fn a_replica_does_not_wait_for_log_that_its_master_has_released() {
         "a replica may lack what others have acknowledged"
     );
     let released = Message::OtherHistory { epoch: 1, same: 0 };
-    assert_eq!(answer(&master.store, Some(Epoch(1)), question()).ok(), Some(released));
+    assert_eq!(answer(&master.store, Some(Epoch(1)), question()).ok(), Some(vec![released]));
 }
 
 #[tokio::test(flavor = "current_thread")]

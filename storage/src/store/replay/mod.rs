@@ -1,49 +1,79 @@
-//! Applies a log on several threads. All records of a slot go to the same thread, in the log's order. Slots
-//! are independent of each other, so no other order matters. The thread that reads the log checks the records
-//! and sends them to the others in batches, with few batches in flight. When one thread is enough, the
-//! reading thread applies the records itself.
+//! Applies a log on several threads. Slots are independent of each other, so only the order of each slot's
+//! records matters. The thread that reads the log checks the records and collects them in a batch for each
+//! group of neighbouring slots. All batches of a group go to the same thread, which applies them slot by
+//! slot: in the log's own order nearly every record would wait for a slot that is not in the processor's
+//! cache. When one thread is enough, the reading thread applies the batches itself.
 //!
-//! The error is the same as with one thread: the earliest record that cannot be applied.
+//! The error is the same as in the log's order: the earliest record that cannot be applied.
 
 use std::io;
 use std::panic::resume_unwind;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::mpsc::{SyncSender, sync_channel};
 
-use holdfast_ids::Lsn;
+use holdfast_ids::{Lsn, SLOT_COUNT, SlotId};
 use parking_lot::Mutex;
 
 use crate::log::format::view_checked_record;
 use crate::log::recovery::{RecordVisitor, RejectedRecord};
-use crate::log::{RecordView, VisitError};
+use crate::log::{RecordKind, RecordView, VisitError};
 use crate::platform::threads::{self, ScopedJoinHandle};
-use crate::slots::prefetch_batch::PrefetchBatch;
 use crate::slots::{ReplayError, Slots};
+use crate::types::prefetch::{LINE, prefetch};
 
-/// A batch is sent when it has this many bytes.
-const BATCH_BYTES: usize = 64 << 10;
+/// Number of slots in a group.
+const GROUP_SLOTS: usize = 128;
+const GROUPS: usize = SLOT_COUNT as usize / GROUP_SLOTS;
+/// A batch is applied when it has this many bytes: some fifty small records of each slot.
+const BATCH_BYTES: usize = 512 << 10;
+/// The most records of the next slot that are prefetched while a slot's records are applied.
+const PREFETCHED_RECORDS: usize = 64;
 /// The most batches that may wait for one thread.
 const BATCHES: usize = 4;
 
-/// Records for one thread, one after the other.
+/// Records of one group of slots, in the log's order.
 #[derive(Default)]
 struct Batch {
     bytes: Vec<u8>,
-    /// The LSN of each record.
-    lsns: Vec<Lsn>,
+    /// Slot, offset in `bytes` and LSN of each record.
+    records: Vec<(SlotId, u32, Lsn)>,
+    /// The batch is complete with this many bytes.
+    bytes_max: usize,
+}
+
+impl Batch {
+    fn apply(&self, slots: &Slots, outcome: &Outcome) {
+        let mut by_slot: [Vec<(u32, Lsn)>; GROUP_SLOTS] = std::array::from_fn(|_| Vec::new());
+        let usual = 2 * self.records.len() / GROUP_SLOTS;
+        for &(slot, offset, lsn) in &self.records {
+            let places = &mut by_slot[slot.index() % GROUP_SLOTS];
+            if places.is_empty() {
+                places.reserve(usual);
+            }
+            places.push((offset, lsn));
+        }
+        let view = |&(offset, lsn): &(u32, Lsn)| view_checked_record(&self.bytes[offset as usize..], lsn);
+        let mut records = Vec::new();
+        for (index, places) in by_slot.iter().enumerate() {
+            for &(offset, _) in by_slot.get(index + 1).into_iter().flatten().take(PREFETCHED_RECORDS) {
+                let record = self.bytes.as_ptr().wrapping_add(offset as usize);
+                prefetch(record);
+                prefetch(record.wrapping_add(LINE));
+            }
+            records.clear();
+            records.extend(places.iter().map(view));
+            match slots.apply_records(&records) {
+                Ok(applied) => drop(outcome.applied.fetch_add(applied, Ordering::Relaxed)),
+                // The other slots go on, because one of them may fail at an earlier record.
+                Err((lsn, error)) => outcome.refuse(lsn, error),
+            }
+        }
+    }
 }
 
 struct Worker<'scope> {
     thread: ScopedJoinHandle<'scope, ()>,
     batches: SyncSender<Batch>,
-    filling: Batch,
-}
-
-impl Worker<'_> {
-    fn send_batch(&mut self) {
-        // This fails only when the thread has panicked. The panic is passed on when the thread is joined.
-        let _ = self.batches.send(std::mem::take(&mut self.filling));
-    }
 }
 
 #[derive(Default)]
@@ -68,6 +98,8 @@ pub(crate) struct Replay<'scope> {
     slots: &'scope Slots,
     /// Empty when the reading thread applies the records itself.
     workers: Vec<Worker<'scope>>,
+    /// The incomplete batch of each group.
+    filling: Vec<Batch>,
     outcome: &'scope Outcome,
 }
 
@@ -83,70 +115,53 @@ pub(crate) fn on_threads<R>(
 ) -> io::Result<R> {
     let outcome = Outcome::default();
     threads::scope(|scope| {
-        let mut replay = Replay { slots, workers: Vec::new(), outcome: &outcome };
+        // The first batches differ in size. Otherwise all would be complete at once, and the threads would
+        // have nothing to do in between.
+        let first = |group| Batch { bytes_max: BATCH_BYTES / GROUPS * group, ..Batch::default() };
+        let filling = (1..=GROUPS).map(first).collect();
+        let mut replay = Replay { slots, workers: Vec::new(), filling, outcome: &outcome };
         let count = threads::at_most(count);
         for _ in 0..if count > 1 { count } else { 0 } {
-            let (batches, waiting) = sync_channel(BATCHES);
+            let (batches, waiting) = sync_channel::<Batch>(BATCHES);
             let outcome = &outcome;
-            let thread = threads::spawn_scoped(scope, "replay", move || apply(slots, &waiting, outcome))?;
-            replay.workers.push(Worker { thread, batches, filling: Batch::default() });
+            let work = move || waiting.iter().for_each(|batch| batch.apply(slots, outcome));
+            replay.workers.push(Worker { thread: threads::spawn_scoped(scope, "replay", work)?, batches });
         }
         Ok(feed(&mut replay))
     })
-}
-
-fn apply(slots: &Slots, waiting: &Receiver<Batch>, outcome: &Outcome) {
-    let mut applied = 0;
-    let mut prefetch = PrefetchBatch::default();
-    for batch in waiting {
-        let mut rest = &batch.bytes[..];
-        let mut not_prefetched = rest.len();
-        for &lsn in &batch.lsns {
-            if rest.len() <= not_prefetched {
-                not_prefetched = rest.len() - prefetch.records(rest, slots);
-            }
-            let record = view_checked_record(rest, lsn);
-            match slots.apply_record(&record) {
-                Ok(is_new) => applied += u64::from(is_new),
-                // Skips all later records of this thread. Draining the channel keeps the reading thread from
-                // blocking on it.
-                Err(error) => {
-                    outcome.refuse(lsn, error);
-                    return waiting.iter().for_each(drop);
-                }
-            }
-            rest = &rest[record.bytes.len()..];
-        }
-    }
-    outcome.applied.fetch_add(applied, Ordering::Relaxed);
 }
 
 impl Replay<'_> {
     /// Takes a record to apply. Returns `false` when an earlier record could not be applied, so that further
     /// records are useless.
     pub(crate) fn push(&mut self, record: &RecordView<'_>) -> bool {
-        if self.workers.is_empty() {
-            return self.apply_here(record);
-        }
-        let index = record.header.slot.index() % self.workers.len();
-        let worker = &mut self.workers[index];
-        worker.filling.bytes.extend_from_slice(record.bytes);
-        worker.filling.lsns.push(record.lsn);
-        if worker.filling.bytes.len() >= BATCH_BYTES {
-            worker.send_batch();
+        if record.header.kind == RecordKind::Mutations {
+            let (slot, group) = (record.header.slot, record.header.slot.index() / GROUP_SLOTS);
+            let batch = &mut self.filling[group];
+            batch.records.push((slot, batch.bytes.len() as u32, record.lsn));
+            batch.bytes.extend_from_slice(record.bytes);
+            // The processor does not see that this many buffers are each written from front to back.
+            for lines in 1..=3 {
+                prefetch(batch.bytes.as_ptr_range().end.wrapping_add(lines * LINE));
+            }
+            prefetch(batch.records.as_ptr_range().end.wrapping_byte_add(LINE));
+            // The next record is probably as long, and should not make the buffer grow.
+            if batch.bytes.len() + record.bytes.len() > batch.bytes_max {
+                let records = Vec::with_capacity(batch.records.len());
+                let next = Batch { bytes: Vec::with_capacity(BATCH_BYTES), records, bytes_max: BATCH_BYTES };
+                let complete = std::mem::replace(batch, next);
+                self.hand_on(group, complete);
+            }
         }
         !self.outcome.has_failed.load(Ordering::Relaxed)
     }
 
-    fn apply_here(&self, record: &RecordView<'_>) -> bool {
-        if self.outcome.has_failed.load(Ordering::Relaxed) {
-            return false;
+    fn hand_on(&self, group: usize, batch: Batch) {
+        match group.checked_rem(self.workers.len()) {
+            // This fails only when the thread has panicked. The panic is passed on when the thread is joined.
+            Some(index) => drop(self.workers[index].batches.send(batch)),
+            None => batch.apply(self.slots, self.outcome),
         }
-        match self.slots.apply_record(record) {
-            Ok(is_new) => drop(self.outcome.applied.fetch_add(u64::from(is_new), Ordering::Relaxed)),
-            Err(error) => self.outcome.refuse(record.lsn, error),
-        }
-        !self.outcome.has_failed.load(Ordering::Relaxed)
     }
 
     /// Waits until all records are applied.
@@ -154,9 +169,13 @@ impl Replay<'_> {
     /// # Errors
     /// The earliest record that could not be applied, and why.
     pub(crate) fn close(&mut self) -> Result<(), (Lsn, ReplayError)> {
-        let mut workers = std::mem::take(&mut self.workers);
-        workers.iter_mut().for_each(Worker::send_batch);
-        for Worker { thread, batches, .. } in workers {
+        for group in 0..GROUPS {
+            let batch = std::mem::take(&mut self.filling[group]);
+            if !batch.records.is_empty() {
+                self.hand_on(group, batch);
+            }
+        }
+        for Worker { thread, batches } in std::mem::take(&mut self.workers) {
             drop(batches);
             thread.join().unwrap_or_else(|panic| resume_unwind(panic));
         }

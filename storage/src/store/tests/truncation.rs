@@ -14,7 +14,9 @@ fn a_truncation_removes_later_changes_unless_an_image_has_them() {
     set(&store, "taken back", "3");
     let era = store.log().positions().era();
     assert!(store.can_truncate_at(at));
+    let reloads = store.slots().reloads();
     let kept = store.truncate_at(at).unwrap();
+    assert!(store.slots().were_reloaded_since(reloads));
     assert!(kept.is_dir() && store.log().positions().era() > era);
     assert_eq!((store.digest(), store.log().end().lsn), (digest, at));
     set(&store, "kept", "4");
@@ -68,4 +70,27 @@ fn a_scan_that_skips_empty_slots_waits_for_the_deletions_that_are_still_in_the_l
     assert_eq!(first_slot(), (None, deleted));
     store.truncate_at(at).unwrap();
     assert_eq!(first_slot(), (Some(id), at));
+}
+
+#[test]
+fn giving_up_one_record_reads_little_of_a_long_log() {
+    let read_bytes = || -> u64 {
+        let counts = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+        counts.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok()).unwrap()
+    };
+    let temp = tempfile::tempdir().unwrap();
+    let mut config = StoreConfig { load_threads: 1, ..StoreConfig::default() };
+    config.log.segment_size = 1 << 20;
+    let (store, value) = (Store::open(temp.path(), config).unwrap().0, "v".repeat(1000));
+    for number in 0..40_000 {
+        let end = set(&store, &format!("{{{}}}{number}", number % 500), &value);
+        store.log().write_up_to(end).unwrap();
+    }
+    let (at, digest) = (store.log().end().lsn, store.digest());
+    set(&store, "{7}", "taken back");
+    let before = read_bytes();
+    store.truncate_at(at).unwrap();
+    let read = read_bytes() - before;
+    assert!(read < at.0 / 20, "{read} of {at} bytes were read");
+    assert_eq!(store.digest(), digest);
 }
