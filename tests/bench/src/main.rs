@@ -32,6 +32,8 @@ mod moves;
 mod failover_clock;
 /// Our own load generator: closed and open loop.
 mod load_generator;
+/// Real job queues as load.
+mod job_queues;
 /// Plots as SVG.
 mod plots;
 /// The sections of `--all`.

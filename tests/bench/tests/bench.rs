@@ -62,9 +62,9 @@ fn the_servers_can_be_measured_as_cluster_nodes() {
 /// Every section, in parts that run side by side. Most of the time they wait for redis-server, which
 /// takes two seconds until it serves as a cluster node.
 const PARTS: [&[&str]; 5] = [
-    &["single", "pipelined", "workers", "always", "always-open", "always-reads"],
-    &["in-sync", "memory", "large", "restart", "checkpoint", "replica"],
-    &["small", "growth", "idle", "applications", "partitioned", "import"],
+    &["single", "pipelined", "workers", "always", "always-reads"],
+    &["in-sync", "restart", "checkpoint", "replica"],
+    &["growth", "shapes", "applications", "partitioned", "import"],
     &["front"],
     &["replica-set"],
 ];

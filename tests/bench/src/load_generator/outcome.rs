@@ -22,9 +22,6 @@ pub struct Interval {
 pub struct Outcome {
     /// From the first request to the last answer.
     pub elapsed: Duration,
-    /// CPU time of the generator's thread. When it is nearly as long as `elapsed`, the generator limits the
-    /// rate, not the server.
-    pub busy: Duration,
     /// Latencies in nanoseconds, by kind of request.
     pub kinds: Vec<Histogram<u64>>,
     /// The answers over time, one entry per [`INTERVAL`].
@@ -38,7 +35,6 @@ impl Outcome {
             || Histogram::new_with_bounds(100, LONGEST_NS, 3).expect("these are bounds of a histogram");
         Self {
             elapsed: Duration::ZERO,
-            busy: Duration::ZERO,
             kinds: (0..kinds).map(|_| histogram()).collect(),
             intervals: Vec::new(),
         }
@@ -69,11 +65,6 @@ impl Outcome {
     /// All answers per second.
     pub fn rate_of_all(&self) -> f64 {
         self.answered() as f64 / self.elapsed.as_secs_f64()
-    }
-
-    /// The share of the elapsed time in which the generator used the CPU.
-    pub fn busy_share(&self) -> f64 {
-        self.busy.as_secs_f64() / self.elapsed.as_secs_f64()
     }
 
     /// The latency of requests of `kind` at `quantile` (0 to 1), in microseconds.

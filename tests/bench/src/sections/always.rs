@@ -1,16 +1,14 @@
-//! Sections about `appendfsync always`: writes, reads and writes at a fixed rate, reads beside writes.
+//! Sections about `appendfsync always`: writes, and reads beside writes.
 
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
-use hdrhistogram::Histogram;
 
 use super::context::{
-    CLIENTS, GET, SET, SectionContext, get_request, mixed, of_server, random, ratios, set_request,
+    CLIENTS, GET, SET, SectionContext, get_request, of_server, random, ratios, set_request,
 };
 use crate::findings::{Bound, Finding, Findings};
 use crate::load_generator::{self, Outcome, Pace, Until};
-use crate::plots::{self, Series};
 use crate::programs::Kind;
 use crate::servers::{Launch, Server};
 use crate::statistics::{median, short};
@@ -157,67 +155,6 @@ fn fio(context: &SectionContext<'_>) -> Result<String> {
     ))
 }
 
-/// Measures 90 % GET and 10 % SET at half of the highest rate of the peer.
-///
-/// # Errors
-/// When a server fails.
-pub fn open_loop(context: &SectionContext<'_>) -> Result<Findings> {
-    let servers = context.start_both(launch)?;
-    let (get, set) = (get_request(), set_request());
-    for server in &servers {
-        context.fill(server, &set, context.keys())?;
-    }
-    let mix = |pace| mixed(CLIENTS, pace, 10, [&get, &set], context.keys());
-    context.announce("always 90/10, the limit of the peer");
-    let closed = |server: &Server, length| {
-        load_generator::run(server.port, 2, &mut [mix(Pace::Closed)], Until::Elapsed(length))
-    };
-    let limits = [&servers[0], &servers[1]].map(|server| closed(server, context.seconds(3.0)));
-    let [holdfast_limit, limit] = limits;
-    let (holdfast_limit, limit) = (holdfast_limit?.rate_of_all(), limit?.rate_of_all());
-    let rate = limit / 2.0;
-    let mut merged = [Outcome::new(2), Outcome::new(2)];
-    let pairs = context.pairs("always 90/10, open loop", |kind| {
-        let length = Until::Elapsed(context.seconds(4.0));
-        let outcome =
-            load_generator::run(of_server(&servers, kind).port, 2, &mut [mix(Pace::Open(rate))], length)?;
-        for (all, own) in merged[kind.index()].kinds.iter_mut().zip(&outcome.kinds) {
-            all.add(own)?;
-        }
-        Ok(outcome)
-    })?;
-    let p99 = |outcome: &Outcome| outcome.latency_us(GET, 0.99);
-    let mut findings = Findings::default();
-    findings.rows.push(Finding::from_ratio(
-        "`appendfsync always`, 90 % GET / 10 % SET, open loop at half of the peer's limit",
-        "GET p99",
-        ratios(&pairs, p99),
-        Bound::AtMost(0.3),
-        &format!(
-            "{:.0} µs against {:.0} µs at {rate:.0} requests/s",
-            median(pairs.iter().map(|pair| p99(&pair[0]))),
-            median(pairs.iter().map(|pair| p99(&pair[1])))
-        ),
-    ));
-    findings.paragraph(&format!(
-        "Closed loop, {CLIENTS} clients: the peer {limit:.0} requests/s, holdfast {holdfast_limit:.0}. Then both at a fixed {rate:.0} \
-         requests/s over {CLIENTS} connections; latency from when a request was due.",
-    ));
-    findings.table(LATENCY_HEADS, latency_lines(&pairs));
-    let title = format!("appendfsync always, 90 % GET / 10 % SET at {rate:.0} requests/s, open loop");
-    let lines: Vec<Series> = Kind::BOTH
-        .into_iter()
-        .flat_map(|kind| [("GET", GET), ("SET", SET)].map(|(name, index)| (kind, name, index)))
-        .map(|(kind, name, index)| {
-            let name = format!("{} {name}", kind.name());
-            Series::line(&name, percentiles(&merged[kind.index()].kinds[index]))
-        })
-        .collect();
-    let svg = plots::lines(&title, ("percentile", "latency, ms"), &percentile_label, &lines)?;
-    findings.plot("always-open-loop.svg", &title, svg);
-    Ok(findings)
-}
-
 const LATENCY_HEADS: &[&str] = &["", "", "requests/s", "p50 µs", "p99 µs", "p99.9 µs", "max µs"];
 
 fn latency_lines(pairs: &[[Outcome; 2]]) -> Vec<Vec<String>> {
@@ -235,22 +172,6 @@ fn latency_lines(pairs: &[[Outcome; 2]]) -> Vec<Vec<String>> {
         }
     }
     lines
-}
-
-/// Points of the plot. The x axis counts nines: 0 is 0 %, 1 is 90 %, 2 is 99 %.
-fn percentiles(histogram: &Histogram<u64>) -> Vec<(f64, f64)> {
-    let nines = (0..=80).map(|step| f64::from(step) / 20.0);
-    nines
-        .map(|nines| {
-            let quantile = 1.0 - 10f64.powf(-nines);
-            (nines, histogram.value_at_quantile(quantile) as f64 / 1e6)
-        })
-        .collect()
-}
-
-fn percentile_label(nines: f64) -> String {
-    let percent = 100.0 * (1.0 - 10f64.powf(-nines));
-    format!("{percent:.*}", nines.ceil().max(1.0) as usize - 1)
 }
 
 /// Measures 50 GET clients beside 8 SET clients.

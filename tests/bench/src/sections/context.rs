@@ -197,20 +197,3 @@ pub fn random<'a>(
     });
     Class { clients, pipeline, pace, next }
 }
-
-/// Connections that send GETs and SETs at random: one request in `part` is a SET.
-pub fn mixed<'a>(
-    clients: usize,
-    pace: Pace,
-    part: u64,
-    templates: [&'a Template; 2],
-    keys: u64,
-) -> Class<'a> {
-    let mut rng = fastrand::Rng::with_seed(7);
-    let next = Box::new(move |out: &mut Vec<u8>| {
-        let kind = if rng.u64(..part) == 0 { SET } else { GET };
-        templates[kind].write(out, rng.u64(..keys));
-        Request::of(kind)
-    });
-    Class { clients, pipeline: 1, pace, next }
-}

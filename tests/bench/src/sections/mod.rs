@@ -3,6 +3,8 @@
 
 /// Context shared by all sections.
 pub mod context;
+/// A table with a column for each server.
+mod lines;
 /// A master and its replica.
 mod shard;
 /// redis-benchmark's tests.
@@ -21,8 +23,6 @@ mod restart;
 mod checkpoint;
 /// A collection that grows.
 mod growth;
-/// Connections that do nothing.
-mod idle;
 /// Streams, scripts, messages, blocked clients.
 mod applications;
 /// A sorted set that several masters share, or an ordinary one.
@@ -35,6 +35,8 @@ mod partitioned;
 mod import;
 /// A replica set: failures, forwarding, job queues.
 mod replica_set;
+/// Shapes of work that once cost many times as much as on the peers.
+mod shapes;
 /// The table on README's front page.
 mod front;
 
@@ -60,24 +62,15 @@ pub const SECTIONS: &[Section] = &[
     Section { name: "workers", title: "One to eight io-threads", run: workers::one_to_eight },
     Section { name: "always", title: "`appendfsync always`: writes", run: always::writes },
     Section {
-        name: "always-open",
-        title: "`appendfsync always`: a mixed load at a fixed rate",
-        run: always::open_loop,
-    },
-    Section {
         name: "always-reads",
         title: "`appendfsync always`: reads beside writes",
         run: always::reads_beside_writes,
     },
     Section { name: "in-sync", title: "Acknowledged by two", run: replication::in_sync },
-    Section { name: "memory", title: "Memory of keys", run: memory::keys },
-    Section { name: "small", title: "Memory of small collections", run: memory::small_collections },
-    Section { name: "large", title: "Large collections", run: memory::large_collections },
     Section { name: "restart", title: "Restart, and bytes on disk", run: restart::after_kill },
     Section { name: "checkpoint", title: "Checkpoint under load", run: checkpoint::under_load },
     Section { name: "growth", title: "Growth without stalls", run: growth::of_collections },
     Section { name: "replica", title: "A replica at the full write rate", run: replication::full_rate },
-    Section { name: "idle", title: "Idle connections", run: idle::connections },
     Section {
         name: "applications",
         title: "Events, jobs, locks, messages",
@@ -90,6 +83,7 @@ pub const SECTIONS: &[Section] = &[
     },
     Section { name: "import", title: "Moving in", run: import::ways_in },
     Section { name: "replica-set", title: "A replica set", run: replica_set::rows },
+    Section { name: "shapes", title: "Shapes of work", run: shapes::table },
     Section { name: "front", title: "README's table", run: front::table },
 ];
 

@@ -5,13 +5,13 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 
-use super::lines::{Table, cell};
 use crate::load_generator::Template;
 use crate::machine::{CoreChoice, disk_bytes, status_kib};
 use crate::moves::{Pair, SLOTS};
 use crate::programs::Kind;
 use crate::sections::applications::hand_over_us;
 use crate::sections::context::{CLIENTS, KEY_SIZE, SectionContext, VALUE_SIZE, set_request};
+use crate::sections::lines::{Table, cell};
 use crate::sections::memory::{growth_bytes, settled_kib, small_types};
 use crate::sections::replication::{shard_on_both_cores, single_writes};
 use crate::sections::restart::restart;

@@ -11,11 +11,11 @@ use holdfast_harness::network::Network;
 use holdfast_harness::process::Node;
 use holdfast_harness::recorded_clients::RecordedClients;
 
-use super::lines::{Table, cell};
 use crate::failover_clock::{TIMEOUT, time_without_master};
 use crate::machine::CoreChoice;
 use crate::programs::Kind;
 use crate::sections::context::SectionContext;
+use crate::sections::lines::{Table, cell};
 
 const CLIENTS: u32 = 10;
 /// Seed of the fault plan, the same for all servers.

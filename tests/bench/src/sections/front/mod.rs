@@ -2,8 +2,6 @@
 //! workload, and is printed when it is measured. `--rows` chooses among them. Modules in layer order, lowest
 //! first.
 
-/// The lines of the table.
-mod lines;
 /// Rows about masters that fail.
 mod failures;
 /// Rows about speed and memory.
@@ -12,11 +10,8 @@ mod costs;
 use anyhow::Result;
 
 use super::context::SectionContext;
+use super::lines::{Measure, measure_rows};
 use crate::findings::Findings;
-use lines::Table;
-
-/// Measures one or several lines, and adds them to the table.
-type Measure = fn(&SectionContext<'_>, &mut Table) -> Result<()>;
 
 /// The names for `--rows`, in the order of the table.
 const ROWS: &[(&str, Measure)] = &[
@@ -34,19 +29,12 @@ const ROWS: &[(&str, Measure)] = &[
     ("blpop", costs::blocked_client),
 ];
 
-/// Measures the rows of `--rows`, or all. When one fails, the table says so and the next one runs.
+/// Measures the rows of `--rows`, or all.
 ///
 /// # Errors
 /// When `--rows` has an unknown name.
 pub fn table(context: &SectionContext<'_>) -> Result<Findings> {
-    let (rows, mut table) = (context.chosen_rows(ROWS)?, Table::new());
-    for (name, measure) in rows {
-        context.announce(&format!("row {name}"));
-        if let Err(error) = measure(context, &mut table) {
-            table.add_failure(name, &error);
-        }
-    }
-    let mut findings = table.into_findings();
+    let mut findings = measure_rows(context, ROWS)?;
     findings.paragraph(
         "Each server has its defaults, apart from `appendonly yes`, `save \"\"`, `repl-diskless-sync-delay 0` and what its line names. Figures \
          with a range are medians (smallest..largest) of the rounds; the others were measured once. Clusters share both cores with their \

@@ -1,21 +1,16 @@
 //! Rows about what a service port costs: processor time, latency, jobs a second, and memory.
 
-use std::process::{Command, Stdio};
-
-use anyhow::{Context as _, Result, anyhow, ensure};
-use holdfast_harness::foreign_clients::node_modules_with;
+use anyhow::{Context as _, Result, ensure};
 
 use super::setups::{Haproxy, peers, replica_set};
 use crate::findings::{Bound, Finding, Findings};
+use crate::job_queues::LIBRARIES;
 use crate::load_generator::{self, Class, Pace, Request, Template, Until};
 use crate::machine::{allow_open_files, cpu_seconds};
 use crate::programs::Kind;
 use crate::sections::context::{CLIENTS, SectionContext, get_request, set_request};
 use crate::sections::replication::shard_on_both_cores;
 use crate::statistics::{median, short};
-
-/// The npm packages with which jobs are measured.
-const NODE_PACKAGES: [&str; 2] = ["bullmq@5.81.6", "ioredis@5.8.2"];
 
 /// A port that takes requests.
 struct Endpoint {
@@ -124,26 +119,11 @@ pub fn requests(context: &SectionContext<'_>, findings: &mut Findings) -> Result
 
 /// Jobs a second of one worker, with one sender and with ten.
 pub fn jobs(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()> {
-    let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-    let modules = node_modules_with("bullmq", &format!("{tests}/../target/tmp"), &NODE_PACKAGES);
-    let modules = modules.map_err(|why| anyhow!("BullMQ cannot be installed: {why}"))?;
     let (set, peers) = (replica_set(context, 2, None), peers(context, 2, None));
     let ports = [set.service_address(0).port(), set.service_address(1).port(), peers[0].port];
-    let programs =
-        [("BullMQ", &["node", "bullmq_rate.js"][..]), ("Sidekiq", &["sidekiq", "-r", "./sidekiq_rate.rb"])];
-    for ((library, args), senders) in programs.into_iter().flat_map(|it| [(it, "1"), (it, "10")]) {
-        let rates = context.in_turn(&ports, |port| {
-            let mut command = Command::new("timeout");
-            command.args(["--foreground", "120"]).args(args).current_dir(format!("{tests}/clients"));
-            command.env("NODE_PATH", &modules).env("PORTS", port.to_string()).env("SENDERS", senders);
-            let output =
-                command.env("JOBS", context.count(3000).to_string()).stdin(Stdio::null()).output()?;
-            let text = String::from_utf8_lossy(&output.stdout);
-            let rate = text.lines().find_map(|line| line.strip_prefix("rate ")?.parse::<f64>().ok());
-            rate.with_context(|| {
-                format!("{library} gives no rate: {}", String::from_utf8_lossy(&output.stderr))
-            })
-        })?;
+    for (library, senders) in LIBRARIES.into_iter().flat_map(|it| [(it, 1), (it, 10)]) {
+        let rates = context.in_turn(&ports, |port| library.run(*port, senders, context.count(3000)))?;
+        let library = library.name;
         for (own, member) in rates.iter().zip(["master", "replica"]) {
             let ratios = own.iter().zip(&rates[2]).map(|(ours, peer)| ours / peer).collect();
             let [ours, peer] = [own, &rates[2]].map(|rates| median(rates.iter().copied()));

@@ -1,8 +1,29 @@
-//! The lines of README's table: a workload, and a cell for each server.
+//! A table whose lines have a workload, and a cell for each server.
 
+use anyhow::Result;
+
+use super::context::SectionContext;
 use crate::findings::{Bound, Finding, Findings};
 use crate::programs::Kind;
 use crate::statistics::{Spread, short};
+
+/// Measures one or several lines, and adds them to the table.
+pub type Measure = fn(&SectionContext<'_>, &mut Table) -> Result<()>;
+
+/// Measures the `rows` that `--rows` names, or all. When one fails, the table says so and the next one runs.
+///
+/// # Errors
+/// When `--rows` has an unknown name.
+pub fn measure_rows(context: &SectionContext<'_>, rows: &[(&'static str, Measure)]) -> Result<Findings> {
+    let (rows, mut table) = (context.chosen_rows(rows)?, Table::new());
+    for (name, measure) in rows {
+        context.announce(&format!("row {name}"));
+        if let Err(error) = measure(context, &mut table) {
+            table.add_failure(name, &error);
+        }
+    }
+    Ok(table.into_findings())
+}
 
 /// The lines so far, and the goals that they meet or miss.
 pub struct Table {
@@ -12,7 +33,7 @@ pub struct Table {
 
 impl Table {
     /// A table without lines. Its head is printed now.
-    pub fn new() -> Self {
+    fn new() -> Self {
         eprintln!("| {} |", heads().join(" | "));
         Self { lines: Vec::new(), goals: Vec::new() }
     }
@@ -25,7 +46,7 @@ impl Table {
     }
 
     /// Adds a line for a row that could not be measured.
-    pub fn add_failure(&mut self, row: &str, error: &anyhow::Error) {
+    fn add_failure(&mut self, row: &str, error: &anyhow::Error) {
         let reason = format!("{error:#}").replace(['\n', '|'], " ");
         self.add(row, [format!("**not measured**: {reason}")]);
     }
@@ -39,7 +60,7 @@ impl Table {
     }
 
     /// The table and its goals.
-    pub fn into_findings(self) -> Findings {
+    fn into_findings(self) -> Findings {
         let mut findings = Findings { rows: self.goals, ..Findings::default() };
         findings.table(&heads(), self.lines);
         findings
