@@ -121,10 +121,21 @@ fn first(bytes: &[u8], range: Range<usize>, wanted: bool) -> Option<usize> {
         .or_else(|| tail.find(is_wanted))
 }
 
+/// Length of the whole blocks of `N` bytes at the front that consist of `fill`.
+fn filled_len<const N: usize>(bytes: &[u8], fill: u8) -> usize {
+    let (blocks, _) = bytes.as_chunks::<N>();
+    if blocks.is_empty() {
+        return 0;
+    }
+    let filled = [fill; N];
+    blocks.iter().take_while(|block| **block == filled).count() * N
+}
+
 fn first_in_bytes(bytes: &[u8], wanted: bool) -> Option<usize> {
     let other = if wanted { 0 } else { 0xff };
-    let (words, _) = bytes.as_chunks::<8>();
-    let skipped = words.iter().position(|word| *word != [other; 8]).unwrap_or(words.len()) * 8;
+    // Blocks of this size are compared by the C library, with the widest instructions that there are.
+    let skipped = filled_len::<1024>(bytes, other);
+    let skipped = skipped + filled_len::<8>(&bytes[skipped..], other);
     let byte = skipped + bytes[skipped..].iter().position(|byte| *byte != other)?;
     Some(byte * 8 + (bytes[byte] ^ other).leading_zeros() as usize)
 }
@@ -136,9 +147,9 @@ mod tests {
     #[test]
     fn bits_are_counted_and_found_in_every_range_as_one_by_one() {
         let mut rng = fastrand::Rng::with_seed(4);
-        for _ in 0..3000 {
+        for round in 0..3000 {
             let fill = [0, 0xff, 0x10, 0xf7][rng.usize(..4)];
-            let mut bytes = vec![fill; rng.usize(..40)];
+            let mut bytes = vec![fill; rng.usize(..if round % 10 == 0 { 4000 } else { 40 })];
             if let Some(byte) = rng.choice(&mut bytes) {
                 *byte = 0x5a;
             }
