@@ -121,13 +121,6 @@ const SCRIPTS: &[&str] = &[
     "return cmsgpack.pack(1.1)",
     "return select('#', cmsgpack.unpack(string.rep('\\1', 7990)))",
     "return {struct.unpack('c2c0', '03abc')}",
-    "for n = 1, 100 do
-         local weak, kept = setmetatable({}, {__mode = 'v'}), {}
-         for i = 1, 3000 do kept[i] = {} weak['k' .. i] = kept[i] end
-         kept = nil
-         for j = 1, 3 do local garbage = string.rep('x', math.random(200000)) cmsgpack.unpack(cmsgpack.pack(weak)) end
-     end
-     return 1",
     "return struct.pack('>I2s','258','a')",
     "return {struct.unpack('>I2s', struct.pack('>I2s',258,'a'))}",
     "return struct.pack('<i4hd',-2,3,0.5)",

@@ -167,6 +167,23 @@ fn after_a_crash_either_all_changes_of_a_script_are_there_or_none() {
 }
 
 #[test]
+fn a_weak_table_loses_no_entries_while_it_is_packed() {
+    // The garbage brings the collector to another point in each round.
+    const SCRIPT: &str = "
+        for round = 1, 300 do
+            local weak, kept = setmetatable({}, {__mode = 'v'}), {}
+            for i = 1, 1100 do kept[i] = {} weak['k' .. i] = kept[i] end
+            kept = nil
+            for i = 1, 3 do
+                local garbage = string.rep('x', math.random(200000))
+                cmsgpack.unpack(cmsgpack.pack(weak))
+            end
+        end";
+    let node = Node::temporary(SUITE.binary, &["--busy-reply-threshold", "0"]);
+    assert_eq!(node.client().call(&["EVAL", SCRIPT, "0"]), Reply::Null);
+}
+
+#[test]
 fn no_script_stops_the_node() {
     const LONG_TABLE: &str =
         "local fields = '' for i = 0, 29 do fields = fields .. '[2^' .. i .. '] = 1,' end
