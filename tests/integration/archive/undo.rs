@@ -8,7 +8,10 @@ fn args(line: &str) -> Vec<&str> {
 
 /// A cluster of `count` masters, fewer than `redis-cli --cluster create` accepts.
 fn small_cluster(name: &str, count: usize) -> ClusterUnderTest {
-    let cluster = ClusterUnderTest::lone_nodes(SUITE, name, count, &SMALL);
+    // Nothing fails over here. With the usual limits, a node that stands still for two seconds on a busy machine
+    // makes the others answer CLUSTERDOWN.
+    let options = [&SMALL[..], &["--cluster-node-timeout", "15000", "--cluster-lease-time", "5000"]].concat();
+    let cluster = ClusterUnderTest::lone_nodes(SUITE, name, count, &options);
     let mut create = Command::new(SUITE.binary);
     succeeded(&create.args(args("cluster create --replicas 0")).args(cluster.addresses()).output().unwrap());
     cluster.wait_until("all nodes to serve", TIMEOUT, || {
@@ -48,7 +51,7 @@ fn the_flush_of_one_master_is_undone_there_alone_and_partitioned_sets_come_back_
     let [lost, logged_out] = [flushed, 1 - flushed].map(|master| cluster.key_served_by(master, "session"));
     let members: String = (0..300).map(|number| format!(" {number} m{number}")).collect();
     assert!(call("HF.ZPARTITION board").is_ok() && call(&format!("ZADD board{members}")).integer() == 300);
-    assert!(call(&format!("SET {lost} v")).is_ok() && call(&format!("SET {logged_out} v")).is_ok());
+    assert_eq!([&lost, &logged_out].map(|key| call(&format!("SET {key} v")).flat()), ["OK", "OK"]);
 
     // A node on a restored directory can read the set, and deleting the set there also deletes its parts.
     succeeded(&storage.line(&format!("restore --node {node} --dir {}/old", storage.root.path().display())));
