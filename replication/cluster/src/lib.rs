@@ -49,7 +49,7 @@
 //!
 //! [`Registry::voters`] says which nodes should vote, and the metadata leader's core keeps them spread over
 //! the machines and passes votes on from nodes that cannot vote any more. In a large cluster it also chooses
-//! [`Registry::standbys`], and only voters and standbys are in the group. Raft's own membership follows:
+//! [`Registry::learners`], and only voters and learners are in the group. Raft's own membership follows:
 //! whenever an applied registry differs from it, the leader's adapter makes every node of
 //! [`Registry::is_in_group`] at least a learner. It changes Raft's voters to those of the registry as soon as
 //! [`Registry::group_may_follow`]. The core learns Raft's voters through `Input::Voting`, and waits for them

@@ -104,7 +104,7 @@ async fn news(run: &Run, having: &Having) -> Answer {
         // In a small cluster the leader sends the registry to all nodes through Raft. Only a node that it
         // does not reach stays behind.
         let is_behind = having.version > 0 && having.version < registry.version;
-        if registry.standbys.is_none() && !is_behind {
+        if registry.learners.is_none() && !is_behind {
             return Answer::NoSync;
         }
         // A node that uses registry sync itself does not pass on which node leads. Otherwise two such nodes

@@ -254,7 +254,7 @@ impl Run {
             place.set_committed(index);
             return WriteOutcome::Done(outcome, index);
         }
-        if matches!(change.0, Change::SetVoters { .. } | Change::SetStandbys { .. }) {
+        if matches!(change.0, Change::SetVoters { .. } | Change::SetLearners { .. }) {
             self.let_elections_go_first().await;
         }
         let _turn = self.queue.wait_for_turn(self.store.disk()).await;

@@ -22,10 +22,10 @@ use crate::interface::{Destination, Outputs};
 use crate::membership::replica_migration::new_master_for;
 use crate::registry::change::Change;
 use crate::registry::shard_config::{Pending, ShardConfig};
-use crate::registry::voters::{desired_standbys, desired_voters};
+use crate::registry::voters::{desired_learners, desired_voters};
 use crate::slots::slot_balance::SlotBalance;
 
-/// How often the spread of the voters and the standbys are checked.
+/// How often the spread of the voters and the learners are checked.
 const VOTERS_EVERY_MS: u64 = 1000;
 /// A header that a voter has passed on stays valid for this long. The voter repeats it at every tick while it
 /// hears the member.
@@ -80,7 +80,7 @@ impl Cluster {
             self.propose(now_ms, change, out);
         }
         self.spread_voters(now_ms, out);
-        self.choose_standbys(now_ms, out);
+        self.choose_learners(now_ms, out);
         if self.settings.rebalance_masters {
             self.rebalance_masters(now_ms, out);
         } else {
@@ -351,24 +351,24 @@ impl Cluster {
         }
     }
 
-    /// Keeps the standbys of a large cluster complete, so that all other nodes have a sync source.
-    fn choose_standbys(&mut self, now_ms: u64, out: &mut Outputs) {
-        if now_ms.saturating_sub(self.standbys_checked_ms) < VOTERS_EVERY_MS {
+    /// Keeps the learners of a large cluster complete, so that all other nodes have a sync source.
+    fn choose_learners(&mut self, now_ms: u64, out: &mut Outputs) {
+        if now_ms.saturating_sub(self.learners_checked_ms) < VOTERS_EVERY_MS {
             return;
         }
-        self.standbys_checked_ms = now_ms;
-        let (from, timeout_ms) = (self.registry.standbys.clone(), self.node_timeout_ms());
-        // A new standby must have answered. A present one stays until it is lost, also while this node has
+        self.learners_checked_ms = now_ms;
+        let (from, timeout_ms) = (self.registry.learners.clone(), self.node_timeout_ms());
+        // A new learner must have answered. A present one stays until it is lost, also while this node has
         // just started.
-        let is_present = |id: NodeId| from.as_ref().is_some_and(|standbys| standbys.contains(&id));
+        let is_present = |id: NodeId| from.as_ref().is_some_and(|learners| learners.contains(&id));
         let is_alive = |id: NodeId| {
             let is_usable =
                 |peer: &Peer| (peer.pong_ms.is_some() || is_present(id)) && !peer.is_lost(now_ms, timeout_ms);
             id == self.me || self.table.get(id).is_some_and(is_usable)
         };
-        let to = desired_standbys(&self.registry, is_alive);
+        let to = desired_learners(&self.registry, is_alive);
         if to != from {
-            self.propose(now_ms, Change::SetStandbys { from, to }, out);
+            self.propose(now_ms, Change::SetLearners { from, to }, out);
         }
     }
 }

@@ -79,7 +79,7 @@ pub struct Cluster {
     /// election.
     elections: BTreeMap<ShardId, (Epoch, u64)>,
     voters_checked_ms: u64,
-    standbys_checked_ms: u64,
+    learners_checked_ms: u64,
     rebalance: Rebalance,
     slot_balance: SlotBalance,
     replica_migration: ReplicaMigration,
@@ -170,7 +170,7 @@ impl Cluster {
             voter_change: VoterChange::default(),
             elections: BTreeMap::new(),
             voters_checked_ms: 0,
-            standbys_checked_ms: 0,
+            learners_checked_ms: 0,
             rebalance: Rebalance::default(),
             slot_balance: SlotBalance::default(),
             replica_migration: ReplicaMigration::default(),

@@ -251,11 +251,11 @@ pub enum Change {
         /// The new voters: members of the cluster, an odd number.
         to: BTreeSet<NodeId>,
     },
-    /// Replaces the standbys: the members of the metadata group that do not vote.
-    SetStandbys {
-        /// The standbys as the proposer saw them.
+    /// Replaces the learners: the members of the metadata group that do not vote.
+    SetLearners {
+        /// The learners as the proposer saw them.
         from: Option<BTreeSet<NodeId>>,
-        /// The new standbys; `None`: every node of the cluster becomes a member of the group.
+        /// The new learners; `None`: every node of the cluster becomes a member of the group.
         to: Option<BTreeSet<NodeId>>,
     },
     /// Records that enough members know the newest voters, so that a master that does not know them gets no
@@ -431,8 +431,8 @@ pub enum Refusal {
     VotersChanged,
     /// An even or empty set of voters, or a voter that is not a member.
     BadVoters,
-    /// The standbys have changed since the proposer read them, or a new one is not a member.
-    StandbysChanged,
+    /// The learners have changed since the proposer read them, or a new one is not a member.
+    LearnersChanged,
     /// The users have changed since the proposer read them.
     UsersChanged,
     /// CLUSTER SET-CONFIG-EPOCH on a node that knows other nodes.
@@ -535,7 +535,7 @@ impl fmt::Display for Refusal {
             }
             Self::VotersChanged => f.write_str("The set of voters has moved on"),
             Self::BadVoters => f.write_str("Voters must be an odd number of members"),
-            Self::StandbysChanged => f.write_str("The standbys of the metadata group or the members have moved on"),
+            Self::LearnersChanged => f.write_str("The learners of the metadata group or the members have moved on"),
             Self::UsersChanged => f.write_str("Other clients are changing the users; try again"),
             Self::ConfigEpochNotAlone => f.write_str(
                 "The user can assign a config epoch only when the node does not know any other node.",

@@ -154,7 +154,7 @@ impl RegistryHistory {
             voters_version,
             rules,
             durations,
-            standbys,
+            learners,
             users,
         } = &*self.newest;
         let (owned, freed_slots) = all_slots.part(slots);
@@ -176,7 +176,7 @@ impl RegistryHistory {
                 in_force: durations.in_force,
                 former_lease_ms: durations.former_lease_ms,
             },
-            standbys: standbys.clone(),
+            learners: learners.clone(),
             users: match steps().any(|step| step.changes_users) {
                 true => users.clone(),
                 false => StoredUsers { version: users.version, ..StoredUsers::default() },

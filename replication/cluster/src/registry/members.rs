@@ -120,8 +120,8 @@ impl Registry {
             left.remove(&node);
             self.replace_voters(left);
         }
-        if let Some(standbys) = &mut self.standbys {
-            standbys.remove(&node);
+        if let Some(learners) = &mut self.learners {
+            learners.remove(&node);
         }
         self.nodes.remove(&node);
         self.update_durations();

@@ -1,4 +1,4 @@
-//! Changes of the metadata group: its voters and standbys, and the durations that leases depend on.
+//! Changes of the metadata group: its voters and learners, and the durations that leases depend on.
 
 use alloc::collections::BTreeSet;
 
@@ -27,19 +27,19 @@ impl Registry {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn set_standbys(
+    pub(super) fn set_learners(
         &mut self,
         from: &Option<BTreeSet<NodeId>>,
         to: &Option<BTreeSet<NodeId>>,
     ) -> Result<Outcome, Refusal> {
         let are_members = to.iter().flatten().all(|id| self.nodes.contains_key(id));
-        if self.standbys != *from || !are_members {
-            return Err(Refusal::StandbysChanged);
+        if self.learners != *from || !are_members {
+            return Err(Refusal::LearnersChanged);
         }
         if from == to {
             return Ok(Outcome::Unchanged);
         }
-        self.standbys = to.clone();
+        self.learners = to.clone();
         Ok(Outcome::Done)
     }
 

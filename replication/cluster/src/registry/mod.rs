@@ -24,7 +24,7 @@ mod replica_set;
 pub mod slot_table;
 /// The difference between two versions of the registry, for nodes outside the metadata group.
 pub(crate) mod delta;
-/// Chooses the members of the metadata group: voters, one per zone, an odd number, spread; and standbys.
+/// Chooses the members of the metadata group: voters, one per zone, an odd number, spread; and learners.
 pub mod voters;
 /// Disaster recovery: a new registry for the survivors when a majority of voters is gone for good.
 pub mod recover;
@@ -85,7 +85,7 @@ pub struct Registry {
     pub durations: ClusterDurations,
     /// The members of the metadata group that do not vote. Nodes outside the group sync the registry from its
     /// members. `None`: every node is a member of the group.
-    pub standbys: Option<BTreeSet<NodeId>>,
+    pub learners: Option<BTreeSet<NodeId>>,
     /// The users and their permissions.
     pub users: StoredUsers,
 }
@@ -122,7 +122,7 @@ impl Registry {
     /// Whether `node` is to be a member of the metadata group. All other nodes get the registry from members
     /// of the group.
     pub fn is_in_group(&self, node: NodeId) -> bool {
-        self.standbys.as_ref().is_none_or(|standbys| standbys.contains(&node) || self.voters.contains(&node))
+        self.learners.as_ref().is_none_or(|learners| learners.contains(&node) || self.voters.contains(&node))
     }
 
     /// Whether Raft's voters may follow the registry's now.
@@ -226,7 +226,7 @@ impl Registry {
                 Ok(Outcome::Done)
             }
             Change::SetVoters { from, to } => self.set_voters(from, to),
-            Change::SetStandbys { from, to } => self.set_standbys(from, to),
+            Change::SetLearners { from, to } => self.set_learners(from, to),
             Change::ConfirmVoters { voters_version } => self.confirm_voters(*voters_version),
             Change::RetireFormerVoters { voters_version } => self.retire_former_voters(*voters_version),
             Change::ReportDurations { node, durations } => self.report_durations(*node, *durations),

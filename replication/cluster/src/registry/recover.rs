@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use holdfast_ids::{ClusterId, Epoch, NodeId, ShardId, SlotRange};
 
 use super::shard_config::ShardConfig;
-use super::voters::desired_standbys;
+use super::voters::desired_learners;
 use crate::registry::Registry;
 
 /// By how much epochs and the registry's version jump, because the lost nodes may have gone on counting after
@@ -105,8 +105,8 @@ pub fn recover(known: &Registry, me: NodeId, kept: &BTreeSet<NodeId>, cluster: C
         shards.push(RecoveredShard { shard, slots, left, outcome });
     }
     registry.current_epoch = epoch;
-    if known.standbys.is_some() {
-        registry.standbys = desired_standbys(&registry, |_| true);
+    if known.learners.is_some() {
+        registry.learners = desired_learners(&registry, |_| true);
     }
     Recovered { registry, shards }
 }

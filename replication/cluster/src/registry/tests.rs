@@ -46,7 +46,7 @@ pub(crate) fn check_invariants(registry: &Registry) {
         assert!(registry.shards.contains_key(shard), "every slot's owner exists");
     }
     assert!(registry.voters.iter().all(|v| registry.nodes.contains_key(v)));
-    assert!(registry.standbys.iter().flatten().all(|standby| registry.nodes.contains_key(standby)));
+    assert!(registry.learners.iter().flatten().all(|learner| registry.nodes.contains_key(learner)));
 }
 
 #[test]
@@ -536,7 +536,7 @@ pub(crate) fn random_changes(seed: u64, count: u32, mut show: impl FnMut(u32, &R
             15 => Change::SetVoters { from: registry.voters.clone(), to: BTreeSet::from([node]) },
             16 => {
                 let to = (rng(4) > 0).then(|| BTreeSet::from([node, other]));
-                Change::SetStandbys { from: registry.standbys.clone(), to }
+                Change::SetLearners { from: registry.learners.clone(), to }
             }
             17 => {
                 let own = registry.shard_of(node).map(|(own, shard_config)| (own, shard_config.expected()));
@@ -570,20 +570,20 @@ fn no_sequence_of_changes_breaks_the_invariants() {
 }
 
 #[test]
-fn standbys_are_members_of_the_cluster() {
+fn learners_are_members_of_the_cluster() {
     let mut r = cluster(3, 1);
     let some = |nodes: &[u8]| Some(nodes.iter().copied().map(node_id).collect::<BTreeSet<_>>());
     let to = some(&[4, 5]);
     assert!((1..=6).all(|n| r.is_in_group(node_id(n))));
-    refusal(&mut r, Change::SetStandbys { from: None, to: some(&[4, 7]) });
-    apply_ok(&mut r, Change::SetStandbys { from: None, to: to.clone() });
-    refusal(&mut r, Change::SetStandbys { from: None, to });
+    refusal(&mut r, Change::SetLearners { from: None, to: some(&[4, 7]) });
+    apply_ok(&mut r, Change::SetLearners { from: None, to: to.clone() });
+    refusal(&mut r, Change::SetLearners { from: None, to });
     let voters = BTreeSet::from([1, 2, 3].map(node_id));
     let from = r.voters.clone();
     apply_ok(&mut r, Change::SetVoters { from, to: voters });
     assert_eq!((1..=6).filter(|n| r.is_in_group(node_id(*n))).collect::<Vec<u8>>(), [1, 2, 3, 4, 5]);
     apply_ok(&mut r, Change::ForgetNode { node: node_id(5), by: node_id(1) });
-    assert_eq!(r.standbys, some(&[4]), "a node that has left is no standby");
+    assert_eq!(r.learners, some(&[4]), "a node that has left is no learner");
 }
 
 #[test]

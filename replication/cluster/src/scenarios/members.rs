@@ -39,9 +39,9 @@ fn voters_are_spread_over_the_machines() {
 }
 
 #[test]
-fn a_large_cluster_has_standbys_until_it_is_small_again() {
+fn a_large_cluster_has_learners_until_it_is_small_again() {
     let mut w = World::with(cluster(7, 1), 1);
-    assert!(w.run_until(3000, |w| w.registry(1).standbys.is_some()).is_some());
+    assert!(w.run_until(3000, |w| w.registry(1).learners.is_some()).is_some());
     let outside = |w: &World| -> Vec<u8> {
         w.registry(1)
             .nodes
@@ -52,15 +52,15 @@ fn a_large_cluster_has_standbys_until_it_is_small_again() {
     };
     let before = outside(&w);
     assert_eq!(before.len(), 14 - GROUP_MEMBERS_MAX);
-    // A standby dies, and another node takes its place in the group.
-    let dead = w.registry(1).standbys.iter().flatten().map(|id| node_number(*id)).max().unwrap();
+    // A learner dies, and another node takes its place in the group.
+    let dead = w.registry(1).learners.iter().flatten().map(|id| node_number(*id)).max().unwrap();
     w.kill(dead);
     assert!(w.run_until(10_000, |w| outside(w).contains(&dead)).is_some());
     assert_eq!(outside(&w).len(), before.len());
     for node in outside(&w) {
         w.propose(1, Change::ForgetNode { node: node_id(node), by: node_id(1) });
     }
-    assert!(w.run_until(3000, |w| w.registry(1).standbys.is_none()).is_some(), "all are members again");
+    assert!(w.run_until(3000, |w| w.registry(1).learners.is_none()).is_some(), "all are members again");
 }
 
 #[test]

@@ -164,7 +164,8 @@ enum ChangeDef {
     RetireFormerVoters {
         voters_version: u64,
     },
-    SetStandbys {
+    #[serde(rename = "SetStandbys")]
+    SetLearners {
         #[serde(with = "super::pack")]
         from: Option<BTreeSet<NodeId>>,
         #[serde(with = "super::pack")]
@@ -351,7 +352,7 @@ struct RegistryDef {
     #[serde(with = "super::pack")]
     durations: ClusterDurations,
     #[serde(with = "super::pack")]
-    standbys: Option<BTreeSet<NodeId>>,
+    learners: Option<BTreeSet<NodeId>>,
     #[serde(with = "super::pack")]
     users: StoredUsers,
 }

@@ -64,7 +64,7 @@ pub fn measure_changes(count: usize, timeout_ms: u64, seed: u64) -> Stats {
     let registry = cluster::serving_registry(&records, timeout_ms);
     let in_group = registry.nodes.keys().filter(|node| registry.is_in_group(**node)).count();
     let (change, join) = changes_alone(&records, &registry, timeout_ms, seed);
-    let all = Registry { standbys: None, ..registry.clone() };
+    let all = Registry { learners: None, ..registry.clone() };
     let (change_without_sync, join_without_sync) = changes_alone(&records, &all, timeout_ms, seed);
     let mut world = World::with_group(&records, &registry, timeout_ms, seed);
     // Every node hears from the others, and the masters get their leases.

@@ -2,7 +2,7 @@
 
 use holdfast_cluster::gossip::random::Random;
 use holdfast_cluster::registry::change::{NodeAddress, NodeRecord};
-use holdfast_cluster::registry::voters::{desired_standbys, desired_voters};
+use holdfast_cluster::registry::voters::{desired_learners, desired_voters};
 use holdfast_cluster::{Change, Durations, Outcome, Registry, Settings};
 use holdfast_ids::{ClusterId, Epoch, Incarnation, NodeId, ShardId, SlotId, SlotRange, Zone};
 
@@ -95,7 +95,7 @@ pub fn serving_registry(records: &[NodeRecord], node_timeout_ms: u64) -> Registr
     while !registry.former_voters.is_empty() {
         registry.apply(&Change::RetireFormerVoters { voters_version: registry.voters_version });
     }
-    let to = desired_standbys(&registry, |_| true);
-    registry.apply(&Change::SetStandbys { from: None, to });
+    let to = desired_learners(&registry, |_| true);
+    registry.apply(&Change::SetLearners { from: None, to });
     registry
 }

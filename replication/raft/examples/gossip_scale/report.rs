@@ -180,7 +180,7 @@ const FOOT: &str = "
 const CHANGES_TITLE: &str = "\n## Changes of the registry\n";
 
 const CHANGES_HEAD: &str = "
-Up to MEMBERS nodes are all members of the metadata group (Raft). A larger cluster has MEMBERS members in it, voters and standbys, and they send the registry to all other
+Up to MEMBERS nodes are all members of the metadata group (Raft). A larger cluster has MEMBERS members in it, voters and learners, and they send the registry to all other
 nodes: each of these asks one member for news, and gets what has changed as soon as it has changed (`replication/raft/src/registry_sync/schedule.rs`
 and `registry_sync/source.rs`).
 

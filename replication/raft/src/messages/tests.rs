@@ -82,7 +82,7 @@ fn one_of_each() -> Vec<Change> {
             durations: Durations { node_timeout_ms: 15_000, lease_ms: 900 },
         },
         Change::MoveSlots { slots, from: shard, source: expected, to: ShardId([2; 20]), target: expected },
-        Change::SetStandbys { from: None, to: Some(BTreeSet::from([id(1), id(3)])) },
+        Change::SetLearners { from: None, to: Some(BTreeSet::from([id(1), id(3)])) },
         Change::LeaveCluster { node: id(1), shard, expected },
         Change::SetUsers(UsersChange {
             based_on: 3,
@@ -209,7 +209,7 @@ fn full_registry() -> Registry {
     let users = registry.users.change_to(&BTreeMap::from([("app".into(), "on ~app:* +get".into())]));
     assert_eq!(registry.apply(&Change::SetUsers(users)), Outcome::Done);
     let to = Some(BTreeSet::from([id(3)]));
-    assert_eq!(registry.apply(&Change::SetStandbys { from: None, to }), Outcome::Done);
+    assert_eq!(registry.apply(&Change::SetLearners { from: None, to }), Outcome::Done);
     registry
 }
 

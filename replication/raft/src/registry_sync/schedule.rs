@@ -237,7 +237,7 @@ impl SyncSchedule {
     /// A random member of the group, if possible not its leader, which has enough to do.
     fn choose(&mut self, situation: &Situation<'_>, leader: Option<NodeId>) -> Option<NodeId> {
         let registry = &situation.newest.state.registry;
-        let members = registry.voters.iter().chain(registry.standbys.iter().flatten());
+        let members = registry.voters.iter().chain(registry.learners.iter().flatten());
         let others: Vec<NodeId> = match registry.is_founded() {
             true => members.copied().filter(|node| *node != self.me).collect(),
             false => situation.seeds.iter().copied().filter(|node| *node != self.me).collect(),

@@ -16,7 +16,7 @@ use crate::messages::sync::{Having, News};
 use crate::publisher::{Decided, GroupState};
 use crate::settings::Settings;
 
-/// The first nodes are members of the group: voters, then standbys.
+/// The first nodes are members of the group: voters, then learners.
 const VOTERS: usize = 3;
 const MEMBERS: usize = 5;
 const NODES: usize = 12;
@@ -59,7 +59,7 @@ fn founded() -> Registry {
     }
     let nodes = |range: std::ops::Range<usize>| range.map(id).collect::<BTreeSet<_>>();
     done(Change::SetVoters { from: nodes(0..1), to: nodes(0..VOTERS) });
-    done(Change::SetStandbys { from: None, to: Some(nodes(VOTERS..MEMBERS)) });
+    done(Change::SetLearners { from: None, to: Some(nodes(VOTERS..MEMBERS)) });
     registry
 }
 

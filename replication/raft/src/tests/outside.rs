@@ -21,7 +21,7 @@ fn is_outside(node: &Node) -> bool {
     node.group.run().unwrap().sync_client.uses_sync()
 }
 
-/// Three voters, a standby, and one node outside the group.
+/// Three voters, a learner, and one node outside the group.
 async fn group_with_one_outside() -> Vec<Node> {
     let mut nodes = group_of(3).await;
     for number in 4..=5 {
@@ -34,7 +34,7 @@ async fn group_with_one_outside() -> Vec<Node> {
         let durations = Durations { node_timeout_ms: NODE_TIMEOUT_MS, lease_ms: NODE_TIMEOUT_MS };
         done(node, Change::ReportDurations { node: node.id(), durations }).await;
     }
-    done(&nodes[0], Change::SetStandbys { from: None, to: Some(voters([4])) }).await;
+    done(&nodes[0], Change::SetLearners { from: None, to: Some(voters([4])) }).await;
     wait_until("the last node is outside", async || members(&nodes[0]) == 4 && is_outside(&nodes[4])).await;
     nodes
 }
@@ -53,7 +53,7 @@ async fn a_node_outside_the_group_is_told_of_every_change_and_can_propose() {
     }
     wait_until_equal(&nodes.iter().collect::<Vec<_>>()).await;
     assert!(nodes[4].group.has_leader() && !nodes[4].group.was_forgotten().await);
-    assert!(!is_outside(&nodes[3]), "the standby gets everything from Raft");
+    assert!(!is_outside(&nodes[3]), "the learner gets everything from Raft");
     let refused = nodes[4].group.propose(Change::ForgetNode { node: id(5), by: id(5) }).await.unwrap_err();
     assert!(is_forgetting_oneself(&refused), "{refused}");
 }
@@ -106,7 +106,7 @@ async fn a_synced_node_becomes_a_voter_and_a_voter_a_synced_node_and_neither_fal
 #[tokio::test(flavor = "current_thread")]
 async fn a_small_cluster_takes_all_nodes_into_the_group_again() {
     let nodes = group_with_one_outside().await;
-    done(&nodes[4], Change::SetStandbys { from: Some(voters([4])), to: None }).await;
+    done(&nodes[4], Change::SetLearners { from: Some(voters([4])), to: None }).await;
     wait_until("all are members", async || members(&nodes[0]) == 5 && !is_outside(&nodes[4])).await;
     nodes[4].bump().await.unwrap();
     wait_until_equal(&nodes.iter().collect::<Vec<_>>()).await;
@@ -136,7 +136,7 @@ async fn a_node_that_was_killed_while_it_joined_asks_the_nodes_that_it_was_told_
     let add = Change::AddNode { node: six.record(), epoch: Epoch::ZERO, claims: Vec::new() };
     let home = six.stop().await;
     done(&nodes[0], add).await;
-    // The node is not a standby, so the leader sends it nothing.
+    // The node is not a learner, so the leader sends it nothing.
     let six = home.open().await;
     wait_until("it knows that it is a member", async || six.registry().nodes.contains_key(&id(6))).await;
     six.bump().await.unwrap();

@@ -1,9 +1,9 @@
 //! Chooses the members of the metadata group. There are five voters, or seven with more than five zones
 //! (machines). They are spread so that the loss of one zone, or of any two processes, leaves a majority
 //! (docs/safety.md lists which other failures do). A vote moves as soon as its node cannot use it any more.
-//! In a small cluster all other nodes are members as well. In a large one only some are, the standbys; they
+//! In a small cluster all other nodes are members as well. In a large one only some are, the learners; they
 //! are the sync sources of the remaining nodes, and can become voters at once. Pure; the metadata leader
-//! proposes the results as `Change::SetVoters` and `Change::SetStandbys`.
+//! proposes the results as `Change::SetVoters` and `Change::SetLearners`.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -19,7 +19,7 @@ pub const VOTERS: usize = 5;
 pub const VOTERS_MAX: usize = 7;
 
 /// In a cluster of at most this many nodes, every node is a member of the metadata group. In a larger cluster
-/// the group has this many members: the voters, and standbys.
+/// the group has this many members: the voters, and learners.
 pub const GROUP_MEMBERS_MAX: usize = 12;
 
 /// The voters that `registry` should have. `can_vote` tells whether a node is able to vote now.
@@ -35,10 +35,10 @@ pub fn desired_voters(
     may_spread: bool,
 ) -> BTreeSet<NodeId> {
     let rank = |node: &NodeRecord| {
-        let is_standby = registry.standbys.as_ref().is_some_and(|standbys| standbys.contains(&node.id));
+        let is_learner = registry.learners.as_ref().is_some_and(|learners| learners.contains(&node.id));
         let votes = registry.voters.contains(&node.id);
         let is_master = registry.is_master(node.id) && !node.address.is_witness();
-        (!can_vote(node.id), !votes, !is_standby, !is_master, node.id)
+        (!can_vote(node.id), !votes, !is_learner, !is_master, node.id)
     };
     let mut zones: BTreeMap<&Zone, Vec<&NodeRecord>> = BTreeMap::new();
     for node in registry.nodes.values().filter(|n| can_vote(n.id) || registry.voters.contains(&n.id)) {
@@ -104,9 +104,9 @@ pub fn voters_without(
     (alive * 2 > to.len()).then_some(to)
 }
 
-/// The standbys that `registry` should have; `None` while all nodes are members of the metadata group. Zones
-/// with the fewest members of the group come first, then present standbys.
-pub fn desired_standbys(registry: &Registry, is_alive: impl Fn(NodeId) -> bool) -> Option<BTreeSet<NodeId>> {
+/// The learners that `registry` should have; `None` while all nodes are members of the metadata group. Zones
+/// with the fewest members of the group come first, then present learners.
+pub fn desired_learners(registry: &Registry, is_alive: impl Fn(NodeId) -> bool) -> Option<BTreeSet<NodeId>> {
     if registry.nodes.len() <= GROUP_MEMBERS_MAX {
         return None;
     }
@@ -114,24 +114,24 @@ pub fn desired_standbys(registry: &Registry, is_alive: impl Fn(NodeId) -> bool) 
     for voter in registry.voters.iter().filter_map(|voter| registry.nodes.get(voter)) {
         *members_in.entry(&voter.zone).or_default() += 1;
     }
-    let is_standby = |node| registry.standbys.as_ref().is_some_and(|standbys| standbys.contains(&node));
+    let is_learner = |node| registry.learners.as_ref().is_some_and(|learners| learners.contains(&node));
     let mut candidates: Vec<(bool, bool, &NodeRecord)> = registry
         .nodes
         .values()
         .filter(|node| !registry.voters.contains(&node.id))
-        .map(|node| (!is_alive(node.id), !is_standby(node.id), node))
+        .map(|node| (!is_alive(node.id), !is_learner(node.id), node))
         .collect();
-    let mut standbys = BTreeSet::new();
-    while registry.voters.len() + standbys.len() < GROUP_MEMBERS_MAX {
+    let mut learners = BTreeSet::new();
+    while registry.voters.len() + learners.len() < GROUP_MEMBERS_MAX {
         let rank = |(_, (is_dead, is_new, node)): &(usize, &(bool, bool, &NodeRecord))| {
             (*is_dead, members_in.get(&node.zone).copied(), *is_new, node.id)
         };
         let Some((best, _)) = candidates.iter().enumerate().min_by_key(rank) else { break };
         let (_, _, node) = candidates.swap_remove(best);
         *members_in.entry(&node.zone).or_default() += 1;
-        standbys.insert(node.id);
+        learners.insert(node.id);
     }
-    Some(standbys)
+    Some(learners)
 }
 
 #[cfg(test)]

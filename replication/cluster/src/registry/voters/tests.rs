@@ -152,30 +152,30 @@ fn masters_are_preferred_and_silent_nodes_do_not_become_voters() {
     assert_eq!(three_live, BTreeSet::from([1, 2, 3].map(node_id)), "two of five voters would be silent");
 }
 
-/// The standbys that the leader would choose, after they have been put into the registry.
-fn update_standbys(registry: &mut Registry, is_alive: impl Fn(NodeId) -> bool) -> Vec<u8> {
-    registry.standbys = desired_standbys(registry, &is_alive);
-    assert_eq!(desired_standbys(registry, &is_alive), registry.standbys, "a second look changes nothing");
-    registry.standbys.iter().flatten().map(|id| id.0[0]).collect()
+/// The learners that the leader would choose, after they have been put into the registry.
+fn update_learners(registry: &mut Registry, is_alive: impl Fn(NodeId) -> bool) -> Vec<u8> {
+    registry.learners = desired_learners(registry, &is_alive);
+    assert_eq!(desired_learners(registry, &is_alive), registry.learners, "a second look changes nothing");
+    registry.learners.iter().flatten().map(|id| id.0[0]).collect()
 }
 
 #[test]
-fn only_a_cluster_larger_than_the_group_has_standbys() {
+fn only_a_cluster_larger_than_the_group_has_learners() {
     let mut registry = spread(&["a", "b", "c", "a", "b", "c", "a", "b", "c", "a", "b", "c"]);
     update_voters(&mut registry, |_| true);
     assert_eq!(registry.nodes.len(), GROUP_MEMBERS_MAX);
-    assert_eq!(desired_standbys(&registry, |_| true), None);
+    assert_eq!(desired_learners(&registry, |_| true), None);
     apply_ok(
         &mut registry,
         Change::AddNode { node: record(13, "a"), epoch: Epoch::ZERO, claims: Vec::new() },
     );
-    assert_eq!(update_standbys(&mut registry, |_| true).len() + registry.voters.len(), GROUP_MEMBERS_MAX);
+    assert_eq!(update_learners(&mut registry, |_| true).len() + registry.voters.len(), GROUP_MEMBERS_MAX);
     apply_ok(&mut registry, Change::ResetNode { node: node_id(13) });
-    assert_eq!(desired_standbys(&registry, |_| true), None);
+    assert_eq!(desired_learners(&registry, |_| true), None);
 }
 
 #[test]
-fn standbys_stand_in_zones_without_a_voter_first_and_dead_ones_are_replaced_once() {
+fn learners_stand_in_zones_without_a_voter_first_and_dead_ones_are_replaced_once() {
     let names: Vec<_> = (0..40).map(|n| std::format!("z{:02}", n / 4)).collect();
     let names: Vec<&str> = names.iter().map(|name| name.as_str()).collect();
     let mut registry = spread(&names);
@@ -183,38 +183,38 @@ fn standbys_stand_in_zones_without_a_voter_first_and_dead_ones_are_replaced_once
     let voters_zones: BTreeSet<&str> = zones_of(&registry).into_iter().collect();
     assert_eq!(voters_zones.len(), 7);
     let voters_zones: BTreeSet<std::string::String> = voters_zones.into_iter().map(Into::into).collect();
-    let standbys = update_standbys(&mut registry, |_| true);
-    assert_eq!(standbys.len(), 5);
+    let learners = update_learners(&mut registry, |_| true);
+    assert_eq!(learners.len(), 5);
     let zone = |n: &u8| registry.nodes[&node_id(*n)].zone.0.clone();
     let in_other_zones: BTreeSet<_> =
-        standbys.iter().map(zone).filter(|zone| !voters_zones.contains(zone)).collect();
+        learners.iter().map(zone).filter(|zone| !voters_zones.contains(zone)).collect();
     assert_eq!(in_other_zones.len(), 3, "each of the three zones without a voter has one");
 
-    let dead = standbys[0];
-    let after = update_standbys(&mut registry, |id| id != node_id(dead));
+    let dead = learners[0];
+    let after = update_learners(&mut registry, |id| id != node_id(dead));
     assert!(
-        !after.contains(&dead) && standbys[1..].iter().all(|n| after.contains(n)),
-        "{standbys:?} {after:?}"
+        !after.contains(&dead) && learners[1..].iter().all(|n| after.contains(n)),
+        "{learners:?} {after:?}"
     );
     assert_eq!(
-        update_standbys(&mut registry, |_| true),
+        update_learners(&mut registry, |_| true),
         after,
         "the node comes back, and nothing changes again"
     );
 }
 
 #[test]
-fn a_standby_becomes_voter_before_other_nodes_of_its_zone() {
+fn a_learner_becomes_voter_before_other_nodes_of_its_zone() {
     let names: Vec<_> = (0..14).map(|n| std::format!("z{}", n / 7)).collect();
     let names: Vec<&str> = names.iter().map(|name| name.as_str()).collect();
     let mut registry = spread(&names);
     let voters = update_voters(&mut registry, |_| true);
-    registry.standbys = Some(BTreeSet::from([node_id(6), node_id(13)]));
+    registry.learners = Some(BTreeSet::from([node_id(6), node_id(13)]));
     let dead = *voters.first().unwrap();
     let after = desired_voters(&registry, |id| id != dead, false);
     let new: Vec<_> = after.difference(&voters).copied().collect();
     assert_eq!(new.len(), 1);
-    assert!(registry.standbys.as_ref().unwrap().contains(&new[0]), "{new:?}");
+    assert!(registry.learners.as_ref().unwrap().contains(&new[0]), "{new:?}");
 }
 
 #[test]
