@@ -32,7 +32,9 @@ pub mod repair;
 pub mod store;
 /// The storage side of slot migration between shards.
 pub mod migration;
+/// The storage side of a standby in another region.
+pub mod standby;
 
 pub use platform::allocator::Allocator;
-pub use slots::notes::{IMPORT_NOTE, MOVING, MigrationNote, PSYNC_NOTE, is_note};
+pub use slots::notes::{IMPORT_NOTE, MOVING, MigrationNote, PSYNC_NOTE, STANDBY_MARK, is_note};
 pub use types::deferred_free::{deferred_free_counts, reset_deferred_free_counts};

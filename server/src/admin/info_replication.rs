@@ -5,6 +5,7 @@ use std::fmt::Arguments;
 
 use holdfast_cluster::gossip::view::View;
 use holdfast_replication::{LinkState, OwnPart, SyncState};
+use holdfast_storage::STANDBY_MARK;
 
 use crate::config::WriteAck;
 use crate::node::Node;
@@ -74,9 +75,12 @@ pub fn write(node: &Node, mut field: impl FnMut(&str, Arguments<'_>)) {
             format_args!("ip={ip},port={port},state={state},offset={offset},lag={lag}"),
         );
     }
-    if let Some(source) = node.store.slots().import_source() {
+    if let Some(source) =
+        node.store.slots().import_source().filter(|source| !source.starts_with(STANDBY_MARK))
+    {
         field("import_source", format_args!("{source}"));
     }
+    node.describe_standby(&mut field);
     let shard_config = view.as_ref().and_then(|view| view.registry.shard_of(node.store.node_id()));
     if let Some((_, shard_config)) = shard_config {
         let allowed = if shard_config.unclean_failover { "yes" } else { "no" };

@@ -119,7 +119,7 @@ pub async fn look_after(node: Arc<dyn Host>) {
             }
         }
         node.archive().keep_log(node.store(), &config);
-        let is_on = node.store().kept_for_archive().0.is_some();
+        let is_on = node.store().kept_for_archive().0.or(node.store().kept_for_standby().0).is_some();
         if std::mem::replace(&mut was_on, is_on) || is_on {
             let store = node.store().clone();
             if let Err(error) = platform::spawn_blocking(move || store.release_archived_log()).await {

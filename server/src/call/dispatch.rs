@@ -59,7 +59,7 @@ pub enum Handler {
     /// Run by `migrate/mod.rs`: reads its keys under the locks of their slots, and deletes them when another
     /// server has answered.
     Migrate,
-    /// Run by `request/import.rs`, which locks the slots itself.
+    /// Run by `request/import.rs` or `request/standby/`, which lock the slots themselves.
     Import,
     /// Run by `request` itself: the commands of transactions.
     Transaction,

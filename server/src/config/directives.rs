@@ -343,6 +343,7 @@ pub static DIRECTIVES: &[Directive] = &[
     row("archive-keep", ValueKind::Integer { min: 0, max: 36_500 }, "14").protected(),
     row("archive-backlog", ValueKind::MemoryOrPercent, "25%").protected(),
     text("archive-key-file", "").protected(),
+    row("standby-backlog", ValueKind::MemoryOrPercent, "25%"),
     flag("appendonly", "no").not_needed("everything is logged, always"),
     text("appendfilename", "appendonly.aof").fixed().not_needed(LOG_INSTEAD),
     text("appenddirname", "appendonlydir").fixed().not_needed(LOG_INSTEAD),

@@ -123,6 +123,10 @@ const NOTES: &[(&str, &str)] = &[
         "holdfast's own. The most log that a node keeps while the archive does not answer; percent are of its disk. It is released before writers are slowed.",
     ),
     (
+        "standby-backlog",
+        "holdfast's own. The most log that a node keeps for a [standby](standby.md) that is behind; percent are of its disk. It is released before writers are slowed.",
+    ),
+    (
         "archive-key-file",
         "holdfast's own. One key in a line; the first encrypts, and each decrypts ([backup.md](backup.md#encryption)).",
     ),

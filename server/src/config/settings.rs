@@ -162,6 +162,8 @@ settings! {
     archive_backlog: MemoryShare = "archive-backlog",
     /// The file with the keys that encrypt the archive; empty for none.
     archive_key_file: String = "archive-key-file",
+    /// The most log that is kept for a standby.
+    standby_backlog: MemoryShare = "standby-backlog",
     /// Fields of a hash that is kept as one piece of memory, at most.
     hash_max_listpack_entries: i64 = "hash-max-listpack-entries",
     /// Longest field or value of such a hash, bytes.

@@ -7,6 +7,8 @@ pub mod node_line;
 pub mod report;
 /// Which master a replica should have, so that the copies of a shard are on different machines.
 pub mod placement;
+/// The problems of a standby and of its source.
+pub mod standby;
 /// Counts copies and spare machines, and finds the problems.
 pub mod safety;
 /// Finds out the state of each node.

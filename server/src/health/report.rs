@@ -124,6 +124,33 @@ pub struct NodeStats {
     pub slow_fsync_ms: u64,
     /// Its archive.
     pub archive: Archive,
+    /// Its part in a pair of clusters.
+    pub standby: Standby,
+}
+
+/// A node's part in a pair of a source and its standby.
+#[derive(Serialize, Default, Debug)]
+pub struct Standby {
+    /// `standby`, `switching` or `fenced`; empty while it takes writes.
+    pub role: String,
+    /// The other cluster's address, if it has such a role.
+    pub peer: String,
+    /// At a standby: the age of the oldest write that it may lack; `None` during the first copy.
+    pub behind_ms: Option<u64>,
+    /// At a standby: bytes of log that it lacked when it last heard the source.
+    pub behind_bytes: u64,
+    /// At a standby: what its service reports.
+    pub trouble: String,
+    /// At a fenced node: where the writes are that only it has; empty for none, `None` if it is not known.
+    pub unsent_writes: Option<String>,
+    /// At a source: the cluster id of the standby that is furthest behind; empty without a standby.
+    pub slowest: String,
+    /// Seconds since that standby was noted to be reading.
+    pub silent_s: u64,
+    /// Bytes of log that it needs.
+    pub backlog_bytes: u64,
+    /// The limit for `backlog_bytes`; 0 when the log that it needs is gone.
+    pub backlog_max_bytes: u64,
 }
 
 /// A node's archive.

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_ids::Cause;
 
-use super::placement;
 use super::report::{
     ANOTHER_NODE, CUT_OFF, HANGS, LACKS_WRITES, NOT_PROMOTED, Node, Problem, Shard, TOO_FEW_REPLICAS,
     human_bytes,
 };
+use super::{placement, standby};
 use crate::platform::time::utc;
 
 /// The percentage of `maxmemory` from which memory is a problem, on nodes that refuse writes when full.
@@ -75,6 +75,8 @@ pub fn problems(nodes: &[Node], now_s: u64) -> Vec<Problem> {
             archive(node, nodes),
             archive_loss(node),
             archive_settings(node, nodes),
+            standby::lag(node),
+            standby::backlog(node),
         ];
         found.into_iter().flatten().map(|(what, remedy)| Problem {
             node: Some(node.address.clone()),
@@ -136,6 +138,9 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
                 node.id
             );
             return Some((node.state.clone(), way_out));
+        }
+        () if begins("TAKES NO WRITES: fenced") || begins("TAKES NO WRITES: switching") => {
+            return standby::closed(node);
         }
         () if node.state == HANGS => "bring its disk back; a replica in sync takes over by itself",
         () if begins("PAUSED") => "wait for the end of CLIENT PAUSE, or on it: CLIENT UNPAUSE",

@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::node_line::{Fields, NodeLine, address_text, parse_parts};
 use super::report::{
     ANOTHER_NODE, Archive, CUT_OFF, HANGS, HANGS_FIELD, LACKS_WRITES, NOT_PROMOTED, Node, NodeStats,
-    OTHER_PASSWORD, Problem, ReplicaSet, Shard, TOO_FEW_REPLICAS,
+    OTHER_PASSWORD, Problem, ReplicaSet, Shard, Standby, TOO_FEW_REPLICAS,
 };
 use super::safety;
 use crate::platform;
@@ -332,6 +332,18 @@ pub fn stats(own: &Fields) -> NodeStats {
             backlog_bytes: number("archive_backlog_bytes").unwrap_or(0),
             backlog_max_bytes: number("archive_backlog_max_bytes").unwrap_or(0),
         },
+        standby: Standby {
+            role: text("standby_role"),
+            peer: text("standby_peer"),
+            behind_ms: number("standby_behind_ms"),
+            behind_bytes: number("standby_behind_bytes").unwrap_or(0),
+            trouble: text("standby_trouble"),
+            unsent_writes: own.get("standby_unsent_writes").cloned(),
+            slowest: text("standby_slowest"),
+            silent_s: number("standby_silent_s").unwrap_or(0),
+            backlog_bytes: number("standby_backlog_bytes").unwrap_or(0),
+            backlog_max_bytes: number("standby_backlog_max_bytes").unwrap_or(0),
+        },
     }
 }
 
@@ -411,7 +423,11 @@ fn state_of_answering_node(
         if let Some(source) = get("import_source") {
             return (format!("TAKES NO WRITES: import from {source}"), false);
         }
-        return ("ok".to_owned(), true);
+        return match get("standby_role") {
+            None => ("ok".to_owned(), true),
+            Some("standby") => ("standby".to_owned(), true),
+            Some(role) => (format!("TAKES NO WRITES: {role}"), false),
+        };
     }
     if master.is_none() {
         // The master cannot be asked, so the replica's own report decides. The replica takes `in_sync` from
@@ -481,6 +497,8 @@ mod tests {
         let is_well = |more: &str| states(Some(&format!("{master} {more}")), Some(replica)).2;
         let full = "used_memory:200 maxmemory:100 maxmemory_policy:volatile-lru db0:keys=5,expires=";
         assert!(is_well("cluster_can_vote:1 min_replicas_missing:0") && is_well(&format!("{full}1")));
+        assert!(is_well("standby_role:standby standby_behind_ms:900"));
+        assert!(is_well("standby_slowest:aa standby_backlog_bytes:1 standby_backlog_max_bytes:10"));
         assert!(is_well("paused_actions:none longest_running_script_ms:30"));
         for trouble in [
             "paused_actions:write",
@@ -489,6 +507,13 @@ mod tests {
             "cluster_can_vote:0",
             "min_replicas_missing:1",
             "import_source:a:1",
+            "standby_role:fenced",
+            "standby_role:switching",
+            "standby_role:standby",
+            "standby_role:standby standby_behind_ms:11000",
+            "standby_role:standby standby_behind_ms:10 standby_trouble:cut",
+            "standby_slowest:aa standby_silent_s:90 standby_backlog_max_bytes:10",
+            "standby_slowest:aa standby_backlog_bytes:9 standby_backlog_max_bytes:10",
             &format!("{full}0"),
         ] {
             assert!(!is_well(trouble), "{trouble}");

@@ -155,6 +155,7 @@ pub async fn once_a_second(node: Arc<Node>) {
             node.slot_costs.reset(|slot| !route::is_of_own_shard(&view, slot));
         }
         node.psync_replicas.keep_log(&node.store, node.config.snapshot().wal_retain_size);
+        node.keep_log_for_standbys();
         close_idle_clients(&node);
         for client in node.clients.close_late_logins(node.config.snapshot().login_timeout * 1000, now_ms) {
             node.refused_logins.add(client.address, "", "none came within login-timeout", now_ms);

@@ -30,6 +30,7 @@ struct State {
     headline: String,
     copies: String,
     archive: Option<String>,
+    standby: Option<String>,
     cluster: ClusterState,
     events: Vec<ShownEvent>,
 }
@@ -135,8 +136,19 @@ fn of_lone_node(node: &Node, own: Fields) -> Option<String> {
 fn json(cluster: ClusterState, copies: String, seen_by: String, events: Vec<ShownEvent>) -> Option<String> {
     let (verdict, headline) = summary::headline(&cluster);
     let (version, archive) = (env!("CARGO_PKG_VERSION"), summary::archive(&cluster.nodes));
-    serde_json::to_string(&State { version, seen_by, verdict, headline, copies, archive, cluster, events })
-        .ok()
+    let standby = crate::health::standby::summary(&cluster.nodes);
+    serde_json::to_string(&State {
+        version,
+        seen_by,
+        verdict,
+        headline,
+        copies,
+        archive,
+        standby,
+        cluster,
+        events,
+    })
+    .ok()
 }
 
 /// Describes an event for the dashboard; `None` for events that it leaves out. The log keeps Redis's wording,

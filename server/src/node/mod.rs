@@ -11,6 +11,8 @@ mod replicas;
 mod settings;
 /// The node's interfaces for the archive and psync.
 mod hosts;
+/// Its standbys, or its being one.
+pub(crate) mod standby;
 /// Why the node does not serve yet.
 pub(crate) mod readiness;
 /// The target of `service-port`.
@@ -61,6 +63,7 @@ use crate::stats::latency::Latency;
 use crate::stats::slot_costs::SlotCosts;
 use service_state::ServiceState;
 use shutdown::Shutdown;
+use standby::StandbyState;
 
 /// Parts of the node that its bus uses, too. They exist before the node does.
 pub struct BusParts {
@@ -123,6 +126,8 @@ pub struct Node {
     pub psync_replicas: PsyncReplicas,
     /// The archive's progress and health.
     pub archive: ArchiveState,
+    /// Its standbys, or its being one.
+    pub standby: StandbyState,
     /// The numbers by which records name their writers.
     pub writer_numbers: WriterNumbers,
     /// Subscriptions to channels.
@@ -201,6 +206,7 @@ impl Node {
             libraries: Libraries::default(),
             psync_replicas: PsyncReplicas::default(),
             archive: ArchiveState::default(),
+            standby: StandbyState::default(),
             writer_numbers: WriterNumbers::default(),
             channels,
             monitors: Monitors::default(),
@@ -230,6 +236,7 @@ impl Node {
         };
         node.latency.configure(snapshot.latency_monitor_threshold);
         node.archive.keep_log(&node.store, &snapshot);
+        node.keep_log_for_standbys();
         node.store.slots().set_observer(node.tracking.clone());
         let node = Arc::new(node);
         node.configure_tracking();

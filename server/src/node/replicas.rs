@@ -4,6 +4,7 @@
 use holdfast_ids::Lsn;
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_replication::ReplicaInfo;
+use holdfast_storage::STANDBY_MARK;
 use holdfast_storage::log::LogHealth;
 
 use super::Node;
@@ -22,7 +23,7 @@ impl Node {
     /// Checks whether a write may run now.
     ///
     /// # Errors
-    /// As [`Self::may_append`], and READONLY on a witness, and while an import fills the node.
+    /// As [`Self::may_append`], and READONLY on a witness, on a standby, and while an import fills the node.
     #[inline]
     pub fn may_write(&self, config: &Config) -> Result<(), CommandError> {
         // A witness is the master of its empty shard. So routing would not refuse a write without keys.
@@ -36,7 +37,10 @@ impl Node {
     #[cold]
     fn importing_error(&self) -> CommandError {
         let source = self.store.slots().import_source().unwrap_or_default();
-        CommandError::Text(format!("READONLY this node is importing from {source}").into())
+        CommandError::Text(match source.strip_prefix(STANDBY_MARK) {
+            Some(why) => format!("READONLY {why}").into(),
+            None => format!("READONLY this node is importing from {source}").into(),
+        })
     }
 
     /// Checks whether this node may change its data now.

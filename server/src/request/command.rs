@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use holdfast_commands::context::DataContext;
-use holdfast_protocol::command_table::Flag;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+use holdfast_protocol::command_table::{CommandId, Flag};
 
-use super::import;
 use super::needs::Needs;
 use super::outcome::{Outcome, Stop};
 use super::reply_gate::Output;
 use super::scratch::{RunScratch, Turn};
 use super::under_locks::{Request, run_under_locks};
+use super::{import, standby};
 use crate::admin::context::Next;
 use crate::admin::migrate;
 use crate::call::dispatch::Handler;
@@ -91,6 +91,9 @@ pub(super) fn run_call<'c>(
                 scripting::command(node, session, context, *command).map(|()| Next::Reply)
             }
             (Handler::Migrate, Within::Request, _) => migrate::command(node, session, context),
+            (Handler::Import, Within::Request, _) if call.id == CommandId::HfStandby => {
+                standby::command(node, session, context)
+            }
             (Handler::Import, Within::Request, _) => {
                 import::command(node, session, context).map(|()| Next::Reply)
             }

@@ -9,6 +9,7 @@
 //! run       names the process that may write
 //! source    what the operator has named
 //! summary   what the import has said at the switch
+//! applied-ms  when the last batch was applied, ms since 1970
 //! at STREAM   how far the import has come in one of its inputs, in its own words
 //! ```
 
@@ -26,7 +27,7 @@ use holdfast_protocol::resp::{Arguments, ReplyWriter};
 use holdfast_storage::keyspace::Keyspace;
 use holdfast_storage::log::{KEY_BYTES_MAX, LogHealth};
 use holdfast_storage::mutation::{DeleteReason, Expiry, Mutation};
-use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::slots::{LockedSlots, Scratch};
 use holdfast_storage::types::ValueRef;
 use holdfast_storage::{IMPORT_NOTE, is_note};
 
@@ -99,7 +100,7 @@ fn begin(data: &mut LockedSlots<'_>, run: &[u8], source: &[u8]) {
 }
 
 /// The slots and names of all libraries of functions. All slots are held.
-fn libraries(data: &mut LockedSlots<'_>) -> Vec<(SlotId, Vec<u8>)> {
+pub(super) fn libraries(data: &mut LockedSlots<'_>) -> Vec<(SlotId, Vec<u8>)> {
     let mut found = Vec::new();
     data.select(DatabaseId::SYSTEM);
     for slot in SlotId::all() {
@@ -118,27 +119,39 @@ fn delete_everything(data: &mut LockedSlots<'_>) {
 
 /// Runs `work` under the locks of `slots`, which must begin with slot 0, and commits. The reply to `request`
 /// waits for that commit.
+pub(super) fn under_locks<T>(
+    node: &Node,
+    request: &LockedSlots<'_>,
+    slots: &[SlotId],
+    work: impl FnOnce(&mut LockedSlots<'_>) -> CommandResult<T>,
+) -> CommandResult<T> {
+    node.may_append(&node.config.snapshot())?;
+    if node.scripts.has_long_running() && !node.store.slots().are_unlocked(slots, false) {
+        return Err(CommandError::SlotClosed);
+    }
+    let mut scratch = Scratch::for_import();
+    let mut data = node.store.lock(slots, request.now_ms(), &mut scratch);
+    if !data.may_change() {
+        return Err(CommandError::SlotClosed);
+    }
+    let done = work(&mut data);
+    let committed = blocking::commit_and_serve(node, data, None);
+    request.note_shown_lsn(committed.map_err(|error| CommandError::misconf(&error))?);
+    done
+}
+
+/// As [`under_locks`]; `work` gets the import's state.
 fn change<T>(
     node: &Node,
     request: &LockedSlots<'_>,
     slots: &[SlotId],
     work: impl FnOnce(&mut LockedSlots<'_>, &State) -> CommandResult<T>,
 ) -> CommandResult<T> {
-    node.may_append(&node.config.snapshot())?;
-    if node.scripts.has_long_running() && !node.store.slots().are_unlocked(slots, false) {
-        return Err(CommandError::SlotClosed);
-    }
-    let mut scratch = Node::scratch();
-    let mut data = node.store.lock(slots, request.now_ms(), &mut scratch);
-    if !data.may_change() {
-        return Err(CommandError::SlotClosed);
-    }
-    data.select(DatabaseId::SYSTEM);
-    let state = data.visit(SlotId::default(), state_in);
-    let done = work(&mut data, &state);
-    let committed = blocking::commit_and_serve(node, data, None);
-    request.note_shown_lsn(committed.map_err(|error| CommandError::misconf(&error))?);
-    done
+    under_locks(node, request, slots, |data| {
+        data.select(DatabaseId::SYSTEM);
+        let state = data.visit(SlotId::default(), state_in);
+        work(data, &state)
+    })
 }
 
 /// HF.IMPORT BEGIN run source, APPLY …, RESTART run, END run summary, CANCEL, STATE. All but APPLY answer
@@ -187,6 +200,9 @@ fn change_phase(
             return Err(text(format!(
                 "ERR This node is importing from {source}; holdfast import --cancel ends that"
             )));
+        }
+        (b"begin", _) if data.is_import_target() => {
+            return Err(text("ERR This node is a standby, or fenced"));
         }
         (b"begin", _) if node.store.slots().key_count() > 0 || !libraries(data).is_empty() => {
             return Err(text("ERR This node is not empty: it has keys or functions"));
@@ -380,6 +396,9 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
             }
         }
         set(data, &[(&stream, to)]);
+        if !commands.is_empty() {
+            set(data, &[(b"applied-ms", data.now_ms().to_string().as_bytes())]);
+        }
         Ok(())
     })?;
     context.reply.array(count);

@@ -40,6 +40,8 @@ pub mod reply_gate;
 mod under_locks;
 /// FORMAT: HF.IMPORT, by which an import writes to this node.
 pub(crate) mod import;
+/// HF.STANDBY, by which a standby is read from one cluster and written to another.
+mod standby;
 /// One command.
 mod command;
 /// MULTI, EXEC, WATCH.

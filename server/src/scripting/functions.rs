@@ -302,7 +302,8 @@ impl<'l> Changes<'l> {
         }
         let mut scratch = Scratch::default();
         let mut held = node.store.lock(&slots, platform::wall_clock_ms(), &mut scratch);
-        if !held.may_change() {
+        // Without a session, an import or a standby makes the change.
+        if !held.may_change() || session.is_some() && held.is_import_target() {
             return Err(CommandError::ReadOnly.into());
         }
         if node.store.slots().system_version() != self.loaded.version {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use holdfast_ids::{DatabaseId, SLOT_COUNT, ShardId, SlotId};
 use holdfast_storage::checkpoint::image_format::{ChunkHeader, ImageDecoder, ImageError};
 use holdfast_storage::log::{RecordKind, RecordView};
+use holdfast_storage::migration::changes_keys;
 use holdfast_storage::mutation::{Mutation, decode_body};
 use holdfast_storage::platform::sabotage::{self, Switch};
 use holdfast_storage::slots::Slot;
@@ -78,7 +79,7 @@ impl Traced {
             self.left = has_keys.then(|| (Box::new(self.data.take_keys()), at_ms));
             (self.owned_ms, self.is_proven) = (None, false);
         } else if writer == WriterNumber::MOVED_HERE
-            || !writer.is_migration() && (self.is_proven || changes_keys(record))
+            || !writer.is_migration() && (self.is_proven || changes_keys(record.body))
         {
             (self.owned_ms, self.is_proven, self.left) = (Some(at_ms), true, None);
         }
@@ -101,16 +102,6 @@ impl Traced {
         };
         Some(((claim, self.owned_ms.unwrap_or_default()), self.data.take_keys()))
     }
-}
-
-/// Whether the record changes a client database. Every shard has its own system database.
-fn changes_keys(record: &RecordView<'_>) -> bool {
-    let (mut database, mut changes) = (DatabaseId::ZERO, false);
-    let read = decode_body(record.body, |mutation| match mutation {
-        Mutation::Database { database: next } => database = next,
-        _ => changes |= database != DatabaseId::SYSTEM,
-    });
-    read.is_ok() && changes
 }
 
 /// Divides slots into rounds whose data take at most about this much memory. Each round reads the log again.

@@ -22,6 +22,10 @@ pub struct LogUsers {
     pub archive: Option<Lsn>,
     /// Bytes of log kept for the archive, counted from the end of the log.
     pub archive_bytes: u64,
+    /// A standby lacks the log from here on.
+    pub standby: Option<Lsn>,
+    /// Bytes of log kept for standbys, counted from the end of the log.
+    pub standby_bytes: u64,
 }
 
 /// The lowest LSN that must be kept.
@@ -32,8 +36,9 @@ pub fn oldest_to_keep(users: &LogUsers) -> Lsn {
     let lagging_replicas = users.lagging_replicas.iter().map(|&lsn| lsn.max(back(users.retain_bytes)));
     let copies = users.copies.iter().map(|&lsn| lsn.max(back(users.copy_bytes)));
     let archive = users.archive.map(|lsn| lsn.max(back(users.archive_bytes)));
+    let standby = users.standby.map(|lsn| lsn.max(back(users.standby_bytes)));
     let kept_for_replicas =
-        copies.chain(lagging_replicas).chain(archive).min().unwrap_or(users.checkpoint_lsn);
+        copies.chain(lagging_replicas).chain(archive).chain(standby).min().unwrap_or(users.checkpoint_lsn);
     // Log that no checkpoint covers must be kept, even if no replica needs it.
     users.checkpoint_lsn.min(kept_for_replicas)
 }
@@ -54,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn the_archive_keeps_log_up_to_its_backlog() {
+    fn the_archive_and_a_standby_keep_log_up_to_their_backlog() {
         let mut users = LogUsers {
             checkpoint_lsn: Lsn(95),
             end_lsn: Lsn(100),
@@ -63,6 +68,9 @@ mod tests {
         };
         for (backlog, oldest) in [(90, 20), (50, 50), (0, 95)] {
             users.archive_bytes = backlog;
+            assert_eq!(oldest_to_keep(&users), Lsn(oldest));
+            let (standby, standby_bytes) = (users.archive, backlog);
+            let users = LogUsers { archive: None, standby, standby_bytes, ..users.clone() };
             assert_eq!(oldest_to_keep(&users), Lsn(oldest));
         }
     }

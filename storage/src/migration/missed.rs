@@ -40,7 +40,7 @@ pub fn finish_missed_migrations(
     let mut scratch = Scratch::default();
     // Try an empty change first, or a node that cannot write would create a new RDB file at every attempt.
     change_as(store, slots[0], &mut scratch, |_| Ok(WriterNumber::MOVED_AWAY))?;
-    let file = quarantine(store, &slots).map_err(MigrationError::Quarantine)?;
+    let file = quarantine(store, &slots, NAME).map_err(MigrationError::Quarantine)?;
     for &id in &slots {
         change_as(store, id, &mut scratch, |set| {
             if !set.has_moving() && has_moved_out(id) {
@@ -55,8 +55,8 @@ pub fn finish_missed_migrations(
 }
 
 /// Writes the keys of `slots` to a new RDB file in `set-aside/`, durably. One slot at a time is in memory.
-fn quarantine(store: &Store, slots: &[SlotId]) -> io::Result<PathBuf> {
-    let unfinished = store.directory().quarantine_dir().join(format!("{NAME}.new"));
+pub(crate) fn quarantine(store: &Store, slots: &[SlotId], name: &str) -> io::Result<PathBuf> {
+    let unfinished = store.directory().quarantine_dir().join(format!("{name}.new"));
     let file = files::open_read_write(&unfinished)?;
     file.set_len(0)?;
     let (mut writer, mut end) = (PartWriter::new(Dialect::Redis), HEAD_BYTES as u64);
@@ -84,7 +84,7 @@ fn quarantine(store: &Store, slots: &[SlotId]) -> io::Result<PathBuf> {
     }
     file.write_all_at(&checksum.bytes(), end)?;
     file.sync_all()?;
-    store.directory().quarantine(&unfinished, NAME).map_err(io::Error::other)
+    store.directory().quarantine(&unfinished, name).map_err(io::Error::other)
 }
 
 /// Slots that have migrated to this node's shard, but whose data the node lacks.

@@ -21,7 +21,7 @@ use crate::log::AppendError;
 use crate::mutation::{DecodeError, DeleteReason, Expiry, Mutation, decode_body};
 use crate::platform::clock;
 use crate::platform::sabotage::{self, Switch};
-use crate::slots::notes::{MOVING, MigrationNote, QUEUED, queued_to};
+use crate::slots::notes::{ARRIVAL_TOKEN, MOVING, MigrationNote, QUEUED, queued_to};
 use crate::slots::writers::WriterNumber;
 use crate::slots::{LockedSlots, MigrationPhase, Scratch, Slot};
 use crate::store::Store;
@@ -45,8 +45,8 @@ pub enum MigrationError {
     /// A command holds the slot for long, for example a script.
     #[error("slot {0} is in use by a command that takes long")]
     InUse(SlotId),
-    /// This node is the target of an import, which relies on its slots.
-    #[error("slots cannot move while holdfast import runs: switch or cancel the import first")]
+    /// This node is a standby or the target of an import, which rely on its slots; or it is fenced.
+    #[error("slots cannot move while holdfast import runs, or while this cluster is a standby or fenced")]
     ImportRunning,
     /// This node is not the master of its shard, or a new master is being chosen.
     #[error("this node does not lead its shard any more")]
@@ -257,19 +257,7 @@ impl IncomingSlots {
         if sequence != known.next() {
             return Err(MigrationError::Gap { slot, known, found: sequence });
         }
-        change(store, slot, &mut self.scratch, |set| {
-            let (mut failed, mut database) = (None, DatabaseId::ZERO);
-            let read = decode_body(body, |mutation| match mutation {
-                Mutation::Database { database: next } => database = next,
-                _ if failed.is_some() || database == DatabaseId::SYSTEM => {}
-                mutation => {
-                    set.select(database);
-                    failed = set.try_mutate_in(slot, &mutation).err();
-                }
-            });
-            read.map_err(|source| MigrationError::Body { slot, source })?;
-            failed.map_or(Ok(()), |source| Err(MigrationError::Apply { slot, source }))
-        })?;
+        change(store, slot, &mut self.scratch, |set| apply_body(set, slot, body))?;
         self.newest.insert(slot, sequence);
         Ok(())
     }
@@ -291,9 +279,16 @@ impl IncomingSlots {
             })?;
         }
         let slots: Vec<SlotId> = self.slots().filter(|_| !self.is_kept).collect();
+        let tokens: BTreeMap<SlotId, i64> = tokens.iter().copied().filter(|_| !self.is_kept).collect();
         for slot in slots {
             let whole = MigrationNote::Whole(self.from);
-            change(store, slot, &mut self.scratch, |set| note_migration(set, slot, whole))?;
+            change(store, slot, &mut self.scratch, |set| {
+                if let Some(&value) = tokens.get(&slot) {
+                    write_note(set, slot, &Mutation::SetInteger { key: ARRIVAL_TOKEN.into(), value })?;
+                    delete_note(set, slot, ARRIVAL_TOKEN)?;
+                }
+                note_migration(set, slot, whole)
+            })?;
         }
         self.is_kept = true;
         Ok(())
@@ -556,6 +551,22 @@ pub(crate) fn change_as(
     worked.map(drop)
 }
 
+/// Applies the body of another shard's record. Its changes of the system's database are that shard's own.
+pub(crate) fn apply_body(set: &mut LockedSlots<'_>, slot: SlotId, body: &[u8]) -> Result<(), MigrationError> {
+    let (mut failed, mut database) = (None, DatabaseId::ZERO);
+    let read = decode_body(body, |mutation| match mutation {
+        Mutation::Database { database: next } => database = next,
+        _ if failed.is_some() || database == DatabaseId::SYSTEM => {}
+        Mutation::SwapDatabases { one, other } if one.max(other) == DatabaseId::SYSTEM => {}
+        mutation => {
+            set.select(database);
+            failed = set.try_mutate_in(slot, &mutation).err();
+        }
+    });
+    read.map_err(|source| MigrationError::Body { slot, source })?;
+    failed.map_or(Ok(()), |source| Err(MigrationError::Apply { slot, source }))
+}
+
 fn write_note(
     set: &mut LockedSlots<'_>,
     slot: SlotId,
@@ -582,13 +593,27 @@ pub(crate) fn delete_note(set: &mut LockedSlots<'_>, slot: SlotId, key: &[u8]) -
 }
 
 fn load(set: &mut LockedSlots<'_>, slot: SlotId, entry: Entry<'_>) -> Result<(), ApplyError> {
-    let (key, value) = (entry.key.into(), entry.value.into());
     set.select(entry.database);
-    let mutation = match entry.is_more {
+    set.try_mutate_in(slot, &restoring(entry)).map(|_| ())
+}
+
+/// The mutation that loads an entry of an image.
+pub fn restoring(entry: Entry<'_>) -> Mutation<'_> {
+    let (key, value) = (entry.key.into(), entry.value.into());
+    match entry.is_more {
         true => Mutation::RestoreMore { key, value },
         false => Mutation::Restore { key, value, expiry: entry.expiry_ms.map_or(Expiry::Clear, Expiry::At) },
-    };
-    set.try_mutate_in(slot, &mutation).map(|_| ())
+    }
+}
+
+/// Whether a record's body changes clients' data. Every shard has its own system database.
+pub fn changes_keys(body: &[u8]) -> bool {
+    let (mut database, mut changes) = (DatabaseId::ZERO, false);
+    let read = decode_body(body, |mutation| match mutation {
+        Mutation::Database { database: next } => database = next,
+        _ => changes |= database != DatabaseId::SYSTEM,
+    });
+    read.is_ok() && changes
 }
 
 #[cfg(test)]

@@ -8,7 +8,9 @@
 //!           "whole " shard      all of its data but the latest writes have come from that shard; they are deleted if it stays there
 //! :ordered  shard               a client was told that the slot will migrate to that shard: a queued migration
 //! :tokens   integer, as text    added to this shard's own numbers, so that fencing tokens exceed those of earlier shards
+//! :arrival  integer, as text    only in the log, with "whole": the slot's next fencing token at that shard
 //! :filling  text                only in slot 0: the node is the target of an import from this source; no slot migrates
+//!           TAB sentence        the same, for a standby or its source: why the node takes no writes
 //! ```
 //!
 //! [`DatabaseId::SYSTEM`]: holdfast_ids::DatabaseId::SYSTEM
@@ -26,10 +28,14 @@ pub const MOVING: &[u8] = b":moving";
 pub(crate) const QUEUED: &[u8] = b":ordered";
 /// Key of the number that is added to the slot's fencing tokens.
 pub(crate) const TOKENS: &[u8] = b":tokens";
+/// Key that is set and deleted in one record, from which a standby learns the order of a slot's migrations.
+pub(crate) const ARRIVAL_TOKEN: &[u8] = b":arrival";
 
 /// Key of the note that the node is an import target (`server/src/request/import.rs`). No slot migrates
 /// meanwhile.
 pub const IMPORT_NOTE: &[u8] = b":filling";
+/// Begins an [`IMPORT_NOTE`] that `standby::steps` has written. No source of an import has it in its name.
+pub const STANDBY_MARK: char = '\t';
 
 /// Key prefix of the notes about the shard's psync replicas (`server/src/psync/replicas.rs`).
 pub const PSYNC_NOTE: &str = ":follower ";
@@ -58,8 +64,12 @@ impl MigrationNote {
     /// Reads the note [`MOVING`]. `None` when the slot is not migrating, or the note cannot be read.
     pub fn of(notes: &Keyspace) -> Option<Self> {
         let Some(ValueRef::String(text)) = notes.peek(MOVING, 0) else { return None };
-        let mut buffer = itoa::Buffer::new();
-        let (kind, shard) = std::str::from_utf8(text.bytes(&mut buffer)).ok()?.split_once(' ')?;
+        Self::parse(text.bytes(&mut itoa::Buffer::new()))
+    }
+
+    /// Reads what [`Self::text`] has returned.
+    pub(crate) fn parse(text: &[u8]) -> Option<Self> {
+        let (kind, shard) = std::str::from_utf8(text).ok()?.split_once(' ')?;
         let shard = shard.parse().ok()?;
         match kind {
             "out" => Some(Self::Out(shard)),

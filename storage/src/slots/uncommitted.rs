@@ -10,6 +10,8 @@ const UNCHECKED_BYTES: usize = 64 << 10;
 pub enum Refusal {
     /// Only the master's log may change these slots.
     Closed,
+    /// The node has become a standby or an import target since the command was admitted.
+    ImportTarget,
     /// The log's disk has no space for the record.
     NoSpace,
 }

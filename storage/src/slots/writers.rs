@@ -52,7 +52,12 @@ impl WriterNumber {
 
     /// The writer of this record.
     pub fn of(header: &RecordHeader) -> Self {
-        Self(header.flags >> 1)
+        Self::of_flags(header.flags)
+    }
+
+    /// The writer of a record with these flags.
+    pub fn of_flags(flags: u8) -> Self {
+        Self(flags >> 1)
     }
 
     /// Whether the record was made by a slot migration.

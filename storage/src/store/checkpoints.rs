@@ -132,7 +132,8 @@ impl Store {
         self.checkpointer.pace().run_at_full_speed();
     }
 
-    /// Removes the log that was kept only for the archive, if the archive has it now or the disk gets short.
+    /// Removes the log that was kept only for the archive or a standby, if they have it now or the disk gets
+    /// short.
     /// Call this every second, on a thread that may wait.
     pub fn release_archived_log(&self) {
         let Some(_maintaining) = self.maintaining.try_lock() else { return };
@@ -146,15 +147,25 @@ impl Store {
     /// `archive-backlog` when the disk is needed for the log and the images of the next two checkpoints.
     pub fn kept_for_archive(&self) -> (Option<Lsn>, u64) {
         let needed = *self.needed_by_archive.lock();
-        if needed.from.is_none() || self.is_disk_short() {
-            return (needed.from, 0);
+        self.within_disk(needed.from, needed.backlog_bytes)
+    }
+
+    /// As [`Self::kept_for_archive`], for standbys and `standby-backlog`.
+    pub fn kept_for_standby(&self) -> (Option<Lsn>, u64) {
+        let (from, backlog_bytes) = *self.needed_by_standby.lock();
+        self.within_disk(from, backlog_bytes)
+    }
+
+    fn within_disk(&self, from: Option<Lsn>, backlog_bytes: u64) -> (Option<Lsn>, u64) {
+        if from.is_none() || self.is_disk_short() {
+            return (from, 0);
         }
         let wanted =
             2 * (self.slots.memory_bytes() + self.log_bytes_per_checkpoint() + 2 * self.log.segment_size());
         let held = self.log.positions().written_lsn().since(self.log.first_lsn());
         // A disk that cannot report its free space has another problem, which the next write will report.
         let free = files::free_bytes(self.log.directory()).unwrap_or(u64::MAX);
-        (needed.from, needed.backlog_bytes.min(held.saturating_add(free).saturating_sub(wanted)))
+        (from, backlog_bytes.min(held.saturating_add(free).saturating_sub(wanted)))
     }
 
     pub(super) fn oldest_to_keep(&self, checkpoint_lsn: Lsn) -> Lsn {
@@ -175,6 +186,7 @@ impl Store {
         };
         self.needed_by_archive.lock().only_user_below = oldest_to_keep(&users);
         (users.archive, users.archive_bytes) = self.kept_for_archive();
+        (users.standby, users.standby_bytes) = self.kept_for_standby();
         let oldest = oldest_to_keep(&users);
         if let Some(copied_from) = needed.for_full_copy
             && copied_from < oldest

@@ -165,6 +165,7 @@ impl Store {
             needed_by_replicas: parking_lot::Mutex::default(),
             needed_by_psync_replicas: parking_lot::Mutex::default(),
             needed_by_archive: parking_lot::Mutex::default(),
+            needed_by_standby: parking_lot::Mutex::default(),
             maintaining: LongMutex::new(()),
             last_checkpoint_at_ms: AtomicU64::new(clock::wall_clock_ms()),
             failed_checkpoints: AtomicU64::new(0),

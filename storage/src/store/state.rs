@@ -59,7 +59,7 @@ pub(super) struct NeededByArchive {
     pub(super) from: Option<Lsn>,
     /// `archive-backlog`, bytes.
     pub(super) backlog_bytes: u64,
-    /// At the last checkpoint, only the archive needed the log below this LSN.
+    /// At the last checkpoint, only the archive and standbys needed the log below this LSN.
     pub(super) only_user_below: Lsn,
 }
 
@@ -94,6 +94,8 @@ pub struct Store {
     pub(super) needed_by_replicas: parking_lot::Mutex<NeededByReplicas>,
     pub(super) needed_by_psync_replicas: parking_lot::Mutex<NeededByReplicas>,
     pub(super) needed_by_archive: parking_lot::Mutex<NeededByArchive>,
+    /// The first LSN that a standby lacks, and `standby-backlog` in bytes.
+    pub(super) needed_by_standby: parking_lot::Mutex<(Option<Lsn>, u64)>,
     /// Held during a checkpoint, and while the data are replaced: a checkpoint must not make images of data
     /// that are being removed.
     pub(super) maintaining: LongMutex<()>,
@@ -215,6 +217,11 @@ impl Store {
     pub fn set_needed_by_archive(&self, from: Option<Lsn>, backlog_bytes: u64) {
         let mut needed = self.needed_by_archive.lock();
         (needed.from, needed.backlog_bytes) = (from, backlog_bytes);
+    }
+
+    /// Sets the first LSN that a standby lacks, and the most bytes of log that are kept for standbys.
+    pub fn set_needed_by_standby(&self, from: Option<Lsn>, backlog_bytes: u64) {
+        *self.needed_by_standby.lock() = (from, backlog_bytes);
     }
 
     /// All records that end at or below this LSN are applied to the slots. A master applies a record before

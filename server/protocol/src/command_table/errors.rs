@@ -203,7 +203,7 @@ impl CommandError {
     /// The error for a command whose change was refused.
     pub fn refused(why: Refusal) -> Self {
         match why {
-            Refusal::Closed => Self::ReadOnly,
+            Refusal::Closed | Refusal::ImportTarget => Self::ReadOnly,
             Refusal::NoSpace => Self::misconf(&LogHealth::NoSpace),
         }
     }

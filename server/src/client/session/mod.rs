@@ -12,6 +12,7 @@ use foldhash::HashSet;
 use holdfast_ids::{DatabaseId, Lsn};
 use holdfast_storage::slots::Slots;
 use holdfast_storage::slots::WatchFlag;
+use holdfast_storage::standby::format::Copied;
 use tokio::sync::Mutex;
 use tokio::sync::mpsc::Receiver;
 
@@ -228,6 +229,10 @@ pub struct Session {
     pub writer: Grant,
     /// The objects of the backup that it makes (HF.ARCHIVE BACKUP).
     pub backup: Option<Arc<Mutex<Receiver<BackupObject>>>>,
+    /// It has read data with HF.STANDBY.
+    pub is_standby: bool,
+    /// The images that are made for it (HF.STANDBY COPY), and the log's era when that began.
+    pub slot_copy: Option<(u64, Arc<Mutex<Receiver<Copied>>>)>,
 }
 
 impl Session {
@@ -258,6 +263,8 @@ impl Session {
             psync_replica: Wishes::default(),
             writer: Grant::default(),
             backup: None,
+            is_standby: false,
+            slot_copy: None,
         }
     }
 

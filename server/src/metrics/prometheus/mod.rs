@@ -88,6 +88,7 @@ fn states(all: &mut Families, node: &Node, fields: &Fields) {
         all.gauge("holdfast_tls_certificate_end_timestamp_seconds", "When the certificate ends")
             .set(&[], end);
     }
+    standby(all, &stats.standby);
     let archive = stats.archive;
     if !archive.url.is_empty() {
         all.gauge("holdfast_archive_state", "Whether the present moment can be restored").one_of(
@@ -126,6 +127,32 @@ fn states(all: &mut Families, node: &Node, fields: &Fields) {
             all.gauge("redis_db_keys", "Keys").set(&[("db", &database)], keys);
             all.gauge("redis_db_keys_expiring", "Keys with an expiry").set(&[("db", &database)], expiring);
         }
+    }
+}
+
+fn standby(all: &mut Families, own: &report::Standby) {
+    if !own.role.is_empty() {
+        let is_copying = own.role == "standby" && own.behind_ms.is_none();
+        all.gauge("holdfast_standby_role", "Why the node takes no writes").one_of(
+            "role",
+            &["copying", "standby", "switching", "fenced"],
+            if is_copying { "copying" } else { &own.role },
+        );
+    }
+    if let Some(behind_ms) = own.behind_ms {
+        all.gauge("holdfast_standby_behind_seconds", "Age of the oldest write that this standby may lack")
+            .set(&[], behind_ms as f64 / 1000.0);
+        all.gauge(
+            "holdfast_standby_behind_bytes",
+            "Log that this standby lacked when it last heard its source",
+        )
+        .set(&[], own.behind_bytes);
+    }
+    if !own.slowest.is_empty() {
+        all.gauge("holdfast_standby_backlog_bytes", "Log that a standby of this node still needs")
+            .set(&[], own.backlog_bytes);
+        all.gauge("holdfast_standby_backlog_max_bytes", "Above this the standby needs a new copy")
+            .set(&[], own.backlog_max_bytes);
     }
 }
 

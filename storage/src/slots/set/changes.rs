@@ -134,6 +134,10 @@ impl LockedSlots<'_> {
     ) -> Result<Applied, ApplyError> {
         if !self.may_change {
             self.refused = Some(Refusal::Closed);
+        } else if self.is_import_target() && !self.scratch.is_of_import && self.database != DatabaseId::SYSTEM
+        {
+            // Checked under the locks, or a write that was admitted just before a switch would be lost.
+            self.refused = Some(Refusal::ImportTarget);
         }
         let bytes = mutation.bytes_max();
         if self.refused.is_some() || !self.has_room_for(bytes) {
@@ -182,7 +186,7 @@ impl LockedSlots<'_> {
     /// Whether a command that only reads may store a result that it has computed: commands may change these
     /// slots, and the log accepts records.
     pub fn may_store_results(&self) -> bool {
-        self.may_change && self.log.health() == LogHealth::Good
+        self.may_change && !self.is_import_target() && self.log.health() == LogHealth::Good
     }
 
     /// Why a change was refused since the last call. The command must then be answered with an error.

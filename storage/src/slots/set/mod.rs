@@ -46,9 +46,16 @@ pub struct Scratch {
     /// How far the log was safe when this worker last looked. It only decides whether
     /// [`LockedSlots::lsn_of_keys`] is worth the work.
     safe_lsn: Lsn,
+    /// Keys may be changed although the node is an import target.
+    is_of_import: bool,
 }
 
 impl Scratch {
+    /// For the code that fills an import target or a standby.
+    pub fn for_import() -> Self {
+        Self { is_of_import: true, ..Self::default() }
+    }
+
     /// Provides records for this many slots.
     #[inline]
     fn make_room(&mut self, slots: usize) {
@@ -475,6 +482,8 @@ impl LockedSlots<'_> {
     /// Allows changes although the slot is migrating. Only for the migration code.
     pub(super) fn allow_changes_while_moving(&mut self) {
         self.may_change = self.slots.are_open_to_commands();
+        // A migration that began before the node was fenced must be able to end.
+        self.scratch.is_of_import = true;
     }
 
     /// A number that depends only on what the slot's databases hold. A slot that is not held is locked
@@ -607,10 +616,14 @@ impl LockedSlots<'_> {
         self.held[self.position_of_key(key)].slot.next_token(self.log.epoch())
     }
 
+    /// A held slot.
+    pub fn slot(&self, id: SlotId) -> &Slot {
+        &self.held[self.position(id).expect("a command touches only the slots it holds")].slot
+    }
+
     /// A held slot's keys in [`DatabaseId::SYSTEM`].
     pub(crate) fn notes(&self, id: SlotId) -> &Keyspace {
-        let position = self.position(id).expect("a command touches only the slots it holds");
-        self.held[position].slot.keyspace(DatabaseId::SYSTEM)
+        self.slot(id).keyspace(DatabaseId::SYSTEM)
     }
 
     /// A held slot's migration state; [`MigrationPhase::None`] for a slot that is not held.

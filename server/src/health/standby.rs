@@ -1,0 +1,87 @@
+//! The problems of a standby and of its source, and a line about them. Only masters with slots count: their
+//! replicas have the same notes.
+
+use super::report::{Node, Standby, human_bytes};
+
+/// A standby that is further behind needs attention.
+pub const BEHIND_MS_MAX: u64 = 10_000;
+/// A source notes every ten seconds that its standby reads.
+const SILENT_S_MAX: u64 = 60;
+/// The percentage of `standby-backlog` from which it is a problem.
+const BACKLOG_PERCENT_MAX: u64 = 80;
+
+const LOOK: &str = "start holdfast standby follow, or read what it prints (docs/standby.md)";
+
+fn of(node: &Node) -> Option<&Standby> {
+    Some(&node.stats.as_ref().filter(|_| !node.slots.is_empty())?.standby)
+}
+
+/// What is wrong with a standby's master, and what to do.
+pub fn lag(node: &Node) -> Option<(String, String)> {
+    let own = of(node).filter(|own| own.role == "standby")?;
+    let why = if own.trouble.is_empty() { String::new() } else { format!(" ({})", own.trouble) };
+    let what = match own.behind_ms {
+        None => format!("its copy of {} is not complete{why}", own.peer),
+        Some(ms) if ms > BEHIND_MS_MAX || !why.is_empty() => {
+            format!("it is {} s behind {}{why}", ms / 1000, own.peer)
+        }
+        Some(_) => return None,
+    };
+    Some((what, LOOK.to_owned()))
+}
+
+/// What is wrong with the standby of this master, and what to do.
+pub fn backlog(node: &Node) -> Option<(String, String)> {
+    let own = of(node).filter(|own| !own.slowest.is_empty())?;
+    let is_full =
+        own.backlog_bytes.saturating_mul(100) > own.backlog_max_bytes.saturating_mul(BACKLOG_PERCENT_MAX);
+    let (used, max) = (human_bytes(own.backlog_bytes), human_bytes(own.backlog_max_bytes));
+    let what = match own.backlog_max_bytes {
+        _ if !is_full && own.silent_s <= SILENT_S_MAX => return None,
+        0 => "its standby needs a new copy: the log that it lacks is not kept".to_owned(),
+        _ => {
+            format!("its standby was heard {} s ago, and needs {used} of {max} standby-backlog", own.silent_s)
+        }
+    };
+    Some((what, format!("{LOOK}; if it is gone for good, on this node: HF.STANDBY FORGET {}", own.slowest)))
+}
+
+/// Why a source's master takes no writes, and what to do.
+pub fn closed(node: &Node) -> Option<(String, String)> {
+    let own = &node.stats.as_ref()?.standby;
+    let (state, peer, address) = (&node.state, &own.peer, &node.address);
+    if own.role == "switching" {
+        let remedy = format!(
+            "nothing, if it ends in a moment; else {LOOK}. If {peer} is lost: holdfast standby promote --to {address}"
+        );
+        return Some((format!("{state} over to {peer}"), remedy));
+    }
+    let kept = match own.unsent_writes.as_deref() {
+        None | Some("") => String::new(),
+        Some(paths) => format!(". The writes that only it has are in {paths}"),
+    };
+    let remedy = format!("make it the standby: holdfast standby follow --from {peer} --to {address}");
+    Some((format!("{state}, because {peer} was promoted{kept}"), remedy))
+}
+
+/// How far this cluster is behind its source, or what its standby needs.
+pub fn summary(nodes: &[Node]) -> Option<String> {
+    let masters = || nodes.iter().filter(|node| !node.slots.is_empty()).map(of);
+    if let Some(first) = masters().flatten().find(|own| own.role == "standby") {
+        let behind: Option<Vec<u64>> = masters().map(|own| own?.behind_ms).collect();
+        let bytes = human_bytes(masters().flatten().map(|own| own.behind_bytes).max()?);
+        return Some(match behind.and_then(|all| all.into_iter().max()) {
+            Some(ms) => {
+                format!("of {}, {:.1} s and {bytes} behind; takes no writes", first.peer, ms as f64 / 1000.0)
+            }
+            None => format!("of {}; not every slot is known to be copied", first.peer),
+        });
+    }
+    let slowest =
+        masters().flatten().filter(|own| !own.slowest.is_empty()).max_by_key(|own| own.backlog_bytes)?;
+    Some(format!(
+        "another cluster follows this one; heard {} s ago, needs up to {} of log",
+        slowest.silent_s,
+        human_bytes(slowest.backlog_bytes)
+    ))
+}

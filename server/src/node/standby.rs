@@ -1,0 +1,111 @@
+//! What a node knows about its cluster's standby, or about being one: for INFO, and to keep the log that a
+//! standby needs. `request/standby/` has the commands.
+
+use std::fmt::Arguments;
+use std::sync::Arc;
+
+use holdfast_ids::{DatabaseId, Lsn, ShardId, SlotId};
+use holdfast_storage::platform::files;
+use holdfast_storage::standby::format::Phase;
+use holdfast_storage::standby::steps::Notes;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use super::Node;
+use crate::platform;
+
+/// Most standbys of one cluster, and most threads that work for them at once.
+pub const STANDBYS_MAX: usize = 16;
+
+/// The connection of the service that may send batches to this master.
+#[derive(Clone, Copy)]
+pub struct Attached {
+    /// Its client's id.
+    pub client: u64,
+    /// The log's era when it attached. In a later era batches may be lost.
+    pub era: u64,
+    /// The number of its next batch.
+    pub next_batch: i64,
+    /// When it was heard last, monotonic clock, ms.
+    pub heard_ms: u64,
+}
+
+/// A node's state for standbys.
+pub struct StandbyState {
+    /// The notes, as they were read last.
+    pub notes: Mutex<Notes>,
+    /// Changed only under the lock of slot 0.
+    pub attached: Mutex<Option<Attached>>,
+    /// The highest next fencing token, and until when it is reused (monotonic clock, ms).
+    pub tokens: Mutex<(i64, u64)>,
+    /// Limits the threads that make images, or keep unsent writes.
+    pub threads: Arc<Semaphore>,
+}
+
+impl Default for StandbyState {
+    fn default() -> Self {
+        let threads = Arc::new(Semaphore::new(STANDBYS_MAX));
+        Self { notes: Mutex::default(), attached: Mutex::default(), tokens: Mutex::default(), threads }
+    }
+}
+
+impl Node {
+    /// The notes; if slot 0 is locked, as they were read last.
+    fn standby_notes(&self) -> Notes {
+        self.store.slots().with_if_unlocked(SlotId::default(), |slot| {
+            // HF.STANDBY reports notes that cannot be read.
+            if let Ok(notes) = Notes::read(slot.keyspace(DatabaseId::SYSTEM)) {
+                *self.standby.notes.lock() = notes;
+            }
+        });
+        self.standby.notes.lock().clone()
+    }
+
+    /// Tells the store how much log to retain for standbys. Replicas retain it too, for a failover.
+    pub fn keep_log_for_standbys(&self) {
+        let log = self.store.log();
+        // A standby whose log is gone gets images instead.
+        let needed = self.standby_notes().needs.into_values().map(|needs| Lsn(needs.lsn));
+        let from = needed.filter(|lsn| *lsn >= log.first_lsn()).min();
+        // Ignore an error from the disk here: the next write will report it.
+        let disk_bytes = from.map_or(0, |_| files::disk_bytes(log.directory()).unwrap_or(u64::MAX));
+        self.store.set_needed_by_standby(from, self.config.snapshot().standby_backlog.bytes(disk_bytes));
+    }
+
+    /// Writes the fields of INFO about standbys, with one call of `field` for each.
+    pub fn describe_standby(&self, field: &mut impl FnMut(&str, Arguments<'_>)) {
+        let (Notes { role, progress, needs, .. }, now_ms) = (self.standby_notes(), platform::wall_clock_ms());
+        if !role.standing.takes_writes() {
+            let name = match role.standing.phase {
+                Phase::Open => "switching",
+                Phase::Following => "standby",
+                Phase::Fenced => "fenced",
+            };
+            field("standby_role", format_args!("{name}"));
+            field("standby_peer", format_args!("{}", one_line(&role.peer_name)));
+        }
+        if let (Phase::Fenced, Some(kept)) = (role.standing.phase, &role.kept) {
+            field("standby_unsent_writes", format_args!("{}", one_line(kept)));
+        }
+        if role.standing.phase == Phase::Following {
+            if let Some(behind_ms) = progress.behind_ms(now_ms) {
+                field("standby_behind_ms", format_args!("{behind_ms}"));
+            }
+            field("standby_behind_bytes", format_args!("{}", progress.behind_bytes()));
+            field("standby_trouble", format_args!("{}", one_line(&progress.trouble)));
+        }
+        let slowest =
+            needs.iter().min_by_key(|(_, needs)| needs.lsn).filter(|_| role.standing.takes_writes());
+        if let Some((id, needs)) = slowest {
+            let end = self.store.log().positions().written_lsn();
+            field("standby_slowest", format_args!("{}", ShardId(id.0)));
+            field("standby_silent_s", format_args!("{}", now_ms.saturating_sub(needs.heard_ms) / 1000));
+            field("standby_backlog_bytes", format_args!("{}", end.since(Lsn(needs.lsn))));
+            field("standby_backlog_max_bytes", format_args!("{}", self.store.kept_for_standby().1));
+        }
+    }
+}
+
+fn one_line(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}

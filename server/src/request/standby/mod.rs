@@ -1,0 +1,59 @@
+//! HF.STANDBY, by which `holdfast standby` reads a source and writes its standby. Arguments and answers are
+//! the values of `storage/src/standby/format.rs`. The service decides everything; a master only makes sure
+//! that each change is atomic, and that one service at a time sends batches. Modules in layer order.
+
+/// A master's state, and the checks that all subcommands share.
+mod state;
+/// READ, COPY, KEEP and FORGET, at the source.
+mod source;
+/// CHANGE at either side; ATTACH, APPLY and FUNCTIONS at the standby.
+mod target;
+
+use std::sync::Arc;
+
+use holdfast_commands::context::DataContext;
+use holdfast_protocol::command_table::CommandId;
+use holdfast_protocol::command_table::arguments::{integer, is};
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+use holdfast_protocol::help;
+
+use self::state::{decoded, reply_with};
+use crate::admin::context::Next;
+use crate::client::audit::AuditedCommand;
+use crate::client::session::Session;
+use crate::node::Node;
+
+/// Runs a subcommand. `context` holds no slots.
+pub fn command(
+    node: &Arc<Node>,
+    session: &mut Session,
+    context: &mut DataContext<'_, '_>,
+) -> CommandResult<Next> {
+    let arguments = context.arguments;
+    // These give a client all data. They come many times a second, so a connection is logged once.
+    if (is(arguments[1], "READ") || is(arguments[1], "COPY"))
+        && !std::mem::replace(&mut session.is_standby, true)
+    {
+        AuditedCommand::new(CommandId::HfStandby.spec(), &arguments[..2], &session.info).log_done();
+    }
+    match (&arguments[1].to_ascii_lowercase()[..], &arguments[2..]) {
+        (b"help", []) => help::reply(&mut context.reply, arguments),
+        (b"state", []) => reply_with(&mut context.reply, &state::look(node, context.data, false)?),
+        (b"state", [full]) if is(full, "FULL") => {
+            reply_with(&mut context.reply, &state::look(node, context.data, true)?);
+        }
+        (b"read", [read]) => return source::read(node, session, decoded(read)?),
+        (b"copy", []) => return source::copy_more(node, session),
+        (b"copy", [slots]) => return source::copy(node, session, decoded(slots)?),
+        (b"keep", [from]) => return source::keep(node, session, decoded(from)?),
+        (b"forget", [standby]) => source::forget(node, context, standby)?,
+        (b"change", [from, to, steps]) => {
+            return target::change(node, session, context, &decoded(from)?, &decoded(to)?, steps);
+        }
+        (b"attach", []) => target::attach(node, session, context)?,
+        (b"apply", [number, steps]) => target::apply(node, session, context, integer(number)?, steps)?,
+        (b"functions", [number, dump]) => target::functions(node, session, context, integer(number)?, dump)?,
+        _ => return Err(CommandError::Syntax),
+    }
+    Ok(Next::Reply)
+}

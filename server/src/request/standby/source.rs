@@ -1,0 +1,272 @@
+//! The subcommands of HF.STANDBY at the source. They send only what is committed, and no client waits for
+//! them.
+
+use std::sync::Arc;
+
+use holdfast_commands::context::DataContext;
+use holdfast_ids::{Lsn, ShardId, SlotId};
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+use holdfast_protocol::resp::Protocol;
+use holdfast_storage::checkpoint::image_format::{Compression, ImageBuilder};
+use holdfast_storage::log::{LogHealth, ReadError};
+use holdfast_storage::slots::{MigrationPhase, Scratch, Slot};
+use holdfast_storage::standby::format::{Copied, Head, Id, Needs, Piece, Position, Read, Stretch};
+use holdfast_storage::standby::source::{self, keep_unsent, position_at};
+use holdfast_storage::standby::steps::{Notes, set_needs};
+use serde::Serialize;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+
+use super::state::{failed, led_slots, owns, reply_with, survey, text};
+use crate::admin::context::{Next, encoded};
+use crate::client::session::Session;
+use crate::node::Node;
+use crate::node::standby::STANDBYS_MAX;
+use crate::platform;
+use crate::psync::host::Host as _;
+use crate::psync::safe_lsn;
+use crate::request::import::under_locks;
+
+/// How long READ waits for new records, and COPY for images. An idle standby is this far behind.
+const WAIT_MS: u64 = 250;
+/// Polling intervals while the log has nothing new, and while its end is not committed.
+const IDLE_MS: u64 = 10;
+const COMMIT_MS: u64 = 2;
+/// About the most bytes in an answer. One answer travels in each round trip.
+const ANSWER_BYTES: usize = 8 << 20;
+/// What a standby needs is logged after this time, or after it has advanced by this many bytes.
+const NOTE_MS: u64 = 10_000;
+const NOTE_BYTES: u64 = 1 << 20;
+/// How long the highest fencing token is reused. Finding it takes a look at every slot.
+const TOKENS_MS: u64 = 2000;
+
+fn later<T: Serialize>(protocol: Protocol, work: impl Future<Output = CommandResult<T>> + 'static) -> Next {
+    Next::ReplyAfterWait(Box::pin(async move {
+        let result = work.await;
+        encoded(protocol, |reply| match result {
+            Ok(value) => reply_with(reply, &value),
+            Err(error) => reply.error(&error),
+        })
+    }))
+}
+
+fn thread_of(node: &Node) -> CommandResult<OwnedSemaphorePermit> {
+    let permit = node.standby.threads.clone().try_acquire_owned();
+    permit.map_err(|_| text("TRYAGAIN Too many standbys are being served"))
+}
+
+/// Runs work that may wait for a slot or a disk on another thread.
+async fn off_worker<T: Send + 'static>(
+    node: &Arc<Node>,
+    work: impl FnOnce(&Node) -> CommandResult<T> + Send + 'static,
+) -> CommandResult<T> {
+    let (permit, node) = (thread_of(node)?, node.clone());
+    let working = platform::spawn_blocking(move || {
+        let _permit = permit;
+        work(&node)
+    });
+    working.await.map_err(failed)?
+}
+
+/// Waits at most [`WAIT_MS`] until `is_over`.
+async fn wait(period_ms: u64, is_over: impl Fn() -> bool) {
+    let until_ms = platform::monotonic_ms() + WAIT_MS;
+    while !is_over() && platform::monotonic_ms() < until_ms {
+        platform::sleep_ms(period_ms).await;
+    }
+}
+
+/// Checks that what was read since `era` is still part of the shard's history.
+fn check_era(node: &Node, era: u64) -> CommandResult {
+    match node.store.log().positions().era() == era {
+        true => Ok(()),
+        false => Err(text("TRYAGAIN This node has another role now")),
+    }
+}
+
+/// HF.STANDBY READ read
+pub fn read(node: &Arc<Node>, session: &Session, read: Read) -> CommandResult<Next> {
+    let (node, has_slots) = (node.clone(), led_slots(node)?.count() > 0);
+    let (log, from) = (node.store.log().clone(), Lsn(read.from.lsn));
+    let (era, history) = (log.positions().era(), log.epoch_history());
+    let is_in_log = |position: Position| {
+        let lsn = Lsn(position.lsn);
+        // Only the newest epochs are remembered.
+        let is_forgotten = lsn < log.first_lsn() && history.first().is_some_and(|(_, first)| lsn <= *first);
+        lsn <= log.end().lsn && (is_forgotten || position_at(&history, lsn) == position)
+    };
+    let has_diverged = !is_in_log(read.from) || !is_in_log(read.furthest);
+    Ok(later(session.protocol, async move {
+        let gone = || Stretch::Gone(position_at(&history, safe_lsn(&*node).max(log.first_lsn())));
+        if has_diverged {
+            // Without slots there is no lease, so this node may have been replaced without knowing it.
+            return Ok(if has_slots { Stretch::Diverged } else { gone() });
+        }
+        wait(IDLE_MS, || !read.waits || log.positions().written_lsn() > from).await;
+        // In this order: with the lease, no other master had acknowledged anything by that time.
+        let (now_ms, slots, end) =
+            (platform::wall_clock_ms(), led_slots(&node)?, log.positions().written_lsn());
+        let (libraries_version, users_version) = (node.store.slots().system_version(), node.users.version());
+        wait(COMMIT_MS, || safe_lsn(&*node) >= end).await;
+        let up_to = safe_lsn(&*node).min(end);
+        let (chunks, tokens) = off_worker(&node, move |node| {
+            note_needs(node, read.standby, read.needed_lsn)?;
+            Ok((source::read(node.store.log(), from, up_to, ANSWER_BYTES as u64), highest_token(node)))
+        })
+        .await?;
+        check_era(&node, era)?;
+        let head = Head { now_ms, end_lsn: end.0, slots, tokens, libraries_version, users_version };
+        match chunks {
+            Ok(chunks) => Ok(Stretch::Records(head, chunks)),
+            Err(ReadError::TooOld { .. }) => Ok(gone()),
+            Err(error) => Err(failed(error)),
+        }
+    }))
+}
+
+fn highest_token(node: &Node) -> i64 {
+    let ((known, until_ms), now_ms) = (*node.standby.tokens.lock(), platform::monotonic_ms());
+    if now_ms < until_ms {
+        return known;
+    }
+    // A long command must not hold up the standby. The slot that it holds counts the next time.
+    let found = survey(node, &Default::default(), |id, look| node.store.slots().with_if_unlocked(id, look));
+    *node.standby.tokens.lock() = (known.max(found.tokens), now_ms + TOKENS_MS);
+    known.max(found.tokens)
+}
+
+/// Logs from where on the standby needs the log, so that all members of the shard keep it.
+fn note_needs(node: &Node, standby: Id, lsn: u64) -> CommandResult {
+    let (heard_ms, slot, known) =
+        (platform::wall_clock_ms(), [SlotId::default()], node.standby.notes.lock().clone());
+    let is_due = known.needs.get(&standby).is_none_or(|needs| {
+        heard_ms.abs_diff(needs.heard_ms) >= NOTE_MS || lsn < needs.lsn || lsn - needs.lsn >= NOTE_BYTES
+    });
+    // During a handover the log must not grow.
+    if !is_due || !node.accepts_writes() || node.store.log().health() != LogHealth::Good {
+        return Ok(());
+    }
+    let mut scratch = Scratch::default();
+    let mut data = node.store.lock(&slot, heard_ms, &mut scratch);
+    let mut notes = Notes::of(&data).map_err(failed)?;
+    notes.needs.insert(standby, Needs { lsn, heard_ms });
+    if notes.needs.len() > STANDBYS_MAX {
+        return Err(text(format!(
+            "ERR This cluster has {STANDBYS_MAX} standbys: HF.STANDBY FORGET removes one"
+        )));
+    }
+    // A late request of the former standby must not make a new standby keep log.
+    if notes.role.standing.takes_writes() {
+        set_needs(&mut data, standby, Some(Needs { lsn, heard_ms }));
+        *node.standby.notes.lock() = notes;
+    }
+    data.commit()
+        .and_then(|lsn| node.store.log().submit(lsn))
+        .map_err(|error| CommandError::misconf(&error))?;
+    node.keep_log_for_standbys();
+    Ok(())
+}
+
+/// HF.STANDBY FORGET cluster-id: keeps no more log for this standby. Answers whether it was known.
+pub fn forget(node: &Node, context: &mut DataContext<'_, '_>, standby: &[u8]) -> CommandResult {
+    let standby = String::from_utf8_lossy(standby).parse::<ShardId>().map_err(failed)?;
+    let was_known = under_locks(node, context.data, &[SlotId::default()], |data| {
+        set_needs(data, Id(standby.0), None);
+        Ok(data.has_changes())
+    })?;
+    context.reply.integer(was_known.into());
+    Ok(())
+}
+
+/// HF.STANDBY COPY slots: begins to make images of the first of these slots.
+pub fn copy(node: &Arc<Node>, session: &mut Session, slots: Vec<u16>) -> CommandResult<Next> {
+    let slots: Vec<SlotId> =
+        slots.into_iter().map(SlotId::new).collect::<Option<_>>().ok_or(CommandError::Syntax)?;
+    led_slots(node)?;
+    let (permit, making, (sender, made)) = (thread_of(node)?, node.clone(), mpsc::channel(1));
+    session.slot_copy = Some((node.store.log().positions().era(), Arc::new(made.into())));
+    platform::spawn_blocking(move || {
+        let _permit = permit;
+        make_images(&making, &slots, &|copied| {
+            holdfast_net::platform::block_on(sender.send(copied)).is_ok_and(|sent| sent.is_ok())
+        });
+    });
+    copy_more(node, session)
+}
+
+/// Hands images to `send` until they fill an answer. Only a larger slot takes several answers. `send` returns
+/// whether more is wanted. After an error the last answer is missing.
+fn make_images(node: &Node, slots: &[SlotId], send: &dyn Fn(Copied) -> bool) {
+    let (store, mut builder) = (&node.store, ImageBuilder::new(Compression::Lz4));
+    let (mut pieces, mut done, mut all_bytes, mut sent_bytes) = (Vec::new(), 0, 0, 0);
+    for &id in slots {
+        if all_bytes >= ANSWER_BYTES / 2 {
+            break;
+        }
+        done += 1;
+        // Under the slot's lock: a closed slot may belong to another shard already.
+        let look = |slot: &mut Slot| {
+            (slot.migration_phase() == MigrationPhase::None && owns(node, id)).then(|| {
+                (slot.next_token(store.log().epoch()), (!slot.holds_keys()).then(|| slot.newest_lsn().0))
+            })
+        };
+        let Some((token, empty_at_lsn)) = store.slots().with(id, look) else { continue };
+        let mut add = |chunks: Vec<u8>| {
+            all_bytes += chunks.len();
+            pieces.push(Piece::Image(chunks));
+            all_bytes - sent_bytes < ANSWER_BYTES || {
+                sent_bytes = all_bytes;
+                send(Copied { pieces: std::mem::take(&mut pieces), done: None })
+            }
+        };
+        if empty_at_lsn.is_none() && store.send_image(id, &mut builder, &mut add).is_err() {
+            return;
+        }
+        // If the slot has left meanwhile, the image may show it after its keys were deleted here.
+        if owns(node, id) {
+            pieces.push(Piece::End { slot: id.number(), token, empty_at_lsn });
+        }
+    }
+    send(Copied { pieces, done: Some(done) });
+}
+
+/// HF.STANDBY COPY: the next pieces, once the log that they reflect is committed.
+pub fn copy_more(node: &Arc<Node>, session: &Session) -> CommandResult<Next> {
+    let ((era, made), node) = (session.slot_copy.clone().ok_or(text("ERR No copy was begun"))?, node.clone());
+    Ok(later(session.protocol, async move {
+        let Some(next) = platform::within_ms(WAIT_MS, made.lock().await.recv()).await else {
+            return Ok(Copied::default());
+        };
+        let copied = next.ok_or(text("ERR The copy has ended, or the log has failed"))?;
+        let end = node.store.log().end().lsn;
+        node.store.log().submit(end).map_err(|error| CommandError::misconf(&error))?;
+        while safe_lsn(&*node) < end {
+            check_era(&node, era)?;
+            platform::sleep_ms(COMMIT_MS).await;
+        }
+        led_slots(&node)?;
+        check_era(&node, era).map(|()| copied)
+    }))
+}
+
+/// HF.STANDBY KEEP position: sets aside the writes from there on. Answers with the paths.
+pub fn keep(node: &Arc<Node>, session: &Session, from: Position) -> CommandResult<Next> {
+    if !node.store.slots().is_import_target() {
+        return Err(text("ERR This node takes writes"));
+    }
+    let node = node.clone();
+    Ok(later(session.protocol, async move {
+        off_worker(&node, move |node| {
+            let kept = keep_unsent(&node.store, from).map_err(failed)?;
+            let paths =
+                Vec::from_iter(kept.iter().map(|path| platform::absolute(path).display().to_string()));
+            if !paths.is_empty() {
+                tracing::warn!(
+                    kept = paths.join(" "),
+                    "writes that the other cluster lacks are quarantined: holdfast wal diff lists them"
+                );
+            }
+            Ok(paths)
+        })
+        .await
+    }))
+}

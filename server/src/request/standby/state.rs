@@ -1,0 +1,131 @@
+//! A master's state, and the checks that all subcommands of HF.STANDBY share.
+
+use holdfast_cluster::gossip::view::Owner;
+use holdfast_ids::{DatabaseId, SlotId, SlotRange};
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+use holdfast_protocol::resp::ReplyWriter;
+use holdfast_storage::MigrationNote;
+use holdfast_storage::slots::{LockedSlots, Slot};
+use holdfast_storage::standby::format::{self, Id, SlotList, State, Survey};
+use holdfast_storage::standby::source::position_at;
+use holdfast_storage::standby::steps::Notes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::node::Node;
+use crate::platform;
+use crate::psync::safe_lsn;
+
+/// A service that has sent nothing for this long may be replaced by another.
+const SILENCE_MS: u64 = 5000;
+
+pub fn text(text: impl Into<std::borrow::Cow<'static, str>>) -> CommandError {
+    CommandError::Text(text.into())
+}
+
+pub fn failed(error: impl std::fmt::Display) -> CommandError {
+    text(format!("ERR {error}"))
+}
+
+pub fn decoded<T: DeserializeOwned>(bytes: &[u8]) -> CommandResult<T> {
+    format::decode(bytes).map_err(failed)
+}
+
+pub fn reply_with(reply: &mut ReplyWriter<'_>, value: &impl Serialize) {
+    reply.bulk(&format::encode(value));
+}
+
+/// This node's slots, if no other node can be its shard's master. A shard without slots has no lease.
+///
+/// # Errors
+/// TRYAGAIN otherwise.
+pub fn led_slots(node: &Node) -> CommandResult<SlotList> {
+    let (store, shard) = (&node.store, node.store.shard_id());
+    let leads = !node.is_replica() && store.slots().are_open_to_commands() && store.is_complete();
+    let slots = match &node.cluster {
+        None => Some(SlotList::of(&SlotRange::fold(SlotId::all()))),
+        Some(cluster) => {
+            let view = cluster.view();
+            let own = view.shards.iter().find(|one| one.id == shard && !node.config.snapshot().witness);
+            own.filter(|own| own.slots.is_empty() || cluster.has_lease()).map(|own| SlotList::of(&own.slots))
+        }
+    };
+    slots.filter(|_| leads).ok_or(text("TRYAGAIN This node is not the master of its shard"))
+}
+
+/// Whether requests for the slot are routed to this node.
+pub fn owns(node: &Node, slot: SlotId) -> bool {
+    node.cluster.as_ref().is_none_or(|cluster| matches!(cluster.view().owner(slot), Owner::Me(_)))
+}
+
+/// Whether a service may be sending batches.
+pub fn is_attached(node: &Node) -> bool {
+    let attached = *node.standby.attached.lock();
+    attached.is_some_and(|attached| {
+        attached.era == node.store.log().positions().era()
+            && platform::monotonic_ms() < attached.heard_ms + SILENCE_MS
+            && node.clients.get(attached.client).is_some_and(|client| !client.has_left())
+    })
+}
+
+/// HF.STANDBY STATE [FULL]. The reply waits until the notes are committed. `request` holds no slots.
+pub fn look(node: &Node, request: &mut LockedSlots<'_>, is_full: bool) -> CommandResult<State> {
+    let Ok(slots) = led_slots(node) else { return Ok(identity(node)) };
+    let wanted: Vec<SlotId> = if is_full { SlotId::all().collect() } else { vec![SlotId::default()] };
+    if node.scripts.has_long_running() && !node.store.slots().are_unlocked(&wanted, false) {
+        return Err(CommandError::SlotClosed);
+    }
+    request.select(DatabaseId::SYSTEM);
+    let notes = request.visit(SlotId::default(), Notes::read).map_err(failed)?;
+    let survey =
+        is_full.then(|| survey(node, &slots, |id, look| node.store.slots().with(id, |slot| look(slot))));
+    Ok(State { survey, ..state(node, slots, notes) })
+}
+
+/// Looks at all slots, which `with` locks or holds.
+pub fn survey(node: &Node, own: &SlotList, with: impl Fn(SlotId, &mut dyn FnMut(&Slot))) -> Survey {
+    let (mut survey, mut own) = (Survey::default(), own.slots().peekable());
+    for id in SlotId::all() {
+        let is_own = own.next_if_eq(&id).is_some();
+        with(id, &mut |slot| {
+            survey.is_moving |= MigrationNote::of(slot.keyspace(DatabaseId::SYSTEM)).is_some();
+            survey.tokens = survey.tokens.max(slot.next_token(node.store.log().epoch()));
+            let of_clients =
+                slot.databases().filter(|(database, _)| is_own && *database != DatabaseId::SYSTEM);
+            survey.keys += of_clients.map(|(_, keys)| keys.len() as u64).sum::<u64>();
+        });
+    }
+    survey
+}
+
+fn identity(node: &Node) -> State {
+    let Some(cluster) = &node.cluster else {
+        let own = Id(node.store.shard_id().0);
+        return State { cluster: own, shards: vec![own], ..State::default() };
+    };
+    let view = cluster.view();
+    let (cluster, shards) = (Id(view.registry.cluster.0), view.shards.iter().map(|shard| Id(shard.id.0)));
+    State { cluster, registry_version: view.registry.version, shards: shards.collect(), ..State::default() }
+}
+
+/// The state of a master with these slots and notes.
+pub fn state(node: &Node, slots: SlotList, Notes { role, opened, progress, .. }: Notes) -> State {
+    let (log, history) = (node.store.log(), node.store.log().epoch_history());
+    let has_keys = |number: &u8| node.store.slots().counts_of(DatabaseId(*number)).0 > 0;
+    State {
+        leads: true,
+        shard: Id(node.store.shard_id().0),
+        slots,
+        databases: node.databases.count,
+        highest_database: (0..DatabaseId::PARTS.0).rfind(has_keys).unwrap_or(0),
+        first: position_at(&history, log.first_lsn()),
+        safe: position_at(&history, safe_lsn(node).max(log.first_lsn())),
+        end: position_at(&history, log.end().lsn),
+        now_ms: platform::wall_clock_ms(),
+        role,
+        opened,
+        progress,
+        is_attached: is_attached(node),
+        ..identity(node)
+    }
+}

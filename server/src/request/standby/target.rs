@@ -1,0 +1,227 @@
+//! The subcommands of HF.STANDBY that change a master: its role, and the data of a standby.
+
+use std::sync::Arc;
+
+use holdfast_commands::context::DataContext;
+use holdfast_ids::SlotId;
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+use holdfast_protocol::resp::ReplyWriter;
+use holdfast_storage::log::{LogHealth, ReplyPoint};
+use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::standby::format::{Needs, Opened, Phase, Role, State, Step};
+use holdfast_storage::standby::source::position_at;
+use holdfast_storage::standby::steps::{self, Notes};
+
+use super::state::{failed, is_attached, led_slots, reply_with, state, survey, text};
+use crate::admin::context::{Next, encoded};
+use crate::admin::wait::when_durable;
+use crate::blocking::Answer;
+use crate::client::session::Session;
+use crate::node::Node;
+use crate::node::standby::Attached;
+use crate::request::import::{libraries, under_locks};
+use crate::{platform, scripting};
+
+/// Upper bound for the fencing tokens of a role, which leaves them room to grow without overflow.
+const TOKENS_MAX: i64 = 1 << 62;
+/// A standby may exceed `maxmemory` by this fraction of it. Its source may be just at the same limit.
+const MEMORY_MARGIN: u64 = 4;
+/// A batch that has only the progress is shorter than this.
+const REPORT_BYTES_MAX: usize = 16 << 10;
+
+/// As [`under_locks`], but all or nothing, and not while writes are held back: during a handover the log must
+/// not grow.
+fn atomically<T>(
+    node: &Node,
+    request: &LockedSlots<'_>,
+    slots: &[SlotId],
+    work: impl FnOnce(&mut LockedSlots<'_>, Notes) -> CommandResult<T>,
+) -> CommandResult<T> {
+    if node.pause.wait_if_held(true, platform::wall_clock_ms()).is_some() {
+        return Err(text("TRYAGAIN This node holds writes back"));
+    }
+    under_locks(node, request, slots, |data| {
+        let done = work(data, Notes::of(data).map_err(failed)?);
+        if done.is_err() && data.has_changes() {
+            let _long = node.scripts.begin_long_work();
+            if let Err(error) = node.store.roll_back(data) {
+                tracing::error!(%error, "a batch of the standby cannot be rolled back: its first changes stay");
+                // Without its notes the standby copies every slot again.
+                let mut reset = Vec::new();
+                Step::Reset.push(&mut reset, 0, &[]);
+                steps::apply(data, &reset).map_err(failed)?;
+            }
+        }
+        *node.standby.notes.lock() = Notes::of(data).map_err(failed)?;
+        done
+    })
+}
+
+/// Checks that the role may change like this, as far as this master's own data decide it.
+fn check_change(node: &Node, data: &mut LockedSlots<'_>, from: &Role, to: &Role) -> CommandResult {
+    let (was, is) = (from.standing, to.standing);
+    let begins_to_follow = is.phase == Phase::Following && was.phase != Phase::Following;
+    let begins_to_switch = is.phase == Phase::Open && is.is_switching;
+    if !(0..=TOKENS_MAX).contains(&to.tokens) {
+        Err(text("ERR no fencing token has this value"))
+    } else if was.takes_writes() && data.is_import_target() {
+        Err(text("ERR This node is the target of holdfast import: switch or cancel that first"))
+    } else if (begins_to_follow || begins_to_switch) && data.has_moving() {
+        Err(text("TRYAGAIN Slots are moving"))
+    } else if begins_to_follow
+        && was.takes_writes()
+        && (node.store.slots().key_count() > 0 || !libraries(data).is_empty())
+    {
+        Err(text("ERR This node is not empty: it has keys or functions"))
+    } else {
+        Ok(())
+    }
+}
+
+/// HF.STANDBY CHANGE from to steps: if the role is `from`, sets it to `to` and applies the steps. Answers
+/// with the state once the change is on this node's disk.
+pub fn change(
+    node: &Arc<Node>,
+    session: &Session,
+    context: &mut DataContext<'_, '_>,
+    from: &Role,
+    to: &Role,
+    batch: &[u8],
+) -> CommandResult<Next> {
+    let (log, (was, is)) = (node.store.log(), (from.standing, to.standing));
+    let all: Vec<SlotId> = SlotId::all().collect();
+    let (era, slots, survey) = atomically(node, context.data, &all, |data, notes| {
+        let slots = led_slots(node)?;
+        if notes.role != *from {
+            return Err(text("STALE This node has another role now"));
+        }
+        check_change(node, data, from, to)?;
+        if is.phase == Phase::Open && is.term > was.term {
+            let position = position_at(&log.epoch_history(), log.end().lsn);
+            steps::open(data, &Opened { position, slots: slots.clone() }, to.tokens);
+            // After a switch the old source continues from here. After a promotion it is copied anew.
+            let needs = Needs { lsn: position.lsn, heard_ms: data.now_ms() };
+            steps::set_needs(data, to.peer, (is.switch == is.term).then_some(needs));
+        }
+        steps::apply(data, batch).map_err(failed)?;
+        steps::set_role(data, to);
+        // What the attached service knows of the notes is outdated.
+        node.standby.attached.lock().take_if(|_| is.phase != was.phase || !batch.is_empty());
+        let survey = survey(node, &slots, |id, look| look(data.slot(id)));
+        Ok((data.era(), slots, survey))
+    })?;
+    node.keep_log_for_standbys();
+    if was != is {
+        tracing::warn!(from = ?was, to = ?is, peer = to.peer_name, "this shard's role in its pair of clusters has changed");
+    }
+    if was.phase == Phase::Open && is.phase != Phase::Open {
+        // These clients would wait here for ever. The others get READONLY when they write.
+        let mut waiting = node.clients.all();
+        waiting.retain(|client| client.is_subscriber() || client.blocked.lock().is_some());
+        waiting.iter().for_each(|client| client.kill());
+    }
+    let notes = node.standby.notes.lock().clone();
+    let answer = State { survey: Some(survey), ..state(node, slots, notes) };
+    let (point, protocol) = (ReplyPoint { lsn: log.end().lsn, era }, session.protocol);
+    let durable =
+        when_durable(node.clone(), point, protocol, encoded(protocol, |reply| reply_with(reply, &answer)));
+    Ok(Next::AnswerLater(Box::pin(async move { Answer { bytes: durable.await, point } })))
+}
+
+fn check_following(notes: &Notes) -> CommandResult {
+    match notes.role.standing.phase {
+        Phase::Following => Ok(()),
+        Phase::Open | Phase::Fenced => Err(text("STALE This node is no standby")),
+    }
+}
+
+/// HF.STANDBY ATTACH: only this connection may send batches from now on. Answers with the state.
+pub fn attach(node: &Node, session: &Session, context: &mut DataContext<'_, '_>) -> CommandResult {
+    let answer = atomically(node, context.data, &[SlotId::default()], |data, notes| {
+        check_following(&notes)?;
+        let (slots, slot_states) = (led_slots(node)?, steps::slot_states(data).map_err(failed)?);
+        if is_attached(node) {
+            return Err(text("BUSY Another holdfast standby follow is attached"));
+        }
+        let (client, heard_ms) = (session.info.id, platform::monotonic_ms());
+        *node.standby.attached.lock() = Some(Attached { client, era: data.era(), next_batch: 0, heard_ms });
+        Ok(State { slot_states, ..state(node, slots, notes) })
+    })?;
+    reply_with(&mut context.reply, &answer);
+    Ok(())
+}
+
+/// Runs `work` if the batch with this number is the next one of the attached connection. Batches are
+/// pipelined, so none may be applied after one that has failed.
+fn as_next_batch(
+    node: &Node,
+    session: &Session,
+    request: &LockedSlots<'_>,
+    (number, slots): (i64, &[SlotId]),
+    work: impl FnOnce(&mut LockedSlots<'_>) -> CommandResult<i64>,
+) -> CommandResult {
+    atomically(node, request, slots, |data, notes| {
+        check_following(&notes)?;
+        let due = node.standby.attached.lock().filter(|attached| {
+            (attached.client, attached.era, attached.next_batch) == (session.info.id, data.era(), number)
+        });
+        let due = due.ok_or(text("STALE This connection is not attached, or a batch is missing"))?;
+        let next_batch = work(data)?;
+        *node.standby.attached.lock() =
+            Some(Attached { next_batch, heard_ms: platform::monotonic_ms(), ..due });
+        Ok(())
+    })
+}
+
+/// HF.STANDBY APPLY number steps
+pub fn apply(
+    node: &Node,
+    session: &Session,
+    context: &mut DataContext<'_, '_>,
+    number: i64,
+    batch: &[u8],
+) -> CommandResult {
+    let (slots, limit) = (steps::slots_of(batch).map_err(failed)?, node.config.snapshot().maxmemory);
+    if !node.store.log().has_space_for(batch.len() as u64) || node.store.must_writes_wait() {
+        return Err(CommandError::misconf(&LogHealth::NoSpace));
+    }
+    // The service must still be able to store its report.
+    let adds_data = slots.len() > 1 || batch.len() > REPORT_BYTES_MAX;
+    if adds_data
+        && limit > 0
+        && node.store.slots().memory_bytes() > limit.saturating_add(limit / MEMORY_MARGIN)
+    {
+        return Err(text("OOM The standby's keys do not fit into its maxmemory: raise it"));
+    }
+    as_next_batch(node, session, context.data, (number, &slots), |data| {
+        steps::apply(data, batch).map_err(|error| text(format!("DIFFERS {error}")))?;
+        Ok(number + 1)
+    })?;
+    context.reply.ok();
+    Ok(())
+}
+
+/// HF.STANDBY FUNCTIONS number dump: replaces all libraries. Repeating it is harmless.
+pub fn functions(
+    node: &Arc<Node>,
+    session: &Session,
+    context: &mut DataContext<'_, '_>,
+    number: i64,
+    dump: &[u8],
+) -> CommandResult {
+    let batch = (number, &[SlotId::default()][..]);
+    as_next_batch(node, session, context.data, batch, |_| Ok(number))?;
+    scripting::functions::refresh(node);
+    let mut ignored = Vec::new();
+    let mut inner = DataContext {
+        arguments: &[b"FUNCTION", b"RESTORE", dump, b"FLUSH"],
+        data: context.data,
+        reply: ReplyWriter::new(&mut ignored, session.protocol),
+        rng: context.rng,
+        databases: node.databases,
+    };
+    scripting::functions::manage(node, None, &mut inner)?;
+    as_next_batch(node, session, context.data, batch, |_| Ok(number + 1))?;
+    context.reply.ok();
+    Ok(())
+}

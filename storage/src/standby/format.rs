@@ -1,0 +1,472 @@
+//! FORMAT: the notes of a source and its standby, and what HF.STANDBY exchanges with `holdfast standby`.
+//! The notes are in slot 0 of the system's database, so they are logged and replicated with the data.
+//!
+//! ```text
+//! value    = version u8 = 1 | MessagePack, a struct as an array of its fields
+//! items    = (kind u8 | slot u16 | length u32 | bytes)…      little endian
+//! records  = items; kind is the record's flags, bytes are its body, slot is 65535 unless it has mutations
+//! steps    = items; kind is a `Step`
+//!
+//! :standby role            string: Role
+//! :standby opened          string: Opened
+//! :standby needs           hash at the source: a standby's cluster id → Needs
+//! :standby progress        string at the standby: Progress
+//! :standby slots           hash at the standby: slot, as a decimal number → SlotState
+//! :standby staged SLOT ID  list at the standby: pieces of steps that are applied later, all at once
+//! ```
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use holdfast_ids::{ShardId, SlotId, SlotRange};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+const VERSION: u8 = 1;
+/// Bytes in front of an item.
+const ITEM_HEAD_BYTES: usize = 7;
+/// The slot of a record that has no mutations.
+pub const NO_SLOT: u16 = u16::MAX;
+
+/// The bytes are damaged, or a newer version has written them.
+#[derive(Debug, thiserror::Error)]
+#[error("the standby's data have an unknown format: use the same version of holdfast on both sides")]
+pub struct UnknownFormat;
+
+/// Encodes a value of this module.
+pub fn encode(value: &impl Serialize) -> Vec<u8> {
+    let mut bytes = vec![VERSION];
+    rmp_serde::encode::write(&mut bytes, value).expect("writing to memory cannot fail");
+    bytes
+}
+
+/// Decodes what [`encode`] has returned.
+///
+/// # Errors
+/// When the bytes are not such a value.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, UnknownFormat> {
+    match bytes.split_first() {
+        Some((&VERSION, rest)) => rmp_serde::from_slice(rest).map_err(|_| UnknownFormat),
+        _ => Err(UnknownFormat),
+    }
+}
+
+/// Appends an item whose bytes are the concatenation of `parts`. They must be shorter than 4 GiB.
+pub fn push_item(out: &mut Vec<u8>, kind: u8, slot: u16, parts: &[&[u8]]) {
+    let length: usize = parts.iter().map(|part| part.len()).sum();
+    let ([low, high], [a, b, c, d]) = (slot.to_le_bytes(), (length as u32).to_le_bytes());
+    out.extend_from_slice(&[kind, low, high, a, b, c, d]);
+    parts.iter().for_each(|part| out.extend_from_slice(part));
+}
+
+/// Takes the first item from `bytes`: its kind, its slot and its bytes.
+///
+/// # Errors
+/// When `bytes` end before the item does.
+pub fn take_item<'b>(bytes: &mut &'b [u8]) -> Result<(u8, u16, &'b [u8]), UnknownFormat> {
+    let (&[kind, low, high, a, b, c, d], rest) =
+        bytes.split_first_chunk::<ITEM_HEAD_BYTES>().ok_or(UnknownFormat)?;
+    let item;
+    (item, *bytes) = rest.split_at_checked(u32::from_le_bytes([a, b, c, d]) as usize).ok_or(UnknownFormat)?;
+    Ok((kind, u16::from_le_bytes([low, high]), item))
+}
+
+/// What a master of the standby does with an item of a batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Step {
+    /// Applies a record's body to the slot, except for its changes of the system's database.
+    Apply = 0,
+    /// Deletes the slot's keys.
+    Flush = 1,
+    /// Appends to the steps that are staged for the slot. The item begins with the [`Id`] of their shard.
+    Stage = 2,
+    /// Applies the steps that are staged for the slot and this [`Id`], and deletes them.
+    Unstage = 3,
+    /// Deletes these staged steps.
+    Discard = 4,
+    /// Stores the [`SlotState`].
+    SetSlot = 5,
+    /// Stores the [`Progress`].
+    SetProgress = 6,
+    /// Deletes all notes but the [`Role`].
+    Reset = 7,
+}
+
+impl Step {
+    /// The step with this number.
+    pub fn of(kind: u8) -> Option<Self> {
+        use Step::*;
+        [Apply, Flush, Stage, Unstage, Discard, SetSlot, SetProgress, Reset].get(usize::from(kind)).copied()
+    }
+
+    /// Appends this step to a batch.
+    pub fn push(self, steps: &mut Vec<u8>, slot: u16, parts: &[&[u8]]) {
+        push_item(steps, self as u8, slot, parts);
+    }
+}
+
+/// The id of a shard or of a cluster. People see its first eight digits.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug, Serialize, Deserialize)]
+pub struct Id(#[serde(with = "serde_bytes")] pub [u8; 20]);
+
+impl fmt::Display for Id {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&ShardId(self.0).to_string()[..8])
+    }
+}
+
+/// A position in a shard's log. The same LSN means the same records only with the same epoch.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug, Serialize, Deserialize)]
+pub struct Position {
+    /// Where the next record begins.
+    pub lsn: u64,
+    /// The epoch of the record before it.
+    pub epoch: u64,
+}
+
+/// Slots, as the first and the last of each range.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct SlotList(Vec<(u16, u16)>);
+
+impl SlotList {
+    /// These ranges.
+    pub fn of(ranges: &[SlotRange]) -> Self {
+        Self(ranges.iter().map(|range| (range.first.number(), range.last.number())).collect())
+    }
+
+    /// The slots, in order.
+    pub fn slots(&self) -> impl Iterator<Item = SlotId> + '_ {
+        self.0.iter().flat_map(|&(first, last)| (first..=last).map_while(SlotId::new))
+    }
+
+    /// Number of slots.
+    pub fn count(&self) -> usize {
+        self.0.iter().map(|&(first, last)| (first..=last).len()).sum()
+    }
+
+    /// The first slot's number; `None` without slots.
+    pub fn first(&self) -> Option<u16> {
+        self.0.first().map(|range| range.0)
+    }
+}
+
+/// Whether a master's cluster takes writes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize)]
+pub enum Phase {
+    /// It does, except during a switch.
+    #[default]
+    Open,
+    /// It is a standby.
+    Following,
+    /// The other cluster was promoted. This one may have writes that the other lacks.
+    Fenced,
+}
+
+/// The part of a [`Role`] that decides who may write (`tools/src/standby/rules.rs`).
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize)]
+pub struct Standing {
+    /// Whether the cluster takes writes.
+    pub phase: Phase,
+    /// Identifies the newest switch or promotion that this master knows of. A later one has a higher term.
+    pub term: u64,
+    /// The term of the newest switch that was begun.
+    pub switch: u64,
+    /// That switch is undecided, as far as this master knows.
+    pub is_switching: bool,
+}
+
+impl Standing {
+    /// Whether clients may write.
+    pub fn takes_writes(self) -> bool {
+        self.phase == Phase::Open && !self.is_switching
+    }
+}
+
+/// A master's role in a pair of clusters. It changes only by compare-and-set.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Role {
+    /// Whether it takes writes.
+    pub standing: Standing,
+    /// The other cluster; zeros for none.
+    pub peer: Id,
+    /// The other cluster, as the operator has named it.
+    pub peer_name: String,
+    /// When the master opens, its fencing tokens are raised above this.
+    pub tokens: i64,
+    /// At the standby's first master: the operator's request for a switch.
+    pub asked: Option<Asked>,
+    /// At that master: the service's answer to the last request.
+    pub answer: String,
+    /// At the standby's first master: the users that were copied, and so are deleted with the source's.
+    pub users: Vec<String>,
+    /// Where the writes that only this master has are kept; empty if there are none. `None`: not looked at.
+    pub kept: Option<String>,
+}
+
+/// A request for a switch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Asked {
+    /// It is void after this time of the master's clock, ms since 1970.
+    pub until_ms: u64,
+    /// The switch may stop writes for this many ms.
+    pub pause_ms: u64,
+}
+
+/// The moment at which a master was opened by a switch or a promotion.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Opened {
+    /// The end of its log.
+    pub position: Position,
+    /// Its slots.
+    pub slots: SlotList,
+}
+
+/// What a standby still needs of a shard's log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Needs {
+    /// The log from this LSN on.
+    pub lsn: u64,
+    /// When the standby said so, ms since 1970.
+    pub heard_ms: u64,
+}
+
+/// How far one master of the standby has one shard of the source.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct ShardProgress {
+    /// It has applied the log up to here.
+    pub position: Position,
+    /// It has every write that the shard acknowledged before this time, by the source's clock, in ms since
+    /// 1970. 0 until the first copy is complete.
+    pub moment_ms: u64,
+    /// Bytes of log after `position`, when the shard was last heard.
+    pub behind_bytes: u64,
+    /// Number of slots that it has from this shard.
+    pub slots: u16,
+}
+
+/// How far one master of the standby is.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Progress {
+    /// By shard of the source.
+    pub shards: BTreeMap<Id, ShardProgress>,
+    /// Number of its slots that were never copied.
+    pub uncopied: u16,
+    /// The highest fencing token that the source is known to have reached.
+    pub tokens: i64,
+    /// The addresses of the source's nodes.
+    pub addresses: Vec<String>,
+    /// Why it does not advance; empty if nothing is wrong.
+    pub trouble: String,
+    /// When this was stored, by the master's own clock, in ms since 1970.
+    pub heard_ms: u64,
+}
+
+impl Progress {
+    /// It has every write that the source acknowledged before this time; `None` during the first copy.
+    pub fn moment_ms(&self) -> Option<u64> {
+        let moments = self.shards.values().filter(|shard| shard.slots > 0).map(|shard| shard.moment_ms);
+        moments.min().filter(|ms| *ms > 0 && self.uncopied == 0)
+    }
+
+    /// The age of [`Self::moment_ms`]. It also grows when the source's clock is ahead and nothing arrives.
+    pub fn behind_ms(&self, now_ms: u64) -> Option<u64> {
+        Some(now_ms.saturating_sub(self.moment_ms()?.min(self.heard_ms)))
+    }
+
+    /// Bytes of the source's logs that it had not applied when the source was last heard.
+    pub fn behind_bytes(&self) -> u64 {
+        self.shards.values().fold(0, |sum, shard| sum.saturating_add(shard.behind_bytes))
+    }
+}
+
+/// The shard whose records a slot of the standby follows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Origin {
+    /// The shard.
+    pub shard: Id,
+    /// The slot's image has that shard's records below this LSN.
+    pub image_lsn: u64,
+    /// A fencing token of the slot from the time of its image or its migration. Tokens grow from owner to
+    /// owner, so they order the migrations in the logs of different shards.
+    pub token: i64,
+    /// The shard's further records do not continue these data: the slot has left it, or log was lost.
+    pub has_ended: bool,
+}
+
+/// Where the data of a slot of the standby come from.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct SlotState {
+    /// `None`: the slot was never copied.
+    pub origin: Option<Origin>,
+    /// The shards to which it is migrating, and whose data are staged; with [`Origin::token`] once they
+    /// are nearly whole.
+    pub arriving: BTreeMap<Id, Option<i64>>,
+}
+
+/// What only a look at all slots of a master shows.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Survey {
+    /// Number of keys in its slots.
+    pub keys: u64,
+    /// Its highest next fencing token.
+    pub tokens: i64,
+    /// A slot is migrating from or to it.
+    pub is_moving: bool,
+}
+
+/// A node's answer to HF.STANDBY STATE, ATTACH and CHANGE.
+#[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
+pub struct State {
+    /// Its cluster; zeros while it has none.
+    pub cluster: Id,
+    /// Changes when the members of its cluster do.
+    pub registry_version: u64,
+    /// It serves as the master of its shard. The fields below are set only then.
+    pub leads: bool,
+    /// Its shard.
+    pub shard: Id,
+    /// All shards of its cluster.
+    pub shards: Vec<Id>,
+    /// Its slots.
+    pub slots: SlotList,
+    /// Number of databases that its clients can select.
+    pub databases: u16,
+    /// Number of the highest database that has keys.
+    pub highest_database: u8,
+    /// Where its log begins.
+    pub first: Position,
+    /// Up to here its log can be read.
+    pub safe: Position,
+    /// Where its log ends.
+    pub end: Position,
+    /// Its wall clock, ms since 1970.
+    pub now_ms: u64,
+    /// Its role.
+    pub role: Role,
+    /// When it was opened.
+    pub opened: Option<Opened>,
+    /// How far it has followed.
+    pub progress: Progress,
+    /// A service is sending it batches.
+    pub is_attached: bool,
+    /// In the answers to STATE FULL and CHANGE.
+    pub survey: Option<Survey>,
+    /// In the answer to ATTACH.
+    pub slot_states: BTreeMap<u16, SlotState>,
+}
+
+/// The argument of HF.STANDBY READ.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Read {
+    /// The standby's cluster.
+    pub standby: Id,
+    /// Where to begin.
+    pub from: Position,
+    /// The furthest position that a master of the standby has. It must be in the log, too.
+    pub furthest: Position,
+    /// The log from this LSN on must be kept.
+    pub needed_lsn: u64,
+    /// Whether to wait a moment if there are no new records.
+    pub waits: bool,
+}
+
+/// Consecutive records.
+#[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
+pub struct Chunk {
+    /// The records. Without their headers they are shorter than in the log.
+    #[serde(with = "serde_bytes")]
+    pub records: Vec<u8>,
+    /// Where they end.
+    pub to: Position,
+    /// The time of the last one, ms since 1970.
+    pub last_ms: u64,
+    /// The last group continues in the next chunk.
+    pub is_open: bool,
+}
+
+/// A shard of the source at one moment.
+#[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
+pub struct Head {
+    /// The moment, ms since 1970.
+    pub now_ms: u64,
+    /// All acknowledged writes were below this LSN.
+    pub end_lsn: u64,
+    /// Its slots.
+    pub slots: SlotList,
+    /// Its highest next fencing token, as of a few seconds before.
+    pub tokens: i64,
+    /// Changes with its function libraries, on this node.
+    pub libraries_version: u64,
+    /// Changes with the users, on this node.
+    pub users_version: u64,
+}
+
+/// The answer to HF.STANDBY READ.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Stretch {
+    /// Committed records; there may be none.
+    Records(Head, Vec<Chunk>),
+    /// The log does not go back so far. It can be read from this position on.
+    Gone(Position),
+    /// The standby has records that this log lacks.
+    Diverged,
+}
+
+/// A part of the answer to HF.STANDBY COPY.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Piece {
+    /// Chunks of a slot's image. The image may begin anew.
+    Image(#[serde(with = "serde_bytes")] Vec<u8>),
+    /// The slot is complete.
+    End {
+        /// The slot.
+        slot: u16,
+        /// See [`Origin::token`].
+        token: i64,
+        /// Set if the slot is empty, and so had no image: see [`Origin::image_lsn`].
+        empty_at_lsn: Option<u64>,
+    },
+}
+
+/// The answer to HF.STANDBY COPY.
+#[derive(Default, Debug, Serialize, Deserialize)]
+pub struct Copied {
+    /// Images. A slot that the shard does not serve gets no [`Piece::End`].
+    pub pieces: Vec<Piece>,
+    /// How many of the wanted slots were dealt with; `None`: more pieces follow.
+    pub done: Option<usize>,
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_test_support::samples;
+
+    use super::*;
+
+    #[test]
+    fn notes_and_steps_have_the_bytes_of_the_samples() {
+        let (id, position) = (Id([7; 20]), Position { lsn: 900, epoch: 3 });
+        let standing = Standing { phase: Phase::Fenced, term: 5, switch: 4, is_switching: true };
+        let (peer_name, kept, users) = ("a:1".into(), Some("/d".into()), vec!["app".into()]);
+        let asked = Some(Asked { until_ms: 3, pause_ms: 2 });
+        let role = Role { standing, peer: id, peer_name, tokens: 9, asked, answer: "no".into(), users, kept };
+        let shards = [(id, ShardProgress { position, moment_ms: 8, behind_bytes: 6, slots: 1 })].into();
+        let (addresses, trouble) = (vec!["a:1".into()], "cut".into());
+        let progress = Progress { shards, uncopied: 2, tokens: 9, addresses, trouble, heard_ms: 10 };
+        let origin = Some(Origin { shard: id, image_lsn: 800, token: 9, has_ended: true });
+        let slot = SlotState { origin, arriving: [(id, Some(11))].into() };
+        let mut steps = Vec::new();
+        (0..).map_while(Step::of).for_each(|step| step.push(&mut steps, 0x102, &[b"a", b"b"]));
+        let written = [
+            ("role", encode(&role)),
+            ("opened", encode(&Opened { position, slots: SlotList(vec![(1, 5)]) })),
+            ("needs", encode(&Needs { lsn: 900, heard_ms: 10 })),
+            ("progress", encode(&progress)),
+            ("slot", encode(&slot)),
+            ("steps", steps),
+        ];
+        samples::check("standby", &written.map(|(name, bytes)| (name.to_owned(), bytes)));
+        assert_eq!(decode::<Role>(&encode(&role)).unwrap(), role);
+        assert!(decode::<Role>(&[&[VERSION + 1], &encode(&role)[1..]].concat()).is_err());
+    }
+}

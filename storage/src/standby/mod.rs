@@ -1,0 +1,10 @@
+//! The storage side of a standby: a second cluster that applies this one's log. `holdfast standby follow`
+//! reads each shard of the source, and sends steps to the masters of the standby
+//! (`docs/design/decisions/0023-the-standby.md`). Modules in layer order, lowest first.
+
+/// FORMAT: the notes of source and standby, and what they exchange with the service.
+pub mod format;
+/// Reads and writes the notes, and applies steps.
+pub mod steps;
+/// Reads the log for a standby, and keeps what a standby never received.
+pub mod source;

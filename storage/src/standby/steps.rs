@@ -1,0 +1,292 @@
+//! Reads and writes the notes of [`super::format`], and applies steps. All functions that take
+//! [`LockedSlots`] need slot 0 among them.
+
+use std::collections::BTreeMap;
+
+use holdfast_ids::{DatabaseId, ShardId, SlotId};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::format::{
+    Id, Needs, Opened, Phase, Progress, Role, SlotState, Step, UnknownFormat, decode, encode, take_item,
+};
+use crate::keyspace::Keyspace;
+use crate::migration::{MigrationError, apply_body};
+use crate::mutation::{DecodeError, DeleteReason, Expiry, ListEnd, Mutation, SmallList, decode_body};
+use crate::slots::LockedSlots;
+use crate::slots::notes::{ARRIVAL_TOKEN, IMPORT_NOTE, MOVING, MigrationNote, STANDBY_MARK};
+use crate::types::ValueRef;
+
+const PREFIX: &[u8] = b":standby ";
+const ROLE: &[u8] = b":standby role";
+const OPENED: &[u8] = b":standby opened";
+const NEEDS: &[u8] = b":standby needs";
+const PROGRESS: &[u8] = b":standby progress";
+const SLOTS: &[u8] = b":standby slots";
+const STAGED: &str = ":standby staged ";
+/// A batch that is too long for one request is staged, and may itself apply what is staged for a slot.
+const UNSTAGE_DEPTH_MAX: usize = 2;
+
+/// Why steps were not applied.
+#[derive(Debug, thiserror::Error)]
+pub enum StepError {
+    /// They cannot be read.
+    #[error(transparent)]
+    Format(#[from] UnknownFormat),
+    /// A record cannot be read, or contradicts the slot's data.
+    #[error(transparent)]
+    Record(#[from] MigrationError),
+}
+
+/// A shard's notes, except for those of single slots.
+#[derive(Clone, Default, Debug)]
+pub struct Notes {
+    /// Its role.
+    pub role: Role,
+    /// When it was opened.
+    pub opened: Option<Opened>,
+    /// How far it has followed.
+    pub progress: Progress,
+    /// What its standbys need, by their clusters.
+    pub needs: BTreeMap<Id, Needs>,
+}
+
+fn string<T: DeserializeOwned>(notes: &Keyspace, key: &[u8]) -> Result<Option<T>, UnknownFormat> {
+    let Some(ValueRef::String(value)) = notes.peek(key, 0) else { return Ok(None) };
+    decode(value.bytes(&mut itoa::Buffer::new())).map(Some)
+}
+
+fn hash<K: Ord, T: DeserializeOwned>(
+    notes: &Keyspace,
+    key: &[u8],
+    name: impl Fn(&[u8]) -> Option<K>,
+) -> Result<BTreeMap<K, T>, UnknownFormat> {
+    let Some(ValueRef::Hash(hash)) = notes.peek(key, 0) else { return Ok(BTreeMap::new()) };
+    hash.iter().map(|(field, value)| Ok((name(field).ok_or(UnknownFormat)?, decode(value)?))).collect()
+}
+
+impl Notes {
+    /// Reads them from slot 0's keys in the system's database.
+    ///
+    /// # Errors
+    /// When a newer version has written them.
+    pub fn read(notes: &Keyspace) -> Result<Self, UnknownFormat> {
+        Ok(Self {
+            role: string(notes, ROLE)?.unwrap_or_default(),
+            opened: string(notes, OPENED)?,
+            progress: string(notes, PROGRESS)?.unwrap_or_default(),
+            needs: hash(notes, NEEDS, |field| field.try_into().ok().map(Id))?,
+        })
+    }
+
+    /// As [`Self::read`], under the lock of slot 0.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn of(data: &LockedSlots<'_>) -> Result<Self, UnknownFormat> {
+        Self::read(data.notes(SlotId::default()))
+    }
+}
+
+/// The states of the slots, by their numbers.
+///
+/// # Errors
+/// When a newer version has written them.
+pub fn slot_states(data: &LockedSlots<'_>) -> Result<BTreeMap<u16, SlotState>, UnknownFormat> {
+    hash(data.notes(SlotId::default()), SLOTS, |field| str::from_utf8(field).ok()?.parse().ok())
+}
+
+fn note(data: &mut LockedSlots<'_>, mutation: &Mutation<'_>) {
+    data.select(DatabaseId::SYSTEM);
+    data.mutate_in(SlotId::default(), mutation);
+}
+
+fn set(data: &mut LockedSlots<'_>, key: &[u8], value: &impl Serialize) {
+    note(data, &Mutation::SetString { key: key.into(), value: encode(value).into(), expiry: Expiry::Clear });
+}
+
+fn set_field(data: &mut LockedSlots<'_>, key: &[u8], field: &[u8], value: &[u8]) {
+    note(data, &Mutation::HashSet { key: key.into(), pairs: SmallList::one((field.into(), value.into())) });
+}
+
+fn delete(data: &mut LockedSlots<'_>, key: &[u8]) {
+    note(data, &Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
+}
+
+fn delete_all(data: &mut LockedSlots<'_>, is_deleted: impl Fn(&[u8]) -> bool) {
+    let mut keys = Vec::new();
+    data.notes(SlotId::default()).for_each(|key, _, _| keys.extend(is_deleted(key).then(|| key.to_vec())));
+    // The order of a table differs from run to run, and the simulation needs the same log each time.
+    keys.sort_unstable();
+    keys.iter().for_each(|key| delete(data, key));
+}
+
+/// Notes what a standby needs of the log; with `None`, that it needs nothing any more.
+pub fn set_needs(data: &mut LockedSlots<'_>, standby: Id, needs: Option<Needs>) {
+    match needs {
+        Some(needs) => set_field(data, NEEDS, &standby.0, &encode(&needs)),
+        None => {
+            let fields = SmallList::one(standby.0[..].into());
+            note(data, &Mutation::HashDelete { key: NEEDS.into(), fields });
+        }
+    }
+}
+
+/// Stores the role, and opens or closes the node to writes accordingly. All slots must be held, so that no
+/// command is under way.
+pub fn set_role(data: &mut LockedSlots<'_>, role: &Role) {
+    set(data, ROLE, role);
+    let peer = role.peer_name.escape_debug();
+    let why = match role.standing.phase {
+        _ if role.standing.takes_writes() => return delete(data, IMPORT_NOTE),
+        Phase::Open => format!("{STANDBY_MARK}this node is switching over to its standby {peer}"),
+        Phase::Following => format!("{STANDBY_MARK}this node is a standby of {peer}"),
+        Phase::Fenced => format!("{STANDBY_MARK}this node is fenced, because {peer} was promoted"),
+    };
+    let value = why.into_bytes().into();
+    note(data, &Mutation::SetString { key: IMPORT_NOTE.into(), value, expiry: Expiry::Clear });
+}
+
+/// Notes that the node opens now, and raises its slots' fencing tokens above `tokens`. Its progress stays: it
+/// says which writes only the other cluster has.
+pub fn open(data: &mut LockedSlots<'_>, opened: &Opened, tokens: i64) {
+    delete_all(data, |key| key == SLOTS || key.starts_with(STAGED.as_bytes()));
+    set(data, OPENED, opened);
+    opened.slots.slots().for_each(|slot| data.raise_tokens(slot, tokens));
+}
+
+fn take_step<'s>(steps: &mut &'s [u8]) -> Result<(Step, SlotId, &'s [u8]), UnknownFormat> {
+    let (kind, slot, bytes) = take_item(steps)?;
+    Ok((Step::of(kind).ok_or(UnknownFormat)?, SlotId::new(slot).ok_or(UnknownFormat)?, bytes))
+}
+
+/// The slots that must be held for these steps, ascending.
+///
+/// # Errors
+/// When the steps cannot be read.
+pub fn slots_of(mut steps: &[u8]) -> Result<Vec<SlotId>, UnknownFormat> {
+    let mut slots = vec![SlotId::default()];
+    while !steps.is_empty() {
+        match take_step(&mut steps)? {
+            (Step::Apply | Step::Flush, slot, _) => slots.push(slot),
+            (Step::Unstage, ..) => return Ok(SlotId::all().collect()),
+            _ => {}
+        }
+    }
+    slots.sort_unstable();
+    slots.dedup();
+    Ok(slots)
+}
+
+/// Applies steps to the slots of [`slots_of`].
+///
+/// # Errors
+/// At the first step that fails. The caller must roll back those before it.
+pub fn apply(data: &mut LockedSlots<'_>, steps: &[u8]) -> Result<(), StepError> {
+    apply_within(data, steps, 0)
+}
+
+fn apply_within(data: &mut LockedSlots<'_>, mut steps: &[u8], depth: usize) -> Result<(), StepError> {
+    while !steps.is_empty() {
+        let (step, slot, bytes) = take_step(&mut steps)?;
+        let staged = || {
+            let (shard, rest) = bytes.split_first_chunk().ok_or(UnknownFormat)?;
+            let key = format!("{STAGED}{slot} {}", ShardId(*shard));
+            Ok::<_, UnknownFormat>((key.into_bytes(), rest))
+        };
+        match step {
+            Step::Apply => apply_body(data, slot, bytes)?,
+            Step::Flush => data.flush_moving_data(slot),
+            Step::Stage => {
+                let (key, piece) = staged()?;
+                let values = SmallList::one(piece.into());
+                note(data, &Mutation::ListPush { key: key.into(), end: ListEnd::Right, values });
+            }
+            Step::Unstage if depth == UNSTAGE_DEPTH_MAX => return Err(UnknownFormat.into()),
+            Step::Unstage => {
+                let (key, mut all) = (staged()?.0, Vec::new());
+                if let Some(ValueRef::List(pieces)) = data.notes(SlotId::default()).peek(&key, 0) {
+                    pieces.iter().for_each(|piece| all.extend_from_slice(piece));
+                }
+                delete(data, &key);
+                apply_within(data, &all, depth + 1)?;
+            }
+            Step::Discard => delete(data, &staged()?.0),
+            Step::SetSlot => {
+                decode::<SlotState>(bytes)?;
+                set_field(data, SLOTS, slot.to_string().as_bytes(), bytes);
+            }
+            Step::SetProgress => {
+                let heard_ms = data.now_ms();
+                set(data, PROGRESS, &Progress { heard_ms, ..decode(bytes)? });
+            }
+            Step::Reset => delete_all(data, |key| key.starts_with(PREFIX) && key != ROLE),
+        }
+    }
+    Ok(())
+}
+
+/// What a record of a migration says about its slot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MigrationEvent {
+    /// The slot begins to come in. The records that follow have all of its data.
+    Begins,
+    /// All but the latest writes have come. The slot's fencing tokens had reached this.
+    NearlyWhole(i64),
+    /// The slot is migrating away, so this shard owns it.
+    Leaving,
+    /// The migration has ended, one way or the other.
+    Ends,
+    /// Nothing of these.
+    Other,
+}
+
+impl MigrationEvent {
+    /// The event in the body of a record whose writer is a migration.
+    ///
+    /// # Errors
+    /// When the body cannot be read.
+    pub fn of(body: &[u8]) -> Result<Self, DecodeError> {
+        let (mut event, mut is_system) = (Self::Other, false);
+        decode_body(body, |mutation| match mutation {
+            Mutation::Database { database } => is_system = database == DatabaseId::SYSTEM,
+            _ if !is_system => {}
+            Mutation::SetInteger { key, value } if *key == *ARRIVAL_TOKEN => event = Self::NearlyWhole(value),
+            Mutation::Delete { key, .. } if *key == *MOVING => event = Self::Ends,
+            Mutation::SetString { key, value, .. } if *key == *MOVING => match MigrationNote::parse(&value) {
+                Some(MigrationNote::In(_)) => event = Self::Begins,
+                Some(MigrationNote::Out(_)) => event = Self::Leaving,
+                _ => {}
+            },
+            _ => {}
+        })?;
+        Ok(event)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::slots::{Refusal, Scratch};
+    use crate::standby::format::Standing;
+    use crate::store::testing::open;
+
+    /// A write may have been admitted just before a switch, and get its slot just after it.
+    #[test]
+    fn a_standby_or_a_frozen_source_refuses_changes_of_keys_under_the_locks() {
+        let temp = tempfile::tempdir().unwrap();
+        let (store, id) = (open(temp.path()), SlotId::from_key(b"key"));
+        let standing = Standing { is_switching: true, ..Standing::default() };
+        let mut scratch = Scratch::default();
+        let mut slots = store.lock(&[SlotId::default()], 1, &mut scratch);
+        set_role(&mut slots, &Role { standing, ..Role::default() });
+        slots.commit().unwrap();
+        for (mut scratch, refusal) in [(scratch, Some(Refusal::ImportTarget)), (Scratch::for_import(), None)]
+        {
+            let mut slots = store.lock(&[id], 1, &mut scratch);
+            slots.mutate(&Mutation::SetInteger { key: b"key".as_slice().into(), value: 1 });
+            assert_eq!((slots.take_refusal(), slots.has_changes()), (refusal, refusal.is_none()));
+            slots.commit().unwrap();
+        }
+    }
+}
