@@ -1,5 +1,5 @@
 //! The `holdfast` command: a local cluster (`up`, `down`), the state of a cluster (`status`), imports from
-//! other servers (`import`), past moments (`restore`, `undo`, `restore_point`, `backup`, `feed`), the offline
+//! other servers (`import`), a second region (`standby`), past moments (`restore`, `undo`, `restore_point`, `backup`, `feed`), the offline
 //! log tool (`wal`), slots and recovery of a cluster (`cluster`), damaged logs (`salvage`). It is a library,
 //! so that the tests run the same entry point. Modules in layer order, lowest first.
 
@@ -25,6 +25,8 @@ mod wal;
 mod status;
 /// `holdfast import`: copies keys into a cluster.
 mod import;
+/// `holdfast standby`: a second cluster that follows this one, and takes over.
+mod standby;
 /// `holdfast restore` and `holdfast undo`: bring back a past moment, or what an accident has removed.
 mod restore;
 /// `holdfast restore-point`: names the present moment.
@@ -70,6 +72,8 @@ enum Verb {
     Status(status::StatusArguments),
     /// Move in from Redis or Valkey, live or from files; or copy keys from a backup that runs as a lone node
     Import(Box<import::ImportArguments>),
+    /// Keep a second cluster up to date in another region, and let it take over
+    Standby(Box<standby::StandbyArguments>),
     /// Bring back keys as they were at a past moment, from the archive or a backup
     Restore(Box<restore::RestoreArguments>),
     /// Bring back exactly what a flush or one writer has deleted; `holdfast wal diff` prints the command
@@ -123,6 +127,10 @@ pub fn main() -> ExitCode {
             Err(error) => Err(error),
         },
         Verb::Import(arguments) => import::import(&arguments),
+        Verb::Standby(arguments) => match standby::standby(&arguments) {
+            Ok(code) => return code,
+            Err(error) => Err(error),
+        },
         Verb::Restore(arguments) => restore::restore(&arguments),
         Verb::Undo(arguments) => restore::undo(&arguments),
         Verb::Backup(arguments) => backup::backup(&arguments),

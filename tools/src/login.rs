@@ -33,6 +33,43 @@ pub struct Login {
     pub key: Option<PathBuf>,
 }
 
+/// As [`Login`], which is for the target.
+#[derive(Args, Clone)]
+#[command(next_help_heading = "Login at the source")]
+pub struct SourceLogin {
+    /// Name of the user at the source; --user and the other options of Login are for the target
+    #[arg(long, env = "HOLDFAST_FROM_USER")]
+    from_user: Option<String>,
+    /// Password of the source; better given in HOLDFAST_FROM_PASSWORD
+    #[arg(long, env = "HOLDFAST_FROM_PASSWORD", hide_env_values = true)]
+    from_password: Option<String>,
+    /// As --tls, for the source
+    #[arg(long)]
+    from_tls: bool,
+    /// As --cacert, for the source
+    #[arg(long, value_name = "FILE")]
+    from_cacert: Option<PathBuf>,
+    /// As --cert, for the source
+    #[arg(long, value_name = "FILE", requires = "from_key")]
+    from_cert: Option<PathBuf>,
+    /// As --key, for the source
+    #[arg(long, value_name = "FILE", requires = "from_cert")]
+    from_key: Option<PathBuf>,
+}
+
+impl From<SourceLogin> for Login {
+    fn from(source: SourceLogin) -> Self {
+        Self {
+            user: source.from_user,
+            password: source.from_password,
+            tls: source.from_tls,
+            cacert: source.from_cacert,
+            cert: source.from_cert,
+            key: source.from_key,
+        }
+    }
+}
+
 impl Login {
     /// The command that logs in, if one is needed.
     pub fn auth_command(&self) -> Option<Vec<&str>> {

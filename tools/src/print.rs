@@ -1,13 +1,27 @@
 //! Text for terminals: colours where they are wanted, columns that line up, values as redis-cli prints them.
 
 use std::fmt::Write as _;
-use std::io::{IsTerminal as _, Write as _};
+use std::io::{BufRead, IsTerminal as _, Write};
 
+use anyhow::{Context as _, Result, ensure};
 pub use holdfast_server::health::report::human_bytes;
 
 /// Prints a line. An error is ignored: when the reader has closed the pipe (`| head`), the work goes on.
 pub fn print_line(line: impl std::fmt::Display) {
     writeln!(std::io::stdout(), "{line}").ok();
+}
+
+/// Asks the operator to type yes, unless `--yes` was given.
+pub fn confirm(yes: bool, input: &mut dyn BufRead, out: &mut dyn Write) -> Result<()> {
+    if yes {
+        return Ok(());
+    }
+    write!(out, "\nType yes to go on: ")?;
+    out.flush()?;
+    let mut line = String::new();
+    input.read_line(&mut line).context("cannot read the answer")?;
+    ensure!(line.trim() == "yes", "nothing was changed");
+    Ok(())
 }
 
 /// Formats a number with separators: `18,204,113`.

@@ -11,7 +11,7 @@ use holdfast_ids::Cause;
 use holdfast_server::health::node_line::Fields;
 use holdfast_server::health::report::{Node, NodeStats};
 use holdfast_server::health::state::{self, Answer, ClusterState, NoAnswer};
-use holdfast_server::health::{safety, summary};
+use holdfast_server::health::{safety, standby, summary};
 
 use crate::login::Login;
 use crate::nodes::{NodeClient, NodeLine};
@@ -145,6 +145,7 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
     text.extend(memory(&cluster.nodes).map(|memory| format!("memory   {memory}\n")));
     text.extend(disk(&cluster.nodes).map(|disk| format!("disk     {disk}\n")));
     text.extend(summary::archive(&cluster.nodes).map(|archive| format!("archive  {archive}\n")));
+    text.extend(standby::summary(&cluster.nodes).map(|standby| format!("standby  {standby}\n")));
     for (node, stats) in stats(&cluster.nodes).filter(|(_, stats)| !stats.quarantine.is_empty()) {
         text += &format!(
             "kept     {}  quarantined in {}: may hold deleted values\n",

@@ -10,9 +10,9 @@ use clap::Args;
 use holdfast_server::platform::time::utc;
 use holdfast_storage::platform::clock;
 
-use super::recover::confirm;
 use crate::login::Login;
 use crate::nodes::{NodeClient, NodeLine, parse_address};
+use crate::print::confirm;
 
 /// CLUSTER FAILOVER answers within ten seconds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);

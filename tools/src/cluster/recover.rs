@@ -17,6 +17,7 @@ use holdfast_storage::data_dir::DataDir;
 use holdfast_storage::platform::{clock, random};
 
 use super::show;
+use crate::print::confirm;
 
 /// An abbreviated ID must have at least this many digits.
 const PREFIX_MIN: usize = 4;
@@ -160,18 +161,6 @@ fn find(registry: &Registry, name: &str) -> Result<NodeId> {
         ),
         (Some(_), Some(_)) => bail!("{name:?} is the beginning of more than one node's id"),
     }
-}
-
-pub(super) fn confirm(yes: bool, input: &mut dyn BufRead, out: &mut dyn Write) -> Result<()> {
-    if yes {
-        return Ok(());
-    }
-    write!(out, "\nType yes to go on: ")?;
-    out.flush()?;
-    let mut line = String::new();
-    input.read_line(&mut line).context("cannot read the answer")?;
-    ensure!(line.trim() == "yes", "nothing was changed");
-    Ok(())
 }
 
 /// Copies `metadata/` to `set-aside/metadata-<n>`, durably.

@@ -5,8 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_server::platform::time::utc;
 
+use super::batches::Position;
 use super::fence;
+use super::live::shards_in;
 use super::servers::Servers;
 use super::switch::FINISHED;
 use super::target::{Master, State, Target};
@@ -41,6 +44,8 @@ pub(super) fn ask_for_switch(target: &Arc<Target>) -> Result<()> {
     let run = state.get("run").to_owned();
     ensure!(first.note(&run, STREAM, state.at(STREAM), ASKED)?, "somebody else is asking for the switch");
     let began = Instant::now();
+    let if_lost =
+        format!("If the source is lost for good: holdfast standby promote --to {}", target.servers.name);
     loop {
         std::thread::sleep(Duration::from_millis(50));
         let state = first.change(&["STATE"])?;
@@ -51,7 +56,7 @@ pub(super) fn ask_for_switch(target: &Arc<Target>) -> Result<()> {
         match state.at(STREAM) {
             ASKED if began.elapsed() > TAKE_TIMEOUT && first.note(&run, STREAM, ASKED, "")? => {
                 bail!(
-                    "not switched: no import answers. Start it again with --follow; it goes on where it was"
+                    "not switched: no import answers. Start it again with --follow; it goes on where it was.\n{if_lost}"
                 );
             }
             ASKED | TAKEN => ensure!(
@@ -59,7 +64,8 @@ pub(super) fn ask_for_switch(target: &Arc<Target>) -> Result<()> {
                 "the import has not answered: look at its screen, or start it again"
             ),
             other => {
-                bail!("not switched: {}", other.strip_prefix(REFUSED).unwrap_or("the import has begun again"))
+                let why = other.strip_prefix(REFUSED).unwrap_or("the import has begun again");
+                bail!("not switched: {why}\n{if_lost}")
             }
         }
     }
@@ -88,6 +94,47 @@ fn report_switch(target: &Arc<Target>, first: &mut Master) -> Result<()> {
         }
         std::thread::sleep(Duration::from_millis(20));
     }
+}
+
+/// Opens the target of an import with what it has, because the source is lost. Returns `false` if it is no
+/// import target. `ask` gets whether the copy is complete, and fails unless the operator wants to go on.
+pub(crate) fn open_without_source(servers: Servers, ask: impl FnOnce(bool) -> Result<()>) -> Result<bool> {
+    let target = Target::new(servers)?;
+    let states = target.change_all(&["STATE"])?;
+    let (name, source, run) = (&target.servers.name, states[0].get("source"), states[0].get("run"));
+    if !states[0].is_closed() {
+        return Ok(false);
+    }
+    ensure!(
+        states.iter().all(|state| state.get("phase") == "importing"),
+        "a batch was applied to {name} only in part, so it has no past state of {source}. holdfast import --cancel empties it"
+    );
+    let (shards, mut is_complete) = (shards_in(&states[0]), true);
+    print_line(format!("{name} is the target of an import from {source}."));
+    for shard in 0..shards.max(1) {
+        let offsets = states.iter().map(|state| Some(Position::parse(state.at(&shard.to_string()))?.offset));
+        let offset = offsets.min().flatten();
+        is_complete &= offset.is_some();
+        print_line(match offset {
+            Some(offset) => {
+                format!("It has master {} of the source up to replication offset {offset}.", shard + 1)
+            }
+            None => format!("Its copy of master {} of the source is NOT COMPLETE.", shard + 1),
+        });
+    }
+    let applied_ms = states.iter().filter_map(|state| state.get("applied-ms").parse().ok()).max();
+    let last = applied_ms
+        .map_or("Nothing has arrived".to_owned(), |ms| format!("The last change arrived at {}", utc(ms)));
+    print_line(format!(
+        "{last}. Later writes are lost. Nothing fences {source}: if it comes back, keep clients away from it."
+    ));
+    ask(is_complete)?;
+    let summary = format!("it was opened without its source. {last}");
+    target.change_all(&["END", run, &summary])?;
+    // Otherwise a restarted import would go on to run its hook.
+    target.masters()[0].note(run, FINISHED, "", &summary)?;
+    print_line(format!("promoted: {name} takes writes"));
+    Ok(true)
 }
 
 /// Empties and opens the target, and lifts a fence left by an interrupted switch. `source` maps the source's

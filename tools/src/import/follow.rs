@@ -171,7 +171,7 @@ impl Follow {
         let info = first.fields(&["INFO", "server"])?;
         ensure!(
             !info.contains_key("holdfast_version"),
-            "{} is holdfast. --follow is for Redis and Valkey; leave it out, and stop the writers",
+            "{} is holdfast. --follow is for Redis and Valkey: use holdfast standby follow, and then switch",
             first.address
         );
         let of_redis =
@@ -344,6 +344,7 @@ impl Follow {
             }
             let state = first.change(&["STATE"])?;
             ensure!(state.get("phase") != "cancelled", "the import was cancelled");
+            ensure!(state.is_closed(), "the target was opened with holdfast standby promote");
             ensure!(state.get("run") == run, "another holdfast import has taken over");
             let is_asked =
                 state.at(control::STREAM) == ASKED && first.note(run, control::STREAM, ASKED, TAKEN)?;

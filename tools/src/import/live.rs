@@ -38,6 +38,13 @@ pub(super) fn moves_slots(master: &mut NodeClient) -> Result<bool> {
     Ok(nodes.contains("->-") || nodes.contains("-<-"))
 }
 
+/// Number of the source's shards, from the state of the target's first master; 0 before the copy has begun.
+pub(super) fn shards_in(state: &State) -> usize {
+    let owners =
+        state.at(SLOTS_STREAM).split(' ').filter_map(|run| run.split_once('x')?.1.parse::<usize>().ok());
+    owners.max().map_or(0, |last| last + 1)
+}
+
 /// Where a stream resumes when the target's masters are at these positions: at the earliest one.
 fn resume_at(master: &mut NodeClient, positions: &[String]) -> Result<Position> {
     let again = |why: &str| StartOver(why.to_owned());

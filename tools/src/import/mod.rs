@@ -18,7 +18,7 @@ pub(crate) mod partitioned;
 /// Copies the keys of one database.
 mod copy;
 /// The servers on one side of an import, and their slots.
-mod servers;
+pub(crate) mod servers;
 /// Copies function libraries and users.
 pub(crate) mod extras;
 /// The masters of the import target.
@@ -47,8 +47,8 @@ mod sentinels;
 mod fence;
 /// The switch of writes from source to target.
 mod switch;
-/// `--switch` and `--cancel`.
-mod control;
+/// `--switch` and `--cancel`, and opening the target when the source is lost.
+pub(crate) mod control;
 /// `--follow`.
 mod follow;
 
@@ -60,7 +60,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 
-use crate::login::Login;
+use crate::login::{Login, SourceLogin};
 use crate::nodes::{NodeClient, masters, parse_address};
 use crate::print::{counted, print_line};
 use connections::{Source, Target, longest_argument};
@@ -118,6 +118,14 @@ pub struct ImportArguments {
     spool: Option<PathBuf>,
     #[command(flatten)]
     from_login: SourceLogin,
+    /// Password of the Sentinels; better given in HOLDFAST_SENTINEL_PASSWORD
+    #[arg(
+        long,
+        env = "HOLDFAST_SENTINEL_PASSWORD",
+        hide_env_values = true,
+        help_heading = "Login at the source"
+    )]
+    sentinel_password: Option<String>,
     #[command(flatten)]
     login: Login,
 }
@@ -125,7 +133,7 @@ pub struct ImportArguments {
 const LIVE: &str = "Moving in while the source serves";
 
 /// Reads `1.5`, `1.5s` or `500ms`.
-fn parse_pause(text: &str) -> Result<Duration, &'static str> {
+pub(crate) fn parse_pause(text: &str) -> Result<Duration, &'static str> {
     let (number, unit) =
         text.strip_suffix("ms").map_or((text.trim_end_matches('s'), 1.0), |number| (number, 0.001));
     let seconds = number
@@ -134,46 +142,6 @@ fn parse_pause(text: &str) -> Result<Duration, &'static str> {
         .map(|number: f64| number * unit)
         .filter(|seconds| (0.001..=3600.0).contains(seconds));
     seconds.map(Duration::from_secs_f64).ok_or("give a time from 1ms to 3600s, such as 500ms or 2s")
-}
-
-/// As [`Login`], which is for the target.
-#[derive(Args, Clone)]
-#[command(next_help_heading = "Login at the source")]
-struct SourceLogin {
-    /// Name of the user at the source; --user and the other options of Login are for the target
-    #[arg(long, env = "HOLDFAST_FROM_USER")]
-    from_user: Option<String>,
-    /// Password of the source; better given in HOLDFAST_FROM_PASSWORD
-    #[arg(long, env = "HOLDFAST_FROM_PASSWORD", hide_env_values = true)]
-    from_password: Option<String>,
-    /// Password of the Sentinels; better given in HOLDFAST_SENTINEL_PASSWORD
-    #[arg(long, env = "HOLDFAST_SENTINEL_PASSWORD", hide_env_values = true)]
-    sentinel_password: Option<String>,
-    /// As --tls, for the source
-    #[arg(long)]
-    from_tls: bool,
-    /// As --cacert, for the source
-    #[arg(long, value_name = "FILE")]
-    from_cacert: Option<PathBuf>,
-    /// As --cert, for the source
-    #[arg(long, value_name = "FILE", requires = "from_key")]
-    from_cert: Option<PathBuf>,
-    /// As --key, for the source
-    #[arg(long, value_name = "FILE", requires = "from_cert")]
-    from_key: Option<PathBuf>,
-}
-
-impl From<SourceLogin> for Login {
-    fn from(source: SourceLogin) -> Self {
-        Self {
-            user: source.from_user,
-            password: source.from_password,
-            tls: source.from_tls,
-            cacert: source.from_cacert,
-            cert: source.from_cert,
-            key: source.from_key,
-        }
-    }
 }
 
 /// Runs the import, and prints the result.
@@ -192,7 +160,7 @@ pub fn import(arguments: &ImportArguments) -> Result<()> {
     );
     let to = Servers::parse(&arguments.to, arguments.login.clone(), None)?;
     let source =
-        |name: &str| Servers::parse(name, from_login.clone().into(), from_login.sentinel_password.as_deref());
+        |name: &str| Servers::parse(name, from_login.clone().into(), arguments.sentinel_password.as_deref());
     if arguments.cancel {
         return control::cancel(&target::Target::new(to)?, |noted| {
             source(from.first().map_or(noted, String::as_str))

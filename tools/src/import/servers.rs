@@ -14,7 +14,7 @@ use crate::nodes::{NodeClient, address_text, parse_address};
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A lone server, the master that Sentinels know by a name, a replica set, or a cluster.
-pub(super) struct Servers {
+pub(crate) struct Servers {
     /// The servers as the operator named them, without user and password.
     pub name: String,
     pub login: Login,
@@ -26,7 +26,7 @@ pub(super) struct Servers {
 
 /// The current masters and their slots.
 #[derive(Clone, Debug)]
-pub(super) struct Layout {
+pub(crate) struct Layout {
     /// The addresses of the masters, ordered by their first slots, so that a shard keeps its index after a
     /// failover.
     pub masters: Vec<String>,
@@ -92,6 +92,11 @@ impl Servers {
         let known = hosts.split(',').map(with_port).collect::<Result<Vec<_>>>()?;
         let name = if sentinels.is_some() { format!("sentinel://{rest}") } else { known.join(",") };
         Ok(Self { name, login, sentinels, known: Mutex::new(known) })
+    }
+
+    /// The addresses that are known; at first those that were named.
+    pub fn addresses(&self) -> Vec<String> {
+        self.known.lock().clone()
     }
 
     /// Whether Sentinels choose the master.

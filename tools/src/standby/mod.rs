@@ -1,0 +1,116 @@
+//! `holdfast standby`: a second cluster, usually in another region, that follows the source and can take over
+//! (`docs/standby.md`). `follow` is a service without state of its own; everything that it knows is stored at
+//! the masters, with the data. The other commands talk only to one cluster. Modules in layer order.
+
+/// Who may write: the rules for switches and promotions, and their model.
+mod rules;
+/// One of the two clusters: finds its masters, and changes their roles.
+mod side;
+/// Turns the source's records and images into batches for one master of the standby.
+mod follower;
+/// Reads one shard of the source.
+mod reader;
+/// The threads that read the source and write the standby.
+mod session;
+/// Copies users.
+mod users;
+/// Applies the rules to both clusters, and makes a cluster a standby.
+mod pair;
+/// The service's part of a planned switch.
+mod switch;
+/// `follow`: the service.
+mod service;
+/// `status`, `switch` and `promote`.
+mod control;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Result;
+use clap::{Args, Subcommand};
+
+use crate::import::parse_pause;
+use crate::login::{Login, SourceLogin};
+use side::Side;
+
+/// Arguments of `holdfast standby`.
+#[derive(Args)]
+pub struct StandbyArguments {
+    #[command(subcommand)]
+    verb: StandbyVerb,
+}
+
+#[derive(Args)]
+struct To {
+    /// The standby: any node of a cluster, or any member of a replica set; several with commas
+    #[arg(long, value_name = "HOST:PORT")]
+    to: String,
+    #[command(flatten)]
+    login: Login,
+}
+
+impl To {
+    fn side(&self) -> Result<Side> {
+        Side::new(&self.to, self.login.clone())
+    }
+}
+
+#[derive(Subcommand)]
+enum StandbyVerb {
+    /// Copy the source into an empty cluster, and follow it without end; after a switch, the other way round
+    Follow {
+        /// The source: any node of a cluster, or any member of a replica set; several with commas
+        #[arg(long, value_name = "HOST:PORT")]
+        from: String,
+        /// Quarantine what the standby has, and copy every slot anew; for a source that has lost writes
+        #[arg(long)]
+        copy_again: bool,
+        #[command(flatten)]
+        to: To,
+        #[command(flatten)]
+        from_login: Box<SourceLogin>,
+    },
+    /// Show how far the standby is behind; the exit code is 1 if it needs attention
+    Status {
+        /// Print one JSON object
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        to: To,
+    },
+    /// Planned: the standby catches up and takes the writes, and the source becomes its standby
+    Switch {
+        /// A switch that would stop writes for longer is undone
+        #[arg(long, value_name = "TIME", value_parser = parse_pause, default_value = "2s")]
+        max_pause: Duration,
+        #[command(flatten)]
+        to: To,
+    },
+    /// The source is lost: open the standby, or the target of an import, with what it has
+    Promote {
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        /// Open it even if its first copy is not complete
+        #[arg(long)]
+        partial: bool,
+        #[command(flatten)]
+        to: To,
+    },
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// When it was not carried out. The text says what state the clusters are in.
+pub fn standby(arguments: &StandbyArguments) -> Result<ExitCode> {
+    match &arguments.verb {
+        StandbyVerb::Follow { from, copy_again, to, from_login } => {
+            service::follow([Side::new(from, (**from_login).clone().into())?, to.side()?], *copy_again)?;
+        }
+        StandbyVerb::Status { json, to } => return control::status(to.side()?, *json),
+        StandbyVerb::Switch { max_pause, to } => control::switch(to.side()?, *max_pause)?,
+        StandbyVerb::Promote { yes, partial, to } => control::promote(to.side()?, *yes, *partial)?,
+    }
+    Ok(ExitCode::SUCCESS)
+}

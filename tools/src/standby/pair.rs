@@ -1,0 +1,278 @@
+//! The two clusters together: applies [`super::rules`] to their masters, and makes one of them a standby.
+
+use std::collections::BTreeMap;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, ensure};
+use holdfast_storage::standby::format::{
+    Id, Origin, Phase, Position, Progress, Role, ShardProgress, SlotState, Standing, Step, encode,
+};
+
+use super::rules;
+use super::side::{CHANGE_TIMEOUT, Change, Master, Side, ask, connect, in_parallel};
+use crate::login::Login;
+use crate::print::print_line;
+
+/// How long a master may take to set its writes aside. They may be gigabytes.
+const KEEP_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// An error after which waiting does not help. It holds the message.
+#[derive(Debug)]
+pub struct Refused(pub String);
+
+impl std::fmt::Display for Refused {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Refused {}
+
+/// The clusters that were named with `--from` and `--to`. Either may be the standby.
+pub struct Pair {
+    pub sides: [Side; 2],
+    /// The shards whose unsent writes are being set aside.
+    keeping: BTreeMap<Id, JoinHandle<()>>,
+}
+
+/// Has a master set aside its writes from `from` on, says where they are, and returns the paths.
+fn keep(address: &str, login: &Login, from: Position) -> Result<String> {
+    let paths: Vec<String> = ask(&mut connect(address, login, KEEP_TIMEOUT)?, "KEEP", &[&encode(&from)])?;
+    for path in &paths {
+        print_line(
+            match std::path::Path::new(path)
+                .file_name()
+                .is_some_and(|it| it.to_string_lossy().contains("keys"))
+            {
+                true => format!(
+                    "{address}: its log does not go back far enough, so its keys are kept in the RDB file {path}"
+                ),
+                false => format!(
+                    "{address} has writes that the other cluster lacks. On its machine: holdfast wal diff --since -999d {path}"
+                ),
+            },
+        );
+    }
+    Ok(paths.join(" "))
+}
+
+fn reset() -> Vec<u8> {
+    let mut steps = Vec::new();
+    Step::Reset.push(&mut steps, 0, &[]);
+    steps
+}
+
+impl Pair {
+    pub fn new(sides: [Side; 2]) -> Self {
+        Self { sides, keeping: BTreeMap::new() }
+    }
+
+    /// The cluster with this index, and the other one.
+    pub fn split(&mut self, side: usize) -> (&mut Side, &mut Side) {
+        let [from, to] = &mut self.sides;
+        if side == 0 { (from, to) } else { (to, from) }
+    }
+
+    /// Whether this master of `side` has its role because of the other cluster.
+    pub fn is_paired(&self, side: usize, master: &Master) -> bool {
+        Some(master.state.role.peer) == self.sides[1 - side].cluster
+    }
+
+    /// The masters of `side` that have this phase because of the other cluster.
+    pub fn in_phase(&self, side: usize, phase: Phase) -> impl Iterator<Item = &Master> {
+        self.sides[side]
+            .masters
+            .iter()
+            .filter(move |it| it.standing().phase == phase && self.is_paired(side, it))
+    }
+
+    /// The cluster that was opened last by a switch or a promotion, and the role of one of its masters.
+    pub fn winner(&self) -> Option<(usize, &Role)> {
+        let opened =
+            || (0..2).flat_map(|side| self.in_phase(side, Phase::Open).map(move |it| (side, &it.state.role)));
+        let won = rules::winner(opened().map(|(side, role)| (side, role.standing)))?;
+        opened().find(|(side, role)| (*side, role.standing) == won)
+    }
+
+    /// Makes the changes that the rules ask of one cluster.
+    pub fn settle(&mut self, side: usize) -> Result<()> {
+        let (own, other, winner) = (&self.sides[side], &self.sides[1 - side], self.winner());
+        let first = other.first().filter(|it| self.is_paired(1 - side, it)).map(Master::standing);
+        let change = |(index, master): (usize, &Master)| -> Option<Change> {
+            let (before, role) = (master.standing(), &master.state.role);
+            let won = winner.map(|(side, role)| (side, role.standing));
+            let standing = rules::next((side, before), won, first)
+                .filter(|_| before.takes_writes() || self.is_paired(side, master))?;
+            let (peer, peer_name) = (other.cluster?, other.name.clone());
+            let role = Role { standing, peer, peer_name, ..role.clone() };
+            let Some((_, won)) = winner.filter(|_| standing.term > before.term) else {
+                return Some((index, role, Vec::new()));
+            };
+            let role = Role { tokens: role.tokens.max(won.tokens), ..role };
+            Some(match (before.phase, standing.phase) {
+                (Phase::Open, Phase::Following) => {
+                    let users = other.masters.iter().flat_map(|it| it.state.role.users.clone()).collect();
+                    let role = Role {
+                        users: if index == 0 { users } else { Vec::new() },
+                        answer: String::new(),
+                        ..role
+                    };
+                    (index, role, self.turned(side, master, standing.term)?)
+                }
+                (Phase::Open, Phase::Fenced) => (index, Role { kept: None, ..role }, Vec::new()),
+                _ => (index, role, Vec::new()),
+            })
+        };
+        let changes = Vec::from_iter(own.masters.iter().enumerate().filter_map(change));
+        let is_fenced = |it: &Master| it.standing().phase == Phase::Fenced;
+        let unfenced = Vec::from_iter(own.masters.iter().map(|it| !is_fenced(it)));
+        let changed = self.sides[side].change(changes, CHANGE_TIMEOUT);
+        for (master, _) in
+            self.sides[side].masters.iter().zip(unfenced).filter(|(it, was)| *was && is_fenced(it))
+        {
+            print_line(format!("fenced: {} takes no more writes", master.address));
+        }
+        changed
+    }
+
+    /// The steps with which a frozen master follows the cluster that has taken over in the switch `term`. Both
+    /// had the same data when that cluster opened. `None` while not all of its masters have.
+    fn turned(&self, side: usize, master: &Master, term: u64) -> Option<Vec<u8>> {
+        let other = &self.sides[1 - side];
+        other
+            .check_whole()
+            .ok()
+            .filter(|()| other.masters.iter().all(|it| it.standing().phase == Phase::Open))?;
+        let own = std::collections::BTreeSet::from_iter(master.state.slots.slots());
+        let (mut steps, mut progress) =
+            (reset(), Progress { addresses: other.addresses(), ..Progress::default() });
+        progress.uncopied = own.len() as u16;
+        for Master { state, .. } in
+            other.masters.iter().chain(&other.idle).filter(|it| it.standing().term == term)
+        {
+            let Some(opened) = &state.opened else { continue };
+            let origin = Some(Origin { shard: state.shard, image_lsn: 0, token: 0, has_ended: false });
+            let (slot_state, mut slots) = (encode(&SlotState { origin, ..SlotState::default() }), 0);
+            for slot in opened.slots.slots().filter(|slot| own.contains(slot)) {
+                Step::SetSlot.push(&mut steps, slot.number(), &[&slot_state]);
+                slots += 1;
+            }
+            let (position, moment_ms) = (opened.position, term.min(state.now_ms));
+            progress
+                .shards
+                .insert(state.shard, ShardProgress { position, moment_ms, behind_bytes: 0, slots });
+            progress.uncopied = progress.uncopied.saturating_sub(slots);
+            progress.tokens = progress.tokens.max(state.role.tokens);
+        }
+        Step::SetProgress.push(&mut steps, 0, &[&encode(&progress)]);
+        Some(steps)
+    }
+
+    /// Has the fenced masters of `side` set aside the writes that the other cluster lacks, in the background.
+    pub fn keep_unsent(&mut self, side: usize) {
+        self.keeping.retain(|_, thread| !thread.is_finished());
+        let other = &self.sides[1 - side];
+        let due = self.in_phase(side, Phase::Fenced).filter(|it| it.state.role.kept.is_none());
+        let due = due.filter(|it| other.check_whole().is_ok() && !self.keeping.contains_key(&it.state.shard));
+        for Master { address, state } in Vec::from_iter(due.cloned()) {
+            let had = other.masters.iter().filter_map(|it| it.state.progress.shards.get(&state.shard));
+            // What a master has written before it was opened came from the other cluster.
+            let from =
+                had.map(|it| it.position).min().max(state.opened.map(|it| it.position)).unwrap_or_default();
+            let (login, role) = (self.sides[side].login.clone(), state.role);
+            let work = move || {
+                let done = keep(&address, &login, from).and_then(|kept| {
+                    let args = [encode(&role), encode(&Role { kept: Some(kept), ..role }), Vec::new()];
+                    let mut client = connect(&address, &login, CHANGE_TIMEOUT)?;
+                    client.call_with::<()>(&["HF.STANDBY", "CHANGE"], &args.each_ref().map(Vec::as_slice))
+                });
+                if let Err(error) = done {
+                    print_line(format!(
+                        "the writes that only {address} has are not set aside yet: {error:#}"
+                    ));
+                    std::thread::sleep(CHANGE_TIMEOUT);
+                }
+            };
+            self.keeping.insert(state.shard, std::thread::spawn(work));
+        }
+    }
+
+    /// Makes the `--to` cluster a standby of the other: if it is empty, or fenced by the other, or with
+    /// `copies_again` if it takes no writes.
+    ///
+    /// # Errors
+    /// [`Refused`] if it is none of these, or does not fit the source.
+    pub fn make_standby(&mut self, copies_again: bool) -> Result<()> {
+        let [source, standby] = &self.sides;
+        let (from, to) = (&source.name, &standby.name);
+        let refuse = |why: String| Err(anyhow!(Refused(format!("{why}. Nothing was changed"))));
+        source.check_whole().and(standby.check_whole())?;
+        if let Some(closed) = source.masters.iter().find(|it| !it.standing().takes_writes()) {
+            ensure!(!self.is_paired(0, closed), "{from} takes no writes yet");
+            return refuse(format!(
+                "{from} is a standby of {} or fenced by it: follow that one",
+                closed.state.role.peer_name
+            ));
+        }
+        if let Some(why) = self.missing_databases(1) {
+            return refuse(why);
+        }
+        let is_due =
+            |it: &&Master| copies_again || it.standing().phase != Phase::Following || !self.is_paired(1, it);
+        let due = || standby.masters.iter().enumerate().filter(|(_, it)| is_due(it));
+        for (_, master) in due().filter(|(_, it)| !copies_again && !it.standing().takes_writes()) {
+            if !self.is_paired(1, master) {
+                let peer = &master.state.role.peer_name;
+                return refuse(format!(
+                    "{to} has the data of another cluster, which was at {peer}. To keep them: holdfast standby promote --to {to}. To replace them: --copy-again"
+                ));
+            }
+            ensure!(
+                master.state.role.kept.is_some(),
+                "{} is setting aside the writes that only it has",
+                master.address
+            );
+        }
+        let is_open = due().any(|(_, it)| it.standing().takes_writes());
+        if is_open && due().count() == standby.masters.len() && standby.survey(CHANGE_TIMEOUT)?.keys > 0 {
+            return refuse(format!("{to} is not empty. A new standby must have no keys and no functions"));
+        }
+        let closed = due().filter(|(_, it)| copies_again && !it.standing().takes_writes());
+        let kept = in_parallel(closed, |(_, it)| keep(&it.address, &standby.login, Position::default()));
+        kept.into_iter().try_for_each(|kept| kept.map(drop))?;
+        let term =
+            source.masters.iter().chain(&standby.masters).map(|it| it.standing().term).max().unwrap_or(0);
+        let before = Vec::from_iter(due().map(|(index, it)| (index, it.state.role.clone(), Vec::new())));
+        let change = |(index, role, _): &Change| {
+            let standing = Standing { phase: Phase::Following, term, is_switching: false, ..role.standing };
+            let (peer, peer_name) = (source.cluster.unwrap_or_default(), from.clone());
+            (*index, Role { standing, peer, peer_name, asked: None, kept: None, ..role.clone() }, reset())
+        };
+        let changes = before.iter().map(change).collect();
+        let standby = &mut self.sides[1];
+        match standby.change(changes, CHANGE_TIMEOUT) {
+            Err(error)
+                if ["is not empty", "holdfast import"].iter().any(|it| error.to_string().contains(it)) =>
+            {
+                let is_changed = |(index, role, _): &Change| {
+                    role.standing.takes_writes() && standby.masters[*index].state.role != *role
+                };
+                let undone = before.into_iter().filter(is_changed).collect();
+                standby.change(undone, CHANGE_TIMEOUT)?;
+                refuse(format!("{error:#}"))
+            }
+            changed => changed,
+        }
+    }
+
+    /// Says so if the other cluster has keys in a database that clients of `side` could not select.
+    pub fn missing_databases(&self, side: usize) -> Option<String> {
+        let highest = self.sides[1 - side].masters.iter().map(|it| it.state.highest_database).max()?;
+        let short = self.sides[side].masters.iter().find(|it| it.state.databases <= highest.into())?;
+        Some(format!(
+            "the source uses database {highest}, which {} lacks. Raise `cluster-databases` at the standby's nodes, or `databases` in a replica set",
+            short.address
+        ))
+    }
+}

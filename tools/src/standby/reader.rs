@@ -1,0 +1,176 @@
+//! Reads one shard of the source: its log, images of the slots that the standby wants, and its functions. All
+//! on one connection and in turn, so an image is never older than the records that were delivered before it.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail};
+use holdfast_ids::DatabaseId;
+use holdfast_lua::library_format::decode_dump;
+use holdfast_storage::checkpoint::image_format::{ChunkHeader, ImageDecoder};
+use holdfast_storage::migration::restoring;
+use holdfast_storage::mutation::{BodyBuilder, Mutation};
+use holdfast_storage::standby::format::{
+    Chunk, Copied, Id, Origin, Piece, Position, Read, Step, Stretch, UnknownFormat, encode,
+};
+
+use super::follower::{Delivery, ImagePart, News};
+use super::side::ask;
+use crate::nodes::NodeClient;
+
+/// The least time between two requests while the standby keeps up. Fewer answers cost the source less.
+const PERIOD: Duration = Duration::from_millis(20);
+/// Most slots in a request for images.
+const SLOTS_MAX: usize = 4096;
+
+/// What a reader needs of its session.
+pub trait Outlet {
+    /// Hands news to all masters of the standby. Waits while they are behind.
+    fn deliver(&self, delivery: Delivery) -> Result<()>;
+    /// The least and the greatest position that the masters have stored for the shard.
+    fn positions(&self, shard: Id) -> Option<(Position, Position)>;
+    /// The slots that the masters want from the shard, as found after `since`.
+    fn wanted(&self, shard: Id, since: Instant) -> Vec<u16>;
+    /// The source's users may have changed.
+    fn note_users(&self);
+}
+
+/// One connection to a shard's master.
+pub struct Reader<'r> {
+    pub client: NodeClient,
+    pub shard: Id,
+    pub standby: Id,
+    /// The end of the records that were delivered.
+    pub position: &'r mut Position,
+    pub outlet: &'r dyn Outlet,
+}
+
+impl Reader<'_> {
+    fn deliver(&self, asked: Instant, news: News) -> Result<()> {
+        self.outlet.deliver(Delivery { shard: self.shard, asked, news })
+    }
+
+    /// Reads until an error. Calls `is_well` after each answer with records.
+    pub fn run(&mut self, is_well: impl Fn()) -> Result<std::convert::Infallible> {
+        let (mut versions, mut wanted, mut copied_at) = ((None, None), Vec::new(), Instant::now());
+        // The beginning of a group that is longer than a chunk.
+        let mut open: Option<Chunk> = None;
+        let mut has_copied = false;
+        loop {
+            let (asked, from) = (Instant::now(), open.as_ref().map_or(*self.position, |open| open.to));
+            let (needed, furthest) = self.outlet.positions(self.shard).unwrap_or((from, from));
+            let read =
+                Read { standby: self.standby, from, furthest, needed_lsn: needed.lsn, waits: !has_copied };
+            let (head, chunks) = match ask(&mut self.client, "READ", &[&encode(&read)])? {
+                Stretch::Records(head, chunks) => (head, chunks),
+                Stretch::Gone(position) => {
+                    self.deliver(asked, News::Gap(position))?;
+                    *self.position = position;
+                    bail!(
+                        "{} no longer has the log that the standby lacks, so its slots are copied again",
+                        self.client.address
+                    );
+                }
+                Stretch::Diverged => bail!(
+                    "{} has lost writes that the standby has. Promote the standby, or give those writes up: follow --copy-again",
+                    self.client.address
+                ),
+            };
+            if versions.0.replace(head.libraries_version) != Some(head.libraries_version) {
+                let dump: Vec<u8> = self.client.call(&["FUNCTION", "DUMP"])?;
+                let libraries = decode_dump(&dump).ok_or(UnknownFormat)?;
+                self.deliver(asked, News::Libraries(libraries.into_iter().map(<[u8]>::to_vec).collect()))?;
+            }
+            if versions.1.replace(head.users_version) != Some(head.users_version) {
+                self.outlet.note_users();
+            }
+            let is_at_head = chunks.last().map_or(from, |last| last.to).lsn >= head.end_lsn;
+            let whole = Vec::from_iter(chunks.into_iter().filter_map(|chunk| join(&mut open, chunk)));
+            let to = whole.last().map_or(*self.position, |last| last.to);
+            self.deliver(asked, News::Records(*self.position, head, whole))?;
+            *self.position = to;
+            is_well();
+            if wanted.is_empty() {
+                wanted = self.outlet.wanted(self.shard, copied_at);
+            }
+            has_copied = !wanted.is_empty();
+            if has_copied {
+                let done = self.copy(&wanted[..wanted.len().min(SLOTS_MAX)])?;
+                wanted.drain(..done.min(wanted.len()));
+                copied_at = Instant::now();
+            } else if is_at_head {
+                std::thread::sleep(PERIOD.saturating_sub(asked.elapsed()));
+            }
+        }
+    }
+
+    /// Delivers images of the first of these slots, and returns how many slots were dealt with.
+    fn copy(&mut self, slots: &[u16]) -> Result<usize> {
+        let (asked, mut decoder) = (Instant::now(), ImageDecoder::new());
+        let mut copied: Copied = ask(&mut self.client, "COPY", &[&encode(&slots)])?;
+        loop {
+            let mut parts = Vec::new();
+            for piece in &copied.pieces {
+                match *piece {
+                    Piece::Image(ref chunks) => decode_image(&mut decoder, chunks, &mut parts)?,
+                    Piece::End { slot, token, empty_at_lsn } => {
+                        let stamp =
+                            decoder.stamp().filter(|it| decoder.is_done() && it.slot.number() == slot);
+                        let image_lsn =
+                            empty_at_lsn.or(stamp.map(|stamp| stamp.lsn.0)).ok_or(UnknownFormat)?;
+                        let origin = Origin { shard: self.shard, image_lsn, token, has_ended: false };
+                        part_of(&mut parts, slot, empty_at_lsn.is_some()).origin = Some(origin);
+                    }
+                }
+            }
+            self.deliver(asked, News::Images(parts))?;
+            match copied.done {
+                Some(done) => return Ok(done),
+                None => copied = ask(&mut self.client, "COPY", &[])?,
+            }
+        }
+    }
+}
+
+/// Appends the chunk to the open one, and returns them if they end with a group.
+fn join(open: &mut Option<Chunk>, mut chunk: Chunk) -> Option<Chunk> {
+    if let Some(Chunk { mut records, .. }) = open.take() {
+        records.append(&mut chunk.records);
+        chunk.records = records;
+    }
+    *open = Some(chunk);
+    open.take_if(|chunk| !chunk.is_open)
+}
+
+/// The part to which the slot's next steps belong.
+fn part_of(parts: &mut Vec<ImagePart>, slot: u16, is_first: bool) -> &mut ImagePart {
+    if is_first || parts.last().is_none_or(|last| last.slot != slot) {
+        parts.push(ImagePart { slot, is_first, steps: Vec::new(), origin: None });
+    }
+    parts.last_mut().expect("a part was added if there was none")
+}
+
+/// Turns chunks of an image into steps.
+fn decode_image(decoder: &mut ImageDecoder, mut chunks: &[u8], parts: &mut Vec<ImagePart>) -> Result<()> {
+    while !chunks.is_empty() {
+        let header = ChunkHeader::decode(chunks)?;
+        if header.index == 0 {
+            decoder.restart();
+        }
+        let (mut body, mut selected) = (BodyBuilder::default(), DatabaseId::ZERO);
+        decoder.push_chunk(chunks, |_, entry| {
+            let database = entry.database;
+            if database != DatabaseId::SYSTEM {
+                if std::mem::replace(&mut selected, database) != database {
+                    body.push(&Mutation::Database { database });
+                }
+                body.push(&restoring(entry));
+            }
+        })?;
+        let part = part_of(parts, header.stamp.slot.number(), header.index == 0);
+        if !body.is_empty() {
+            Step::Apply.push(&mut part.steps, part.slot, &[body.finish()]);
+        }
+        chunks = chunks.get(header.chunk_length() as usize..).context("an image is cut short")?;
+    }
+    Ok(())
+}

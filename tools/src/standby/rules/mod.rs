@@ -1,0 +1,100 @@
+//! Who may write in a pair of clusters. Each master stores its [`Standing`], and changes it only by
+//! compare-and-set. These functions are pure, and safe on any outdated view of the other masters, so any
+//! number of services may apply them. `model.rs` checks that.
+//!
+//! A planned switch is a two-phase commit, which the standby's first master decides:
+//!
+//! | step | if it ends here |
+//! |---|---|
+//! | 1. the first master records the switch: [`begun`] | it is given up: [`given_up`] |
+//! | 2. the source's masters stop taking writes: [`frozen`] | as 1, and then they take writes again: [`next`] |
+//! | 3. the standby catches up, and its first master opens: [`switched`] | [`next`] does the rest |
+//! | 4. its other masters open, and the source's masters begin to follow: [`next`] | |
+//!
+//! A promotion opens one cluster without asking the other: [`promoted`]. Where both clusters are open, the
+//! one with the higher term wins, and [`next`] fences the other. Terms follow the wall clock, so that is the
+//! one that an operator has opened last.
+
+use holdfast_storage::standby::format::{Phase, Standing};
+
+/// A term above those of `known`, and at least `now_ms`. One cluster's terms are odd and the other's even, so
+/// two promotions never tie.
+pub fn new_term(known: impl IntoIterator<Item = Standing>, now_ms: u64, is_odd: bool) -> u64 {
+    let above =
+        known.into_iter().map(|one| one.term.max(one.switch).saturating_add(1)).fold(now_ms, u64::max);
+    above.saturating_add(u64::from((above % 2 == 1) != is_odd))
+}
+
+/// The standby's first master, once the switch with this term has begun.
+pub fn begun(first: Standing, term: u64) -> Option<Standing> {
+    let may_begin = first.phase == Phase::Following && !first.is_switching;
+    may_begin.then_some(Standing { switch: term, is_switching: true, ..first })
+}
+
+/// A master of the source, during the switch with this term.
+pub fn frozen(own: Standing, term: u64) -> Option<Standing> {
+    (own.takes_writes() && own.term < term).then_some(Standing { switch: term, is_switching: true, ..own })
+}
+
+/// The standby's first master, after its undecided switch was given up. That is safe at any time.
+pub fn given_up(first: Standing) -> Option<Standing> {
+    (first.phase == Phase::Following && first.is_switching)
+        .then_some(Standing { is_switching: false, ..first })
+}
+
+/// The standby's first master, after the switch with this term. All masters of the source must be
+/// [`frozen`] for it, and the standby must have their logs.
+pub fn switched(first: Standing, term: u64) -> Option<Standing> {
+    let opened = Standing { phase: Phase::Open, term, switch: term, is_switching: false };
+    given_up(first).filter(|_| first.switch == term && first.term < term).and(Some(opened))
+}
+
+/// A master of a cluster that was promoted with this term.
+pub fn promoted(term: u64) -> Standing {
+    Standing { phase: Phase::Open, term, switch: 0, is_switching: false }
+}
+
+/// Which of two clusters was opened last, and by which of its masters that is known. `masters` are those
+/// that were seen, each with its cluster's index.
+pub fn winner(masters: impl IntoIterator<Item = (usize, Standing)>) -> Option<(usize, Standing)> {
+    let opened = masters.into_iter().filter(|(_, one)| one.phase == Phase::Open && one.term > 0);
+    opened.max_by_key(|(_, one)| one.term)
+}
+
+/// The next standing of a master of the cluster `side`; `None` if it stays. `other_first` is the other
+/// cluster's first master.
+pub fn next(
+    (side, own): (usize, Standing),
+    winner: Option<(usize, Standing)>,
+    other_first: Option<Standing>,
+) -> Option<Standing> {
+    let is_frozen = own.phase == Phase::Open && own.is_switching;
+    if let Some((winning_side, Standing { term, switch, .. })) = winner.filter(|(_, won)| own.term < won.term)
+    {
+        let standing = |phase, switch| Some(Standing { phase, term, switch, is_switching: false });
+        return match own.phase {
+            // A master that was added to the winner later has no term, and may be in the next switch.
+            Phase::Open if side == winning_side && (!is_frozen || own.switch > term) => {
+                thawed(own, other_first)
+            }
+            _ if side == winning_side => standing(Phase::Open, if switch == term { term } else { 0 }),
+            Phase::Open if is_frozen && own.switch == term => standing(Phase::Following, own.switch),
+            Phase::Open | Phase::Fenced => standing(Phase::Fenced, own.switch),
+            // It has only what the winner has. A switch that was begun since is not disturbed.
+            Phase::Following if own.switch > term => Some(Standing { term, ..own }),
+            Phase::Following => standing(Phase::Following, own.switch),
+        };
+    }
+    thawed(own, other_first)
+}
+
+/// A frozen master takes writes again once its switch can no longer be decided.
+fn thawed(own: Standing, other_first: Option<Standing>) -> Option<Standing> {
+    let first = other_first.filter(|first| first.phase == Phase::Following && first.term < own.switch)?;
+    let is_given_up = first.switch > own.switch || first.switch == own.switch && !first.is_switching;
+    (own.phase == Phase::Open && own.is_switching && is_given_up)
+        .then_some(Standing { is_switching: false, ..own })
+}
+
+#[cfg(test)]
+mod model;

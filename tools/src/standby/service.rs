@@ -1,0 +1,282 @@
+//! `holdfast standby follow`: the service. Several times a second it looks at the clusters, applies the rules,
+//! and keeps a session running from whichever of them takes writes. It waits out every fault.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail, ensure};
+use holdfast_storage::standby::format::{Asked, Phase};
+
+use super::pair::{Pair, Refused};
+use super::session::Session;
+use super::side::{Master, Side, in_parallel};
+use super::{rules, switch, users};
+use crate::print::print_line;
+
+const TICK: Duration = Duration::from_millis(100);
+/// How often the clusters are asked while all is well. The standby has the operator's requests.
+const LOOK_AT_STANDBY: Duration = Duration::from_millis(300);
+const LOOK_AT_SOURCE: Duration = Duration::from_secs(2);
+/// Errors of the standby that recur, and are reported for this long after each time.
+const LASTING: [&str; 3] = ["OOM", "MISCONF", "DIFFERS"];
+const LASTING_SHOWN: Duration = Duration::from_secs(5);
+/// Attempts for one request for a switch, and the pause between two. Each stops the source's writes.
+const ATTEMPTS: u32 = 3;
+const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
+
+struct Service {
+    pair: Pair,
+    copies_again: bool,
+    /// The running session, and the index of its standby.
+    session: Option<(usize, Session)>,
+    /// When each cluster is asked next.
+    looks: [Instant; 2],
+    /// When this process last had a session. For a moment the masters still count it as attached.
+    tended: Option<Instant>,
+    lasting: Option<(String, Instant)>,
+    /// The request that is being worked on, the attempts that have failed, and when the next may be made.
+    attempts: Option<(Asked, u32, Instant)>,
+    /// The line about this process's last switch, until the operator has got it.
+    summary: Option<String>,
+    warning: Option<String>,
+}
+
+/// Runs until it is killed.
+///
+/// # Errors
+/// When the clusters cannot be a pair.
+pub fn follow(sides: [Side; 2], copies_again: bool) -> Result<()> {
+    let (session, tended, lasting, attempts, summary, warning) = Default::default();
+    let (pair, looks) = (Pair::new(sides), [Instant::now(); 2]);
+    let mut service =
+        Service { pair, copies_again, session, looks, tended, lasting, attempts, summary, warning };
+    let mut said = String::new();
+    loop {
+        let line = match service.tick() {
+            Ok(line) => line,
+            Err(error) if error.is::<Refused>() => return Err(error),
+            Err(error) => {
+                service.looks = [Instant::now() + TICK; 2];
+                format!("waiting: {error:#}")
+            }
+        };
+        if line != said {
+            print_line(&line);
+            said = line;
+        }
+        std::thread::sleep(TICK);
+    }
+}
+
+impl Service {
+    /// Does what is due, and returns the state in one line.
+    fn tick(&mut self) -> Result<String> {
+        self.look();
+        let [from, to] = &self.pair.sides;
+        let names = [from.name.clone(), to.name.clone()];
+        if from.cluster.is_some() && from.cluster == to.cluster {
+            bail!(Refused(format!(
+                "{} and {} are the same cluster. Nothing was changed",
+                names[0], names[1]
+            )));
+        }
+        let settled = self.settle();
+        let follows = |side| self.pair.in_phase(side, Phase::Following).count();
+        let side = usize::from(follows(1) > 0 || follows(0) == 0);
+        let is_standby = follows(side) == self.pair.sides[side].masters.len() && follows(side) > 0;
+        if self.copies_again && side == 0 {
+            bail!(Refused(format!(
+                "{} is the standby now: exchange --from and --to. Nothing was changed",
+                names[0]
+            )));
+        }
+        if !is_standby || self.copies_again {
+            // A standby whose masters do not answer may only be slow: its session will notice.
+            self.session.take_if(|(side, _)| !self.pair.sides[*side].masters.is_empty());
+            settled?;
+            return self.without_standby(&names);
+        }
+        self.session.take_if(|(running, _)| *running != side);
+        let line = self.run_session(side, &names);
+        settled.and(line)
+    }
+
+    fn look(&mut self) {
+        let now = Instant::now();
+        let standby = self.session.as_ref().map(|(side, _)| *side);
+        in_parallel(self.pair.sides.iter_mut().zip(&mut self.looks).enumerate(), |(index, (side, due))| {
+            if *due <= now {
+                side.look();
+                *due = now + if standby == Some(1 - index) { LOOK_AT_SOURCE } else { LOOK_AT_STANDBY };
+            }
+        });
+        for side in (0..2).filter(|_| !self.copies_again) {
+            let (own, other) = self.pair.split(side);
+            let knows = other.masters.iter().map(|it| &it.state).find(|it| it.role.peer_name == own.name);
+            if let Some(state) = knows.filter(|_| own.cluster.is_none()) {
+                own.remember(state.role.peer, &state.progress.addresses);
+            }
+        }
+    }
+
+    /// Ends whatever an interrupted switch or a promotion has left to do.
+    fn settle(&mut self) -> Result<()> {
+        let mut done = Vec::new();
+        for side in 0..2 {
+            let is_own = self.session.as_ref().is_some_and(|(running, _)| *running == side);
+            let first = self.pair.sides[side].first().filter(|it| self.pair.is_paired(side, it));
+            // A switch that another service is making is left to it.
+            let idle = first.filter(|it| is_own || !it.state.is_attached);
+            if let Some(standing) = idle.and_then(|first| rules::given_up(first.standing())) {
+                done.push(self.pair.sides[side].change_first(|role| role.standing = standing));
+            }
+        }
+        let first = self.pair.winner().map_or(0, |(side, _)| side);
+        for side in [first, 1 - first] {
+            done.push(self.pair.settle(side));
+            self.pair.keep_unsent(side);
+        }
+        done.into_iter().collect()
+    }
+
+    fn without_standby(&mut self, [from, to]: &[String; 2]) -> Result<String> {
+        let Some((1, won)) = self.pair.winner() else {
+            self.pair.make_standby(self.copies_again)?;
+            (self.copies_again, self.session) = (false, None);
+            return Ok(format!("{to} is a standby of {from} now, and takes no writes"));
+        };
+        let is_switched = won.standing.switch == won.standing.term;
+        let how = if is_switched { "has taken over" } else { "was promoted" };
+        let old = &self.pair.sides[0];
+        if let Err(error) = old.check_whole() {
+            ensure!(!is_switched, error);
+            bail!(
+                "{to} {how}. Until all of {from} is reached and fenced, keep clients away from it ({error:#})"
+            );
+        }
+        ensure!(self.pair.in_phase(0, Phase::Fenced).count() == old.masters.len(), "{to} {how}");
+        Ok(format!(
+            "{to} {how}, and {from} is fenced. To make it the standby: holdfast standby follow --from {to} --to {from}"
+        ))
+    }
+
+    fn run_session(&mut self, side: usize, names: &[String; 2]) -> Result<String> {
+        let (standby, source) = (&names[side], &names[1 - side]);
+        let lasting =
+            self.lasting.clone().filter(|(_, at)| at.elapsed() < LASTING_SHOWN).map(|(text, _)| text);
+        let (_, session) = match &mut self.session {
+            Some(running) => running,
+            none => {
+                let own = &self.pair.sides[side];
+                own.check_whole()?;
+                if own.masters[0].state.is_attached {
+                    let is_own = self.tended.is_some_and(|at| at.elapsed() < LASTING_SHOWN);
+                    ensure!(!is_own, "connecting to {standby} again");
+                    self.looks[1 - side] = Instant::now() + LOOK_AT_SOURCE;
+                    return Ok(format!(
+                        "another service copies {source} to {standby}; this one takes over if that stops"
+                    ));
+                }
+                // A switch may have frozen the source since it was asked.
+                self.looks[1 - side] = Instant::now();
+                none.insert((side, Session::attach(own, lasting.clone().unwrap_or_default())?))
+            }
+        };
+        self.tended = Some(Instant::now());
+        let trouble = lasting.or_else(|| self.pair.missing_databases(side));
+        let (own, other) = self.pair.split(side);
+        let is_foreign = |it: &&Master| it.standing().phase != Phase::Open;
+        if let Some(master) = other.masters.iter().find(is_foreign) {
+            self.session = None;
+            bail!(
+                "{} is itself a standby of {}, or fenced by it",
+                master.address,
+                master.state.role.peer_name
+            );
+        }
+        let copied = match other.masters.is_empty() {
+            true => Ok(()),
+            false => session.if_users_changed(|| {
+                let warning = users::copy(other, own)?;
+                warning.iter().filter(|_| warning != self.warning).for_each(print_line);
+                self.warning = warning;
+                Ok(())
+            }),
+        };
+        let trouble = trouble.or(copied.err().map(|error| format!("users are not copied: {error:#}")));
+        let trouble = match session.tend(other, trouble) {
+            Ok(trouble) => trouble,
+            Err(error) => {
+                let mut text = format!("{error:#}");
+                text += if text.contains("DIFFERS") { ". To start over: follow --copy-again" } else { "" };
+                if LASTING.iter().any(|code| text.contains(code)) {
+                    self.lasting = Some((text.clone(), Instant::now()));
+                    std::thread::sleep(ATTEMPT_PAUSE);
+                }
+                self.session = None;
+                bail!(text);
+            }
+        };
+        let is_copied = session.progress().iter().all(|it| it.moment_ms().is_some());
+        if other.first().is_some_and(|it| {
+            let role = &it.state.role;
+            role.standing.term > 0 && role.standing.switch == role.standing.term && role.answer.is_empty()
+        }) {
+            let summary = self
+                .summary
+                .clone()
+                .unwrap_or_else(|| "a service has completed it after an interruption".into());
+            other.change_first(|role| role.answer = summary)?;
+            self.summary = None;
+        }
+        self.answer_request(side, trouble.as_deref())?;
+        match trouble {
+            Some(trouble) => bail!(trouble),
+            None if is_copied => Ok(format!("{standby} follows {source}")),
+            None => Ok(format!("copying {source} to {standby}")),
+        }
+    }
+
+    /// Works on the operator's request for a switch, if there is one.
+    fn answer_request(&mut self, side: usize, trouble: Option<&str>) -> Result<()> {
+        let Some(first) = self.pair.sides[side].first() else { return Ok(()) };
+        let (Some(asked), Some((_, session))) = (first.state.role.asked, &self.session) else {
+            return Ok(());
+        };
+        let (is_late, max_pause) =
+            (first.state.now_ms > asked.until_ms, Duration::from_millis(asked.pause_ms));
+        self.attempts.take_if(|(known, ..)| *known != asked);
+        let (_, failed, due) = self.attempts.get_or_insert((asked, 0, Instant::now()));
+        if *due > Instant::now() {
+            return Ok(());
+        }
+        self.pair.sides[1 - side].look();
+        let ready = match trouble {
+            Some(trouble) => Err(anyhow::anyhow!("{trouble}")),
+            None => switch::check_ready(&self.pair, side, session, max_pause),
+        };
+        let error = match ready {
+            Err(_) if !is_late => return Ok(()),
+            Err(error) => error,
+            // Nobody waits for the answer any more, and nobody expects a switch.
+            Ok(()) if is_late => anyhow::anyhow!("the standby was not ready in time"),
+            Ok(()) => match switch::attempt(&mut self.pair, side, session, max_pause) {
+                Ok(summary) => {
+                    print_line(format!("switched to {}: {summary}", self.pair.sides[side].name));
+                    (self.summary, self.session, self.looks) = (Some(summary), None, [Instant::now(); 2]);
+                    return self.pair.settle(1 - side);
+                }
+                Err(error) => error,
+            },
+        };
+        (*failed, *due) = (*failed + 1, Instant::now() + ATTEMPT_PAUSE);
+        let is_last = is_late || *failed >= ATTEMPTS;
+        print_line(format!("not switched: {error:#}"));
+        // At once, because the source may be frozen.
+        self.settle()?;
+        if is_last && self.pair.in_phase(side, Phase::Following).next().is_some() {
+            self.pair.sides[side]
+                .change_first(|role| (role.asked, role.answer) = (None, format!("{error:#}")))?;
+        }
+        Err(error)
+    }
+}

@@ -1,0 +1,295 @@
+//! The threads that move data: one reads each shard of the source, one writes each master of the standby. A
+//! reader that fails is started again. An error at the standby ends the session; the next one continues from
+//! what the masters have stored.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow, bail, ensure};
+use holdfast_protocol::resp::as_client::write_request;
+use holdfast_storage::standby::format::{Id, Position, Progress, State};
+use parking_lot::Mutex;
+use redis::Value;
+
+use super::follower::{Batch, Delivery, Follower, Lacking};
+use super::reader::{Outlet, Reader};
+use super::side::{Master, Side, ask, connect, in_parallel};
+use crate::import::connections::text_of;
+use crate::nodes::NodeClient;
+
+/// An idle master stores its progress this often.
+const HEARTBEAT: Duration = Duration::from_millis(400);
+/// A master that has sent nothing for this long is given up. A master of the source answers four times a
+/// second; one of the standby waits for its replicas.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
+const STANDBY_TIMEOUT: Duration = Duration::from_secs(15);
+/// Deliveries that may wait for a master of the standby, of up to 8 MiB each.
+const QUEUE_LENGTH: usize = 8;
+
+/// What a master of the standby has acknowledged.
+#[derive(Clone, Default)]
+struct Stored {
+    progress: Progress,
+    lacking: BTreeMap<Id, Lacking>,
+}
+
+/// What the service knows about the source, for the masters to store.
+#[derive(Default)]
+struct Report {
+    trouble: String,
+    addresses: Vec<String>,
+    /// `None` until the source has answered.
+    shards: Option<Vec<Id>>,
+}
+
+struct Shared {
+    is_over: AtomicBool,
+    failure: Mutex<Option<anyhow::Error>>,
+    report: Mutex<Report>,
+    stored: Vec<Mutex<Stored>>,
+    /// Why the reader of a shard has failed, until it works again.
+    troubles: Mutex<BTreeMap<Id, String>>,
+    have_users_changed: AtomicBool,
+}
+
+#[derive(Clone)]
+struct Queues {
+    shared: Arc<Shared>,
+    senders: Vec<SyncSender<Arc<Delivery>>>,
+}
+
+impl Outlet for Queues {
+    fn deliver(&self, delivery: Delivery) -> Result<()> {
+        let delivery = Arc::new(delivery);
+        ensure!(
+            self.senders.iter().all(|sender| sender.send(delivery.clone()).is_ok()),
+            "the session has ended"
+        );
+        Ok(())
+    }
+
+    fn positions(&self, shard: Id) -> Option<(Position, Position)> {
+        let of = |stored: &Mutex<Stored>| Some(stored.lock().progress.shards.get(&shard)?.position);
+        let all = Vec::from_iter(self.shared.stored.iter().filter_map(of));
+        all.iter().min().copied().zip(all.iter().max().copied())
+    }
+
+    fn wanted(&self, shard: Id, since: Instant) -> Vec<u16> {
+        let of = |stored: &Mutex<Stored>| {
+            Some(stored.lock().lacking.get(&shard).filter(|lacking| lacking.as_of > since)?.wanted.clone())
+        };
+        self.shared.stored.iter().filter_map(of).flatten().collect()
+    }
+
+    fn note_users(&self) {
+        self.shared.have_users_changed.store(true, Relaxed);
+    }
+}
+
+enum Reading {
+    /// The thread returns the position up to which it has delivered.
+    Running(JoinHandle<Position>),
+    Stopped(Position),
+}
+
+/// A running copy from the source to the standby. Its threads end when it is dropped.
+pub struct Session {
+    standby: Id,
+    queues: Queues,
+    readers: BTreeMap<Id, Reading>,
+}
+
+impl Session {
+    /// Attaches to all masters of the standby. They report `trouble` until [`Self::tend`] is called.
+    pub fn attach(standby: &Side, trouble: String) -> Result<Self> {
+        let attach = |master: &Master| {
+            let mut client = connect(&master.address, &standby.login, STANDBY_TIMEOUT)?;
+            let state: State = ask(&mut client, "ATTACH", &[])?;
+            ensure!(state.role.peer == master.state.role.peer, "{} has another source now", master.address);
+            Ok((client, Follower::new(state)))
+        };
+        // The first master alone decides between two services.
+        let (first, others) =
+            standby.masters.split_first().ok_or(anyhow!("{} has no master", standby.name))?;
+        let first = attach(first)?;
+        let attached =
+            [Ok(first)].into_iter().chain(in_parallel(others, attach)).collect::<Result<Vec<_>>>()?;
+        let stored = |(_, follower): &(_, Follower)| Stored {
+            progress: follower.progress.clone(),
+            ..Stored::default()
+        };
+        let addresses = attached[0].1.progress.addresses.clone();
+        let shared = Arc::new(Shared {
+            is_over: AtomicBool::new(false),
+            failure: Mutex::default(),
+            report: Mutex::new(Report { trouble, addresses, shards: None }),
+            stored: attached.iter().map(stored).map(Mutex::new).collect(),
+            troubles: Mutex::default(),
+            have_users_changed: AtomicBool::new(true),
+        });
+        let mut senders = Vec::new();
+        for (index, (client, follower)) in attached.into_iter().enumerate() {
+            let ((sender, receiver), shared) = (sync_channel(QUEUE_LENGTH), shared.clone());
+            senders.push(sender);
+            std::thread::spawn(move || {
+                if let Err(error) = write(client, follower, &receiver, &shared, index) {
+                    shared.failure.lock().get_or_insert(error);
+                }
+            });
+        }
+        let standby = standby.cluster.unwrap_or_default();
+        Ok(Self { standby, queues: Queues { shared, senders }, readers: BTreeMap::new() })
+    }
+
+    /// Starts a reader for each master of the source that has none, and returns why the standby does not
+    /// advance. The masters store that reason, or `trouble` if there is one.
+    ///
+    /// # Errors
+    /// When the session has ended.
+    pub fn tend(&mut self, source: &Side, trouble: Option<String>) -> Result<Option<String>> {
+        let shared = self.queues.shared.clone();
+        if let Some(failure) = shared.failure.lock().take() {
+            return Err(failure);
+        }
+        let is_copied = self.progress().iter().all(|progress| progress.uncopied == 0);
+        for Master { address, state } in source.masters.iter().chain(&source.idle) {
+            let position = match self.readers.remove(&state.shard) {
+                Some(Reading::Running(thread)) if thread.is_finished() => {
+                    let position = thread.join().map_err(|_| anyhow!("a reader has panicked"))?;
+                    // Look for the shard's master first: it may be another node now.
+                    self.readers.insert(state.shard, Reading::Stopped(position));
+                    continue;
+                }
+                Some(running @ Reading::Running(_)) => {
+                    self.readers.insert(state.shard, running);
+                    continue;
+                }
+                Some(Reading::Stopped(position)) => position,
+                // The log of a shard that was added has the slots that have migrated to it.
+                None => match self.queues.positions(state.shard) {
+                    Some((least, _)) => least,
+                    None if is_copied => state.first,
+                    None => state.safe,
+                },
+            };
+            self.start_reader(source, address, state.shard, position);
+        }
+        let of_readers = || {
+            let troubles = shared.troubles.lock();
+            source.masters.iter().find_map(|master| troubles.get(&master.state.shard).cloned())
+        };
+        let trouble =
+            trouble.or_else(of_readers).or_else(|| source.check_whole().err().map(|it| format!("{it:#}")));
+        let mut report = shared.report.lock();
+        report.trouble = trouble.clone().unwrap_or_default();
+        if !source.masters.is_empty() {
+            (report.addresses, report.shards) = (source.addresses(), Some(source.shards.clone()));
+        }
+        Ok(trouble)
+    }
+
+    fn start_reader(&mut self, source: &Side, address: &str, shard: Id, mut position: Position) {
+        let (address, login) = (address.to_owned(), source.login.clone());
+        let (queues, standby) = (self.queues.clone(), self.standby);
+        let read = move || {
+            let troubles = &queues.shared.troubles;
+            let Err(error) = connect(&address, &login, SOURCE_TIMEOUT).and_then(|mut client| {
+                let state: State = ask(&mut client, "STATE", &[])?;
+                ensure!(
+                    state.leads && state.shard == shard,
+                    "{address} is no longer the master of shard {shard}"
+                );
+                Reader { client, shard, standby, position: &mut position, outlet: &queues }
+                    .run(|| drop(troubles.lock().remove(&shard)))
+            });
+            troubles.lock().insert(shard, format!("{error:#}"));
+            position
+        };
+        self.readers.insert(shard, Reading::Running(std::thread::spawn(read)));
+    }
+
+    /// What each master of the standby has stored.
+    pub fn progress(&self) -> Vec<Progress> {
+        self.queues.shared.stored.iter().map(|stored| stored.lock().progress.clone()).collect()
+    }
+
+    /// Whether all masters have the shard's log up to this LSN, and all of its slots.
+    pub fn has_all_of(&self, shard: Id, lsn: u64) -> bool {
+        self.queues.shared.stored.iter().all(|stored| {
+            let stored = stored.lock();
+            stored.progress.shards.get(&shard).is_some_and(|own| own.position.lsn >= lsn)
+                && stored.lacking.get(&shard).is_some_and(|lacking| !lacking.has_any)
+        })
+    }
+
+    /// Runs `copy` if the source's users may have changed since it last succeeded.
+    pub fn if_users_changed(&self, copy: impl FnOnce() -> Result<()>) -> Result<()> {
+        match self.queues.shared.have_users_changed.swap(false, Relaxed) {
+            true => copy().inspect_err(|_| self.queues.note_users()),
+            false => Ok(()),
+        }
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.queues.shared.is_over.store(true, Relaxed);
+    }
+}
+
+/// Writes to one master of the standby. All batches that are ready go in one round trip.
+fn write(
+    mut client: NodeClient,
+    mut follower: Follower,
+    deliveries: &Receiver<Arc<Delivery>>,
+    shared: &Shared,
+    index: usize,
+) -> Result<()> {
+    let (mut number, mut due, mut first) = (0u64, Instant::now(), None);
+    while !shared.is_over.load(Relaxed) {
+        {
+            let Report { trouble, addresses, shards } = &*shared.report.lock();
+            follower.progress.trouble.clone_from(trouble);
+            follower.progress.addresses.clone_from(addresses);
+            shards.iter().for_each(|shards| follower.keep_only(shards));
+        }
+        let more = deliveries.try_iter().take(if number == 0 { 0 } else { QUEUE_LENGTH });
+        first
+            .take()
+            .into_iter()
+            .chain(more)
+            .try_for_each(|delivery: Arc<Delivery>| follower.take(&delivery))?;
+        let mut batches = follower.take_batches();
+        if batches.is_empty() && Instant::now() >= due {
+            follower.end_batch();
+            batches = follower.take_batches();
+        }
+        for batch in &batches {
+            let (name, bytes): (&[u8], _) = match batch {
+                Batch::Steps(steps) => (b"APPLY", steps),
+                Batch::Functions(dump) => (b"FUNCTIONS", dump),
+            };
+            let mut request = Vec::with_capacity(bytes.len() + 64);
+            write_request(&mut request, &[&b"HF.STANDBY"[..], name, number.to_string().as_bytes(), bytes]);
+            client.send(&request)?;
+            (number, due) = (number + 1, Instant::now() + HEARTBEAT);
+        }
+        for _ in &batches {
+            if let Value::ServerError(error) = client.receive()? {
+                bail!("{}: {}", client.address, text_of(&error));
+            }
+        }
+        *shared.stored[index].lock() =
+            Stored { progress: follower.progress.clone(), lacking: follower.lacking.clone() };
+        first = match deliveries.recv_timeout(due.saturating_duration_since(Instant::now())) {
+            Err(RecvTimeoutError::Disconnected) => break,
+            received => received.ok(),
+        };
+    }
+    Ok(())
+}

@@ -1,0 +1,227 @@
+//! One of the two clusters: finds its masters, and changes their roles. Any part of it may be down, and each
+//! request may cross a long link, so all nodes are asked at once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use holdfast_ids::SLOT_COUNT;
+use holdfast_storage::standby::format::{Id, Role, Standing, State, Survey, decode, encode};
+use parking_lot::Mutex;
+
+use crate::import::servers::Servers;
+use crate::login::Login;
+use crate::nodes::{NodeClient, parse_address};
+
+/// How long a node may take to connect and to tell its state.
+const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a change of a role may take. It waits for replicas and for the disk.
+pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Connects to a node. Each answer may take `timeout`.
+pub fn connect(address: &str, login: &Login, timeout: Duration) -> Result<NodeClient> {
+    let (host, port) = parse_address(address)?;
+    let mut client = NodeClient::connect_within(LOOK_TIMEOUT, &host, port, login)?;
+    client.set_answer_timeout(timeout).map(|()| client)
+}
+
+/// Sends a subcommand of HF.STANDBY, and decodes its answer.
+pub fn ask<T: serde::de::DeserializeOwned>(client: &mut NodeClient, name: &str, args: &[&[u8]]) -> Result<T> {
+    Ok(decode(&client.call_with::<Vec<u8>>(&["HF.STANDBY", name], args)?)?)
+}
+
+/// Runs `work` for all items at once.
+pub fn in_parallel<I: Send, T: Send>(
+    items: impl IntoIterator<Item = I>,
+    work: impl Fn(I) -> T + Sync,
+) -> Vec<T> {
+    std::thread::scope(|scope| {
+        let threads = Vec::from_iter(items.into_iter().map(|item| scope.spawn(|| work(item))));
+        let results = threads.into_iter().map(|thread| thread.join());
+        results.map(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
+    })
+}
+
+/// The master of a shard, as it was seen last.
+#[derive(Clone)]
+pub struct Master {
+    pub address: String,
+    pub state: State,
+}
+
+impl Master {
+    /// Whether it takes writes, and why not.
+    pub fn standing(&self) -> Standing {
+        self.state.role.standing
+    }
+}
+
+/// A change of the role of the master with this index, and the steps that go with it.
+pub type Change = (usize, Role, Vec<u8>);
+
+#[derive(Default)]
+struct Link {
+    client: Option<NodeClient>,
+    /// The cluster's nodes as this one lists them, and the version of its registry at that time.
+    members: Option<(u64, Vec<String>)>,
+}
+
+/// A cluster, a replica set or a lone node.
+pub struct Side {
+    /// As the operator has named it, without user and password.
+    pub name: String,
+    pub login: Login,
+    /// Its id, once it is known. Nodes of other clusters are ignored from then on.
+    pub cluster: Option<Id>,
+    /// The masters with slots that have answered, in the order of their slots.
+    pub masters: Vec<Master>,
+    /// The masters without slots.
+    pub idle: Vec<Master>,
+    /// All of its shards, also those that have not answered.
+    pub shards: Vec<Id>,
+    /// Why a node has not answered.
+    error: Option<String>,
+    seeds: Vec<String>,
+    links: BTreeMap<String, Mutex<Link>>,
+}
+
+impl Side {
+    /// The cluster at these addresses. Nothing is asked yet.
+    pub fn new(name: &str, login: Login) -> Result<Self> {
+        let servers = Servers::parse(name, login, None)?;
+        ensure!(!servers.has_sentinels(), "name the members' own ports, not their sentinel-port");
+        let (seeds, Servers { name, login, .. }) = (servers.addresses(), servers);
+        let links = seeds.iter().map(|seed| (seed.clone(), Mutex::default())).collect();
+        let (masters, idle, shards) = Default::default();
+        Ok(Self { name, login, cluster: None, masters, idle, shards, error: None, seeds, links })
+    }
+
+    /// The addresses of its nodes.
+    pub fn addresses(&self) -> Vec<String> {
+        self.links.keys().cloned().collect()
+    }
+
+    /// Tells it where its nodes were, for when those that were named do not answer.
+    pub fn remember(&mut self, cluster: Id, addresses: &[String]) {
+        self.cluster = Some(cluster);
+        addresses.iter().for_each(|address| _ = self.links.entry(address.clone()).or_default());
+    }
+
+    fn with_link<T>(
+        &self,
+        address: &str,
+        timeout: Duration,
+        work: impl FnOnce(&mut NodeClient, &mut Option<(u64, Vec<String>)>) -> Result<T>,
+    ) -> Result<T> {
+        let link = &mut *self.links.get(address).context("the node has left its cluster")?.lock();
+        let mut client = link.client.take().map_or_else(|| connect(address, &self.login, timeout), Ok)?;
+        client.set_answer_timeout(timeout)?;
+        // After an error the connection may still get the answer, so it is not used again.
+        work(&mut client, &mut link.members).inspect(|_| link.client = Some(client))
+    }
+
+    fn look_at(&self, address: &str) -> Result<(State, Vec<String>)> {
+        self.with_link(address, LOOK_TIMEOUT, |client, members| {
+            let state: State = ask(client, "STATE", &[]).map_err(|error| match error.to_string() {
+                text if text.contains("unknown command") => anyhow!(
+                    "{address} is not holdfast, or an older version. From Redis and Valkey: holdfast import --follow"
+                ),
+                _ => error,
+            })?;
+            ensure!(state.cluster != Id::default(), "{address} is in no cluster: first run holdfast cluster create");
+            if members.as_ref().is_none_or(|(version, _)| *version != state.registry_version) {
+                let nodes = if client.is_in_cluster_mode()? { client.cluster_nodes()? } else { Vec::new() };
+                *members = Some((state.registry_version, nodes.iter().map(|node| node.address()).collect()));
+            }
+            Ok((state, members.clone().unwrap_or_default().1))
+        })
+    }
+
+    /// Asks all nodes for their states.
+    pub fn look(&mut self) {
+        let (mut asked, mut answers, mut error) = (BTreeSet::new(), Vec::new(), None);
+        loop {
+            let mut new = self.addresses();
+            new.retain(|address| asked.insert(address.clone()));
+            if new.is_empty() {
+                break;
+            }
+            for (address, answer) in in_parallel(new, |address| (address.clone(), self.look_at(&address))) {
+                match answer {
+                    Ok((state, members)) if *self.cluster.get_or_insert(state.cluster) == state.cluster => {
+                        self.remember(state.cluster, &members);
+                        answers.push((Master { address, state }, members));
+                    }
+                    Ok(_) => error = Some(format!("another cluster answers at {address}")),
+                    Err(failure) => error = error.or(Some(format!("{failure:#}"))),
+                }
+            }
+        }
+        if let Some((newest, members)) =
+            answers.iter().max_by_key(|(it, all)| (it.state.registry_version, all.len()))
+        {
+            let answered = |address: &String| answers.iter().any(|(it, _)| it.address == *address);
+            self.links.retain(|it, _| members.contains(it) || self.seeds.contains(it) || answered(it));
+            self.shards.clone_from(&newest.state.shards);
+        }
+        let mut leaders = Vec::from_iter(answers.into_iter().map(|(it, _)| it).filter(|it| it.state.leads));
+        // Of two addresses of one node, use the one that was named: it may be the only way across.
+        leaders.sort_by_key(|it| (it.state.end.epoch, self.seeds.contains(&it.address)));
+        let by_shard = BTreeMap::from_iter(leaders.into_iter().map(|it| (it.state.shard, it)));
+        (self.masters, self.idle) = by_shard.into_values().partition(|it| it.state.slots.count() > 0);
+        self.masters.sort_by_key(|it| it.state.slots.first());
+        self.error = error;
+    }
+
+    /// Checks that a master has answered for each slot.
+    pub fn check_whole(&self) -> Result<()> {
+        let served: usize = self.masters.iter().map(|it| it.state.slots.count()).sum();
+        let why = self.error.as_deref().unwrap_or("not all slots have a master now");
+        ensure!(served == usize::from(SLOT_COUNT), "{}: {why}", self.name);
+        Ok(())
+    }
+
+    /// The master of slot 0, which decides a switch to this cluster.
+    pub fn first(&self) -> Option<&Master> {
+        self.masters.first().filter(|it| it.state.slots.first() == Some(0))
+    }
+
+    /// Changes roles, each only if it is still the one that was seen. After an error any of the changes may
+    /// have been made.
+    pub fn change(&mut self, changes: Vec<Change>, timeout: Duration) -> Result<()> {
+        let changed = in_parallel(changes, |(index, to, steps)| {
+            let Master { address, state } = &self.masters[index];
+            let args = [&encode(&state.role)[..], &encode(&to), &steps];
+            self.with_link(address, timeout, |client, _| Ok((index, ask::<State>(client, "CHANGE", &args)?)))
+        });
+        let stored =
+            changed.into_iter().map(|done| done.map(|(index, state)| self.masters[index].state = state));
+        stored.collect::<Vec<_>>().into_iter().collect()
+    }
+
+    /// Changes the role of the first master.
+    pub fn change_first(&mut self, edit: impl FnOnce(&mut Role)) -> Result<()> {
+        let mut role = self.first().context("the master of slot 0 does not answer")?.state.role.clone();
+        edit(&mut role);
+        self.change(vec![(0, role, Vec::new())], CHANGE_TIMEOUT)
+    }
+
+    /// Has each master look at all of its slots.
+    pub fn survey(&self, timeout: Duration) -> Result<Survey> {
+        let surveys = in_parallel(&self.masters, |Master { address, .. }| {
+            let state: State =
+                self.with_link(address, timeout, |client, _| ask(client, "STATE", &[b"FULL"]))?;
+            state.survey.with_context(|| format!("{address} is no master any more"))
+        });
+        Ok(total(surveys.into_iter().collect::<Result<Vec<_>>>()?))
+    }
+}
+
+/// The survey of a cluster, from those of its masters.
+pub fn total(surveys: impl IntoIterator<Item = Survey>) -> Survey {
+    surveys.into_iter().fold(Survey::default(), |all, one| Survey {
+        keys: all.keys + one.keys,
+        tokens: all.tokens.max(one.tokens),
+        is_moving: all.is_moving || one.is_moving,
+    })
+}

@@ -1,0 +1,87 @@
+//! The service's part of a planned switch. `rules` has its steps.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use holdfast_storage::standby::format::Role;
+
+use super::pair::Pair;
+use super::session::Session;
+use super::side::{CHANGE_TIMEOUT, Master, total};
+use super::{rules, users};
+use crate::print::{counted, grouped};
+
+/// Checks that a switch to the cluster `side` is likely to succeed within `max_pause`.
+pub fn check_ready(pair: &Pair, side: usize, session: &Session, max_pause: Duration) -> Result<()> {
+    let source = &pair.sides[1 - side];
+    source.check_whole()?;
+    let moments: Option<Vec<u64>> = session.progress().iter().map(|it| it.moment_ms()).collect();
+    let moment_ms = moments.and_then(|all| all.into_iter().min()).context("the copy is not complete")?;
+    let now_ms = source.masters.iter().map(|it| it.state.now_ms).min().unwrap_or_default();
+    // The moment of an idle standby is a quarter of a second old.
+    let behind = Duration::from_millis(now_ms.saturating_sub(moment_ms));
+    ensure!(
+        behind < max_pause.max(Duration::from_secs(2)) / 2,
+        "the standby is {:.1} s behind",
+        behind.as_secs_f64()
+    );
+    ensure!(!source.survey(CHANGE_TIMEOUT)?.is_moving, "slots are moving at the source");
+    Ok(())
+}
+
+/// Makes one attempt to switch to the cluster `side`, and returns a line about it.
+///
+/// # Errors
+/// When it has failed, or its outcome is unknown. The rules then end the switch one way or the other.
+pub fn attempt(pair: &mut Pair, side: usize, session: &Session, max_pause: Duration) -> Result<String> {
+    let (standby, source) = pair.split(side);
+    let first = standby.first().context("the standby's first master does not answer")?;
+    let known = source.masters.iter().chain(&standby.masters).map(Master::standing);
+    let term = rules::new_term(known, first.state.now_ms, standby.cluster > source.cluster);
+    let begun = rules::begun(first.standing(), term).context("another switch is under way")?;
+    standby.change_first(|role| role.standing = begun)?;
+
+    let freeze = |(index, master): (usize, &Master)| {
+        let (standing, peer) = (rules::frozen(master.standing(), term)?, standby.cluster?);
+        Some((
+            index,
+            Role { standing, peer, peer_name: standby.name.clone(), ..master.state.role.clone() },
+            Vec::new(),
+        ))
+    };
+    let changes = source.masters.iter().enumerate().map(freeze).collect::<Option<_>>();
+    let began = Instant::now();
+    // The rest of the pause is for opening the standby, or the source again.
+    let deadline = began + max_pause * 3 / 4;
+    let left = || deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
+    source.change(changes.context("a master of the source takes no writes")?, left())?;
+    // The answers have the slots as they are now, and none can move any more.
+    source.check_whole()?;
+    while !source.masters.iter().all(|it| session.has_all_of(it.state.shard, it.state.end.lsn)) {
+        ensure!(Instant::now() < deadline, "the standby has not caught up within --max-pause");
+        std::thread::sleep(Duration::from_millis(2));
+    }
+    let (theirs, ours) =
+        (total(source.masters.iter().filter_map(|it| it.state.survey)), standby.survey(left())?);
+    ensure!(
+        theirs.keys == ours.keys,
+        "the source has {} keys and the standby {}: follow --copy-again",
+        grouped(theirs.keys),
+        grouped(ours.keys)
+    );
+    session.if_users_changed(|| users::copy(source, standby).map(drop))?;
+    ensure!(Instant::now() < deadline, "it takes longer than --max-pause");
+
+    let first = standby.first().map(Master::standing).and_then(|first| rules::switched(first, term));
+    let switched = first.context("the switch was given up meanwhile")?;
+    standby.change_first(|role| {
+        (role.standing, role.tokens, role.asked, role.answer) =
+            (switched, theirs.tokens, None, String::new());
+    })?;
+    pair.settle(side)?;
+    Ok(format!(
+        "{:.2} s without writes; both have {}",
+        began.elapsed().as_secs_f64(),
+        counted(ours.keys, "key")
+    ))
+}

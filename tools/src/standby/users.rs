@@ -1,0 +1,55 @@
+//! Copies the source's users to the standby. They are in the registry, not in the log, so they are compared
+//! whenever a node of the source reports a change.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+
+use super::side::{Side, connect};
+use crate::nodes::NodeClient;
+
+/// A change of users waits for unresponsive nodes.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn users_of(side: &Side, timeout: Duration) -> Result<(NodeClient, BTreeMap<String, String>)> {
+    let master = side.masters.first().with_context(|| format!("{} does not answer", side.name))?;
+    let mut client = connect(&master.address, &side.login, timeout)?;
+    let user = |line: &String| {
+        let (name, rules) = line.strip_prefix("user ")?.split_once(' ')?;
+        Some((name.to_owned(), rules.to_owned()))
+    };
+    let users = client.call::<Vec<String>>(&["ACL", "LIST"])?.iter().filter_map(user).collect();
+    Ok((client, users))
+}
+
+/// Gives the standby the source's users, and deletes those that the source had and has deleted. Its other
+/// users stay. So does the one as whom the service is logged in, or the service might lock itself out;
+/// if that one differs, a warning is returned.
+pub fn copy(source: &Side, standby: &mut Side) -> Result<Option<String>> {
+    let (_, mut wanted) = users_of(source, Duration::from_secs(5))?;
+    let (mut client, present) = users_of(standby, TIMEOUT)?;
+    let own = standby.login.user.clone().unwrap_or_else(|| "default".to_owned());
+    let differs = wanted.remove(&own).is_some_and(|rules| present.get(&own) != Some(&rules));
+    let copied =
+        standby.first().context("the standby's first master does not answer")?.state.role.users.clone();
+    for name in
+        copied.iter().filter(|it| **it != own && !wanted.contains_key(*it) && present.contains_key(*it))
+    {
+        client.call::<()>(&["ACL", "DELUSER", name])?;
+    }
+    // Noted before they are made, so that none is left behind if the service ends in between.
+    if !copied.iter().eq(wanted.keys()) {
+        standby.change_first(|role| role.users = wanted.keys().cloned().collect())?;
+    }
+    for (name, rules) in wanted.iter().filter(|(name, rules)| present.get(*name) != Some(rules)) {
+        let rules = Vec::from_iter(rules.split(' ').map(str::as_bytes));
+        client.call_with::<()>(&["ACL", "SETUSER", name, "reset"], &rules)?;
+    }
+    Ok(differs.then(|| {
+        format!(
+            "warning: the user {own} differs between the clusters. It is not copied, because this service logs in at {} as {own}",
+            standby.name
+        )
+    }))
+}
