@@ -381,6 +381,40 @@ tests:
       - expr: group by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 45s
         exp_samples: [{labels: '{alertname="HoldfastArchiveBacklogNearlyFull"}', value: 1}]
+  - name: a standby that keeps up
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_standby_behind_seconds{job="holdfast", instance="a"}', values: 1x99}
+      - {series: 'holdfast_standby_role{job="holdfast", instance="a", role="standby"}', values: 1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: []
+  - name: a standby that does not
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_standby_behind_seconds{job="holdfast", instance="a"}', values: 11x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastStandbyBehind"}', value: 1}]
+  - name: the log for a standby
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_standby_backlog_bytes{job="holdfast", instance="a"}', values: 9x99}
+      - {series: 'holdfast_standby_backlog_max_bytes{job="holdfast", instance="a"}', values: 10x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastStandbyBacklogNearlyFull"}', value: 1}]
+  - name: a fenced source
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_standby_role{job="holdfast", instance="a", role="fenced"}', values: 1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastFenced"}', value: 1}]
   - name: a certificate
     interval: 5s
     input_series:

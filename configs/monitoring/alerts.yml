@@ -260,6 +260,27 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of archive-backlog"
           runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastarchivebacklognearlyfull
+      - alert: HoldfastStandbyBehind
+        expr: holdfast_standby_behind_seconds > 10 or holdfast_standby_role{role="copying"} > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "The standby {{ $labels.instance }} lacks writes of its source"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfaststandbybehind
+      - alert: HoldfastStandbyBacklogNearlyFull
+        expr: holdfast_standby_backlog_bytes > 0.8 * holdfast_standby_backlog_max_bytes
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "The standby of {{ $labels.instance }} will soon need a new copy, or does"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfaststandbybacklognearlyfull
+      - alert: HoldfastFenced
+        expr: holdfast_standby_role{role=~"switching|fenced"} > 0
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} takes no writes, because its standby is taking over or has"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastfenced
       - alert: HoldfastCertificateEnds
         expr: holdfast_tls_certificate_end_timestamp_seconds - time() < 7 * 86400
         for: 15s

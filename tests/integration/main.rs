@@ -13,6 +13,7 @@ mod replica_set;
 mod scripts;
 mod security;
 mod slot_migration;
+mod standby;
 mod tool;
 
 use holdfast_harness::cluster::Suite;

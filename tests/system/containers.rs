@@ -213,6 +213,27 @@ fn chart_of_replica_set(podman: &Podman, helm: &str) {
     assert!(create.matches(":7000").count() == 3 && !create.contains("--replicas"), "{create}");
 }
 
+/// With `standby.from` or `standby.to` the chart runs the service, with each cluster's TLS options.
+fn chart_of_standby(podman: &Podman, helm: &str) {
+    for (side, wanted) in [
+        (
+            "from",
+            "--from=far:7000 --to=shop.default.svc:7000 --from-user=standby --user=standby --cacert=/tls/ca.crt --from-tls",
+        ),
+        (
+            "to",
+            "--from=shop.default.svc:7000 --to=far:7000 --from-user=standby --user=standby --from-cacert=/tls/ca.crt --tls",
+        ),
+    ] {
+        let values = format!("tlsSecret=tls,standby.tls=true,standby.{side}=far:7000");
+        let objects = chart(podman, helm, "--is-upgrade=false", &values);
+        let service =
+            objects.iter().find(|object| object["kind"] == "Deployment").expect("it is in the chart");
+        let run = container_of(service, &[]).join(" ");
+        assert!(run.ends_with(&format!("standby follow {wanted}")), "{run}");
+    }
+}
+
 /// The objects of the chart, for the release `shop` in the namespace `default`.
 fn chart(podman: &Podman, helm: &str, option: &str, values: &str) -> Vec<Value> {
     let values = format!("--set=image=localhost/holdfast,{values}");
@@ -355,6 +376,7 @@ fn all_containers_are_replaced_at_once_and_serve_their_data_at_new_addresses() {
     notices::assert_complete(&copy);
     chart(&podman, &helm, "--is-upgrade=false", "replicas=2");
     chart_of_replica_set(&podman, &helm);
+    chart_of_standby(&podman, &helm);
     compose_replica_set(&podman);
     podman.remove_all();
     compose(&podman);

@@ -44,6 +44,20 @@ networkPolicy:
   # For a Prometheus elsewhere: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]
   metrics: [{podSelector: {}}]
 
+# The service that keeps a standby in a second region up to date (docs/standby.md). Set `from` in the standby's release, and `to` in the
+# source's: HOST:PORT of the other cluster. Allow the other region in networkPolicy.clients.
+standby:
+  from: ""
+  to: ""
+  # The user that you have made in both clusters, and a Secret with its "password".
+  user: standby
+  secret: holdfast-standby
+  # Whether the other cluster speaks TLS; or the key in that Secret with the authority of its certificates.
+  tls: false
+  tlsAuthority: ""
+  resources:
+    requests: {cpu: 250m, memory: 512Mi}
+
 # A Secret whose keys become environment variables: AWS_ACCESS_KEY_ID and so on, for `archive s3://...`.
 environmentSecret: ""
 

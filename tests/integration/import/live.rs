@@ -10,6 +10,7 @@ use super::support::{
     Import, LONG_PAUSE, SOURCE_OPTIONS, TIMEOUT, Writer, all_peers, details, directory, import, lone_node,
     masters, play, server, target_cluster, wait_for_answer,
 };
+use crate::tool::{assert_has, holdfast_answering};
 
 /// A cluster cannot sort by the keys of other slots.
 const NOT_FOR_CLUSTERS: &[&str] = &["sort* by * store ", "sort* get * store "];
@@ -52,6 +53,30 @@ fn random_commands_of_each_server_arrive_in_a_cluster() {
         }
     }
     cluster.assert_no_errors_logged();
+}
+
+#[test]
+fn the_target_of_a_source_that_has_died_is_opened_with_what_it_has() {
+    let Some(peer) = all_peers().pop() else { return };
+    let (target, mut source) = (lone_node("dead"), server(&peer, "dead", &[]));
+    let to = target.address().to_string();
+    target.say("HF.IMPORT BEGIN killed nowhere:1");
+    let promote = |answer| text_of(&holdfast_answering(&["standby", "promote", "--to", &to], answer));
+    assert_has(&promote("yes\n"), &["NOT COMPLETE", "--partial"]);
+    target.say("HF.IMPORT CANCEL");
+    let mut running = Import::start(&url(&source), &target, &[]);
+    running.wait_for("ready:");
+    source.say("SET last 1");
+    wait_for_answer(&target, "GET last", "1");
+    source.kill();
+    assert_has(
+        &promote("no\n"),
+        &["up to replication offset", "The last change arrived at", "nothing was changed"],
+    );
+    assert!(target.say("SET k v").starts_with("READONLY"));
+    assert_has(&promote("yes\n"), &["promoted"]);
+    assert_eq!(target.say("INCR last"), "2");
+    running.end(false);
 }
 
 #[test]

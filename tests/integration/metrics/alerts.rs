@@ -74,6 +74,8 @@ fn assert_all_queries_find_something(prometheus: &Prometheus) {
         let query = target["expr"].as_str().expect("a panel has a query");
         query.replace("job=\"$job\"", "job=~\"holdfast.*\"").replace("$__rate_interval", "5m")
     }));
+    // No standby is watched here. The tests in `standby/` look for its metrics.
+    queries.retain(|query| !query.contains("holdfast_standby_"));
     for query in queries {
         wait_for("a query to find something", TIMEOUT, || {
             prometheus.query(&query).is_empty().then(|| query.clone())

@@ -111,10 +111,14 @@ fn a_lone_cluster_node_notifies_systemd_when_it_is_ready_and_when_it_stops() {
 
 #[test]
 fn systemd_analyze_rates_the_units_exposure_as_ok() {
-    let unit = Path::new(env!("CARGO_MANIFEST_DIR")).join("../configs/systemd/holdfast@.service");
+    ["holdfast@.service", "holdfast-standby.service"].into_iter().for_each(assert_little_exposed);
+}
+
+fn assert_little_exposed(name: &str) {
+    let unit = Path::new(env!("CARGO_MANIFEST_DIR")).join("../configs/systemd").join(name);
     // An instance of the template needs a file of its own name.
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let instance = directory.path().join("holdfast@7000.service");
+    let instance = directory.path().join(name.replace('@', "@7000"));
     std::fs::copy(unit, &instance).expect("the unit can be copied");
     let output = Command::new("systemd-analyze")
         .args(["security", "--no-pager", "--offline=true", "--threshold=30"])

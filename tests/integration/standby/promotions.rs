@@ -1,0 +1,115 @@
+//! The source is lost: the drill of docs/standby.md, with its commands as they are printed there.
+
+use holdfast_harness::cluster::text_of;
+use holdfast_harness::operations::Operator;
+use holdfast_harness::router::Router;
+use holdfast_test_support::wait::{TIMEOUT, wait_for};
+
+use super::support::*;
+use crate::BINARY;
+use crate::tool::{assert_has, holdfast_answering, succeeded, tool};
+
+const PAGE: &str = include_str!("../../../docs/standby.md");
+
+#[test]
+fn the_region_is_lost_the_application_runs_in_the_other_and_goes_back() {
+    let (mut east, west) = (cluster("drill-east", 3, 0), cluster("drill-west", 2, 0));
+    let (from, to) = (east.addresses().remove(0), west.addresses().remove(0));
+    let (operator, both) =
+        (Operator::with(BINARY).reading(PAGE), [("10.1.0.1:7000", &*from), ("10.2.0.1:7000", &*to)]);
+    for port in [east.nodes[0].port, west.nodes[0].port] {
+        succeeded(&operator.run("redis-cli", &[("10.1.0.1 -p 7000", &format!("127.0.0.1 -p {port}"))]));
+    }
+    let follow = |begins: &str| {
+        let mut shell = operator.shell(begins, &both);
+        shell.env("HOLDFAST_PASSWORD", "secret").env("HOLDFAST_FROM_PASSWORD", "secret");
+        Service::start(shell)
+    };
+    let service = follow("holdfast standby follow --from 10.1");
+    let (mut near, mut far) = (Router::new(&east.ports()), Router::new(&west.ports()));
+    let writers = Writers::start(&[east.ports()]);
+    writers.wait_for_more();
+    service.wait_until_caught_up(&to);
+    assert_has(&succeeded(&operator.run("holdfast standby status", &both[1..])), &["OK", " behind", "5461"]);
+
+    // The link is cut, and the source goes on for a while.
+    let reported_ms = status(&to)["moment_ms"].as_u64().unwrap();
+    drop(service);
+    writers.wait_for_more();
+    east.kill9_all();
+    east.restart_all();
+    let token = call(&mut near, "HF.LOCK unseen me PX 3600000").integer();
+    east.kill9_all();
+    let acknowledged = writers.stop();
+    assert_has(
+        &text_of(&holdfast_answering(&["standby", "promote", "--to", &to], "no\n")),
+        &["nothing was changed"],
+    );
+    assert!(call(&mut far, "SET k v").is_error_code("READONLY"));
+    let said = succeeded(&operator.run("holdfast standby promote", &both[1..]));
+    assert_has(
+        &said,
+        &["has every write before", "only you can keep clients away", "promoted:", "Nothing fences"],
+    );
+    let prefixes = lists(&west.ports());
+    assert_has_all(&prefixes, &acknowledged, reported_ms);
+    let new_token = call(&mut far, "HF.LOCK unseen you PX 1").integer();
+    assert!(new_token > token && new_token < (1 << 53) / 100, "{token}, {new_token}");
+    assert!(call(&mut far, "SET west 1").is_ok());
+
+    // The region returns. The service finds it even without the node that was named.
+    east.restart_all();
+    for (prefix, all) in prefixes.iter().zip(lists(&east.ports())) {
+        assert!(all.starts_with(prefix) && all.len() > prefix.len());
+    }
+    let mut waiting = east.client(0);
+    waiting.send(&["BLPOP", &east.key_served_by(0, "jobs"), "0"]).unwrap();
+    east.wait_until("the client to block", TIMEOUT, || {
+        (east.client(0).info::<u64>("blocked_clients") == 0).then(String::new)
+    });
+    let service = follow("holdfast standby follow --from 10.1");
+    service.wait_for("is fenced. To make it the standby");
+    assert!(waiting.read().is_err(), "a blocked client is sent away");
+    wait_for("the unsent writes", TIMEOUT, || {
+        let status = tool(&format!("status --port {}", east.nodes[0].port)).unwrap_err();
+        let is_known =
+            (0..3).all(|node| east.nodes[node].say("INFO replication").contains("standby_unsent_writes"));
+        (!is_known || !status.contains("set-aside/unsent")).then_some(status)
+    });
+    drop(service);
+    east.kill9_all();
+    east.restart_all();
+    assert_has(&call(&mut near, "SET k v").flat(), &["READONLY this node is fenced"]);
+
+    let service = follow("holdfast standby follow --from 10.2");
+    service.wait_until_caught_up(&from);
+    let folder = east.directory_of(east.master_of_slot(0, holdfast_harness::cluster::slot_of("unseen")));
+    let diff =
+        operator.run("holdfast wal diff", &[("/var/lib/holdfast/7000", &folder.display().to_string())]);
+    assert_has(&succeeded(&diff), &["\"unseen\""]);
+    let back =
+        operator.run("holdfast standby switch", &[("10.1.0.1:7000", &format!("{from} --max-pause 20s"))]);
+    assert_has(&succeeded(&back), &["switched:", "without writes"]);
+    assert_eq!((lists(&east.ports()), call(&mut near, "INCR west").integer()), (prefixes, 2));
+    assert!(call(&mut near, "HF.LOCK unseen me PX 1").integer() > new_token);
+    service.wait_until_caught_up(&to);
+    assert_eq!(call(&mut far, "GET west").text(), "2");
+}
+
+#[test]
+fn an_incomplete_copy_is_opened_only_when_that_is_asked_for_and_a_living_source_is_fenced() {
+    let ((source, from), (standby, to)) =
+        (lone_node("partial-source", &[]), lone_node("partial-standby", &[]));
+    source.client().run_all(&["SET k v", "ACL SETUSER blind on nopass +@all -hf.standby|copy"]);
+    let service = Service::follow(&from, &to, &["--from-user", "blind"]);
+    service.wait_for("NOPERM");
+    assert_has(
+        &tool(&format!("standby status --to {to}")).unwrap_err(),
+        &["PROBLEM", "16384 slots are missing"],
+    );
+    assert_has(&tool(&format!("standby promote --yes --to {to}")).unwrap_err(), &["--partial"]);
+    tool(&format!("standby promote --yes --partial --to {to}")).unwrap();
+    assert_eq!(standby.say("SET k w"), "OK");
+    service.wait_for("is fenced");
+    assert_has(&source.say("SET k v"), &["READONLY"]);
+}
