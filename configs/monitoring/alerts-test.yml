@@ -398,6 +398,14 @@ tests:
       - expr: group by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 45s
         exp_samples: [{labels: '{alertname="HoldfastStandbyBehind"}', value: 1}]
+  - name: a standby whose users are not copied
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_standby_has_trouble{job="holdfast", instance="a"}', values: 1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastStandbyBehind"}', value: 1}]
   - name: the log for a standby
     interval: 5s
     input_series:

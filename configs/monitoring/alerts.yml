@@ -261,7 +261,7 @@ groups:
           summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of archive-backlog"
           runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastarchivebacklognearlyfull
       - alert: HoldfastStandbyBehind
-        expr: holdfast_standby_behind_seconds > 10 or holdfast_standby_role{role="copying"} > 0
+        expr: holdfast_standby_behind_seconds > 10 or holdfast_standby_has_trouble > 0 or on (job, instance) holdfast_standby_role{role="copying"} > 0
         for: 30s
         labels: {severity: warning}
         annotations:

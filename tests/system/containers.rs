@@ -218,18 +218,16 @@ fn chart_of_standby(podman: &Podman, helm: &str) {
     for (side, wanted) in [
         (
             "from",
-            "--from=far:7000 --to=shop.default.svc:7000 --from-user=standby --user=standby --cacert=/tls/ca.crt --from-tls",
+            "--from=far:7000 --to=OWN --from-user=standby --user=standby --cacert=/tls/ca.crt --from-tls",
         ),
-        (
-            "to",
-            "--from=shop.default.svc:7000 --to=far:7000 --from-user=standby --user=standby --from-cacert=/tls/ca.crt --tls",
-        ),
+        ("to", "--from=OWN --to=far:7000 --from-user=standby --user=standby --from-cacert=/tls/ca.crt --tls"),
     ] {
         let values = format!("tlsSecret=tls,standby.tls=true,standby.{side}=far:7000");
         let objects = chart(podman, helm, "--is-upgrade=false", &values);
         let service =
             objects.iter().find(|object| object["kind"] == "Deployment").expect("it is in the chart");
-        let run = container_of(service, &[]).join(" ");
+        let own = [0, 1, 2].map(|pod| format!("shop-{pod}.shop-nodes.default.svc:7000")).join(",");
+        let run = container_of(service, &[]).join(" ").replace(&own, "OWN");
         assert!(run.ends_with(&format!("standby follow {wanted}")), "{run}");
     }
 }

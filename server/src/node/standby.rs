@@ -16,6 +16,8 @@ use crate::platform;
 
 /// Most standbys of one cluster, and most threads that work for them at once.
 pub const STANDBYS_MAX: usize = 16;
+/// Most copies of slots at once.
+const COPIES_MAX: usize = 4;
 
 /// The connection of the service that may send batches to this master.
 #[derive(Clone, Copy)]
@@ -38,14 +40,22 @@ pub struct StandbyState {
     pub attached: Mutex<Option<Attached>>,
     /// The highest next fencing token, and until when it is reused (monotonic clock, ms).
     pub tokens: Mutex<(i64, u64)>,
-    /// Limits the threads that make images, or keep unsent writes.
+    /// Limits the threads that read the log.
     pub threads: Arc<Semaphore>,
+    /// Limits the threads that make images. They wait for their clients, each with up to three answers.
+    pub copying: Arc<Semaphore>,
 }
 
 impl Default for StandbyState {
     fn default() -> Self {
-        let threads = Arc::new(Semaphore::new(STANDBYS_MAX));
-        Self { notes: Mutex::default(), attached: Mutex::default(), tokens: Mutex::default(), threads }
+        let [threads, copying] = [STANDBYS_MAX, COPIES_MAX].map(|count| Arc::new(Semaphore::new(count)));
+        Self {
+            notes: Mutex::default(),
+            attached: Mutex::default(),
+            tokens: Mutex::default(),
+            threads,
+            copying,
+        }
     }
 }
 

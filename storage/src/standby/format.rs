@@ -238,6 +238,12 @@ pub struct ShardProgress {
     /// It has every write that the shard acknowledged before this time, by the source's clock, in ms since
     /// 1970. 0 until the first copy is complete.
     pub moment_ms: u64,
+    /// The age of that moment when this was stored, ms. It does not depend on how the two sides' clocks differ.
+    pub age_ms: u64,
+    /// It has the effect of all records up to here. That is before `position` while slots wait for images.
+    pub complete: Position,
+    /// Images have replaced only some of its slots, so transactions over several slots may be there in part.
+    pub is_mixed: bool,
     /// Bytes of log after `position`, when the shard was last heard.
     pub behind_bytes: u64,
     /// Number of slots that it has from this shard.
@@ -268,9 +274,10 @@ impl Progress {
         moments.min().filter(|ms| *ms > 0 && self.uncopied == 0)
     }
 
-    /// The age of [`Self::moment_ms`]. It also grows when the source's clock is ahead and nothing arrives.
+    /// The age of [`Self::moment_ms`] when the master's own clock shows `now_ms`.
     pub fn behind_ms(&self, now_ms: u64) -> Option<u64> {
-        Some(now_ms.saturating_sub(self.moment_ms()?.min(self.heard_ms)))
+        let ages = self.shards.values().filter(|shard| shard.slots > 0).map(|shard| shard.age_ms);
+        Some(self.moment_ms().and(ages.max())?.saturating_add(now_ms.saturating_sub(self.heard_ms)))
     }
 
     /// Bytes of the source's logs that it had not applied when the source was last heard.
@@ -349,6 +356,8 @@ pub struct State {
     pub progress: Progress,
     /// A service is sending it batches.
     pub is_attached: bool,
+    /// It is closed to writes, by its role or by an import.
+    pub is_closed: bool,
     /// In the answers to STATE FULL and CHANGE.
     pub survey: Option<Survey>,
     /// In the answer to ATTACH.
@@ -389,6 +398,8 @@ pub struct Chunk {
 pub struct Head {
     /// The moment, ms since 1970.
     pub now_ms: u64,
+    /// How long the request had waited by then, ms.
+    pub waited_ms: u64,
     /// All acknowledged writes were below this LSN.
     pub end_lsn: u64,
     /// Its slots.
@@ -450,7 +461,17 @@ mod tests {
         let (peer_name, kept, users) = ("a:1".into(), Some("/d".into()), vec!["app".into()]);
         let asked = Some(Asked { until_ms: 3, pause_ms: 2 });
         let role = Role { standing, peer: id, peer_name, tokens: 9, asked, answer: "no".into(), users, kept };
-        let shards = [(id, ShardProgress { position, moment_ms: 8, behind_bytes: 6, slots: 1 })].into();
+        let (complete, is_mixed) = (Position { lsn: 800, epoch: 2 }, true);
+        let shard = ShardProgress {
+            position,
+            moment_ms: 8,
+            age_ms: 7,
+            complete,
+            is_mixed,
+            behind_bytes: 6,
+            slots: 1,
+        };
+        let shards = [(id, shard)].into();
         let (addresses, trouble) = (vec!["a:1".into()], "cut".into());
         let progress = Progress { shards, uncopied: 2, tokens: 9, addresses, trouble, heard_ms: 10 };
         let origin = Some(Origin { shard: id, image_lsn: 800, token: 9, has_ended: true });

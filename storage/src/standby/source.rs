@@ -13,7 +13,7 @@ use crate::log::{EpochHistory, Log, MORE_FOLLOWS, ReadError, RecordKind, RecordV
 use crate::migration::missed::quarantine;
 use crate::platform::files;
 use crate::slots::notes::is_note;
-use crate::slots::writers::{ChangeReader, WriterNumber};
+use crate::slots::writers::ChangeReader;
 use crate::store::Store;
 
 /// Bytes of log in a chunk, unless one group is longer. The standby applies a chunk under one set of locks.
@@ -67,13 +67,20 @@ pub fn read(log: &Log, mut from: Lsn, up_to: Lsn, bytes_max: u64) -> Result<Vec<
 /// be able to write.
 ///
 /// # Errors
-/// When the log cannot be read, or the copy cannot be written.
+/// When the log cannot be read, the copy cannot be written, or it would take space that the node needs.
 pub fn keep_unsent(store: &Store, from: Position) -> io::Result<Vec<PathBuf>> {
     let log = store.log();
     // A power cut may have taken the end of that epoch, so that the log has other records before `from`.
     let next_epoch = log.epoch_history().into_iter().find(|(epoch, _)| epoch.0 > from.epoch);
     let from = next_epoch.map_or(log.end().lsn, |(_, first)| first).min(Lsn(from.lsn));
     let (first_lsn, end) = (from.max(log.first_lsn()), log.positions().written_lsn());
+    let ((free, needed), keys) =
+        (store.disk_space()?, if from < first_lsn { store.slots().memory_bytes() } else { 0 });
+    if free < needed + keys + end.since(first_lsn) {
+        let text =
+            format!("{free} bytes are free on its disk, and the log and the next checkpoint need {needed}");
+        return Err(io::Error::new(io::ErrorKind::StorageFull, text));
+    }
     let folder = unused_directory(&store.directory().quarantine_dir(), NAME)?;
     let copy = || {
         let history = log.epoch_history().into_iter().filter(|(_, start)| *start < first_lsn).collect();
@@ -109,11 +116,12 @@ pub fn keep_unsent(store: &Store, from: Position) -> io::Result<Vec<PathBuf>> {
     Ok(kept)
 }
 
-/// Whether the record has a change of keys or functions that was not brought by a migration.
+/// Whether the record changes keys or functions. A migration counts: it may bring the writes of a shard that
+/// has been removed since.
 fn is_write(reader: &mut ChangeReader, record: &RecordView<'_>) -> bool {
     let Ok(changes) = reader.read(record) else { return true };
-    !WriterNumber::of(&record.header).is_migration()
-        && changes.mutations.iter().any(|(database, mutation)| {
-            *database != DatabaseId::SYSTEM || !mutation.key().is_some_and(is_note)
-        })
+    changes
+        .mutations
+        .iter()
+        .any(|(database, mutation)| *database != DatabaseId::SYSTEM || !mutation.key().is_some_and(is_note))
 }

@@ -147,12 +147,13 @@ pub fn set_role(data: &mut LockedSlots<'_>, role: &Role) {
     note(data, &Mutation::SetString { key: IMPORT_NOTE.into(), value, expiry: Expiry::Clear });
 }
 
-/// Notes that the node opens now, and raises its slots' fencing tokens above `tokens`. Its progress stays: it
-/// says which writes only the other cluster has.
-pub fn open(data: &mut LockedSlots<'_>, opened: &Opened, tokens: i64) {
-    delete_all(data, |key| key == SLOTS || key.starts_with(STAGED.as_bytes()));
+/// Notes that the node opens now. If it was a standby, its progress stays: that says which writes only the
+/// other cluster has.
+pub fn open(data: &mut LockedSlots<'_>, opened: &Opened, was_standby: bool) {
+    delete_all(data, |key| {
+        key == SLOTS || key.starts_with(STAGED.as_bytes()) || key == PROGRESS && !was_standby
+    });
     set(data, OPENED, opened);
-    opened.slots.slots().for_each(|slot| data.raise_tokens(slot, tokens));
 }
 
 fn take_step<'s>(steps: &mut &'s [u8]) -> Result<(Step, SlotId, &'s [u8]), UnknownFormat> {

@@ -69,6 +69,9 @@ fn the_target_of_a_source_that_has_died_is_opened_with_what_it_has() {
     source.say("SET last 1");
     wait_for_answer(&target, "GET last", "1");
     source.kill();
+    source.start();
+    assert_has(&running.end(false), &["the source may have lost its data"]);
+    source.kill();
     assert_has(
         &promote("no\n"),
         &["up to replication offset", "The last change arrived at", "nothing was changed"],
@@ -76,7 +79,6 @@ fn the_target_of_a_source_that_has_died_is_opened_with_what_it_has() {
     assert!(target.say("SET k v").starts_with("READONLY"));
     assert_has(&promote("yes\n"), &["promoted"]);
     assert_eq!(target.say("INCR last"), "2");
-    running.end(false);
 }
 
 #[test]

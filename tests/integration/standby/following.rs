@@ -78,6 +78,14 @@ fn everything_comes_from_three_shards_into_two_while_shards_come_and_go() {
     assert_has(&seen(standby.nodes[0].port), &[&format!("standby  of {from}, ")]);
     assert_has(&seen(port), &["standby  another cluster follows this one"]);
 
+    // Each master of the source has its own functions, and here they clash.
+    source.ask(0, &["FUNCTION", "LOAD", &LIBRARY.replace("shop", "renamed")]);
+    wait_for("the trouble", TIMEOUT, || {
+        Some(status(to).to_string()).filter(|it| !it.contains("do not fit together"))
+    });
+    call(&mut near, "SET meanwhile 1");
+    wait_for("the key", TIMEOUT, || Some(call(&mut far, "EXISTS meanwhile").flat()).filter(|it| it != "1"));
+
     source.nodes[0].say("ACL DELUSER app");
     for master in source.running() {
         source.client(master).run_all(&["FLUSHALL", "FUNCTION FLUSH"]);
@@ -96,7 +104,12 @@ fn the_source_keeps_a_bounded_log_and_a_standby_beyond_it_stays_readable() {
     let ((mut source, from), far_port) = (lone_node("bound-source", &options), free_port());
     let (standby, to) = lone_node("bound-standby", &["--metrics-port", &far_port.to_string()]);
     Service::follow(&from, &to, &[]).wait_until_caught_up(&to);
-    let metrics = ["holdfast_standby_behind_seconds", "holdfast_standby_behind_bytes", "role=\"standby\"} 1"];
+    let metrics = [
+        "holdfast_standby_behind_seconds",
+        "holdfast_standby_behind_bytes",
+        "role=\"standby\"} 1",
+        "holdfast_standby_has_trouble",
+    ];
     assert_has(&web::get(far_port, "/metrics").1, &metrics);
     let value = "x".repeat(100_000);
     for (megabytes, is_kept) in [(7, true), (12, false)] {
@@ -156,6 +169,25 @@ fn a_standby_is_not_overwritten_by_a_source_that_has_lost_writes_or_by_another_o
     assert_eq!(standby.say("KEYS *"), "old");
     let diff = screen.lines().find_map(|line| line.split_once("holdfast wal")).unwrap().1;
     assert_has(&tool(&format!("wal{diff}")).unwrap(), &["\"new\""]);
+}
+
+#[test]
+fn a_standby_keeps_its_password_and_says_when_its_memory_is_full() {
+    let (source, from) = lone_node("full-source", &[]);
+    let (standby, to) = lone_node("full-standby", &["--maxmemory", "6mb"]);
+    let mut admin = standby.client();
+    admin.run_all(&["ACL SETUSER service on nopass ~* +@all", "ACL SETUSER default >west"]);
+    let service = Service::follow(&from, &to, &["--user", "service"]);
+    service.wait_for("keeps its user default");
+    assert_has(&standby.say("DBSIZE"), &["NOAUTH"]);
+    source.client().run_all(&["SETRANGE a 7000000 x"]);
+    wait_for("the key", TIMEOUT, || Some(admin.say("EXISTS a")).filter(|it| it != "1"));
+    source.say("SET b 1");
+    let status = || tool(&format!("standby status --user service --to {to}")).unwrap_or_else(|text| text);
+    wait_for("the reason", TIMEOUT, || Some(status()).filter(|it| !it.contains("maxmemory")));
+    admin.say("CONFIG SET maxmemory 0");
+    wait_for("the standby to go on", TIMEOUT, || Some(status()).filter(|it| !it.starts_with("OK")));
+    assert_eq!(admin.say("GET b"), "1");
 }
 
 #[test]

@@ -112,4 +112,78 @@ fn an_incomplete_copy_is_opened_only_when_that_is_asked_for_and_a_living_source_
     assert_eq!(standby.say("SET k w"), "OK");
     service.wait_for("is fenced");
     assert_has(&source.say("SET k v"), &["READONLY"]);
+    // The standby's position is past this write, but it never got the slot.
+    assert_has(&unsent_writes(&service), &["\"k\""]);
+}
+
+#[test]
+fn a_standby_that_is_copied_again_in_part_says_so_and_the_source_keeps_what_it_lacks() {
+    let (source, from) =
+        lone_node("mixed-source", &["--wal-segment-size", "1mb", "--standby-backlog", "1mb"]);
+    let (standby, to) = lone_node("mixed-standby", &[]);
+    source.client().run_all(&["MSET b 1 a 1", "ACL SETUSER fired on nopass +get"]);
+    Service::follow(&from, &to, &[]).wait_until_caught_up(&to);
+    wait_for("the user", TIMEOUT, || Some(standby.say("ACL USERS")).filter(|it| !it.contains("fired")));
+    source.say("MSET b 2 a 2");
+    (0..40).for_each(|_| drop(source.client().call(&["SET", "filler", &"x".repeat(100_000)])));
+    source.client().run_all(&["DEL filler", "SAVE"]);
+    // The first request for images covers the slot of b, and not that of a.
+    let link = Link::default();
+    let sprung = link.stop(b"*3\r\n$10\r\nHF.STANDBY\r\n$4\r\nCOPY", 2, false);
+    let service = Service::follow(&link.to(source.address()), &to, &[]);
+    sprung.recv_timeout(TIMEOUT).unwrap();
+    wait_for("the image", TIMEOUT, || Some(standby.say("MGET b a")).filter(|it| it != "2 1"));
+    drop(service);
+    assert_has(
+        &tool(&format!("standby promote --yes --to {to}")).unwrap_err(),
+        &["COPIED AGAIN", "--partial"],
+    );
+    tool(&format!("standby promote --yes --partial --to {to}")).unwrap();
+    standby.say("ACL DELUSER fired");
+    let service = Service::follow(&to, &from, &[]);
+    service.wait_for("its keys are kept in the RDB file");
+    wait_for("the user to go", TIMEOUT, || Some(source.say("ACL USERS")).filter(|it| it != "default"));
+    service.wait_until_caught_up(&from);
+
+    // A service that has been running all along only fences.
+    tool(&format!("standby switch --max-pause 20s --to {from}")).unwrap();
+    service.wait_until_caught_up(&to);
+    tool(&format!("standby promote --yes --to {to}")).unwrap();
+    service.wait_for(&format!("{from} is fenced. To make it the standby"));
+}
+
+#[test]
+fn shards_that_come_and_go_after_a_promotion_hide_neither_the_winner_nor_unsent_writes() {
+    let (mut old, mut new) = (cluster("drained-old", 2, 0), cluster("drained-new", 1, 0));
+    let (from, to) = (old.addresses().remove(0), new.addresses().remove(0));
+    Service::follow(&from, &to, &[]).wait_until_caught_up(&to);
+    tool(&format!("standby promote --yes --to {to}")).unwrap();
+    let key = old.key_served_by(1, "unsent");
+    assert!(old.ask(1, &["SET", &key, "v"]).is_ok());
+    new.add_node(SUITE, &SMALL);
+    new.nodes[1].wait_until_serves();
+    let [added, drained] = [&new, &old].map(|cluster| cluster.addresses().remove(1));
+    for (line, cluster) in
+        [(format!("add {added}"), &new), (format!("drain {to}"), &new), (format!("drain {drained}"), &old)]
+    {
+        tool(&format!("cluster {line} --port {}", cluster.nodes[0].port)).unwrap();
+    }
+    let service = Service::follow(&from, &to, &[]);
+    service.wait_for(&format!("{drained} has writes"));
+    service.wait_for(&format!("{from} has writes"));
+    assert_has(&unsent_writes(&service), &[&key]);
+    drop(service);
+    // The added master knows of the promotion by now.
+    tool(&format!("cluster remove {to} --port {}", new.nodes[1].port)).unwrap();
+    new.kill9(0);
+    Service::follow(&added, &from, &[]).wait_until_caught_up(&from);
+    assert!(!old.nodes[1].say("INFO replication").contains("fenced"));
+    old.kill9_all();
+}
+
+/// The output of the `wal diff` commands that a service has printed.
+fn unsent_writes(service: &Service) -> String {
+    let screen = service.wait_for("holdfast wal diff");
+    let commands = screen.lines().filter_map(|line| line.split_once("On its machine: holdfast "));
+    commands.map(|(_, command)| tool(command).unwrap()).collect()
 }

@@ -182,9 +182,10 @@ pub fn assert_has_all(lists: &[Vec<u64>], acknowledged: &[Vec<(u64, u64)>], befo
     }
 }
 
-/// Stops the request with which a service changes a role for the n-th time, on either link.
+/// Stops the n-th request that begins with these bytes, on either link.
 struct Trap {
-    changes_left: usize,
+    begins: &'static [u8],
+    left: usize,
     /// The node carries the request out, but its answer is lost.
     is_delivered: bool,
     sprung: mpsc::Sender<()>,
@@ -221,10 +222,9 @@ impl Link {
         let mut bytes = vec![0; 1 << 16];
         to.set_nodelay(true).ok();
         while let Ok(length @ 1..) = from.read(&mut bytes) {
-            let is_change = bytes[..length].starts_with(b"*5\r\n$10\r\nHF.STANDBY\r\n$6\r\nCHANGE");
             let sprung = self.trap.lock().unwrap().take_if(|trap| {
-                trap.changes_left -= usize::from(is_change);
-                trap.changes_left == 0
+                trap.left -= usize::from(bytes[..length].starts_with(trap.begins));
+                trap.left == 0
             });
             if let Some(trap) = &sprung {
                 is_stopped.store(true, SeqCst);
@@ -238,10 +238,15 @@ impl Link {
         to.shutdown(Shutdown::Both).ok();
     }
 
-    /// Sets the trap. The receiver gets a message when it has sprung.
+    /// Sets the trap for a change of a role.
     pub fn stop_change(&self, number: usize, is_delivered: bool) -> mpsc::Receiver<()> {
+        self.stop(b"*5\r\n$10\r\nHF.STANDBY\r\n$6\r\nCHANGE", number, is_delivered)
+    }
+
+    /// Sets the trap. The receiver gets a message when it has sprung.
+    pub fn stop(&self, begins: &'static [u8], number: usize, is_delivered: bool) -> mpsc::Receiver<()> {
         let (sprung, receiver) = mpsc::channel();
-        *self.trap.lock().unwrap() = Some(Trap { changes_left: number, is_delivered, sprung });
+        *self.trap.lock().unwrap() = Some(Trap { begins, left: number, is_delivered, sprung });
         receiver
     }
 

@@ -152,6 +152,7 @@ fn a_switch_without_a_service_is_withdrawn_and_a_frozen_source_can_be_opened_by_
     sprung.recv_timeout(TIMEOUT).unwrap();
     drop((service, asking));
     wait_for("the standby to open", TIMEOUT, || Some(standby.say("SET only there")).filter(|it| it != "OK"));
+    let token = standby.client().run_all(&["HF.LOCK l me PX 1"]).integer();
     standby.kill();
     assert_has(&source.say("SET k 2"), &["READONLY this node is switching over"]);
     assert_has(
@@ -160,6 +161,8 @@ fn a_switch_without_a_service_is_withdrawn_and_a_frozen_source_can_be_opened_by_
     );
     tool(&format!("standby promote --yes --to {from}")).unwrap();
     assert_eq!(source.say("SET k 3"), "OK");
+    // More than a promotion of the standby would have added at that time.
+    assert!(source.client().run_all(&["HF.LOCK l me PX 1"]).integer() > token + (1 << 45) + (1 << 20));
 
     standby.start();
     let service = Service::follow(&from, &to, &[]);

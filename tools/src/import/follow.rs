@@ -119,6 +119,7 @@ impl Follow {
                     failures <= COPIES_MAX,
                     "the copy has begun {failures} times, and would again: {error:#}"
                 );
+                self.check_source_has_data(&screen)?;
                 screen.say(format!("the copy begins again: {error:#}"));
                 states = self.target.change_all(&["RESTART", &self.target.run])?;
                 self.tally.keys.store(0, Relaxed);
@@ -129,6 +130,26 @@ impl Follow {
         let ended = follow();
         screen.overwrite("");
         ended.map_err(|error| self.with_advice(error))
+    }
+
+    /// Refuses to empty the target for a source that has come back without most of its keys.
+    fn check_source_has_data(&self, screen: &Screen) -> Result<()> {
+        let count = |servers: &Servers, layout: Layout| {
+            layout.masters.iter().try_fold(0, |sum, address| {
+                let databases = keyspace(&mut servers.connect(address)?)?;
+                Ok::<_, anyhow::Error>(sum + databases.values().filter_map(|it| it.get("keys")).sum::<u64>())
+            })
+        };
+        let there = count(&self.source, self.settled_layout(screen))?;
+        let here = count(&self.target.servers, self.target.servers.layout()?)?;
+        ensure!(
+            here <= 2 * there,
+            "the copy would begin again, but the source has only {} keys and the target {}: the source may have lost its data. To keep the target's: holdfast standby promote --to {}",
+            grouped(there),
+            grouped(here),
+            self.target.servers.name
+        );
+        Ok(())
     }
 
     /// Adds advice to the error if this process leaves the target closed.

@@ -6,9 +6,10 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_ids::SLOT_COUNT;
 use holdfast_server::health::standby::BEHIND_MS_MAX;
 use holdfast_server::platform::time::utc;
-use holdfast_storage::standby::format::{Asked, Id, Phase, Role, ShardProgress};
+use holdfast_storage::standby::format::{Asked, Id, Phase, Role, ShardProgress, Standing, State};
 use serde::Serialize;
 
 use super::rules;
@@ -21,6 +22,14 @@ use crate::print::{Colour, Painter, confirm, counted, human_bytes, print_line, t
 /// gone on for 8,192 failovers since, and 255 promotions stay below 2^53.
 const TOKENS_MARGIN: i64 = 1 << 45;
 const _: () = assert!(200 * TOKENS_MARGIN < 1 << 53, "clients in Lua and JavaScript need exact tokens");
+/// While a switch is undecided, either cluster may be promoted without knowing of the other's promotion. The
+/// later one wins, so tokens are raised by this much more for each ms since the switch began; for two weeks.
+const TOKENS_PER_MS: i64 = 1 << 19;
+const UNDECIDED_MS_MAX: u64 = 1 << 30;
+/// A standby that is less far behind has a living source.
+const ALIVE_S: f64 = 2.0;
+/// A service that cannot attach stores its reason about this often.
+const REPORTED_MS: u64 = 5000;
 /// How long a request for a switch is valid, and how long a command waits for a master or for the service.
 const REQUEST_MS: u64 = 20_000;
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -46,6 +55,8 @@ struct Lag {
     behind_seconds: Option<f64>,
     behind_bytes: u64,
     uncopied_slots: usize,
+    /// Some slots have been copied again, and others have not yet.
+    is_mixed: bool,
     is_followed: bool,
     trouble: Option<String>,
     shards: Vec<Shard>,
@@ -63,14 +74,17 @@ impl Lag {
                 (all.slots.saturating_add(one.slots), all.moment_ms.min(one.moment_ms));
             all.behind_bytes = all.behind_bytes.max(one.behind_bytes);
         }
-        let moment_ms = states().map(|it| it.progress.moment_ms()).min().flatten();
-        let behind_ms = moment_ms.and(states().filter_map(|it| it.progress.behind_ms(it.now_ms)).max());
-        let is_followed = states().all(|it| it.is_attached);
-        let trouble = match is_followed {
-            true => states().map(|it| it.progress.trouble.clone()).find(|it| !it.is_empty()),
-            false => Some("no holdfast standby follow is running".to_owned()),
-        };
         let copied: usize = shards.values().map(|it| usize::from(it.slots)).sum();
+        let uncopied_slots = usize::from(SLOT_COUNT).saturating_sub(copied);
+        let moment_ms =
+            states().map(|it| it.progress.moment_ms()).min().flatten().filter(|_| uncopied_slots == 0);
+        let behind_ms = moment_ms.and(states().filter_map(|it| it.progress.behind_ms(it.now_ms)).max());
+        let is_mixed = states().flat_map(|it| it.progress.shards.values()).any(|it| it.is_mixed);
+        let is_new = |it: &&State| it.is_attached || it.now_ms < it.progress.heard_ms + REPORTED_MS;
+        let reported =
+            states().filter(is_new).map(|it| it.progress.trouble.clone()).find(|it| !it.is_empty());
+        let is_followed = states().all(|it| it.is_attached);
+        let trouble = reported.or((!is_followed).then(|| "no holdfast standby follow is running".to_owned()));
         let shard = |(id, it): (&Id, &ShardProgress)| Shard {
             id: id.to_string(),
             slots: it.slots,
@@ -78,12 +92,13 @@ impl Lag {
             behind_bytes: it.behind_bytes,
         };
         Self {
-            is_well: trouble.is_none() && behind_ms.is_some_and(|ms| ms <= BEHIND_MS_MAX),
+            is_well: trouble.is_none() && !is_mixed && behind_ms.is_some_and(|ms| ms <= BEHIND_MS_MAX),
             source: side.masters[0].state.role.peer_name.clone(),
             moment_ms,
             behind_seconds: behind_ms.map(|ms| ms as f64 / 1000.0),
             behind_bytes: shards.values().map(|it| it.behind_bytes).sum(),
-            uncopied_slots: usize::from(holdfast_ids::SLOT_COUNT).saturating_sub(copied),
+            uncopied_slots,
+            is_mixed,
             is_followed,
             trouble,
             shards: shards.iter().map(shard).collect(),
@@ -93,12 +108,22 @@ impl Lag {
     fn line(&self, name: &str) -> String {
         let (source, bytes) = (&self.source, human_bytes(self.behind_bytes));
         match self.behind_seconds {
+            Some(_) if self.is_mixed => format!(
+                "{name} is a standby of {source}. It is being COPIED AGAIN: transactions over several slots may be there in part"
+            ),
+            Some(seconds) if self.trouble.is_some() => {
+                format!("{name} is a standby of {source}, {seconds:.1} s and at least {bytes} behind")
+            }
             Some(seconds) => format!("{name} is a standby of {source}, {seconds:.1} s and {bytes} behind"),
             None => format!(
                 "{name} is a standby of {source}. Its copy is NOT COMPLETE: {} are missing",
                 counted(self.uncopied_slots as u64, "slot")
             ),
         }
+    }
+
+    fn is_complete(&self) -> bool {
+        self.moment_ms.is_some() && !self.is_mixed
     }
 
     fn table(&self) -> String {
@@ -143,7 +168,13 @@ fn check_standby(side: &Side) -> Result<()> {
 /// Prints how far the standby is. The exit code is 1 if it needs attention.
 pub fn status(mut side: Side, is_json: bool) -> Result<ExitCode> {
     side.look();
-    side.check_whole().and_then(|()| check_standby(&side))?;
+    match side.check_whole().and_then(|()| check_standby(&side)) {
+        Err(error) if is_json => {
+            print_line(serde_json::json!({"is_well": false, "trouble": format!("{error:#}")}));
+            return Ok(ExitCode::FAILURE);
+        }
+        checked => checked?,
+    }
     let lag = Lag::of(&side);
     if is_json {
         print_line(serde_json::to_string(&lag)?);
@@ -254,13 +285,21 @@ pub fn promote(mut side: Side, yes: bool, partial: bool) -> Result<()> {
     let ask = |is_complete: bool| {
         ensure!(
             is_complete || partial,
-            "nothing was changed, because keys are missing. To open it all the same: --partial"
+            "nothing was changed, because its copy is not complete. To open it all the same: --partial"
         );
         confirm(yes, &mut std::io::stdin().lock(), &mut std::io::stdout())
     };
-    look_at_all(&mut side)?;
+    let look = |side: &mut Side| match look_at_all(side) {
+        Err(error) if side.masters.is_empty() => Err(error),
+        Err(error) if !partial => {
+            Err(error.context("nothing was changed. --partial opens the masters that answer"))
+        }
+        _ => Ok(()),
+    };
+    look(&mut side)?;
     let Some(closed) = side.masters.iter().find(|it| !it.standing().takes_writes()).cloned() else {
-        let is_import = open_without_source(Servers::parse(&name, side.login.clone(), None)?, ask)?;
+        let is_import = side.masters.iter().any(|it| it.state.is_closed)
+            && open_without_source(Servers::parse(&name, side.login.clone(), None)?, ask)?;
         ensure!(
             is_import || side.masters.iter().any(|it| it.standing().term > 0),
             "{name} is no standby, and takes writes"
@@ -281,7 +320,8 @@ pub fn promote(mut side: Side, yes: bool, partial: bool) -> Result<()> {
             print_line(format!(
                 "The writes that {source} has acknowledged after these moments may be missing."
             ));
-            if lag.is_well {
+            lag.trouble.iter().for_each(|trouble| print_line(format!("Its trouble: {trouble}")));
+            if lag.is_followed && lag.behind_seconds.is_some_and(|seconds| seconds < ALIVE_S) {
                 print_line(format!(
                     "WARNING: {source} still answered a moment ago. holdfast standby switch loses nothing."
                 ));
@@ -298,14 +338,26 @@ pub fn promote(mut side: Side, yes: bool, partial: bool) -> Result<()> {
     print_line(format!(
         "{source} may still take writes. {is_fenced}; until then, only you can keep clients away from it."
     ));
-    ask(lag.as_ref().is_none_or(|lag| lag.moment_ms.is_some()))?;
+    ask(lag.as_ref().is_none_or(Lag::is_complete))?;
     if !yes {
         // The answer may have taken long.
-        look_at_all(&mut side)?;
+        look(&mut side)?;
+        ensure!(
+            partial || lag.is_none() || Lag::of(&side).is_complete(),
+            "nothing was changed: it is being copied again now"
+        );
     }
     let states = || side.masters.iter().map(|it| &it.state);
     let known = states().flat_map(|it| [it.progress.tokens, it.role.tokens]);
-    let tokens = known.fold(side.survey(CHANGE_TIMEOUT)?.tokens, i64::max).saturating_add(TOKENS_MARGIN);
+    let undecided_ms = |it: &State| {
+        let Standing { term, switch, is_switching, .. } = it.role.standing;
+        // A standby that has heard its source well after the switch knows that it was given up there too.
+        let is_unheard = it.progress.moment_ms().is_some_and(|ms| ms < switch + REQUEST_MS);
+        (switch > term && (is_switching || is_unheard))
+            .then(|| it.now_ms.saturating_sub(switch).min(UNDECIDED_MS_MAX))
+    };
+    let margin = TOKENS_MARGIN + TOKENS_PER_MS * states().filter_map(undecided_ms).max().unwrap_or(0) as i64;
+    let tokens = known.fold(side.survey(CHANGE_TIMEOUT)?.tokens, i64::max).saturating_add(margin);
     let standings = side.masters.iter().map(Master::standing);
     let term = rules::new_term(standings, side.masters[0].state.now_ms, side.cluster > Some(*peer));
     let role = Role {
@@ -317,6 +369,11 @@ pub fn promote(mut side: Side, yes: bool, partial: bool) -> Result<()> {
     };
     open(&mut side, &role)?;
     print_line(format!("promoted: {name} takes writes. Send the clients there now."));
+    if let Err(error) = side.check_whole() {
+        bail!(
+            "some of its slots are not served: {error:#}. holdfast standby follow opens their masters when they are back"
+        );
+    }
     if lag.is_some_and(|lag| !lag.is_followed) {
         print_line(format!(
             "Nothing fences {source} yet. Start: holdfast standby follow --from {source} --to {name}"

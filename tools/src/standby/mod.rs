@@ -91,7 +91,7 @@ enum StandbyVerb {
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
-        /// Open it even if its first copy is not complete
+        /// Open it even if its copy is not complete, or some of its masters are down
         #[arg(long)]
         partial: bool,
         #[command(flatten)]

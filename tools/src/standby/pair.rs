@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
 use holdfast_storage::standby::format::{
-    Id, Origin, Phase, Position, Progress, Role, ShardProgress, SlotState, Standing, Step, encode,
+    Id, Origin, Phase, Position, Progress, Role, ShardProgress, SlotState, Standing, State, Step, encode,
 };
 
 use super::rules;
@@ -57,6 +57,12 @@ fn keep(address: &str, login: &Login, from: Position) -> Result<String> {
     Ok(paths.join(" "))
 }
 
+/// For the master with this index, when the roles turn: the users that `source` had from its cluster. Those
+/// that `source` has deleted since are deleted there too.
+fn copied_users(source: &Side, index: usize) -> Vec<String> {
+    source.all().filter(|_| index == 0).flat_map(|it| it.state.role.users.clone()).collect()
+}
+
 fn reset() -> Vec<u8> {
     let mut steps = Vec::new();
     Step::Reset.push(&mut steps, 0, &[]);
@@ -89,8 +95,10 @@ impl Pair {
 
     /// The cluster that was opened last by a switch or a promotion, and the role of one of its masters.
     pub fn winner(&self) -> Option<(usize, &Role)> {
-        let opened =
-            || (0..2).flat_map(|side| self.in_phase(side, Phase::Open).map(move |it| (side, &it.state.role)));
+        let opened = || {
+            let all = (0..2).flat_map(|side| self.sides[side].all().map(move |it| (side, it)));
+            all.filter(|(side, it)| self.is_paired(*side, it)).map(|(side, it)| (side, &it.state.role))
+        };
         let won = rules::winner(opened().map(|(side, role)| (side, role.standing)))?;
         opened().find(|(side, role)| (*side, role.standing) == won)
     }
@@ -99,11 +107,16 @@ impl Pair {
     pub fn settle(&mut self, side: usize) -> Result<()> {
         let (own, other, winner) = (&self.sides[side], &self.sides[1 - side], self.winner());
         let first = other.first().filter(|it| self.is_paired(1 - side, it)).map(Master::standing);
+        let has_fenced = self.in_phase(side, Phase::Fenced).next().is_some();
         let change = |(index, master): (usize, &Master)| -> Option<Change> {
             let (before, role) = (master.standing(), &master.state.role);
             let won = winner.map(|(side, role)| (side, role.standing));
             let standing = rules::next((side, before), won, first)
                 .filter(|_| before.takes_writes() || self.is_paired(side, master))?;
+            // A master without slots takes no part in a switch. After a promotion it may have unsent writes.
+            if index >= own.masters.len() && standing.phase == Phase::Fenced && !has_fenced {
+                return None;
+            }
             let (peer, peer_name) = (other.cluster?, other.name.clone());
             let role = Role { standing, peer, peer_name, ..role.clone() };
             let Some((_, won)) = winner.filter(|_| standing.term > before.term) else {
@@ -112,25 +125,18 @@ impl Pair {
             let role = Role { tokens: role.tokens.max(won.tokens), ..role };
             Some(match (before.phase, standing.phase) {
                 (Phase::Open, Phase::Following) => {
-                    let users = other.masters.iter().flat_map(|it| it.state.role.users.clone()).collect();
-                    let role = Role {
-                        users: if index == 0 { users } else { Vec::new() },
-                        answer: String::new(),
-                        ..role
-                    };
+                    let role = Role { users: copied_users(other, index), answer: String::new(), ..role };
                     (index, role, self.turned(side, master, standing.term)?)
                 }
                 (Phase::Open, Phase::Fenced) => (index, Role { kept: None, ..role }, Vec::new()),
                 _ => (index, role, Vec::new()),
             })
         };
-        let changes = Vec::from_iter(own.masters.iter().enumerate().filter_map(change));
+        let changes = Vec::from_iter(own.all().enumerate().filter_map(change));
         let is_fenced = |it: &Master| it.standing().phase == Phase::Fenced;
-        let unfenced = Vec::from_iter(own.masters.iter().map(|it| !is_fenced(it)));
+        let unfenced = Vec::from_iter(own.all().map(|it| !is_fenced(it)));
         let changed = self.sides[side].change(changes, CHANGE_TIMEOUT);
-        for (master, _) in
-            self.sides[side].masters.iter().zip(unfenced).filter(|(it, was)| *was && is_fenced(it))
-        {
+        for (master, _) in self.sides[side].all().zip(unfenced).filter(|(it, was)| *was && is_fenced(it)) {
             print_line(format!("fenced: {} takes no more writes", master.address));
         }
         changed
@@ -148,9 +154,7 @@ impl Pair {
         let (mut steps, mut progress) =
             (reset(), Progress { addresses: other.addresses(), ..Progress::default() });
         progress.uncopied = own.len() as u16;
-        for Master { state, .. } in
-            other.masters.iter().chain(&other.idle).filter(|it| it.standing().term == term)
-        {
+        for Master { state, .. } in other.all().filter(|it| it.standing().term == term) {
             let Some(opened) = &state.opened else { continue };
             let origin = Some(Origin { shard: state.shard, image_lsn: 0, token: 0, has_ended: false });
             let (slot_state, mut slots) = (encode(&SlotState { origin, ..SlotState::default() }), 0);
@@ -159,9 +163,10 @@ impl Pair {
                 slots += 1;
             }
             let (position, moment_ms) = (opened.position, term.min(state.now_ms));
-            progress
-                .shards
-                .insert(state.shard, ShardProgress { position, moment_ms, behind_bytes: 0, slots });
+            progress.shards.insert(
+                state.shard,
+                ShardProgress { position, moment_ms, complete: position, slots, ..ShardProgress::default() },
+            );
             progress.uncopied = progress.uncopied.saturating_sub(slots);
             progress.tokens = progress.tokens.max(state.role.tokens);
         }
@@ -173,18 +178,26 @@ impl Pair {
     pub fn keep_unsent(&mut self, side: usize) {
         self.keeping.retain(|_, thread| !thread.is_finished());
         let other = &self.sides[1 - side];
-        let due = self.in_phase(side, Phase::Fenced).filter(|it| it.state.role.kept.is_none());
+        let due = self.sides[side]
+            .all()
+            .filter(|it| it.standing().phase == Phase::Fenced && self.is_paired(side, it));
+        let due = due.filter(|it| it.state.role.kept.is_none());
         let due = due.filter(|it| other.check_whole().is_ok() && !self.keeping.contains_key(&it.state.shard));
         for Master { address, state } in Vec::from_iter(due.cloned()) {
-            let had = other.masters.iter().filter_map(|it| it.state.progress.shards.get(&state.shard));
-            // What a master has written before it was opened came from the other cluster.
-            let from =
-                had.map(|it| it.position).min().max(state.opened.map(|it| it.position)).unwrap_or_default();
+            let had = other.all().map(|it| &it.state.progress).filter(|progress| progress.heard_ms > 0);
+            let had = had
+                .map(|progress| progress.shards.get(&state.shard).map(|it| it.complete).unwrap_or_default());
+            // If the other cluster was no standby, this one was, and has from it all that it had when it opened.
+            let from = had.min().or(state.opened.map(|it| it.position)).unwrap_or_default();
             let (login, role) = (self.sides[side].login.clone(), state.role);
             let work = move || {
-                let done = keep(&address, &login, from).and_then(|kept| {
-                    let args = [encode(&role), encode(&Role { kept: Some(kept), ..role }), Vec::new()];
-                    let mut client = connect(&address, &login, CHANGE_TIMEOUT)?;
+                let done = connect(&address, &login, CHANGE_TIMEOUT).and_then(|mut client| {
+                    // The role that was seen may be from before an earlier attempt had ended.
+                    if ask::<State>(&mut client, "STATE", &[])?.role != role {
+                        return Ok(());
+                    }
+                    let kept = Some(keep(&address, &login, from)?);
+                    let args = [encode(&role), encode(&Role { kept, ..role }), Vec::new()];
                     client.call_with::<()>(&["HF.STANDBY", "CHANGE"], &args.each_ref().map(Vec::as_slice))
                 });
                 if let Err(error) = done {
@@ -234,6 +247,8 @@ impl Pair {
                 master.address
             );
         }
+        let is_keeping = |it: &Master| it.standing().phase == Phase::Fenced && it.state.role.kept.is_none();
+        ensure!(!standby.idle.iter().any(is_keeping), "{to} is setting aside the writes that only it has");
         let is_open = due().any(|(_, it)| it.standing().takes_writes());
         if is_open && due().count() == standby.masters.len() && standby.survey(CHANGE_TIMEOUT)?.keys > 0 {
             return refuse(format!("{to} is not empty. A new standby must have no keys and no functions"));
@@ -247,9 +262,23 @@ impl Pair {
         let change = |(index, role, _): &Change| {
             let standing = Standing { phase: Phase::Following, term, is_switching: false, ..role.standing };
             let (peer, peer_name) = (source.cluster.unwrap_or_default(), from.clone());
-            (*index, Role { standing, peer, peer_name, asked: None, kept: None, ..role.clone() }, reset())
+            let users =
+                if self.is_paired(0, &source.masters[0]) { copied_users(source, *index) } else { Vec::new() };
+            let users = [users, role.users.clone()].concat();
+            let mut steps = reset();
+            Step::SetProgress.push(&mut steps, 0, &[&encode(&Progress::default())]);
+            (
+                *index,
+                Role { standing, peer, peer_name, asked: None, kept: None, users, ..role.clone() },
+                steps,
+            )
         };
-        let changes = before.iter().map(change).collect();
+        let idle = standby.all().enumerate().skip(standby.masters.len());
+        let opened = Role { standing: Standing { term, ..Standing::default() }, ..Role::default() };
+        let idle = idle
+            .filter(|(_, it)| !it.standing().takes_writes())
+            .map(|(index, _)| (index, opened.clone(), Vec::new()));
+        let changes = before.iter().map(change).chain(idle).collect();
         let standby = &mut self.sides[1];
         match standby.change(changes, CHANGE_TIMEOUT) {
             Err(error)

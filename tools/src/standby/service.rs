@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
-use holdfast_storage::standby::format::{Asked, Phase};
+use holdfast_storage::standby::format::{Asked, Phase, Standing, State};
 
 use super::pair::{Pair, Refused};
 use super::session::Session;
@@ -19,6 +19,8 @@ const LOOK_AT_SOURCE: Duration = Duration::from_secs(2);
 /// Errors of the standby that recur, and are reported for this long after each time.
 const LASTING: [&str; 3] = ["OOM", "MISCONF", "DIFFERS"];
 const LASTING_SHOWN: Duration = Duration::from_secs(5);
+/// How long after the beginning of a switch any service may report it.
+const REPORT_MS: u64 = 4000;
 /// Attempts for one request for a switch, and the pause between two. Each stops the source's writes.
 const ATTEMPTS: u32 = 3;
 const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
@@ -26,6 +28,8 @@ const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
 struct Service {
     pair: Pair,
     copies_again: bool,
+    /// It has seen the pair work. Only a service that has just been started may replace a fenced cluster's data.
+    has_seen_standby: bool,
     /// The running session, and the index of its standby.
     session: Option<(usize, Session)>,
     /// When each cluster is asked next.
@@ -45,10 +49,20 @@ struct Service {
 /// # Errors
 /// When the clusters cannot be a pair.
 pub fn follow(sides: [Side; 2], copies_again: bool) -> Result<()> {
-    let (session, tended, lasting, attempts, summary, warning) = Default::default();
+    let (has_seen_standby, session, tended, lasting, attempts, summary, warning) = Default::default();
     let (pair, looks) = (Pair::new(sides), [Instant::now(); 2]);
-    let mut service =
-        Service { pair, copies_again, session, looks, tended, lasting, attempts, summary, warning };
+    let mut service = Service {
+        pair,
+        copies_again,
+        has_seen_standby,
+        session,
+        looks,
+        tended,
+        lasting,
+        attempts,
+        summary,
+        warning,
+    };
     let mut said = String::new();
     loop {
         let line = match service.tick() {
@@ -95,8 +109,10 @@ impl Service {
             settled?;
             return self.without_standby(&names);
         }
+        self.has_seen_standby = true;
         self.session.take_if(|(running, _)| *running != side);
         let line = self.run_session(side, &names);
+        let settled = settled.and(self.report_switch(side));
         settled.and(line)
     }
 
@@ -138,22 +154,24 @@ impl Service {
         done.into_iter().collect()
     }
 
-    fn without_standby(&mut self, [from, to]: &[String; 2]) -> Result<String> {
-        let Some((1, won)) = self.pair.winner() else {
+    fn without_standby(&mut self, names: &[String; 2]) -> Result<String> {
+        let winner = self.pair.winner().filter(|(side, _)| *side == 1 || self.has_seen_standby);
+        let Some((side, won)) = winner else {
             self.pair.make_standby(self.copies_again)?;
             (self.copies_again, self.session) = (false, None);
-            return Ok(format!("{to} is a standby of {from} now, and takes no writes"));
+            return Ok(format!("{} is a standby of {} now, and takes no writes", names[1], names[0]));
         };
+        let (from, to) = (&names[1 - side], &names[side]);
         let is_switched = won.standing.switch == won.standing.term;
         let how = if is_switched { "has taken over" } else { "was promoted" };
-        let old = &self.pair.sides[0];
+        let old = &self.pair.sides[1 - side];
         if let Err(error) = old.check_whole() {
             ensure!(!is_switched, error);
             bail!(
                 "{to} {how}. Until all of {from} is reached and fenced, keep clients away from it ({error:#})"
             );
         }
-        ensure!(self.pair.in_phase(0, Phase::Fenced).count() == old.masters.len(), "{to} {how}");
+        ensure!(self.pair.in_phase(1 - side, Phase::Fenced).count() == old.masters.len(), "{to} {how}");
         Ok(format!(
             "{to} {how}, and {from} is fenced. To make it the standby: holdfast standby follow --from {to} --to {from}"
         ))
@@ -217,23 +235,32 @@ impl Service {
             }
         };
         let is_copied = session.progress().iter().all(|it| it.moment_ms().is_some());
-        if other.first().is_some_and(|it| {
-            let role = &it.state.role;
-            role.standing.term > 0 && role.standing.switch == role.standing.term && role.answer.is_empty()
-        }) {
-            let summary = self
-                .summary
-                .clone()
-                .unwrap_or_else(|| "a service has completed it after an interruption".into());
-            other.change_first(|role| role.answer = summary)?;
-            self.summary = None;
-        }
         self.answer_request(side, trouble.as_deref())?;
         match trouble {
             Some(trouble) => bail!(trouble),
             None if is_copied => Ok(format!("{standby} follows {source}")),
             None => Ok(format!("copying {source} to {standby}")),
         }
+    }
+
+    /// Once the old source follows, tells the operator who has asked for the switch.
+    fn report_switch(&mut self, side: usize) -> Result<()> {
+        let (standby, source) = self.pair.split(side);
+        let Some(State { role, now_ms, .. }) = source.first().map(|it| &it.state) else { return Ok(()) };
+        let Standing { term, switch, .. } = role.standing;
+        let is_followed = self.session.is_some() || standby.first().is_some_and(|it| it.state.is_attached);
+        // Another service may have made the switch, and knows more about it.
+        let late = (*now_ms > term + REPORT_MS).then(|| "It was completed after an interruption".to_owned());
+        if is_followed
+            && term > 0
+            && switch == term
+            && role.answer.is_empty()
+            && let Some(summary) = self.summary.clone().or(late)
+        {
+            source.change_first(|role| role.answer = summary)?;
+            self.summary = None;
+        }
+        Ok(())
     }
 
     /// Works on the operator's request for a switch, if there is one.

@@ -42,6 +42,8 @@ struct Stored {
 #[derive(Default)]
 struct Report {
     trouble: String,
+    /// Why the standby has refused the newest libraries.
+    functions_trouble: Option<String>,
     addresses: Vec<String>,
     /// `None` until the source has answered.
     shards: Option<Vec<Id>>,
@@ -127,7 +129,7 @@ impl Session {
         let shared = Arc::new(Shared {
             is_over: AtomicBool::new(false),
             failure: Mutex::default(),
-            report: Mutex::new(Report { trouble, addresses, shards: None }),
+            report: Mutex::new(Report { trouble, addresses, ..Report::default() }),
             stored: attached.iter().map(stored).map(Mutex::new).collect(),
             troubles: Mutex::default(),
             have_users_changed: AtomicBool::new(true),
@@ -186,6 +188,7 @@ impl Session {
         let trouble =
             trouble.or_else(of_readers).or_else(|| source.check_whole().err().map(|it| format!("{it:#}")));
         let mut report = shared.report.lock();
+        let trouble = trouble.or(report.functions_trouble.clone());
         report.trouble = trouble.clone().unwrap_or_default();
         if !source.masters.is_empty() {
             (report.addresses, report.shards) = (source.addresses(), Some(source.shards.clone()));
@@ -250,10 +253,10 @@ fn write(
     shared: &Shared,
     index: usize,
 ) -> Result<()> {
-    let (mut number, mut due, mut first) = (0u64, Instant::now(), None);
+    let (mut number, mut due, mut first, mut round_trip) = (0u64, Instant::now(), None, Duration::MAX);
     while !shared.is_over.load(Relaxed) {
         {
-            let Report { trouble, addresses, shards } = &*shared.report.lock();
+            let Report { trouble, addresses, shards, .. } = &*shared.report.lock();
             follower.progress.trouble.clone_from(trouble);
             follower.progress.addresses.clone_from(addresses);
             shards.iter().for_each(|shards| follower.keep_only(shards));
@@ -269,6 +272,7 @@ fn write(
             follower.end_batch();
             batches = follower.take_batches();
         }
+        let sent = Instant::now();
         for batch in &batches {
             let (name, bytes): (&[u8], _) = match batch {
                 Batch::Steps(steps) => (b"APPLY", steps),
@@ -279,10 +283,20 @@ fn write(
             client.send(&request)?;
             (number, due) = (number + 1, Instant::now() + HEARTBEAT);
         }
-        for _ in &batches {
-            if let Value::ServerError(error) = client.receive()? {
-                bail!("{}: {}", client.address, text_of(&error));
+        for batch in &batches {
+            let functions_trouble = match client.receive()? {
+                Value::ServerError(error) if error.code() == "LIBRARIES" => Some(format!(
+                    "the functions of the source's masters do not fit together: {}",
+                    text_of(&error)
+                )),
+                Value::ServerError(error) => bail!("{}: {}", client.address, text_of(&error)),
+                _ => None,
+            };
+            if let Batch::Functions(_) = batch {
+                shared.report.lock().functions_trouble = functions_trouble;
             }
+            round_trip = round_trip.min(sent.elapsed());
+            follower.delay = round_trip;
         }
         *shared.stored[index].lock() =
             Stored { progress: follower.progress.clone(), lacking: follower.lacking.clone() };

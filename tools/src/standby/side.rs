@@ -56,7 +56,7 @@ impl Master {
     }
 }
 
-/// A change of the role of the master with this index, and the steps that go with it.
+/// A change of the role of the master with this index in [`Side::all`], and the steps that go with it.
 pub type Change = (usize, Role, Vec<u8>);
 
 #[derive(Default)]
@@ -91,6 +91,8 @@ impl Side {
         let servers = Servers::parse(name, login, None)?;
         ensure!(!servers.has_sentinels(), "name the members' own ports, not their sentinel-port");
         let (seeds, Servers { name, login, .. }) = (servers.addresses(), servers);
+        // A certificate that cannot be read is no reason to wait.
+        login.client(&seeds[0])?;
         let links = seeds.iter().map(|seed| (seed.clone(), Mutex::default())).collect();
         let (masters, idle, shards) = Default::default();
         Ok(Self { name, login, cluster: None, masters, idle, shards, error: None, seeds, links })
@@ -124,7 +126,10 @@ impl Side {
         self.with_link(address, LOOK_TIMEOUT, |client, members| {
             let state: State = ask(client, "STATE", &[]).map_err(|error| match error.to_string() {
                 text if text.contains("unknown command") => anyhow!(
-                    "{address} is not holdfast, or an older version. From Redis and Valkey: holdfast import --follow"
+                    "{address} is a sentinel-port, an older version, or not holdfast. From Redis: holdfast import --follow"
+                ),
+                text if text.contains("InvalidContentType") => anyhow!(
+                    "{address} does not speak TLS. Nodes that have both kinds of port need `tls-cluster yes`"
                 ),
                 _ => error,
             })?;
@@ -176,9 +181,14 @@ impl Side {
     /// Checks that a master has answered for each slot.
     pub fn check_whole(&self) -> Result<()> {
         let served: usize = self.masters.iter().map(|it| it.state.slots.count()).sum();
-        let why = self.error.as_deref().unwrap_or("not all slots have a master now");
+        let why = self.error.as_deref().unwrap_or("not all slots have a master; holdfast status says why");
         ensure!(served == usize::from(SLOT_COUNT), "{}: {why}", self.name);
         Ok(())
+    }
+
+    /// All masters; those without slots come last.
+    pub fn all(&self) -> impl Iterator<Item = &Master> {
+        self.masters.iter().chain(&self.idle)
     }
 
     /// The master of slot 0, which decides a switch to this cluster.
@@ -190,12 +200,19 @@ impl Side {
     /// have been made.
     pub fn change(&mut self, changes: Vec<Change>, timeout: Duration) -> Result<()> {
         let changed = in_parallel(changes, |(index, to, steps)| {
-            let Master { address, state } = &self.masters[index];
+            let Master { address, state } = self.all().nth(index).context("the master is gone")?;
             let args = [&encode(&state.role)[..], &encode(&to), &steps];
             self.with_link(address, timeout, |client, _| Ok((index, ask::<State>(client, "CHANGE", &args)?)))
         });
-        let stored =
-            changed.into_iter().map(|done| done.map(|(index, state)| self.masters[index].state = state));
+        let mut store = |(index, state): (usize, State)| {
+            self.masters
+                .iter_mut()
+                .chain(&mut self.idle)
+                .nth(index)
+                .into_iter()
+                .for_each(|it| it.state = state.clone());
+        };
+        let stored = changed.into_iter().map(|done| done.map(&mut store));
         stored.collect::<Vec<_>>().into_iter().collect()
     }
 

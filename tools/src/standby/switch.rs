@@ -9,7 +9,7 @@ use super::pair::Pair;
 use super::session::Session;
 use super::side::{CHANGE_TIMEOUT, Master, total};
 use super::{rules, users};
-use crate::print::{counted, grouped};
+use crate::print::grouped;
 
 /// Checks that a switch to the cluster `side` is likely to succeed within `max_pause`.
 pub fn check_ready(pair: &Pair, side: usize, session: &Session, max_pause: Duration) -> Result<()> {
@@ -79,9 +79,5 @@ pub fn attempt(pair: &mut Pair, side: usize, session: &Session, max_pause: Durat
             (switched, theirs.tokens, None, String::new());
     })?;
     pair.settle(side)?;
-    Ok(format!(
-        "{:.2} s without writes; both have {}",
-        began.elapsed().as_secs_f64(),
-        counted(ours.keys, "key")
-    ))
+    Ok(format!("{:.2} s without writes; both have the same number of keys", began.elapsed().as_secs_f64()))
 }

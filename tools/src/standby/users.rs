@@ -8,6 +8,9 @@ use anyhow::{Context as _, Result};
 
 use super::side::{Side, connect};
 use crate::nodes::NodeClient;
+use crate::print::print_line;
+
+const DEFAULT: &str = "default";
 
 /// A change of users waits for unresponsive nodes.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -24,18 +27,24 @@ fn users_of(side: &Side, timeout: Duration) -> Result<(NodeClient, BTreeMap<Stri
 }
 
 /// Gives the standby the source's users, and deletes those that the source had and has deleted. Its other
-/// users stay. So does the one as whom the service is logged in, or the service might lock itself out;
-/// if that one differs, a warning is returned.
+/// users stay. So does the one as whom the service is logged in, or the service might lock itself out; and so
+/// does a password of `default`, if the source has none. Returns a warning if one of these two differs.
 pub fn copy(source: &Side, standby: &mut Side) -> Result<Option<String>> {
     let (_, mut wanted) = users_of(source, Duration::from_secs(5))?;
     let (mut client, present) = users_of(standby, TIMEOUT)?;
-    let own = standby.login.user.clone().unwrap_or_else(|| "default".to_owned());
+    let own = standby.login.user.clone().unwrap_or_else(|| DEFAULT.to_owned());
     let differs = wanted.remove(&own).is_some_and(|rules| present.get(&own) != Some(&rules));
+    let is_open = |users: &BTreeMap<String, String>| {
+        users
+            .get(DEFAULT)
+            .is_some_and(|rules| ["on", "nopass"].iter().all(|it| rules.split(' ').any(|rule| rule == *it)))
+    };
+    let stays_closed = is_open(&wanted) && !is_open(&present) && wanted.remove(DEFAULT).is_some();
     let copied =
         standby.first().context("the standby's first master does not answer")?.state.role.users.clone();
-    for name in
-        copied.iter().filter(|it| **it != own && !wanted.contains_key(*it) && present.contains_key(*it))
-    {
+    for name in copied.iter().filter(|it| {
+        ![&*own, DEFAULT].contains(&it.as_str()) && !wanted.contains_key(*it) && present.contains_key(*it)
+    }) {
         client.call::<()>(&["ACL", "DELUSER", name])?;
     }
     // Noted before they are made, so that none is left behind if the service ends in between.
@@ -45,6 +54,18 @@ pub fn copy(source: &Side, standby: &mut Side) -> Result<Option<String>> {
     for (name, rules) in wanted.iter().filter(|(name, rules)| present.get(*name) != Some(rules)) {
         let rules = Vec::from_iter(rules.split(' ').map(str::as_bytes));
         client.call_with::<()>(&["ACL", "SETUSER", name, "reset"], &rules)?;
+        if present.contains_key(name) && !copied.contains(name) {
+            print_line(format!(
+                "the user {name} of {} has the source's password and permissions now",
+                standby.name
+            ));
+        }
+    }
+    if stays_closed && !differs {
+        return Ok(Some(format!(
+            "warning: {} needs no password. {} keeps its user default, which does",
+            source.name, standby.name
+        )));
     }
     Ok(differs.then(|| {
         format!(

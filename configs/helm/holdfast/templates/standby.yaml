@@ -1,5 +1,9 @@
 {{- with .Values.standby }}{{- if or .from .to }}
-{{- $own := printf "%s.%s.svc:7000" $.Release.Name $.Release.Namespace }}
+{{- $pods := list }}
+{{- range until (min 3 (include "holdfast.pods" $ | int) | int) }}
+{{- $pods = append $pods (printf "%s-%d.%s:7000" $.Release.Name . (include "holdfast.nodes" $)) }}
+{{- end }}
+{{- $own := join "," $pods }}
 {{- $ownTls := ternary (printf "cacert=/tls/%s" $.Values.tlsAuthority) "tls" (ne $.Values.tlsAuthority "") }}
 {{- /* The prefixes of the options for this release, and for the other cluster. */}}
 {{- $here := ternary "" "from-" (ne .from "") }}{{- $there := ternary "from-" "" (ne .from "") }}

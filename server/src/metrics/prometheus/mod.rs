@@ -139,6 +139,10 @@ fn standby(all: &mut Families, own: &report::Standby) {
             if is_copying { "copying" } else { &own.role },
         );
     }
+    if own.role == "standby" {
+        all.gauge("holdfast_standby_has_trouble", "Whether this standby's service reports a problem")
+            .set(&[], !own.trouble.is_empty());
+    }
     if let Some(behind_ms) = own.behind_ms {
         all.gauge("holdfast_standby_behind_seconds", "Age of the oldest write that this standby may lack")
             .set(&[], behind_ms as f64 / 1000.0);

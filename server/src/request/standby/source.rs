@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use holdfast_commands::context::DataContext;
-use holdfast_ids::{Lsn, ShardId, SlotId};
+use holdfast_ids::{Lsn, SLOT_COUNT, ShardId, SlotId};
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_protocol::resp::Protocol;
 use holdfast_storage::checkpoint::image_format::{Compression, ImageBuilder};
@@ -14,7 +14,7 @@ use holdfast_storage::standby::format::{Copied, Head, Id, Needs, Piece, Position
 use holdfast_storage::standby::source::{self, keep_unsent, position_at};
 use holdfast_storage::standby::steps::{Notes, set_needs};
 use serde::Serialize;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::state::{failed, led_slots, owns, reply_with, survey, text};
 use crate::admin::context::{Next, encoded};
@@ -33,6 +33,8 @@ const IDLE_MS: u64 = 10;
 const COMMIT_MS: u64 = 2;
 /// About the most bytes in an answer. One answer travels in each round trip.
 const ANSWER_BYTES: usize = 8 << 20;
+/// A copy ends when its client has not fetched an answer for this long.
+const FETCH_MS_MAX: u64 = 60_000;
 /// What a standby needs is logged after this time, or after it has advanced by this many bytes.
 const NOTE_MS: u64 = 10_000;
 const NOTE_BYTES: u64 = 1 << 20;
@@ -49,8 +51,8 @@ fn later<T: Serialize>(protocol: Protocol, work: impl Future<Output = CommandRes
     }))
 }
 
-fn thread_of(node: &Node) -> CommandResult<OwnedSemaphorePermit> {
-    let permit = node.standby.threads.clone().try_acquire_owned();
+fn thread_of(threads: &Arc<Semaphore>) -> CommandResult<OwnedSemaphorePermit> {
+    let permit = threads.clone().try_acquire_owned();
     permit.map_err(|_| text("TRYAGAIN Too many standbys are being served"))
 }
 
@@ -59,7 +61,7 @@ async fn off_worker<T: Send + 'static>(
     node: &Arc<Node>,
     work: impl FnOnce(&Node) -> CommandResult<T> + Send + 'static,
 ) -> CommandResult<T> {
-    let (permit, node) = (thread_of(node)?, node.clone());
+    let (permit, node) = (thread_of(&node.standby.threads)?, node.clone());
     let working = platform::spawn_blocking(move || {
         let _permit = permit;
         work(&node)
@@ -101,7 +103,9 @@ pub fn read(node: &Arc<Node>, session: &Session, read: Read) -> CommandResult<Ne
             // Without slots there is no lease, so this node may have been replaced without knowing it.
             return Ok(if has_slots { Stretch::Diverged } else { gone() });
         }
+        let began_ms = platform::monotonic_ms();
         wait(IDLE_MS, || !read.waits || log.positions().written_lsn() > from).await;
+        let waited_ms = platform::monotonic_ms() - began_ms;
         // In this order: with the lease, no other master had acknowledged anything by that time.
         let (now_ms, slots, end) =
             (platform::wall_clock_ms(), led_slots(&node)?, log.positions().written_lsn());
@@ -114,7 +118,8 @@ pub fn read(node: &Arc<Node>, session: &Session, read: Read) -> CommandResult<Ne
         })
         .await?;
         check_era(&node, era)?;
-        let head = Head { now_ms, end_lsn: end.0, slots, tokens, libraries_version, users_version };
+        let head =
+            Head { now_ms, waited_ms, end_lsn: end.0, slots, tokens, libraries_version, users_version };
         match chunks {
             Ok(chunks) => Ok(Stretch::Records(head, chunks)),
             Err(ReadError::TooOld { .. }) => Ok(gone()),
@@ -179,15 +184,22 @@ pub fn forget(node: &Node, context: &mut DataContext<'_, '_>, standby: &[u8]) ->
 
 /// HF.STANDBY COPY slots: begins to make images of the first of these slots.
 pub fn copy(node: &Arc<Node>, session: &mut Session, slots: Vec<u16>) -> CommandResult<Next> {
-    let slots: Vec<SlotId> =
-        slots.into_iter().map(SlotId::new).collect::<Option<_>>().ok_or(CommandError::Syntax)?;
+    let slots: Vec<SlotId> = slots
+        .into_iter()
+        .take(SLOT_COUNT.into())
+        .map(SlotId::new)
+        .collect::<Option<_>>()
+        .ok_or(CommandError::Syntax)?;
     led_slots(node)?;
-    let (permit, making, (sender, made)) = (thread_of(node)?, node.clone(), mpsc::channel(1));
+    let (permit, making, (sender, made)) =
+        (thread_of(&node.standby.copying)?, node.clone(), mpsc::channel(1));
     session.slot_copy = Some((node.store.log().positions().era(), Arc::new(made.into())));
     platform::spawn_blocking(move || {
         let _permit = permit;
         make_images(&making, &slots, &|copied| {
-            holdfast_net::platform::block_on(sender.send(copied)).is_ok_and(|sent| sent.is_ok())
+            let sent =
+                holdfast_net::platform::block_on(platform::within_ms(FETCH_MS_MAX, sender.send(copied)));
+            matches!(sent, Ok(Some(Ok(()))))
         });
     });
     copy_more(node, session)

@@ -126,6 +126,7 @@ pub fn state(node: &Node, slots: SlotList, Notes { role, opened, progress, .. }:
         opened,
         progress,
         is_attached: is_attached(node),
+        is_closed: node.store.slots().is_import_target(),
         ..identity(node)
     }
 }

@@ -96,13 +96,15 @@ pub fn change(
             return Err(text("STALE This node has another role now"));
         }
         check_change(node, data, from, to)?;
-        if is.phase == Phase::Open && is.term > was.term {
+        let is_opened = is.phase == Phase::Open && is.term > was.term;
+        if is_opened && !was.takes_writes() {
             let position = position_at(&log.epoch_history(), log.end().lsn);
-            steps::open(data, &Opened { position, slots: slots.clone() }, to.tokens);
+            steps::open(data, &Opened { position, slots: slots.clone() }, was.phase == Phase::Following);
             // After a switch the old source continues from here. After a promotion it is copied anew.
             let needs = Needs { lsn: position.lsn, heard_ms: data.now_ms() };
             steps::set_needs(data, to.peer, (is.switch == is.term).then_some(needs));
         }
+        slots.slots().filter(|_| is_opened).for_each(|slot| data.raise_tokens(slot, to.tokens));
         steps::apply(data, batch).map_err(failed)?;
         steps::set_role(data, to);
         // What the attached service knows of the notes is outdated.
@@ -158,7 +160,7 @@ fn as_next_batch(
     session: &Session,
     request: &LockedSlots<'_>,
     (number, slots): (i64, &[SlotId]),
-    work: impl FnOnce(&mut LockedSlots<'_>) -> CommandResult<i64>,
+    work: impl FnOnce(&mut LockedSlots<'_>) -> CommandResult,
 ) -> CommandResult {
     atomically(node, request, slots, |data, notes| {
         check_following(&notes)?;
@@ -166,9 +168,9 @@ fn as_next_batch(
             (attached.client, attached.era, attached.next_batch) == (session.info.id, data.era(), number)
         });
         let due = due.ok_or(text("STALE This connection is not attached, or a batch is missing"))?;
-        let next_batch = work(data)?;
+        work(data)?;
         *node.standby.attached.lock() =
-            Some(Attached { next_batch, heard_ms: platform::monotonic_ms(), ..due });
+            Some(Attached { next_batch: number + 1, heard_ms: platform::monotonic_ms(), ..due });
         Ok(())
     })
 }
@@ -194,14 +196,14 @@ pub fn apply(
         return Err(text("OOM The standby's keys do not fit into its maxmemory: raise it"));
     }
     as_next_batch(node, session, context.data, (number, &slots), |data| {
-        steps::apply(data, batch).map_err(|error| text(format!("DIFFERS {error}")))?;
-        Ok(number + 1)
+        steps::apply(data, batch).map_err(|error| text(format!("DIFFERS {error}")))
     })?;
     context.reply.ok();
     Ok(())
 }
 
-/// HF.STANDBY FUNCTIONS number dump: replaces all libraries. Repeating it is harmless.
+/// HF.STANDBY FUNCTIONS number dump: replaces all libraries. If they are refused, the next batch may follow
+/// all the same: no key depends on them.
 pub fn functions(
     node: &Arc<Node>,
     session: &Session,
@@ -209,8 +211,7 @@ pub fn functions(
     number: i64,
     dump: &[u8],
 ) -> CommandResult {
-    let batch = (number, &[SlotId::default()][..]);
-    as_next_batch(node, session, context.data, batch, |_| Ok(number))?;
+    as_next_batch(node, session, context.data, (number, &[SlotId::default()]), |_| Ok(()))?;
     scripting::functions::refresh(node);
     let mut ignored = Vec::new();
     let mut inner = DataContext {
@@ -220,8 +221,10 @@ pub fn functions(
         rng: context.rng,
         databases: node.databases,
     };
-    scripting::functions::manage(node, None, &mut inner)?;
-    as_next_batch(node, session, context.data, batch, |_| Ok(number + 1))?;
+    match scripting::functions::manage(node, None, &mut inner) {
+        Err(error @ CommandError::Text(_)) => return Err(text(format!("LIBRARIES {error}"))),
+        done => done?,
+    }
     context.reply.ok();
     Ok(())
 }

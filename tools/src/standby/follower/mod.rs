@@ -6,7 +6,7 @@
 //! log has to wait for another's. Any other slot that has a new owner gets an image; so does the first copy.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use holdfast_ids::SLOT_COUNT;
@@ -87,6 +87,10 @@ pub struct Follower {
     pub progress: Progress,
     /// By shard. An entry without lacking slots is valid until an origin or that shard's slots change.
     pub lacking: BTreeMap<Id, Lacking>,
+    /// A time of each shard's clock, and an instant at which that clock was not yet further.
+    clocks: BTreeMap<Id, (u64, Instant)>,
+    /// How long a batch takes to reach the master, at most.
+    pub delay: Duration,
     /// The slots of each shard, as it has reported them last.
     owned: BTreeMap<Id, SlotList>,
     libraries: BTreeMap<Id, Vec<Vec<u8>>>,
@@ -109,8 +113,24 @@ impl Follower {
             }
             slots[id.index()] = Some(Slot { state, changed: None });
         }
-        let (lacking, owned, libraries, steps, batches) = Default::default();
-        Self { slots, progress, lacking, owned, libraries, are_libraries_due: false, steps, batches }
+        let unheard_ms = state.now_ms.saturating_sub(progress.heard_ms);
+        let clock = |it: &ShardProgress| {
+            (it.moment_ms.saturating_add(it.age_ms).saturating_add(unheard_ms), Instant::now())
+        };
+        let clocks = progress.shards.iter().map(|(id, it)| (*id, clock(it))).collect();
+        let (lacking, delay, owned, libraries, steps, batches) = Default::default();
+        Self {
+            slots,
+            progress,
+            lacking,
+            clocks,
+            delay,
+            owned,
+            libraries,
+            are_libraries_due: false,
+            steps,
+            batches,
+        }
     }
 
     /// The batches that were made since the last call.
@@ -120,6 +140,11 @@ impl Follower {
 
     /// Ends a batch with the progress.
     pub fn end_batch(&mut self) {
+        for (shard, own) in &mut self.progress.shards {
+            let now_ms =
+                self.clocks.get(shard).map(|(ms, at)| ms + (at.elapsed() + self.delay).as_millis() as u64);
+            own.age_ms = now_ms.unwrap_or_default().saturating_sub(own.moment_ms);
+        }
         let mut steps = std::mem::take(&mut self.steps);
         Step::SetProgress.push(&mut steps, 0, &[&encode(&self.progress)]);
         if steps.len() > PIECE_BYTES {
@@ -143,6 +168,7 @@ impl Follower {
             (0..SLOT_COUNT).for_each(|slot| self.discard(slot, gone));
             self.progress.shards.remove(&gone);
             self.lacking.remove(&gone);
+            self.clocks.remove(&gone);
             self.are_libraries_due |= self.owned.remove(&gone).is_some();
         }
     }
@@ -189,6 +215,7 @@ impl Follower {
             self.lacking.remove(&shard);
         }
         self.send_libraries();
+        self.clocks.insert(shard, (head.now_ms, asked + Duration::from_millis(head.waited_ms)));
         self.progress.tokens = self.progress.tokens.max(head.tokens);
         let new = || ShardProgress { position: from, ..ShardProgress::default() };
         let (had, mut lsn) = (self.progress.shards.entry(shard).or_insert_with(new).position, from.lsn);
@@ -375,6 +402,7 @@ impl Follower {
                 false => Step::Unstage.push(&mut self.steps, slot, &[&shard.0]),
             }
             self.set_origin(slot, origin);
+            self.progress.shards.entry(shard).or_default().is_mixed = true;
         } else if part.origin.is_some() {
             Step::Discard.push(&mut self.steps, slot, &[&shard.0]);
         }
@@ -393,6 +421,7 @@ impl Follower {
         let own = self.progress.shards.entry(shard).or_default();
         (own.position, own.behind_bytes) = (position, head.end_lsn.saturating_sub(position.lsn));
         if !self.lacking[&shard].has_any {
+            (own.complete, own.is_mixed) = (position, false);
             own.moment_ms = own.moment_ms.max(if is_at_head { head.now_ms } else { last_ms });
         }
     }

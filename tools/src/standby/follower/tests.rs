@@ -246,4 +246,12 @@ fn the_moment_stands_still_while_the_log_is_behind_an_image_or_has_a_gap() {
     assert_eq!(idle(&mut standby, 50, 3), (Some(2), 1));
     image(&mut standby, 60);
     assert_eq!(idle(&mut standby, 50, 4), (Some(2), 0));
+    let own = &standby.1.progress.shards[&id(0)];
+    assert!(own.is_mixed && own.complete == at(10), "{own:?}");
+
+    // The source's clock is at 1970, and falls silent.
+    idle(&mut standby, 50, 60_000);
+    standby.1.end_batch();
+    let behind_ms = standby.1.progress.behind_ms(5000).unwrap();
+    assert!((64_998..125_000).contains(&behind_ms), "{behind_ms}");
 }

@@ -73,12 +73,14 @@ pub fn next(
     {
         let standing = |phase, switch| Some(Standing { phase, term, switch, is_switching: false });
         return match own.phase {
-            // A master that was added to the winner later has no term, and may be in the next switch.
-            Phase::Open if side == winning_side && (!is_frozen || own.switch > term) => {
-                thawed(own, other_first)
-            }
+            // A master that was added to the winner has no term yet, and may be in the next switch.
+            _ if side == winning_side && is_frozen && own.switch > term => thawed(own, other_first),
+            // A later switch stays recorded: the masters that are frozen for it must learn that it has ended.
+            _ if side == winning_side && own.switch > term => standing(Phase::Open, own.switch),
             _ if side == winning_side => standing(Phase::Open, if switch == term { term } else { 0 }),
-            Phase::Open if is_frozen && own.switch == term => standing(Phase::Following, own.switch),
+            Phase::Open if is_frozen && own.switch == term && switch == term => {
+                standing(Phase::Following, own.switch)
+            }
             Phase::Open | Phase::Fenced => standing(Phase::Fenced, own.switch),
             // It has only what the winner has. A switch that was begun since is not disturbed.
             Phase::Following if own.switch > term => Some(Standing { term, ..own }),
@@ -90,7 +92,7 @@ pub fn next(
 
 /// A frozen master takes writes again once its switch can no longer be decided.
 fn thawed(own: Standing, other_first: Option<Standing>) -> Option<Standing> {
-    let first = other_first.filter(|first| first.phase == Phase::Following && first.term < own.switch)?;
+    let first = other_first.filter(|first| first.term < own.switch)?;
     let is_given_up = first.switch > own.switch || first.switch == own.switch && !first.is_switching;
     (own.phase == Phase::Open && own.is_switching && is_given_up)
         .then_some(Standing { is_switching: false, ..own })

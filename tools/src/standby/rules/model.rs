@@ -77,6 +77,11 @@ impl World {
                     let world = self.with(first, promoted(new_term(own, now_ms, side == 1)));
                     all.push(Self { has_promotion: true, ..world.after_command() });
                 }
+                // With `--partial` the first master may be missing.
+                if !own[1].takes_writes() && now_ms > 0 {
+                    let world = self.with(first + 1, promoted(new_term([own[1]], now_ms, side == 1)));
+                    all.push(Self { has_promotion: true, ..world.after_command() });
+                }
             }
             all.extend(given_up(own[0]).map(|standing| self.with(first, standing)));
             for term in
