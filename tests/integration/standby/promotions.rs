@@ -156,6 +156,8 @@ fn a_standby_that_is_copied_again_in_part_says_so_and_the_source_keeps_what_it_l
 fn shards_that_come_and_go_after_a_promotion_hide_neither_the_winner_nor_unsent_writes() {
     let (mut old, mut new) = (cluster("drained-old", 2, 0), cluster("drained-new", 1, 0));
     let (from, to) = (old.addresses().remove(0), new.addresses().remove(0));
+    // Without a key, the promoted node would join the cluster of the node that is added.
+    assert!(old.ask(0, &["SET", &old.key_served_by(0, "sent"), "v"]).is_ok());
     Service::follow(&from, &to, &[]).wait_until_caught_up(&to);
     tool(&format!("standby promote --yes --to {to}")).unwrap();
     let key = old.key_served_by(1, "unsent");

@@ -173,12 +173,16 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
             let functions: Vec<u8> = known.call(&["FUNCTION", "DUMP"])?;
             new.call_with::<()>(&["FUNCTION", "RESTORE"], &[&functions])?;
         }
+        let was_alone = known.cluster_nodes()?.len() == 1;
         known.set_answer_timeout(JOIN_TIMEOUT)?;
         known.meet(&mut new)?;
         let began = Instant::now();
         // The new node must know that it is a member, too: slots can only move to a node that reports itself
-        // as a master of this cluster.
-        while !is_member(&mut known)? || !serves(&mut new, known.cluster_nodes()?.len())? {
+        // as a master of this cluster. A lone node without keys is itself the one that joins.
+        while !is_member(&mut known)?
+            || !serves(&mut new, known.cluster_nodes()?.len())?
+            || was_alone && !serves(&mut known, 2)?
+        {
             ensure!(began.elapsed() < JOIN_TIMEOUT, "{node} has not joined the cluster; its log says why");
             sleep(POLL_INTERVAL);
         }
