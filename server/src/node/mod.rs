@@ -11,8 +11,10 @@ mod replicas;
 mod settings;
 /// The node's interfaces for the archive and psync.
 mod hosts;
-/// Its standbys, or its being one.
-pub(crate) mod standby;
+/// What it keeps in memory for standbys.
+pub(crate) mod standby_state;
+/// Keeps the log for standbys, and describes them in INFO.
+mod standby;
 /// Why the node does not serve yet.
 pub(crate) mod readiness;
 /// The target of `service-port`.
@@ -63,7 +65,7 @@ use crate::stats::latency::Latency;
 use crate::stats::slot_costs::SlotCosts;
 use service_state::ServiceState;
 use shutdown::Shutdown;
-use standby::StandbyState;
+use standby_state::StandbyState;
 
 /// Parts of the node that its bus uses, too. They exist before the node does.
 pub struct BusParts {

@@ -2,62 +2,14 @@
 //! standby needs. `request/standby/` has the commands.
 
 use std::fmt::Arguments;
-use std::sync::Arc;
 
 use holdfast_ids::{DatabaseId, Lsn, ShardId, SlotId};
 use holdfast_storage::platform::files;
 use holdfast_storage::standby::format::Phase;
 use holdfast_storage::standby::steps::Notes;
-use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
 use super::Node;
 use crate::platform;
-
-/// Most standbys of one cluster, and most threads that work for them at once.
-pub const STANDBYS_MAX: usize = 16;
-/// Most copies of slots at once.
-const COPIES_MAX: usize = 4;
-
-/// The connection of the service that may send batches to this master.
-#[derive(Clone, Copy)]
-pub struct Attached {
-    /// Its client's id.
-    pub client: u64,
-    /// The log's era when it attached. In a later era batches may be lost.
-    pub era: u64,
-    /// The number of its next batch.
-    pub next_batch: i64,
-    /// When it was heard last, monotonic clock, ms.
-    pub heard_ms: u64,
-}
-
-/// A node's state for standbys.
-pub struct StandbyState {
-    /// The notes, as they were read last.
-    pub notes: Mutex<Notes>,
-    /// Changed only under the lock of slot 0.
-    pub attached: Mutex<Option<Attached>>,
-    /// The highest next fencing token, and until when it is reused (monotonic clock, ms).
-    pub tokens: Mutex<(i64, u64)>,
-    /// Limits the threads that read the log.
-    pub threads: Arc<Semaphore>,
-    /// Limits the threads that make images. They wait for their clients, each with up to three answers.
-    pub copying: Arc<Semaphore>,
-}
-
-impl Default for StandbyState {
-    fn default() -> Self {
-        let [threads, copying] = [STANDBYS_MAX, COPIES_MAX].map(|count| Arc::new(Semaphore::new(count)));
-        Self {
-            notes: Mutex::default(),
-            attached: Mutex::default(),
-            tokens: Mutex::default(),
-            threads,
-            copying,
-        }
-    }
-}
 
 impl Node {
     /// The notes; if slot 0 is locked, as they were read last.

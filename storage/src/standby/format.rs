@@ -162,7 +162,7 @@ pub enum Phase {
     Fenced,
 }
 
-/// The part of a [`Role`] that decides who may write (`tools/src/standby/rules.rs`).
+/// The part of a [`Role`] that decides who may write (`tools/src/standby/rules/mod.rs`).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize)]
 pub struct Standing {
     /// Whether the cluster takes writes.
@@ -238,7 +238,8 @@ pub struct ShardProgress {
     /// It has every write that the shard acknowledged before this time, by the source's clock, in ms since
     /// 1970. 0 until the first copy is complete.
     pub moment_ms: u64,
-    /// The age of that moment when this was stored, ms. It does not depend on how the two sides' clocks differ.
+    /// The age of that moment when this was stored, ms. It does not depend on how the two sides' clocks
+    /// differ.
     pub age_ms: u64,
     /// It has the effect of all records up to here. That is before `position` while slots wait for images.
     pub complete: Position,

@@ -8,8 +8,8 @@ fn args(line: &str) -> Vec<&str> {
 
 /// A cluster of `count` masters, fewer than `redis-cli --cluster create` accepts.
 fn small_cluster(name: &str, count: usize) -> ClusterUnderTest {
-    // Nothing fails over here. With the usual limits, a node that stands still for two seconds on a busy machine
-    // makes the others answer CLUSTERDOWN.
+    // Nothing fails over here. With the usual limits, a node that stands still for two seconds on a busy
+    // machine makes the others answer CLUSTERDOWN.
     let options = [&SMALL[..], &["--cluster-node-timeout", "15000", "--cluster-lease-time", "5000"]].concat();
     let cluster = ClusterUnderTest::lone_nodes(SUITE, name, count, &options);
     let mut create = Command::new(SUITE.binary);

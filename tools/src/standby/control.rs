@@ -1,5 +1,5 @@
-//! `holdfast standby status`, `switch` and `promote`. They talk only to the standby, so they work from its own
-//! region when the other one is gone.
+//! `holdfast standby status`, `switch` and `promote`. They talk only to the standby, so they work from its
+//! own region when the other one is gone.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;

@@ -142,8 +142,8 @@ impl Pair {
         changed
     }
 
-    /// The steps with which a frozen master follows the cluster that has taken over in the switch `term`. Both
-    /// had the same data when that cluster opened. `None` while not all of its masters have.
+    /// The steps with which a frozen master follows the cluster that has taken over in the switch `term`.
+    /// Both had the same data when that cluster opened. `None` while not all of its masters have.
     fn turned(&self, side: usize, master: &Master, term: u64) -> Option<Vec<u8>> {
         let other = &self.sides[1 - side];
         other
@@ -187,7 +187,8 @@ impl Pair {
             let had = other.all().map(|it| &it.state.progress).filter(|progress| progress.heard_ms > 0);
             let had = had
                 .map(|progress| progress.shards.get(&state.shard).map(|it| it.complete).unwrap_or_default());
-            // If the other cluster was no standby, this one was, and has from it all that it had when it opened.
+            // If the other cluster was no standby, this one was, and has from it all that it had when it
+            // opened.
             let from = had.min().or(state.opened.map(|it| it.position)).unwrap_or_default();
             let (login, role) = (self.sides[side].login.clone(), state.role);
             let work = move || {

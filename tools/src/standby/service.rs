@@ -1,5 +1,5 @@
-//! `holdfast standby follow`: the service. Several times a second it looks at the clusters, applies the rules,
-//! and keeps a session running from whichever of them takes writes. It waits out every fault.
+//! `holdfast standby follow`: the service. Several times a second it looks at the clusters, applies the
+//! rules, and keeps a session running from whichever of them takes writes. It waits out every fault.
 
 use std::time::{Duration, Instant};
 
@@ -28,7 +28,8 @@ const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
 struct Service {
     pair: Pair,
     copies_again: bool,
-    /// It has seen the pair work. Only a service that has just been started may replace a fenced cluster's data.
+    /// It has seen the pair work. Only a service that has just been started may replace a fenced cluster's
+    /// data.
     has_seen_standby: bool,
     /// The running session, and the index of its standby.
     session: Option<(usize, Session)>,

@@ -20,7 +20,7 @@ use super::state::{failed, led_slots, owns, reply_with, survey, text};
 use crate::admin::context::{Next, encoded};
 use crate::client::session::Session;
 use crate::node::Node;
-use crate::node::standby::STANDBYS_MAX;
+use crate::node::standby_state::STANDBYS_MAX;
 use crate::platform;
 use crate::psync::host::Host as _;
 use crate::psync::safe_lsn;

@@ -18,7 +18,7 @@ use crate::admin::wait::when_durable;
 use crate::blocking::Answer;
 use crate::client::session::Session;
 use crate::node::Node;
-use crate::node::standby::Attached;
+use crate::node::standby_state::Attached;
 use crate::request::import::{libraries, under_locks};
 use crate::{platform, scripting};
 
