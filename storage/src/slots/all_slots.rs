@@ -254,7 +254,7 @@ impl Slots {
         for (id, slot) in SlotId::all().zip(&self.slots) {
             let mut slot = slot.lock();
             if slot.only_keyspace().is_some() {
-                // A slot with only database 0 has no notes, so the totals need no update.
+                // It has no note about a migration, so the totals need no update.
                 slot.heeds_note = true;
             } else {
                 self.with_locked(id, slot, |slot| slot.heeds_note = true);
@@ -405,7 +405,9 @@ impl Slots {
         }
         if slot.take_system_change() {
             self.system_version.fetch_add(1, Ordering::Release);
-            self.follow_import_note(slot);
+            if id == SlotId::default() {
+                self.follow_import_note(slot);
+            }
         }
     }
 
@@ -419,17 +421,16 @@ impl Slots {
     }
 
     #[cold]
-    fn follow_import_note(&self, slot: &mut Slot) {
+    fn follow_import_note(&self, slot: &Slot) {
         let source = match slot.keyspace(DatabaseId::SYSTEM).peek(IMPORT_NOTE, 0) {
             Some(ValueRef::String(text)) => {
                 Some(String::from_utf8_lossy(text.bytes(&mut itoa::Buffer::new())).into_owned())
             }
             _ => None,
         };
-        if std::mem::replace(&mut slot.has_import_note, source.is_some()) || source.is_some() {
-            *self.import_source.lock() = source;
-            self.is_import_target.store(slot.has_import_note, Ordering::SeqCst);
-        }
+        let is_target = source.is_some();
+        *self.import_source.lock() = source;
+        self.is_import_target.store(is_target, Ordering::SeqCst);
     }
 
     /// Whether this node is an import target. Nothing but the import may then change its data.
@@ -563,5 +564,40 @@ impl Slots {
         let cleared = SlotId::all().filter_map(|id| self.with(id, |slot| clear(id, slot))).collect();
         self.totals.emptied_lsn.fetch_min(lsn.0, Ordering::Relaxed);
         cleared
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mutation::{Expiry, Mutation};
+    use crate::slots::notes::{MOVING, TOKENS};
+
+    #[test]
+    fn a_note_about_tokens_is_passed_over_only_while_it_is_alone_and_counted() {
+        let set = |slot: &mut Slot, database, key: &[u8]| {
+            let mutation = Mutation::SetString { key: key.into(), value: key.into(), expiry: Expiry::Clear };
+            slot.replay_mutation(database, &mutation).unwrap();
+        };
+        let changes: [&dyn Fn(&mut Slot); 5] = [
+            &|slot| set(slot, DatabaseId(1), b"k"),
+            &|slot| set(slot, DatabaseId::SYSTEM, MOVING),
+            &|slot| _ = slot.add_watcher(DatabaseId(1)),
+            &|slot| slot.begin_load(SlotSequence(1), Lsn::ZERO),
+            &|slot| slot.migration_phase = MigrationPhase::Arriving,
+        ];
+        for change in changes {
+            let (mut slot, totals) = (Slot::default(), Totals::default());
+            set(&mut slot, DatabaseId::SYSTEM, TOKENS);
+            let bytes = slot.memory_bytes();
+            slot.recount_keys(SlotId::default(), &totals);
+            assert!(slot.only_keyspace().is_some() && !slot.may_have_watchers());
+            assert_eq!(slot.memory_bytes(), bytes);
+            change(&mut slot);
+            assert_eq!(slot.memory_bytes(), slot.databases().map(|(_, keys)| keys.memory_bytes()).sum());
+            assert!(slot.only_keyspace().is_none() || slot.is_hidden());
+            slot.recount_keys(SlotId::default(), &totals);
+            assert!(slot.only_keyspace().is_none() || slot.databases().count() == 1);
+        }
     }
 }

@@ -59,6 +59,10 @@ pub struct Slot {
     first: Database,
     /// The other databases that hold a key, or that have watchers.
     others: OtherDatabases,
+    /// If `others` holds only the note [`notes::TOKENS`], and the totals have counted it: its bytes of
+    /// memory. Otherwise 0. Slots keep that note after a migration or a promotion, and reading it for each
+    /// command would be a cache miss.
+    lone_note_bytes: u8,
     /// Number of the slot's newest record.
     pub(super) sequence: SlotSequence,
     /// End of the slot's newest record. A reply that shows the slot's state waits for this LSN.
@@ -72,8 +76,6 @@ pub struct Slot {
     pub(super) heeds_note: bool,
     /// Something in [`DatabaseId::SYSTEM`] has changed since the last [`Self::take_system_change`].
     has_system_change: bool,
-    /// The node's totals have recorded that this slot has the note [`notes::IMPORT_NOTE`].
-    pub(super) has_import_note: bool,
     /// See [`Self::reserve_for_keys`].
     expected_keys: u16,
     /// The node's totals have a time at which something in this slot expires.
@@ -143,7 +145,12 @@ impl Slot {
 
     /// Whether the keys are hidden from clients, because they still belong to another shard.
     pub(super) fn is_hidden(&self) -> bool {
-        self.migration_phase.is_hidden() || self.heeds_note && self.others.is_some() && self.is_coming_in()
+        self.migration_phase.is_hidden() || self.heeds_note && self.has_others() && self.is_coming_in()
+    }
+
+    /// Whether anything but database 0 and the note about tokens may be there.
+    fn has_others(&self) -> bool {
+        self.others.is_some() && self.lone_note_bytes == 0
     }
 
     #[cold]
@@ -169,9 +176,9 @@ impl Slot {
         [(DatabaseId::ZERO, &self.first.keys)].into_iter().chain(others.map(|(&id, other)| (id, &other.keys)))
     }
 
-    /// The keys of database 0 when the slot has no other database, which is true of nearly every slot.
+    /// The keys of database 0 when the slot has no others, which is true of nearly every slot.
     pub(super) fn only_keyspace(&self) -> Option<&Keyspace> {
-        self.others.is_none().then_some(&self.first.keys)
+        (!self.has_others()).then_some(&self.first.keys)
     }
 
     fn database(&mut self, id: DatabaseId) -> &mut Database {
@@ -179,6 +186,7 @@ impl Slot {
             return &mut self.first;
         }
         self.has_system_change |= id == DatabaseId::SYSTEM;
+        self.lone_note_bytes = 0;
         other_database(&mut self.others, id)
     }
 
@@ -221,8 +229,10 @@ impl Slot {
     /// Bytes of memory of the slot's keys and values.
     pub fn memory_bytes(&self) -> usize {
         let bytes_of = |database: &Database| database.keys.memory_bytes();
-        let others = self.others.as_ref();
-        bytes_of(&self.first) + others.map_or(0, |others| others.values().map(bytes_of).sum::<usize>())
+        let others = self.others.as_ref().filter(|_| self.has_others());
+        bytes_of(&self.first)
+            + others
+                .map_or(self.lone_note_bytes.into(), |others| others.values().map(bytes_of).sum::<usize>())
     }
 
     /// When the slot's next key or field expires, in milliseconds since 1970.
@@ -244,10 +254,19 @@ impl Slot {
             }
         };
         recount(DatabaseId::ZERO, &mut self.first);
-        if let Some(others) = &mut self.others {
+        if let Some(others) = self.others.as_mut().filter(|_| self.lone_note_bytes == 0 || !are_counted) {
             others.iter_mut().for_each(|(database, other)| recount(*database, other));
             self.free_empty_databases();
+            self.lone_note_bytes = self.lone_note().filter(|_| are_counted).unwrap_or(0);
         }
+    }
+
+    /// See [`Self::lone_note_bytes`].
+    fn lone_note(&self) -> Option<u8> {
+        let system = self.others.as_ref().filter(|others| others.len() == 1)?.get(&DatabaseId::SYSTEM)?;
+        let is_lone =
+            system.watchers.is_none() && system.keys.len() == 1 && system.keys.contains(notes::TOKENS, 0);
+        system.keys.memory_bytes().try_into().ok().filter(|_| is_lone)
     }
 
     /// By how many bytes the slot has grown since the last call. An image counts once it is loaded.
@@ -288,6 +307,7 @@ impl Slot {
     /// by [`Self::load_entry`].
     pub fn begin_load(&mut self, sequence: SlotSequence, newest_lsn: Lsn) {
         self.first.keys = Keyspace::default();
+        self.lone_note_bytes = 0;
         self.has_system_change |= !self.keyspace(DatabaseId::SYSTEM).is_empty();
         for other in self.others.iter_mut().flat_map(|others| others.values_mut()) {
             other.keys = Keyspace::default();
@@ -407,7 +427,10 @@ impl Slot {
         // `Self::database` would borrow all of `self`, but `self.copies` is needed below.
         let place = match database {
             DatabaseId::ZERO => &mut self.first,
-            other => other_database(&mut self.others, other),
+            other => {
+                self.lone_note_bytes = 0;
+                other_database(&mut self.others, other)
+            }
         };
         self.copies.save_before(database, &mut place.keys, mutation)?;
         match &mut place.watchers {
@@ -524,7 +547,7 @@ impl Slot {
 
     /// Whether any database may have clients that watch keys or are blocked on them.
     pub fn may_have_watchers(&self) -> bool {
-        self.first.watchers.is_some() || self.others.is_some()
+        self.first.watchers.is_some() || self.has_others()
     }
 
     /// As [`Self::watchers`], to change them; created when there are none.
