@@ -114,6 +114,8 @@ pub struct ClientInfo {
     /// The member that the client is connected to is stopping. The client's blocking commands, including a
     /// current one, take no more elements and wait until the connection is closed.
     pub gets_no_jobs: AtomicBool,
+    /// The master has confirmed [`Self::gets_no_jobs`] for this forwarded client, and holds no job back.
+    pub has_last_job: AtomicBool,
     /// It gets another client's invalidations (CLIENT TRACKING … REDIRECT).
     pub is_redirect_target: AtomicBool,
     /// Its socket, once a worker has the connection.
@@ -483,6 +485,7 @@ impl Clients {
             is_forwarded: AtomicBool::new(false),
             has_hung_up: AtomicBool::new(false),
             gets_no_jobs: AtomicBool::new(false),
+            has_last_job: AtomicBool::new(false),
             is_redirect_target: AtomicBool::new(false),
             socket: OnceLock::new(),
             wake: WakeSignal::default(),

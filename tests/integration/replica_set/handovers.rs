@@ -380,6 +380,45 @@ fn a_member_that_stops_hands_out_no_job_after_it_has_closed_a_connection() {
     assert!(set.nodes[1].wait().success());
 }
 
+#[test]
+fn a_master_that_stops_closes_no_connection_until_its_successor_runs_commands() {
+    // The successor holds requests for a second, because it waits for more replicas than there are.
+    let mut set = ReplicaSet::formed(SUITE, "slow-successor", &["--min-replicas-to-write", "3"]);
+    let mut client = set.service_client(0);
+    dialogue(&mut client, &[("PING", "PONG")]);
+    set.nodes[0].signal(libc::SIGTERM);
+    set.wait_until("the successor to begin", TIMEOUT, || {
+        let reply = client.try_call(&["GET", "k"]);
+        let has_begun = set.nodes.iter().any(|node| node.log().contains("have not all arrived"));
+        assert!(reply.is_ok(), "a request that waited for the successor has not run\n{}", set.logs());
+        (!has_begun).then(String::new)
+    });
+    assert!(set.nodes[0].wait().success());
+}
+
+#[test]
+fn a_member_that_stops_closes_no_connection_while_a_job_waits_for_the_log() {
+    let options = ["--replica-lag-max", "60000", "--cluster-node-timeout", "60000"];
+    let mut set = ReplicaSet::formed(SUITE, "slow-job", &options);
+    let [mut idle, mut worker] = [1; 2].map(|member| set.service_client(member));
+    let mut sender = set.service_client(0);
+    dialogue(&mut idle, &[("PING", "PONG")]);
+    dialogue(&mut sender, &[("PING", "PONG")]);
+    send(&mut worker, "BRPOP jobs 0");
+    wait_for_blocked(&set, 0, 1);
+    set.nodes[2].signal(libc::SIGSTOP);
+    send(&mut sender, "LPUSH jobs job");
+    wait_for_blocked(&set, 0, 0);
+    set.nodes[1].signal(libc::SIGTERM);
+    // Longer than a member needs to close an idle connection.
+    std::thread::sleep(Duration::from_millis(800));
+    let was_closed = idle.is_closed();
+    set.nodes[2].signal(libc::SIGCONT);
+    assert!(!was_closed, "Celery would drop its other connections, and the job with them");
+    assert!(worker.read().unwrap().flat().contains("job"));
+    assert!(set.nodes[1].wait().success());
+}
+
 /// Works like a worker of RQ: tasks of many commands with a pause between them, after which it checks its
 /// connection. Returns whether the connection has ended within a task.
 fn is_closed_within_a_task(mut client: Client, phase: u32, working: &AtomicUsize) -> bool {

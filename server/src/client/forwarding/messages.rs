@@ -54,6 +54,7 @@ pub enum Kind {
     /// kept for the next master. An unauthenticated client gets no memory for that.
     ReadAhead = 12,
     /// To the master: the forwarding member stops. The client's blocking commands must take no more elements.
+    /// The master sends it back when it runs commands, and the last element is on its way to the client.
     Stopping = 13,
 }
 

@@ -9,12 +9,18 @@ use holdfast_net::links::connect::{BusConnection, adopt};
 use holdfast_net::wire::body;
 
 use super::link::Link;
+use crate::client::clients::ClientInfo;
 use crate::client::forwarding::channel::{Channel, Last};
 use crate::client::forwarding::messages::{Carried, Kind, Message, Opening, Start};
 use crate::client::stream::{FromClient, ToClient};
 use crate::net::connection;
 use crate::net::worker::{ConnectedClient, Worker};
+use crate::node::Node;
+use crate::platform;
 use crate::request::reply_gate::Outlet;
+
+/// Interval between two checks whether a client has its last job, ms.
+const CHECK_PERIOD_MS: u64 = 10;
 
 /// Serves a link that another member has opened, until it ends.
 pub async fn host(worker: Rc<Worker>, connection: BusConnection) {
@@ -59,7 +65,14 @@ fn on_message(worker: &Rc<Worker>, link: &Rc<Link>, message: Message<'_>) -> Res
             channel.on_last(Last::Close);
             channel.client.kill();
         }
-        (Kind::Stopping, Some(channel)) => channel.client.withhold_jobs(),
+        (Kind::Stopping, Some(channel)) => {
+            channel.client.withhold_jobs();
+            let node = node.clone();
+            tokio::task::spawn_local(async move {
+                wait_for_last_job(&node, &channel.client).await;
+                channel.send(Kind::Stopping, &[]);
+            });
+        }
         (Kind::End | Kind::Recall | Kind::Close | Kind::Stopping, None) => {}
         (Kind::LoadedScript, _) => node.scripts.keep_loaded(Sha::of(message.body), message.body),
         (Kind::EvaluatedScript, _) => node.scripts.keep_evaluated(Sha::of(message.body), message.body),
@@ -69,6 +82,23 @@ fn on_message(worker: &Rc<Worker>, link: &Rc<Link>, message: Message<'_>) -> Res
         (kind, _) => return Err(format!("it has sent an unexpected message ({kind:?})")),
     }
     Ok(())
+}
+
+/// Waits until this master runs the client's commands, and has released the reply with its last job. The
+/// client must get no more jobs. Returns early if its session ends or leaves.
+pub(super) async fn wait_for_last_job(node: &Node, client: &ClientInfo) {
+    let (log, mut last_lsn) = (node.store.log(), None);
+    while let Some(epoch) = client.session_epoch.epoch()
+        && !client.session_epoch.is_recalled()
+        && !client.killed.load(Ordering::Acquire)
+    {
+        if node.service.arrivals.is_open(epoch)
+            && log.positions().reached(node.ack_level()) >= *last_lsn.get_or_insert_with(|| log.end().lsn)
+        {
+            return;
+        }
+        platform::sleep_ms(CHECK_PERIOD_MS).await;
+    }
 }
 
 fn open(worker: &Rc<Worker>, link: &Rc<Link>, number: u64, opening: Opening) {

@@ -5,6 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use holdfast_ids::NodeId;
 use holdfast_net::wire::frame::FrameKind;
@@ -118,6 +119,12 @@ impl Links {
                     if let Some(channel) = link.channel_of(message) {
                         channel.may_read_ahead.set(true);
                         channel.client.wake.send();
+                    }
+                    return Ok(());
+                }
+                Kind::Stopping => {
+                    if let Some(channel) = link.channel_of(message) {
+                        channel.client.has_last_job.store(true, Ordering::Release);
                     }
                     return Ok(());
                 }

@@ -15,6 +15,7 @@ use holdfast_ids::{Epoch, NodeId};
 use tokio::task::JoinSet;
 
 use super::client::ELECTION_MS_MAX;
+use super::hosting;
 use super::succession::{self, ARRIVAL_MS_MAX};
 use crate::client::clients::ClientInfo;
 use crate::cluster::route;
@@ -28,7 +29,7 @@ use crate::platform::sabotage::{self, Switch};
 const SUSPECTED_MS_MAX: u64 = 2000;
 /// A recalled session that has not left after this many ms is closed: its client is not reading replies.
 const MOVE_MS_MAX: u64 = 10_000;
-/// A member that stops waits this long for its clients to get their last replies.
+/// A member that stops waits this long for its clients' last jobs, and as long again for their last replies.
 const STOP_MS_MAX: u64 = 5000;
 /// A stopping member closes a connection after it has been idle for this time. Some applications, such as
 /// RQ's workers, exit if the connection closes between the commands of one job. If it closes while they are
@@ -92,23 +93,16 @@ impl Watch {
             before.is_some()
         });
         let (Some(before), Some(shard)) = (before, shard) else { return };
-        match (service_route.successor, before.successor) {
-            (Some(successor), earlier) if earlier != Some(successor) && shard.master == me => {
-                self.briefing = JoinSet::new();
-                platform::spawn_in(
-                    &mut self.briefing,
-                    succession::brief(node.clone(), successor, shard.epoch),
-                );
-            }
+        if let Some((successor, epoch)) = to_brief(me, &before, shard.master, shard.epoch, shard.successor) {
+            self.briefing = JoinSet::new();
+            platform::spawn_in(&mut self.briefing, succession::brief(node.clone(), successor, epoch));
+        } else if let (None, Some(_)) = (service_route.successor, before.successor)
+            && service_route.target == before.target
+            && service_route.target != ServiceTarget::STOPPING
+        {
             // The handover was abandoned.
-            (None, Some(_))
-                if service_route.target == before.target
-                    && service_route.target != ServiceTarget::STOPPING =>
-            {
-                self.briefing = JoinSet::new();
-                node.service.arrivals.announce(None);
-            }
-            _ => {}
+            self.briefing = JoinSet::new();
+            node.service.arrivals.announce(None);
         }
         if service_route.target != before.target {
             self.opening = JoinSet::new();
@@ -150,6 +144,23 @@ impl Watch {
             _ => ServiceTarget::Waiting,
         }
     }
+}
+
+/// The successor that `me` must brief now, and the epoch that it takes over from. The other arguments
+/// describe the shard. A busy node may first learn of a handover when it is over.
+fn to_brief(
+    me: NodeId,
+    before: &ServiceRoute,
+    master: NodeId,
+    epoch: Epoch,
+    successor: Option<NodeId>,
+) -> Option<(NodeId, Epoch)> {
+    let next = match before.target {
+        _ if master == me => (successor?, epoch),
+        ServiceTarget::To(earlier, ended) if earlier == me => (master, ended),
+        _ => return None,
+    };
+    (before.successor != Some(next.0)).then_some(next)
 }
 
 fn change_target(
@@ -247,8 +258,28 @@ pub async fn close_clients(node: &Node) {
     // After a handover, do not close forwarded sessions: the members that forward them recall them.
     let is_to_close = |client: &Arc<ClientInfo>| client.socket.get().is_some() || !node.is_replica();
     // When one connection of a Celery worker closes, it drops the others, and with them a job that BRPOP has
-    // just delivered. So before any close, withhold new jobs and leave time to confirm the last ones.
+    // just delivered. So before any close, withhold new jobs and leave time to confirm the last ones. That
+    // time counts only once the master answers: it can hold a job for its replicas, and all requests after a
+    // handover.
     if of_service_port().filter(is_to_close).inspect(|client| client.withhold_jobs()).count() > 0 {
+        let awaits_master = |client: Arc<ClientInfo>| {
+            client.is_forwarded.load(Ordering::Relaxed) && !client.has_last_job.load(Ordering::Acquire)
+        };
+        let all_have_last_job = async {
+            while of_service_port().filter(is_to_close).any(awaits_master) {
+                platform::sleep_ms(CHECK_PERIOD_MS / 10).await;
+            }
+            let is_hosted = |client: &Arc<ClientInfo>| !client.is_forwarded.load(Ordering::Relaxed);
+            for client in of_service_port().filter(is_to_close).filter(is_hosted) {
+                hosting::wait_for_last_job(node, &client).await;
+            }
+        };
+        if platform::within_ms(STOP_MS_MAX, all_have_last_job).await.is_none() {
+            tracing::warn!(
+                waited_ms = STOP_MS_MAX,
+                "clients of service-port are closed while the master holds replies back: a worker can lose a job"
+            );
+        }
         platform::sleep_ms(QUIET_MS).await;
     }
     let began_ms = platform::monotonic_ms();
@@ -274,5 +305,27 @@ pub async fn close_clients(node: &Node) {
             clients,
             "clients of service-port are disconnected before they have taken their replies"
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_successor_is_briefed_once_even_if_the_handover_is_seen_only_when_it_is_over() {
+        let [me, next, third] = [1, 2, 3].map(|byte| NodeId([byte; 20]));
+        let route = |master, successor| ServiceRoute {
+            target: ServiceTarget::To(master, Epoch(4)),
+            successor,
+            silent: vec![],
+        };
+        let briefing = Some((next, Epoch(4)));
+        assert_eq!(to_brief(me, &route(me, None), me, Epoch(4), None), None);
+        assert_eq!(to_brief(me, &route(me, None), me, Epoch(4), Some(next)), briefing);
+        assert_eq!(to_brief(me, &route(me, Some(next)), me, Epoch(4), Some(next)), None);
+        assert_eq!(to_brief(me, &route(me, Some(next)), next, Epoch(5), None), None);
+        assert_eq!(to_brief(me, &route(me, None), next, Epoch(5), None), briefing);
+        assert_eq!(to_brief(me, &route(third, None), next, Epoch(5), None), None);
     }
 }
