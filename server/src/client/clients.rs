@@ -210,6 +210,11 @@ impl ClientInfo {
         !ties.into_iter().any(|tie| tie.load(Ordering::Relaxed))
     }
 
+    /// Whether the next master will get its session in a handover. A member that stops closes it instead.
+    pub fn will_arrive(&self) -> bool {
+        self.can_move() && !self.gets_no_jobs.load(Ordering::Acquire)
+    }
+
     /// Whether its session is leaving a master, or waits for one.
     pub fn is_between_masters(&self) -> bool {
         let has_none = self.session_epoch.epoch().is_none() && self.is_logged_in.load(Ordering::Relaxed);

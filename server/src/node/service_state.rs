@@ -49,8 +49,17 @@ pub struct ServiceState {
     pub departures: Departures,
     /// How many workers hold published messages back until the log is committed.
     pub workers_with_messages: AtomicUsize,
+    /// While this is above 0, no blocking command on `service-port` runs or is served: a member stops.
+    pub job_holds: AtomicUsize,
     /// The last attempt to open the port has failed. Another program may have taken it while it was closed.
     pub cannot_listen: AtomicBool,
+}
+
+impl ServiceState {
+    /// See [`Self::job_holds`].
+    pub fn holds_jobs(&self) -> bool {
+        self.job_holds.load(Ordering::SeqCst) > 0
+    }
 }
 
 impl Default for ServiceState {
@@ -62,6 +71,7 @@ impl Default for ServiceState {
             arrivals: Arrivals::default(),
             departures: Departures::default(),
             workers_with_messages: AtomicUsize::new(0),
+            job_holds: AtomicUsize::new(0),
             cannot_listen: AtomicBool::new(false),
         }
     }
@@ -150,8 +160,14 @@ impl Arrivals {
 
     /// Whether everything that the predecessor has announced is here.
     pub fn are_complete(&self) -> bool {
+        let (arrived, announced) = self.subscribers();
+        announced.is_some_and(|announced| arrived >= announced)
+    }
+
+    /// How many subscribers have arrived, and how many the predecessor has announced, if it has.
+    pub fn subscribers(&self) -> (u64, Option<u64>) {
         let Awaited { epoch, announced, subscribers } = *self.awaited.lock();
-        announced.is_some_and(|it| Some(Epoch(it.epoch)) == epoch && subscribers >= it.subscribers)
+        (subscribers, announced.filter(|it| Some(Epoch(it.epoch)) == epoch).map(|it| it.subscribers))
     }
 
     /// Lets sessions run in `epoch`. From now on, subscribers that arrive from earlier epochs are too late.

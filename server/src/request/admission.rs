@@ -23,8 +23,9 @@ use crate::platform;
 use crate::platform::sabotage::{self, Switch};
 use crate::scripting;
 
-/// Interval, in ms, at which a waiting write checks whether a checkpoint has freed disk space.
-const CHECKPOINT_DELAY_MS: u64 = 20;
+/// Interval, in ms, at which a request checks whether a checkpoint has freed disk space, or whether jobs are
+/// still held.
+const CHECK_PERIOD_MS: u64 = 20;
 
 /// What happens to a request that may run.
 pub(super) enum Admitted {
@@ -49,11 +50,13 @@ pub(super) fn admit(
         .is_some_and(|routes| waits_for_handover(node, routes.refresh(), session, call));
     if let (true, Some(routes)) = (session.info.is_of_service_port, &scratch.routes) {
         check_serves(node, routes.known(), session)?;
-        if matches!(call.handler, Handler::Blocking(_))
-            && session.transaction.is_none()
-            && session.info.gets_no_jobs.load(Ordering::Acquire)
-        {
-            return Err(Stop::Wait(Box::pin(std::future::pending())));
+        if matches!(call.handler, Handler::Blocking(_)) && session.transaction.is_none() {
+            if session.info.gets_no_jobs.load(Ordering::Acquire) {
+                return Err(Stop::Wait(Box::pin(std::future::pending())));
+            }
+            if node.service.holds_jobs() {
+                return Err(Stop::Wait(Box::pin(platform::sleep_ms(CHECK_PERIOD_MS))));
+            }
         }
         // These commands report the node's role, which on this port is always master.
         if matches!(call.id, CommandId::Info | CommandId::Hello) && node.is_member_out_of_service() {
@@ -95,7 +98,7 @@ pub(super) fn admit(
         return Err(Stop::Wait(released));
     }
     if node.store.must_writes_wait() && !node.is_replica() && may_write(node, session, call) {
-        return Err(Stop::Wait(Box::pin(platform::sleep_ms(CHECKPOINT_DELAY_MS))));
+        return Err(Stop::Wait(Box::pin(platform::sleep_ms(CHECK_PERIOD_MS))));
     }
     Ok(Admitted::Run)
 }

@@ -381,6 +381,53 @@ fn a_member_that_stops_hands_out_no_job_after_it_has_closed_a_connection() {
 }
 
 #[test]
+fn a_worker_gets_no_job_by_another_member_just_after_a_member_that_stops_has_closed_a_connection() {
+    let mut set = ReplicaSet::formed(SUITE, "spread", &[]);
+    // On a busy machine this test may notice the close later than a worker must.
+    let were_held = (0..4).any(|_| {
+        let master = set.wait_until_settled();
+        let [stopping, other] = [1, 2].map(|step| (master + step) % 3);
+        let [mut subscriber, mut blocked, mut late] =
+            [stopping, other, master].map(|it| set.service_client(it));
+        let mut sender = set.service_client(master);
+        dialogue(&mut subscriber, &[("SUBSCRIBE control", "subscribe")]);
+        send(&mut blocked, "BRPOP jobs 0");
+        wait_for_blocked(&set, master, 1);
+        set.nodes[stopping].signal(libc::SIGTERM);
+        assert_closed(&mut subscriber);
+        say(&mut sender, "LPUSH jobs one two");
+        send(&mut late, "BRPOP jobs 0");
+        let are_held = (0..20).all(|_| say(&mut sender, "LLEN jobs") == "2");
+        for worker in [&mut blocked, &mut late] {
+            assert!(worker.read().unwrap().flat().contains("jobs"), "the hold ends");
+        }
+        assert!(set.nodes[stopping].wait().success());
+        set.restart(stopping);
+        are_held
+    });
+    assert!(were_held);
+}
+
+#[test]
+fn a_successor_does_not_wait_for_a_subscriber_that_a_stopping_member_has_closed() {
+    let mut set = ReplicaSet::formed(SUITE, "closed-before", &[]);
+    // On a busy machine the successor may time out for other reasons.
+    let has_not_waited = (0..3).any(|master| {
+        let successor = (master + 1) % 3;
+        let mut subscriber = set.service_client(successor);
+        dialogue(&mut subscriber, &[("SUBSCRIBE news", "subscribe")]);
+        set.stop(successor);
+        set.restart(successor);
+        set.wait_until_settled();
+        set.hand_over_to(successor);
+        dialogue(&mut set.service_client(successor), &[("PING", "PONG")]);
+        set.wait_until_settled();
+        !set.nodes[successor].log().contains("have not all arrived")
+    });
+    assert!(has_not_waited);
+}
+
+#[test]
 fn a_master_that_stops_closes_no_connection_until_its_successor_runs_commands() {
     // The successor holds requests for a second, because it waits for more replicas than there are.
     let mut set = ReplicaSet::formed(SUITE, "slow-successor", &["--min-replicas-to-write", "3"]);

@@ -59,7 +59,7 @@ impl Connection {
             self.check_connected()?;
         }
         let mut moved = save(&self.session);
-        if self.session.subscriptions.count() > 0 && info.can_move() {
+        if self.session.subscriptions.count() > 0 && info.will_arrive() {
             node.service.departures.record(Epoch(moved.epoch), info.id);
         }
         self.session.unsubscribe_all(&node.channels);

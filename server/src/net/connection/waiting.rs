@@ -40,7 +40,8 @@ impl Connection {
             if is_recalled && ends_with_recall {
                 break Err(Then::Leave);
             }
-            if is_recalled || info.gets_no_jobs.load(Ordering::Acquire) {
+            let is_held = info.is_of_service_port && self.worker.node.service.holds_jobs();
+            if is_recalled || is_held || info.gets_no_jobs.load(Ordering::Acquire) {
                 info.blocked.lock().iter().for_each(|blocked| blocked.withdraw());
             }
             tokio::select! {

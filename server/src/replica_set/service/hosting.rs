@@ -1,6 +1,7 @@
 //! The master's side of a link: runs the sessions of the clients that another member forwards.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use holdfast_ids::Epoch;
@@ -21,6 +22,9 @@ use crate::request::reply_gate::Outlet;
 
 /// Interval between two checks whether a client has its last job, ms.
 const CHECK_PERIOD_MS: u64 = 10;
+/// How long jobs are held after [`Kind::Stopping`] was answered, ms. The member closes an idle connection
+/// within 400 ms; the rest is for the worker to notice.
+const JOBS_HELD_MS: u64 = 1000;
 
 /// Serves a link that another member has opened, until it ends.
 pub async fn host(worker: Rc<Worker>, connection: BusConnection) {
@@ -67,11 +71,7 @@ fn on_message(worker: &Rc<Worker>, link: &Rc<Link>, message: Message<'_>) -> Res
         }
         (Kind::Stopping, Some(channel)) => {
             channel.client.withhold_jobs();
-            let node = node.clone();
-            tokio::task::spawn_local(async move {
-                wait_for_last_job(&node, &channel.client).await;
-                channel.send(Kind::Stopping, &[]);
-            });
+            tokio::task::spawn_local(hold_jobs(node.clone(), channel));
         }
         (Kind::End | Kind::Recall | Kind::Close | Kind::Stopping, None) => {}
         (Kind::LoadedScript, _) => node.scripts.keep_loaded(Sha::of(message.body), message.body),
@@ -82,6 +82,22 @@ fn on_message(worker: &Rc<Worker>, link: &Rc<Link>, message: Message<'_>) -> Res
         (kind, _) => return Err(format!("it has sent an unexpected message ({kind:?})")),
     }
     Ok(())
+}
+
+/// Answers [`Kind::Stopping`], and gives no job to any client until the member has closed this connection and
+/// its owner has noticed. A balancer spreads a Celery worker's connections over the members, and the worker
+/// drops all of them when one closes.
+async fn hold_jobs(node: Arc<Node>, channel: Rc<Channel>) {
+    if node.service.job_holds.fetch_add(1, Ordering::SeqCst) == 0 {
+        for client in node.clients.all().iter().filter(|client| client.is_of_service_port) {
+            client.blocked.lock().iter().for_each(|blocked| blocked.withdraw());
+        }
+    }
+    wait_for_last_job(&node, &channel.client).await;
+    channel.send(Kind::Stopping, &[]);
+    drop(channel);
+    platform::sleep_ms(JOBS_HELD_MS).await;
+    node.service.job_holds.fetch_sub(1, Ordering::SeqCst);
 }
 
 /// Waits until this master runs the client's commands, and has released the reply with its last job. The

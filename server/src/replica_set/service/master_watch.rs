@@ -230,8 +230,11 @@ async fn open_after_arrivals(node: Arc<Node>, epoch: Epoch) {
         }
     };
     if platform::within_ms(ARRIVAL_MS_MAX, complete).await.is_none() {
+        let (subscribers, announced) = arrivals.subscribers();
         tracing::info!(
             waited_ms = ARRIVAL_MS_MAX,
+            subscribers,
+            announced,
             "this master begins although subscribers, scripts or replicas have not all arrived"
         );
     }

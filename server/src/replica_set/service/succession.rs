@@ -49,7 +49,7 @@ async fn try_to_brief(node: &Node, successor: NodeId, epoch: Epoch) -> Result<()
         let will_move = |client: &Arc<ClientInfo>| {
             let is_here =
                 client.session_epoch.epoch() == Some(epoch) && !client.is_forwarded.load(Ordering::Relaxed);
-            is_here && client.is_subscriber() && client.can_move()
+            is_here && client.is_subscriber() && client.will_arrive()
         };
         let here: Vec<_> = node.clients.all().into_iter().filter(will_move).collect();
         (node.service.departures.count_others(epoch, here.iter().map(|client| client.id)), here)
