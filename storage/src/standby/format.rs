@@ -415,7 +415,7 @@ pub struct Head {
 
 /// The answer to HF.STANDBY READ.
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Stretch {
+pub enum ReadReply {
     /// Committed records; there may be none.
     Records(Head, Vec<Chunk>),
     /// The log does not go back so far. It can be read from this position on.

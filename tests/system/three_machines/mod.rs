@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use holdfast_harness::background_writers::Written;
 use holdfast_harness::machines::testbed::{
-    NodeLocation, Testbed, make_package, program_to_install, reason_to_skip,
+    NodeLocation, PASSWORD, Testbed, make_package, program_to_install, reason_to_skip,
 };
 use holdfast_harness::prometheus::Prometheus;
 use holdfast_harness::web;
@@ -119,13 +119,15 @@ fn from_the_package_to_tls_users_and_alerts_and_the_data_outlast_the_package() {
             && prometheus.query("ALERTS").is_empty()
     });
     println!("from apt install to alerts: {:?}", stopwatch.elapsed());
+    scenario.run_a_standby();
 
     holdfast_harness::notices::assert_complete(&testbed.machines[0].root().join("usr/share/doc/holdfast"));
     let manuals = "test -s /usr/share/man/man1/holdfast-cluster-create.1.gz && grep -q accept-loss /usr/share/bash-completion/completions/holdfast";
     testbed.on(A, manuals).expect("there are manual pages and completions");
-    testbed
-        .on(A, "apt purge --yes holdfast && ! systemctl is-active % && ! systemctl is-enabled %")
-        .expect("purged");
+    testbed.on(A, "apt purge --yes holdfast").expect("purged");
+    let left = "ls /etc/systemd/system/*.wants; systemctl list-units --plain --state=active";
+    let left = testbed.on(A, left).expect("they are listed");
+    assert!(!left.contains("holdfast@") && !left.contains("holdfast-standby"), "{left}");
     let again = "apt install --yes ./holdfast_1.0.0_amd64.deb && systemctl start holdfast@7000 holdfast@7001";
     testbed.on(A, again).expect("it is back, with its data and its secret");
     testbed.wait_until_whole().expect("the same nodes are members again");
@@ -181,6 +183,31 @@ impl Scenario {
         println!("{rating}");
         let exposure = rating.split_whitespace().find_map(|word| word.parse::<f64>().ok());
         assert!(exposure.is_some_and(|exposure| exposure <= 3.0), "{rating}");
+    }
+
+    /// The packaged unit copies the cluster, under TLS, to a lone node on the first machine.
+    fn run_a_standby(&self) {
+        let start = format!(
+            "set -e
+            systemd-run --unit lone holdfast server --port 7200 --dir /root/lone --requirepass '{PASSWORD}'
+            install -m 600 /dev/stdin /etc/holdfast/standby.env << END
+HOLDFAST_OPTIONS=--from {}:7100 --from-cacert /etc/holdfast/node.crt --to 127.0.0.1:7200
+HOLDFAST_FROM_PASSWORD={PASSWORD}
+HOLDFAST_PASSWORD={PASSWORD}
+END
+            systemctl enable --now holdfast-standby",
+            B.address().ip()
+        );
+        self.testbed.on(A, &start).expect("the service starts");
+        let check = format!(
+            "holdfast standby status --to 127.0.0.1:7200 -a '{PASSWORD}' && \
+             redis-cli -p 7200 --user shop --pass 'the password of the shop' get shop:1 | grep hello || \
+             ! journalctl --no-pager -u holdfast-standby -u lone >&2"
+        );
+        wait_for("the standby to have the users and the keys", TIMEOUT, || {
+            self.testbed.on(A, &check).err().map(|error| format!("{error:#}"))
+        });
+        self.testbed.on(A, "systemctl stop lone").expect("it stops");
     }
 
     fn assert_shards_are_spread(&self) {

@@ -96,8 +96,8 @@ fn report_switch(target: &Arc<Target>, first: &mut Master) -> Result<()> {
     }
 }
 
-/// Opens the target of an import with what it has, because the source is lost. Returns `false` if it is no
-/// import target. `ask` gets whether the copy is complete, and fails unless the operator wants to go on.
+/// Opens the target of an import whose source is lost. Returns `false` if it is no import target. `ask` gets
+/// whether the copy is complete, and fails unless the operator wants to go on.
 pub(crate) fn open_without_source(servers: Servers, ask: impl FnOnce(bool) -> Result<()>) -> Result<bool> {
     let target = Target::new(servers)?;
     let states = target.change_all(&["STATE"])?;

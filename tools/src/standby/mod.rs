@@ -86,7 +86,7 @@ enum StandbyVerb {
         #[command(flatten)]
         to: To,
     },
-    /// The source is lost: open the standby, or the target of an import, with what it has
+    /// Open the standby, or the target of an import, for writes after its source was lost
     Promote {
         /// Do not ask for confirmation
         #[arg(long)]

@@ -10,7 +10,7 @@ use holdfast_storage::checkpoint::image_format::{ChunkHeader, ImageDecoder};
 use holdfast_storage::migration::restoring;
 use holdfast_storage::mutation::{BodyBuilder, Mutation};
 use holdfast_storage::standby::format::{
-    Chunk, Copied, Id, Origin, Piece, Position, Read, Step, Stretch, UnknownFormat, encode,
+    Chunk, Copied, Id, Origin, Piece, Position, Read, ReadReply, Step, UnknownFormat, encode,
 };
 
 use super::follower::{Delivery, ImagePart, News};
@@ -61,8 +61,8 @@ impl Reader<'_> {
             let read =
                 Read { standby: self.standby, from, furthest, needed_lsn: needed.lsn, waits: !has_copied };
             let (head, chunks) = match ask(&mut self.client, "READ", &[&encode(&read)])? {
-                Stretch::Records(head, chunks) => (head, chunks),
-                Stretch::Gone(position) => {
+                ReadReply::Records(head, chunks) => (head, chunks),
+                ReadReply::Gone(position) => {
                     self.deliver(asked, News::Gap(position))?;
                     *self.position = position;
                     bail!(
@@ -70,7 +70,7 @@ impl Reader<'_> {
                         self.client.address
                     );
                 }
-                Stretch::Diverged => bail!(
+                ReadReply::Diverged => bail!(
                     "{} has lost writes that the standby has. Promote the standby, or give those writes up: follow --copy-again",
                     self.client.address
                 ),

@@ -285,7 +285,7 @@ impl Service {
         let error = match ready {
             Err(_) if !is_late => return Ok(()),
             Err(error) => error,
-            // Nobody waits for the answer any more, and nobody expects a switch.
+            // The operator's command has timed out, so a switch now would come as a surprise.
             Ok(()) if is_late => anyhow::anyhow!("the standby was not ready in time"),
             Ok(()) => match switch::attempt(&mut self.pair, side, session, max_pause) {
                 Ok(summary) => {

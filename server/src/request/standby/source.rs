@@ -10,7 +10,7 @@ use holdfast_protocol::resp::Protocol;
 use holdfast_storage::checkpoint::image_format::{Compression, ImageBuilder};
 use holdfast_storage::log::{LogHealth, ReadError};
 use holdfast_storage::slots::{MigrationPhase, Scratch, Slot};
-use holdfast_storage::standby::format::{Copied, Head, Id, Needs, Piece, Position, Read, Stretch};
+use holdfast_storage::standby::format::{Copied, Head, Id, Needs, Piece, Position, Read, ReadReply};
 use holdfast_storage::standby::source::{self, keep_unsent, position_at};
 use holdfast_storage::standby::steps::{Notes, set_needs};
 use serde::Serialize;
@@ -98,10 +98,10 @@ pub fn read(node: &Arc<Node>, session: &Session, read: Read) -> CommandResult<Ne
     };
     let has_diverged = !is_in_log(read.from) || !is_in_log(read.furthest);
     Ok(later(session.protocol, async move {
-        let gone = || Stretch::Gone(position_at(&history, safe_lsn(&*node).max(log.first_lsn())));
+        let gone = || ReadReply::Gone(position_at(&history, safe_lsn(&*node).max(log.first_lsn())));
         if has_diverged {
             // Without slots there is no lease, so this node may have been replaced without knowing it.
-            return Ok(if has_slots { Stretch::Diverged } else { gone() });
+            return Ok(if has_slots { ReadReply::Diverged } else { gone() });
         }
         let began_ms = platform::monotonic_ms();
         wait(IDLE_MS, || !read.waits || log.positions().written_lsn() > from).await;
@@ -121,7 +121,7 @@ pub fn read(node: &Arc<Node>, session: &Session, read: Read) -> CommandResult<Ne
         let head =
             Head { now_ms, waited_ms, end_lsn: end.0, slots, tokens, libraries_version, users_version };
         match chunks {
-            Ok(chunks) => Ok(Stretch::Records(head, chunks)),
+            Ok(chunks) => Ok(ReadReply::Records(head, chunks)),
             Err(ReadError::TooOld { .. }) => Ok(gone()),
             Err(error) => Err(failed(error)),
         }
