@@ -441,6 +441,7 @@ fn stats(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
         "io_threaded_writes_processed": if_threaded(stats.writes.get()),
         "client_query_buffer_limit_disconnections": stats.input_limit_disconnections.get(),
         "client_output_buffer_limit_disconnections": stats.output_limit_disconnections.get(),
+        "standby_slots_sent": stats.standby_slots_sent.get(),
         "acl_access_denied_auth": stats.wrong_passwords.get(),
         "acl_access_denied_cmd": stats.denied_commands.get(),
         "acl_access_denied_key": stats.denied_keys.get(),

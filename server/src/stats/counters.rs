@@ -223,6 +223,8 @@ pub struct Stats {
     pub input_limit_disconnections: Counter,
     /// Clients that were disconnected because of `client-output-buffer-limit`.
     pub output_limit_disconnections: Counter,
+    /// Slots that were copied whole to a standby.
+    pub standby_slots_sent: Counter,
     /// Wrong passwords.
     pub wrong_passwords: Counter,
     /// Certificates that name no enabled user.
@@ -334,6 +336,7 @@ impl Stats {
             &self.writes,
             &self.input_limit_disconnections,
             &self.output_limit_disconnections,
+            &self.standby_slots_sent,
             &self.wrong_passwords,
             &self.denied_certificates,
             &self.denied_commands,

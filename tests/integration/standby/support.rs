@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime};
 
-use holdfast_harness::client::Reply;
+use holdfast_harness::client::{Reply, field};
 use holdfast_harness::cluster::{ClusterUnderTest, Suite};
 use holdfast_harness::process::Node;
 use holdfast_harness::router::Router;
@@ -98,15 +98,13 @@ pub fn status(to: &str) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| String::from_utf8_lossy(&output.stderr).into())
 }
 
-/// How often the running nodes were asked for images since the last call, or since their start.
+/// How many slots the running nodes have copied since the last call, or since their start. Requests do not
+/// count: the service may ask in vain for a slot that has just migrated away.
 pub fn take_copies(nodes: &[Node]) -> usize {
     let take = |node: &Node| {
-        let stats = node.say("INFO commandstats");
+        let stats = node.say("INFO stats");
         node.say("CONFIG RESETSTAT");
-        let calls = stats
-            .split_once("hf.standby|copy:calls=")
-            .and_then(|(_, rest)| rest.split(',').next()?.parse().ok());
-        calls.unwrap_or(0)
+        field(&stats, "standby_slots_sent").and_then(|it| it.parse::<usize>().ok()).expect(&stats)
     };
     nodes.iter().filter(|node| node.is_running()).map(take).sum()
 }

@@ -236,6 +236,7 @@ fn make_images(node: &Node, slots: &[SlotId], send: &dyn Fn(Copied) -> bool) {
         // If the slot has left meanwhile, the image may show it after its keys were deleted here.
         if owns(node, id) {
             pieces.push(Piece::End { slot: id.number(), token, empty_at_lsn });
+            node.stats.standby_slots_sent.add(1);
         }
     }
     send(Copied { pieces, done: Some(done) });
