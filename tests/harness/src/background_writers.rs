@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
-use holdfast_test_support::wait::wait_for_more;
+use holdfast_test_support::wait::wait_until;
 
 use crate::client::Reply;
 use crate::router::Router;
@@ -49,7 +49,8 @@ pub struct Lost {
 /// Running writers.
 pub struct BackgroundWriters {
     stop: Arc<AtomicBool>,
-    acknowledged: Arc<AtomicU64>,
+    /// The number of acknowledged writes of each writer.
+    acknowledged: Vec<Arc<AtomicU64>>,
     writers: Vec<JoinHandle<Written>>,
 }
 
@@ -61,8 +62,9 @@ impl BackgroundWriters {
 
     /// As [`Self::start`], with clients made by `router`.
     pub fn start_with(router: impl Fn() -> Router, writers: usize, prefix: &str) -> Self {
-        let (stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let writers = (0..writers).map(|writer| {
+        let stop = Arc::new(AtomicBool::new(false));
+        let acknowledged: Vec<Arc<AtomicU64>> = (0..writers).map(|_| Arc::default()).collect();
+        let writers = acknowledged.iter().enumerate().map(|(writer, acknowledged)| {
             let (stop, acknowledged, prefix) =
                 (stop.clone(), acknowledged.clone(), format!("{prefix}:{writer}"));
             let router = router();
@@ -72,12 +74,19 @@ impl BackgroundWriters {
         Self { stop, acknowledged, writers }
     }
 
-    /// Waits until this many more writes are acknowledged.
+    /// Waits until this many more writes are acknowledged, an equal share to each writer. A writer knows the
+    /// masters of all its keys after 60 writes. Before that it asks any node, also one that the test has
+    /// stopped, so the fast writers must not make up for a slow one.
     ///
     /// # Panics
     /// When that takes longer than two minutes.
     pub fn wait_for_more(&self, count: u64) {
-        wait_for_more(&self.acknowledged, count);
+        let share = count.div_ceil(self.acknowledged.len() as u64);
+        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let wanted: Vec<u64> = self.acknowledged.iter().map(|counter| read(counter) + share).collect();
+        wait_until(&format!("{share} more writes of each writer"), || {
+            self.acknowledged.iter().zip(&wanted).all(|(counter, &wanted)| read(counter) >= wanted)
+        });
     }
 
     /// Stops the writers and returns what they have written.
