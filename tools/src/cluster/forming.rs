@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_cluster::registry::voters::VOTERS;
 use holdfast_ids::SLOT_COUNT;
+use holdfast_server::health::node_line::Fields;
 use holdfast_server::health::state::ClusterState;
 
 use crate::interrupt::check_interrupted;
@@ -16,6 +17,8 @@ use crate::nodes::{ConnectionLost, NodeClient, NodeLine, parse_address};
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long to wait for all voters. Some layouts have fewer voters, and still serve.
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(10);
+/// The field of CLUSTER INFO with the voters' ids.
+const VOTERS_FIELD: &str = "cluster_metadata_voters";
 
 /// A node from the command line, in its state before any change.
 pub(crate) struct NodeToJoin {
@@ -179,15 +182,25 @@ fn wait_until_all_are_known(nodes: &mut [NodeToJoin]) -> Result<()> {
 
 /// Collects the cluster's state over the named addresses, because the announced ones may need TLS.
 fn state_of(nodes: &mut [NodeToJoin]) -> Result<ClusterState> {
-    let (info, lines) = (nodes[0].client.fields(&["CLUSTER", "INFO"])?, nodes[0].client.cluster_nodes()?);
-    let mut answers = Vec::new();
+    let (mut info, lines) = (nodes[0].client.fields(&["CLUSTER", "INFO"])?, nodes[0].client.cluster_nodes()?);
+    let mut answers: Vec<Fields> = Vec::new();
     for line in &lines {
         let node = nodes.iter_mut().find(|node| node.own.id == line.id).context("another node has joined")?;
         let mut fields = node.client.fields(&["INFO"])?;
         fields.extend(node.client.fields(&["CLUSTER", "INFO"])?);
-        answers.push(Ok(fields));
+        answers.push(fields);
     }
-    Ok(ClusterState::of(&info, lines, answers))
+    info.insert(VOTERS_FIELD.into(), voters_known_to_all(&answers).join(","));
+    Ok(ClusterState::of(&info, lines, answers.into_iter().map(Ok).collect()))
+}
+
+/// The ids of the voters that each of these replies to CLUSTER INFO names. The leader names new voters as
+/// soon as it has logged the change. Until the others have that entry too, they can elect nobody without it.
+pub(crate) fn voters_known_to_all(infos: &[Fields]) -> Vec<&str> {
+    let mut lists = infos.iter().map(|info| info.get(VOTERS_FIELD).map_or("", String::as_str));
+    let mut voters: Vec<&str> = lists.next().unwrap_or_default().split_terminator(',').collect();
+    lists.for_each(|list| voters.retain(|voter| list.split(',').any(|id| id == *voter)));
+    voters
 }
 
 /// Waits until all nodes are healthy and the voters are chosen. The timeout is extended while the replicas'
@@ -257,6 +270,14 @@ mod tests {
             client.call(&["PING"])
         });
         assert!(format!("{:#}", failed.unwrap_err()).contains("gone away"));
+    }
+
+    #[test]
+    fn a_voter_counts_only_when_every_node_names_it() {
+        let infos = |lists: [&str; 3]| lists.map(|list| Fields::from([(VOTERS_FIELD.into(), list.into())]));
+        assert_eq!(voters_known_to_all(&infos(["a,b,c", "a,b,c", "a"])), ["a"]);
+        assert_eq!(voters_known_to_all(&infos(["a,b,c", "c,b,a", "a,b,c"])), ["a", "b", "c"]);
+        assert!(voters_known_to_all(&infos(["", "a", "a"])).is_empty());
     }
 
     #[test]

@@ -10,6 +10,7 @@ use super::cluster_file::LocalClusterConfig;
 use super::connect::connect;
 use super::processes::{LocalCluster, TIMEOUT};
 use super::terminal::Progress;
+use crate::cluster::forming::voters_known_to_all;
 use crate::interrupt::check_interrupted;
 use crate::nodes::NodeLine;
 
@@ -44,15 +45,17 @@ fn wait_for_voters(
     ports: &[u16],
     progress: &Progress,
 ) -> Result<()> {
-    let Some(&first) = ports.first() else { return Ok(()) };
+    if ports.is_empty() {
+        return Ok(());
+    }
     let wanted = ports.len().min(VOTERS);
     let wanted = wanted - usize::from(wanted.is_multiple_of(2));
     let deadline = Instant::now() + VOTERS_TIMEOUT;
     while Instant::now() < deadline {
         check_interrupted()?;
         cluster.check_alive()?;
-        let info = connect(&config.host, first)?.fields(&["CLUSTER", "INFO"])?;
-        let voters = info.get("cluster_metadata_voters").map_or(0, |voters| voters.split(',').count());
+        let info = |&port: &u16| connect(&config.host, port)?.fields(&["CLUSTER", "INFO"]);
+        let voters = voters_known_to_all(&ports.iter().map(info).collect::<Result<Vec<_>>>()?).len();
         if voters >= wanted {
             break;
         }
