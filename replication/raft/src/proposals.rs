@@ -13,6 +13,9 @@ use crate::messages::{Answer, LoggedChange, LoggedOutcome, Question, RaftMember}
 
 /// Pause between two attempts.
 const PAUSE_MS: u64 = 20;
+/// A node is forgotten with this many times the usual patience. It may be the leader, so an election is part
+/// of the normal course, and `redis-cli --cluster del-node` stops at the first node that gives up.
+const FORGET_PATIENCE: u64 = 3;
 
 /// The result of one attempt.
 enum Attempt {
@@ -29,12 +32,16 @@ enum Attempt {
 }
 
 /// Proposes a change. Waits for a leader for at most [`Run::commit_ms`], and as long again for the commit.
+/// [`Change::ForgetNode`] is tried for longer.
 ///
 /// # Errors
 /// When the change was refused, there is no leader, or the outcome is not known.
 pub async fn propose(run: &Run, change: Change) -> Result<Outcome, ProposalError> {
     let change = LoggedChange(change);
-    let give_up_ms = platform::now_ms() + run.commit_ms();
+    let is_forget = matches!(change.0, Change::ForgetNode { .. });
+    let give_up_ms = platform::now_ms() + run.commit_ms() * if is_forget { FORGET_PATIENCE } else { 1 };
+    // An attempt whose outcome is not known may still take effect, whatever later attempts find.
+    let mut failure = ProposalError::NoLeader;
     loop {
         match attempt(run, &change).await {
             Attempt::Done(outcome, index) => {
@@ -48,15 +55,12 @@ pub async fn propose(run: &Run, change: Change) -> Result<Outcome, ProposalError
             Attempt::Stopped(why) => return Err(ProposalError::Stopped(why)),
             // Retry: a repeated ForgetNode changes nothing, and `redis-cli --cluster del-node` sends it to
             // every node while the leader that it removes steps down.
-            Attempt::Unknown(_)
-                if matches!(change.0, Change::ForgetNode { .. }) && platform::now_ms() < give_up_ms =>
-            {
+            Attempt::Unknown(why) if is_forget && platform::now_ms() < give_up_ms => {
+                failure = ProposalError::OutcomeUnknown(why);
                 platform::sleep_ms(PAUSE_MS).await;
             }
             Attempt::Unknown(why) => return Err(ProposalError::OutcomeUnknown(why)),
-            Attempt::Again | Attempt::Unreached if platform::now_ms() >= give_up_ms => {
-                return Err(ProposalError::NoLeader);
-            }
+            Attempt::Again | Attempt::Unreached if platform::now_ms() >= give_up_ms => return Err(failure),
             // Each attempt connects to every voter, and on slow disks an election takes many seconds.
             Attempt::Again | Attempt::Unreached => {
                 platform::sleep_ms(PAUSE_MS + run.store.disk().sync_ms() / 4).await;

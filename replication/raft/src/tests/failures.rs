@@ -101,6 +101,20 @@ async fn a_minority_commits_nothing_and_returns_an_error() {
 }
 
 #[tokio::test(flavor = "current_thread")]
+async fn forgetting_a_node_is_tried_for_longer_and_an_unknown_outcome_stays_unknown() {
+    let (leader, others) = split(group_of(3).await);
+    let forget = Change::ForgetNode { node: others[0].id(), by: leader.id() };
+    let mut homes = Vec::new();
+    for node in others {
+        homes.push(node.stop().await);
+    }
+    let begun_ms = platform::now_ms();
+    let refused = leader.group.propose(forget).await.unwrap_err();
+    assert!(platform::now_ms() - begun_ms >= 3 * NODE_TIMEOUT_MS, "it gave up early: {refused}");
+    assert!(matches!(refused, ProposalError::OutcomeUnknown(_)), "it is in the leader's log: {refused}");
+}
+
+#[tokio::test(flavor = "current_thread")]
 async fn the_outcome_is_not_known_when_a_newer_leader_has_replaced_the_change_in_the_log() {
     let (leader, others) = split(group_of(3).await);
     let change = LoggedChange(Change::BumpEpoch { node: leader.id() });
