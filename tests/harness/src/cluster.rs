@@ -339,7 +339,6 @@ impl ClusterUnderTest {
     /// Pauses a node with SIGSTOP: its connections stay open, but it does not answer.
     pub fn pause(&self, index: usize) {
         self.nodes[index].signal(libc::SIGSTOP);
-        self.nodes[index].wait_until_stopped();
     }
 
     /// Lets a paused node go on, with SIGCONT.

@@ -213,16 +213,19 @@ impl Node {
         self.wait()
     }
 
-    /// Sends a signal to the process.
+    /// Sends a signal to the process. With SIGSTOP, it returns when the process stands still.
     pub fn signal(&self, signal: i32) {
         let pid = rustix::process::Pid::from_raw(self.pid() as i32).expect("a child's id is not 0");
         let signal = rustix::process::Signal::from_named_raw(signal).expect("a signal's number");
         rustix::process::kill_process(pid, signal).expect("the child can be signalled");
+        if signal == rustix::process::Signal::STOP {
+            self.wait_until_stopped();
+        }
     }
 
     /// Waits until SIGSTOP has stopped every thread. A thread on another core runs on for a moment after the
     /// signal was sent.
-    pub fn wait_until_stopped(&self) {
+    fn wait_until_stopped(&self) {
         let threads = format!("/proc/{}/task", self.pid());
         let runs = || {
             let entries = std::fs::read_dir(&threads).expect("the node is there");

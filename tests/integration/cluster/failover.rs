@@ -275,7 +275,9 @@ fn a_log_tail_that_no_replica_has_is_quarantined_when_its_master_returns() {
     if peer().is_some() {
         return;
     }
-    let mut cluster = CLUSTERS.lend();
+    // The paused replica must stay in the in-sync set, however long the master takes to log the tail.
+    let options = ["--wal-segment-size", "8mb", "--replica-lag-max", "600000"];
+    let mut cluster = ClusterUnderTest::formed(SUITE, "tail", &options);
     let (master, replica) = cluster.shards(0)[1];
     let tag = cluster.key_served_by(master, "tail");
     cluster.wait_caught_up(master, replica);

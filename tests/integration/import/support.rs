@@ -116,10 +116,16 @@ pub fn play(node: &Node, peer: &Peer, seed: u64, left_out: &[&str]) {
     }
 }
 
-/// A client that numbers what it writes: to a counter, a list and a stream. It moves each number through a
+/// For how many writes after each wait a [`Writer`] also moves numbers between masters. Each move costs an
+/// import several safe writes in a row, so on a slow machine it would never catch up with endless moves.
+const WRITES_WITH_MOVES: u64 = 1000;
+
+/// A client that numbers what it writes: to a counter, a list and a stream. It moves numbers through a
 /// queue, too, whose keys are at different masters of a cluster.
 pub struct Writer {
     is_stopped: Arc<AtomicBool>,
+    /// The count of acknowledged writes at which the moves end.
+    moves_until: Arc<AtomicU64>,
     pub acknowledged: Arc<AtomicU64>,
     thread: JoinHandle<()>,
 }
@@ -132,6 +138,8 @@ impl Writer {
         let (is_stopped, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let (stop, count, mut router) = (is_stopped.clone(), acknowledged.clone(), Router::new(ports));
         router.set_timeout(TIMEOUT);
+        let moves_until = Arc::new(AtomicU64::new(WRITES_WITH_MOVES));
+        let until = moves_until.clone();
         let thread = std::thread::spawn(move || {
             for round in (0u64..).take_while(|_| !stop.load(SeqCst)) {
                 let tag = if is_cluster { format!("{{{}}}", round % 9) } else { String::new() };
@@ -142,8 +150,8 @@ impl Writer {
                     std::thread::sleep(Duration::from_millis(20));
                     continue;
                 };
-                count.fetch_add(1, SeqCst);
-                if !is_cluster && round % 8 == 0 {
+                let has_moves = count.fetch_add(1, SeqCst) < until.load(SeqCst);
+                if has_moves && !is_cluster && round % 8 == 0 {
                     let number = number.to_string();
                     for args in [
                         &["LPUSH", "a", &number][..],
@@ -158,11 +166,12 @@ impl Writer {
                 std::thread::sleep(Duration::from_millis(1));
             }
         });
-        Self { is_stopped, acknowledged, thread }
+        Self { is_stopped, moves_until, acknowledged, thread }
     }
 
     pub fn wait_for_more(&self) {
         let wanted = self.acknowledged.load(SeqCst) + 100;
+        self.moves_until.store(wanted + WRITES_WITH_MOVES, SeqCst);
         wait_for("more writes", TIMEOUT, || (self.acknowledged.load(SeqCst) < wanted).then(String::new));
     }
 

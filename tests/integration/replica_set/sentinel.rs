@@ -129,7 +129,6 @@ fn a_master_that_was_replaced_while_it_stood_still_does_not_name_itself() {
         clients.push(client);
     }
     set.nodes[old].signal(libc::SIGSTOP);
-    set.nodes[old].wait_until_stopped();
     clients.iter_mut().for_each(|client| client.send(&ADDRESS).unwrap());
     let other = (old + 1) % 3;
     set.wait_until("another master", TIMEOUT, || {
