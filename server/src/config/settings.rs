@@ -253,7 +253,7 @@ settings! {
     /// Node timeouts after which a replica without its master is too old to be promoted; 0 for never.
     cluster_replica_validity_factor: u64 = "cluster-replica-validity-factor",
     /// Whether this node is promoted only by `CLUSTER FAILOVER`, or when it alone has writes that were
-    /// acknowledged.
+    /// acknowledged. A change is in force when `CLUSTER NODES` shows `nofailover`.
     cluster_replica_no_failover: bool = "cluster-replica-no-failover",
     /// 0: as `cluster-replica-no-failover yes`.
     replica_priority: u64 = "replica-priority",

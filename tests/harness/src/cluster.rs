@@ -269,6 +269,20 @@ impl ClusterUnderTest {
         });
     }
 
+    /// Waits until every running node names three voters or more. The first node names them before the others
+    /// do, and until then they cannot elect a leader without it.
+    pub fn wait_for_three_voters(&self) {
+        self.wait_until("three voters", TIMEOUT, || {
+            let lacking = |index: usize| {
+                let voters =
+                    cluster_view::cluster_info(self.nodes[index].address(), "cluster_metadata_voters");
+                let count = voters.ok().flatten().map_or(0, |ids| ids.split(',').count());
+                (count < 3).then(|| format!("node {index} names {count}"))
+            };
+            self.running().into_iter().find_map(lacking)
+        });
+    }
+
     /// Waits until `complaint` returns `None`. When that takes longer than `timeout`, panics with the end of
     /// the nodes' logs.
     pub fn wait_until(&self, what: &str, timeout: Duration, mut complaint: impl FnMut() -> Option<String>) {

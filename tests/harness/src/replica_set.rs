@@ -88,6 +88,7 @@ impl ReplicaSet {
         assert!(self.ask(0, &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]).is_ok());
         (1..self.nodes.len()).for_each(|index| self.join(index));
         self.wait_until_settled();
+        self.wait_for_three_voters();
     }
 
     /// Makes a running member a replica of the first one, or its witness.

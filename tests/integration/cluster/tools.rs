@@ -145,11 +145,7 @@ fn a_voter_leaves_a_cluster_that_has_lost_another_one_and_the_last_node_goes_on(
     for index in [1, 2] {
         assert!(cluster.ask(index, &["CLUSTER", "MEET", "127.0.0.1", &port]).is_ok());
     }
-    cluster.wait_until("all three nodes to vote", TIMEOUT, || {
-        let voters = cluster_view::cluster_info(cluster.nodes[0].port, "cluster_metadata_voters");
-        let count = voters.as_ref().map_or(0, |ids| ids.iter().flat_map(|ids| ids.split(',')).count());
-        (count < 3).then(|| format!("{voters:?}"))
-    });
+    cluster.wait_for_three_voters();
     let lost = cluster.id(2);
     cluster.kill9(2);
     cluster.wait_until("the loss to be noticed", TIMEOUT, || {

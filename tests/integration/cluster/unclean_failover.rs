@@ -86,7 +86,12 @@ fn without_unclean_failover_a_shard_stays_down_until_its_in_sync_member_returns(
     cluster.restart(master);
     cluster.wait_until_whole();
     assert!(cluster.is_master(master));
-    assert_eq!(cluster.ask(master, &["GET", &key]).text(), "new");
+    // The restarted replica may report the master's failure only now, which causes another short election.
+    cluster.wait_until("the acknowledged value", LONG, || {
+        let reply = cluster.ask(master, &["GET", &key]);
+        assert!(reply.is_error_code("CLUSTERDOWN") || reply.flat() == "new", "{reply}");
+        (reply.flat() != "new").then(|| reply.flat())
+    });
     cluster.assert_equal_digests();
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use holdfast_harness::client::Reply;
 use holdfast_harness::cluster::{ClusterUnderTest, Suite, text_of};
-use holdfast_harness::cluster_view::{cluster_info, info, info_number};
+use holdfast_harness::cluster_view::{info, info_number};
 use holdfast_harness::process::Node;
 use holdfast_ids::Lsn;
 use holdfast_storage::log::{RecordView, VisitError, reader};
@@ -471,10 +471,7 @@ fn the_keys_of_a_master_that_has_lost_its_metadata_are_imported() {
     let ranges = cluster.ask(lost, &["CLUSTER", "SLOTS"]).array();
     let first = ranges.into_iter().map(Reply::array).find(|range| range[0].integer() == 0).unwrap();
     let last = first[1].integer().to_string();
-    cluster.wait_until("all nodes to vote", LONG, || {
-        let voters = cluster_info(cluster.nodes[living].address(), "cluster_metadata_voters").unwrap();
-        voters.filter(|voters| voters.split(',').count() < 3)
-    });
+    cluster.wait_for_three_voters();
     cluster.kill9(lost);
     let directory = cluster.nodes[lost].directory().to_owned();
     fs::remove_dir_all(directory.join("metadata")).unwrap();

@@ -213,10 +213,7 @@ fn voters_remember_through_their_own_restart_how_far_the_log_of_a_master_without
     let create = ["--cluster", "create", &addresses[0], &addresses[1], &addresses[2], "--cluster-yes"];
     assert!(redis_cli(&create).status.success());
     // A snapshot of the only voter would need no other node to lead.
-    cluster.wait_until("three voters", TIMEOUT, || {
-        let voters = cluster_view::cluster_info(cluster.nodes[0].address(), "cluster_metadata_voters");
-        Some(voters.ok().flatten().unwrap_or_default()).filter(|voters| voters.split(',').count() < 3)
-    });
+    cluster.wait_for_three_voters();
     let key = cluster.key_served_by(0, "remembered");
     let set = |cluster: &ClusterUnderTest, value: &str| {
         cluster.wait_until("a write", TIMEOUT, || {

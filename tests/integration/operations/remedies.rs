@@ -9,7 +9,7 @@ use holdfast_harness::cluster::{ClusterUnderTest, Suite, slot_of, text_of};
 use holdfast_harness::cluster_view::{self, cluster_info};
 use holdfast_harness::process::Node;
 use holdfast_test_support::files::{copy, files, flip};
-use holdfast_test_support::wait::{TIMEOUT, wait_for};
+use holdfast_test_support::wait::{TIMEOUT, wait_for, wait_until};
 
 const SUITE: Suite = crate::suite("remedies");
 const DOCUMENTS: [&str; 2] =
@@ -232,6 +232,8 @@ fn a_shard_without_a_master_serves_again_by_each_of_the_documented_ways() {
     answers(&cluster.nodes[master], &format!("SET {key} kept"), "OK");
 
     assert_eq!(cluster.nodes[replica].say("CONFIG SET cluster-replica-no-failover yes"), "OK");
+    // It is in force when the metadata group has it.
+    wait_until("the flag", || cluster.nodes[other].say("CLUSTER NODES").contains("nofailover"));
     cluster.kill9(master);
     sees("master gone: MAY NOT TAKE OVER", || status(&cluster.nodes[other]));
     sees("Master is down or failed", || cluster.nodes[replica].say("CLUSTER FAILOVER"));
