@@ -78,7 +78,8 @@ fn without_unclean_failover_a_shard_stays_down_until_its_in_sync_member_returns(
         cluster.shards(replica).into_iter().find(|(other, _)| *other != master).expect("another shard");
     assert!(cluster.ask(other_replica, &["CLUSTER", "FAILOVER", "FORCE"]).is_ok());
     cluster.wait_until_master(other_replica);
-    assert!(!cluster.is_master(replica), "one out of sync was promoted\n{}", cluster.logs());
+    // ROLE says `master` after a start, until the node follows. One that was promoted would stay so.
+    cluster.wait_until_replica(replica);
     assert_eq!(info(&cluster, replica, "last_unclean_failover_epoch"), "0");
     let refused = cluster.ask(replica, &["SET", &key, "lost"]);
     assert!(refused.is_error_code("CLUSTERDOWN") || refused.is_error_code("MOVED"), "{refused}");
@@ -111,7 +112,8 @@ fn when_the_newest_writes_are_lost_for_good_an_operator_lets_the_stale_replica_l
     });
     let refused = cluster.ask(replica, &["CLUSTER", "FAILOVER", "FORCE"]).to_string();
     assert!(refused.contains("holdfast cluster accept-loss"), "{refused}");
-    assert!(!cluster.is_master(replica), "nobody has accepted anything");
+    // Nobody has accepted anything yet.
+    cluster.wait_until_replica(replica);
     let (is_done, text) = accept_loss("yes\n");
     assert!(is_done, "{text}\n{}", cluster.logs());
     cluster.wait_until_promoted(replica);

@@ -70,6 +70,10 @@ fn sidekiq_moves_in_as_the_recipe_says_although_both_sides_fail_over() {
         let fill = "redis.call('SELECT', ARGV[1]) redis.call('MSET', 'a', ARGV[1], 'b', 2) redis.call('RENAME', 'b', 'c')";
         old.servers[0].client().call(&["EVAL", fill, "0", database]);
     }
+    // The source's failover may lose Sidekiq's keys. If they were half of all, the import would stop.
+    for number in 0..50 {
+        assert_eq!(old.servers[0].say(&format!("SET other:{number} v")), "OK");
+    }
     let named: Vec<String> = old.sentinels.iter().map(|one| one.address().to_string()).collect();
     // The member that is named is not the master.
     let (named, member) = (named.join(","), set.addresses().remove(2));
