@@ -112,7 +112,7 @@ fn when_the_newest_writes_are_lost_for_good_an_operator_lets_the_stale_replica_l
     });
     let refused = cluster.ask(replica, &["CLUSTER", "FAILOVER", "FORCE"]).to_string();
     assert!(refused.contains("holdfast cluster accept-loss"), "{refused}");
-    // Nobody has accepted anything yet.
+    // The operator has not accepted the loss yet, so the node must stay a replica.
     cluster.wait_until_replica(replica);
     let (is_done, text) = accept_loss("yes\n");
     assert!(is_done, "{text}\n{}", cluster.logs());

@@ -195,7 +195,8 @@ fn state_of(nodes: &mut [NodeToJoin]) -> Result<ClusterState> {
 }
 
 /// The ids of the voters that each of these replies to CLUSTER INFO names. The leader names new voters as
-/// soon as it has logged the change. Until the others have that entry too, they can elect nobody without it.
+/// soon as it has logged the change. The other nodes need that entry too. Without it, they cannot elect a new
+/// leader when this one fails.
 pub(crate) fn voters_known_to_all(infos: &[Fields]) -> Vec<&str> {
     let mut lists = infos.iter().map(|info| info.get(VOTERS_FIELD).map_or("", String::as_str));
     let mut voters: Vec<&str> = lists.next().unwrap_or_default().split_terminator(',').collect();
