@@ -48,6 +48,21 @@ pub fn wait_for_blocked(set: &ReplicaSet, member: usize, count: u64) {
 }
 
 #[test]
+fn a_write_without_a_reply_may_wait_for_replicas_after_all_earlier_replies_were_sent() {
+    let set = ReplicaSet::formed(SUITE, "unwanted-reply", &[]);
+    for member in 0..3 {
+        let (mut writes, mut reads) = (set.service_client(member), set.service_client(member));
+        writes.send_raw(format!("PING\r\nCLIENT REPLY SKIP\r\nSET key {member}\r\n").as_bytes()).unwrap();
+        assert!(writes.read().unwrap().is_pong());
+        // The master shows the value only when the write is committed.
+        set.wait_until("the write to be committed", TIMEOUT, || {
+            Some(say(&mut reads, "GET key")).filter(|value| *value != member.to_string())
+        });
+        dialogue(&mut writes, &[("ECHO next", "next"), ("SET key later", "OK")]);
+    }
+}
+
+#[test]
 fn every_member_leads_to_one_plain_redis() {
     let set = ReplicaSet::formed(SUITE, "plain", &[]);
     for member in 0..3 {

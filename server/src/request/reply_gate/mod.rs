@@ -202,7 +202,7 @@ impl ReplyGate {
         let mut submitted = std::mem::take(&mut *self.submitted.borrow_mut());
         let newest = submitted
             .iter()
-            .filter_map(|outlet| outlet.output.borrow().gates.back().map(|gate| gate.1))
+            .filter_map(|outlet| outlet.output.borrow().last_held_lsn())
             .chain(self.held_messages.borrow().iter().map(|Reverse(message)| message.lsn))
             .max();
         if let Some(lsn) = newest
@@ -224,7 +224,7 @@ impl ReplyGate {
             // The changes that these replies show were rolled back: this node was no longer the master when
             // it logged them.
             submitted.retain(|outlet| {
-                let shows_data = outlet.output.borrow().gates.iter().any(|&(_, lsn)| lsn > Lsn::ZERO);
+                let shows_data = outlet.output.borrow().last_held_lsn().is_some_and(|lsn| lsn > Lsn::ZERO);
                 if shows_data {
                     outlet.break_off();
                 }
@@ -283,12 +283,13 @@ impl ReplyGate {
         for (index, (outlet, output)) in due.iter().zip(&outputs).enumerate() {
             // Skip a blocked socket: only an ordinary write tells the waiting task whether the socket accepts
             // more.
-            if output.sent < output.open
+            let released = output.released();
+            if !released.is_empty()
                 && !output.is_blocked
                 && let Some(socket) = outlet.stream.socket()
             {
                 indexes.push(index);
-                open.push((socket, &output.bytes[output.sent..output.open]));
+                open.push((socket, released));
             }
         }
         let mut sent = vec![0; due.len()];

@@ -13,19 +13,40 @@ use crate::client::clients::ClientInfo;
 use crate::client::key_event_queue::Publication;
 use crate::client::stream::ToClient;
 
+/// A place in a connection's output, as the number of bytes before it since the connection began. Unlike an
+/// index into the buffer, it stays right when sent bytes are freed.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Position(u64);
+
+impl Position {
+    fn after(self, bytes: usize) -> Self {
+        Self(self.0 + bytes as u64)
+    }
+
+    fn bytes_since(self, earlier: Self) -> usize {
+        (self.0 - earlier.0) as usize
+    }
+}
+
 /// One connection's output: encoded replies, and how far they may be sent.
+///
+/// `freed <= sent <= open <=` the ends of the gates, and none of the three ever goes back.
 #[derive(Default)]
 pub struct Output {
-    /// Encoded replies not yet sent.
+    /// Encoded replies not yet sent. A request appends to them. An index into them is valid only until the
+    /// next send.
     pub bytes: Vec<u8>,
-    /// Bytes at the front of `bytes` already sent.
-    pub(super) sent: usize,
-    /// `(end, lsn)`: bytes below `end` (counted from the front of `bytes`) wait for `lsn`; ascending in both.
-    pub(super) gates: VecDeque<(usize, Lsn)>,
+    /// Where `bytes` begins.
+    freed: Position,
+    /// The bytes before this were sent.
+    sent: Position,
+    /// No gate holds back the bytes before this.
+    open: Position,
+    /// `(end, lsn)`: the bytes before `end` wait for `lsn`; ascending in both. The gate of a reply that the
+    /// client did not want (CLIENT REPLY) has no bytes of its own, so it can outlast the whole buffer.
+    gates: VecDeque<(Position, Lsn)>,
     /// The log's written LSN when the connection's turn began. One log write covers everything above it.
     written: Lsn,
-    /// Bytes at the front of `bytes` that no gate holds back.
-    pub(super) open: usize,
     /// The socket's send buffer is full. The connection's task waits until it is writable.
     pub is_blocked: bool,
     /// Sending failed, or the log can never reach the LSN of a held reply. The connection is closed.
@@ -51,10 +72,14 @@ impl Output {
         self.written = written;
     }
 
+    fn end(&self) -> Position {
+        self.freed.after(self.bytes.len())
+    }
+
     /// Holds back what was appended to `bytes` since the last call, until the log has reached `lsn`.
     #[inline]
     pub fn gate(&mut self, lsn: Lsn) {
-        let end = self.bytes.len();
+        let end = self.end();
         match self.gates.back_mut() {
             // Merge with the previous gate if that gate waits for the same or a later LSN, because replies
             // stay in order anyway. Also merge if both replies wait for unwritten records: one log write
@@ -74,28 +99,34 @@ impl Output {
     }
 
     /// Removes what was appended to `bytes` from `start` on, because it is replaced or not wanted.
+    ///
+    /// # Panics
+    /// When some of these bytes were released: the client may have them already.
     pub fn truncate(&mut self, start: usize) {
         self.bytes.truncate(start);
-        if let Some((end, _)) = self.gates.back_mut() {
-            *end = start.max(self.open).min(*end);
-        }
+        let end = self.end();
+        assert!(self.open <= end, "a reply was taken back after it was released");
+        self.gates.iter_mut().rev().take_while(|gate| gate.0 > end).for_each(|gate| gate.0 = end);
     }
 
     /// Returns all output, and the LSN that must be safe before it is sent. For output that does not go
     /// through a reply gate.
     pub fn take_all(self) -> (Vec<u8>, Lsn) {
-        let lsn = self.gates.back().map_or(Lsn::ZERO, |&(_, lsn)| lsn);
+        let lsn = self.last_held_lsn().unwrap_or(Lsn::ZERO);
         (self.bytes, lsn)
     }
 
     /// Bytes not yet sent.
     pub fn pending(&self) -> usize {
-        self.bytes.len() - self.sent
+        self.end().bytes_since(self.sent)
     }
 
     /// The length of `bytes` at which more than `hard_limit` bytes are unsent. A limit of 0 means none.
     pub fn bytes_max(&self, hard_limit: usize) -> usize {
-        if hard_limit == 0 { usize::MAX } else { self.sent.saturating_add(hard_limit).saturating_add(1) }
+        match hard_limit {
+            0 => usize::MAX,
+            limit => self.sent.bytes_since(self.freed).saturating_add(limit).saturating_add(1),
+        }
     }
 
     /// Closes the connection when its reply has reached [`Self::bytes_max`]: such a reply is incomplete, even
@@ -110,33 +141,46 @@ impl Output {
         self.gates.front().map(|&(_, lsn)| lsn)
     }
 
+    /// The highest LSN that a held reply waits for.
+    pub(super) fn last_held_lsn(&self) -> Option<Lsn> {
+        self.gates.back().map(|&(_, lsn)| lsn)
+    }
+
     /// Whether a reply or a published message waits for the log.
     pub fn waits_for_log(&self) -> bool {
         !self.gates.is_empty() || self.unpublished_bytes > 0
     }
 
+    /// Releases the replies that wait for `reached` or less. A broken output releases nothing: after a
+    /// truncation of the log, other records may reach the LSNs that its replies wait for.
     pub(super) fn open_up_to(&mut self, reached: Lsn) {
         while let Some(&(end, lsn)) = self.gates.front()
             && lsn <= reached
+            && !self.is_broken
         {
             self.open = end;
             self.gates.pop_front();
         }
     }
 
-    /// Sends the released bytes, as far as the socket accepts them. The first `sent_already` of them went out
-    /// in a batch before; the returned count includes those.
-    fn send(&mut self, stream: &ToClient, sent_already: usize) -> usize {
+    /// The bytes that may be sent now.
+    pub(super) fn released(&self) -> &[u8] {
+        &self.bytes[self.sent.bytes_since(self.freed)..self.open.bytes_since(self.freed)]
+    }
+
+    /// Sends the released bytes, as far as `try_write` accepts them. The first `sent_already` of them went
+    /// out in a batch before; the returned count includes those.
+    fn send(&mut self, sent_already: usize, mut try_write: impl FnMut(&[u8]) -> io::Result<usize>) -> usize {
         let before = self.sent;
-        self.sent += sent_already;
+        self.sent = self.sent.after(sent_already);
         self.is_blocked = false;
         while self.sent < self.open {
-            match stream.try_write(&self.bytes[self.sent..self.open]) {
+            match try_write(self.released()) {
                 Ok(0) => {
                     self.is_broken = true;
                     break;
                 }
-                Ok(count) => self.sent += count,
+                Ok(count) => self.sent = self.sent.after(count),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.is_blocked = true;
                     break;
@@ -148,24 +192,29 @@ impl Output {
                 }
             }
         }
-        let count = self.sent - before;
         self.free_sent();
-        count
+        self.sent.bytes_since(before)
     }
 
     /// Removes the sent bytes from the buffer once they outnumber the unsent ones. Otherwise the buffer of a
     /// client that always has some output left would only grow.
     fn free_sent(&mut self) {
-        if self.sent == self.bytes.len() {
+        let sent_bytes = self.sent.bytes_since(self.freed);
+        if sent_bytes == self.bytes.len() {
             self.bytes.clear();
-            (self.sent, self.open) = (0, 0);
-        } else if self.sent > self.bytes.len() / 2 {
-            let sent = std::mem::take(&mut self.sent);
-            self.bytes.drain(..sent);
+        } else if sent_bytes > self.bytes.len() / 2 {
+            self.bytes.drain(..sent_bytes);
             self.bytes.shrink_to(2 * self.bytes.len());
-            self.open -= sent;
-            self.gates.iter_mut().for_each(|(end, _)| *end -= sent);
+        } else {
+            return;
         }
+        self.freed = self.sent;
+    }
+
+    fn discard(&mut self) {
+        self.gates.clear();
+        (self.sent, self.open) = (self.end(), self.end());
+        self.free_sent();
     }
 
     /// Takes the buffer out when it is empty, so that an idle connection keeps no memory.
@@ -203,7 +252,7 @@ impl Outlet {
 
     fn send_open(&self, sent_already: usize) -> usize {
         let mut output = self.output.borrow_mut();
-        let count = output.send(&self.stream, sent_already);
+        let count = output.send(sent_already, |bytes| self.stream.try_write(bytes));
         self.info.output_buffer_bytes.store(output.pending(), Ordering::Relaxed);
         count
     }
@@ -230,9 +279,106 @@ impl Outlet {
 
     /// Drops all output at the end of the connection. Replies that are still held are never sent.
     pub fn close(&self) {
-        let mut output = self.output.borrow_mut();
-        output.gates.clear();
-        output.bytes.clear();
-        (output.sent, output.open) = (0, 0);
+        self.output.borrow_mut().discard();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An output beside a plain model of it, which never frees or merges anything.
+    #[derive(Default)]
+    struct Checked {
+        output: Output,
+        /// Each byte that the client is to get, and the LSN that it waits for.
+        wanted: Vec<(u8, Lsn)>,
+        /// How many of them the client has got.
+        received: usize,
+        /// The highest LSN of all replies, also of those that were taken back.
+        newest: Lsn,
+        committed: Lsn,
+    }
+
+    impl Checked {
+        /// A request with up to two replies, whose end may be taken back.
+        fn request(&mut self, rng: &mut fastrand::Rng) {
+            let (start, wanted_start) = (self.output.bytes.len(), self.wanted.len());
+            for _ in 0..rng.usize(1..=2) {
+                let lsn = if rng.bool() { Lsn::ZERO } else { Lsn(self.newest.0 + rng.u64(..3)) };
+                self.newest = self.newest.max(lsn);
+                for _ in 0..rng.usize(..12) {
+                    let byte = rng.u8(..);
+                    self.output.bytes.push(byte);
+                    self.wanted.push((byte, self.newest));
+                }
+                self.output.gate(lsn);
+            }
+            if rng.u8(..3) == 0 {
+                let kept = if rng.bool() { 0 } else { rng.usize(..=self.wanted.len() - wanted_start) };
+                self.output.truncate(start + kept);
+                self.wanted.truncate(wanted_start + kept);
+            }
+        }
+
+        fn commit(&mut self, lsn: Lsn) {
+            self.committed = lsn;
+            self.output.open_up_to(lsn);
+        }
+
+        /// A batch takes up to `in_batch` bytes. Then the socket takes up to `room` bytes, a few at a time.
+        fn send(&mut self, in_batch: usize, mut room: usize) {
+            let mut got: Vec<u8> = self.output.released().iter().copied().take(in_batch).collect();
+            let count = self.output.send(got.len(), |bytes| {
+                let count = bytes.len().min(room).min(7);
+                got.extend(&bytes[..count]);
+                room -= count;
+                if count == 0 { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(count) }
+            });
+            assert_eq!(count, got.len());
+            for byte in got {
+                let (wanted, lsn) = self.wanted[self.received];
+                assert_eq!(byte, wanted, "byte {} is out of order", self.received);
+                assert!(lsn <= self.committed, "byte {} left before its LSN was committed", self.received);
+                self.received += 1;
+            }
+        }
+    }
+
+    #[test]
+    fn all_bytes_leave_in_order_and_none_before_its_lsn_is_committed() {
+        for seed in 0..500 {
+            println!("seed {seed}");
+            let (mut it, mut rng) = (Checked::default(), fastrand::Rng::with_seed(seed));
+            for _ in 0..200 {
+                match rng.u8(..10) {
+                    0..3 => it.request(&mut rng),
+                    3 => it.output.begin_turn(it.newest),
+                    4 | 5 => it.commit(Lsn(rng.u64(it.committed.0..=it.newest.0))),
+                    6 => it.send(0, rng.usize(..20)),
+                    7 => it.send(rng.usize(..20), rng.usize(..20)),
+                    8 => it.send(0, usize::MAX),
+                    _ => drop(it.output.take_empty_buffer()),
+                }
+                let pending = it.wanted.len() - it.received;
+                assert_eq!(it.output.pending(), pending);
+                assert_eq!(it.output.bytes_max(100) + pending, it.output.bytes.len() + 101);
+                assert!(it.output.waits_for_log() || it.newest <= it.committed);
+            }
+            it.commit(it.newest);
+            it.send(0, usize::MAX);
+            assert_eq!(it.received, it.wanted.len());
+            assert!(it.output.bytes.is_empty() && !it.output.waits_for_log());
+        }
+    }
+
+    #[test]
+    fn a_broken_output_keeps_its_held_replies_when_other_records_reach_their_lsn() {
+        let mut output = Output::default();
+        output.bytes.extend(b"+OK\r\n");
+        output.gate(Lsn(5));
+        output.is_broken = true;
+        output.open_up_to(Lsn(5));
+        assert!(output.released().is_empty());
     }
 }
