@@ -162,7 +162,9 @@ impl<'c> Call<'c> {
     /// their deletion.
     #[inline]
     pub fn expire_keys(&self, node: &Node, data: &mut LockedSlots<'_>) {
-        if data.has_volatile_keys() {
+        // A transaction or script may hold far more slots than this command has keys. It is cheaper then to
+        // look up each key.
+        if data.may_have_volatile_keys(self.args.len()) {
             delete_expired(node, data, self);
         }
     }

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use holdfast_cluster::registry::change::Change;
-use holdfast_ids::{SlotId, SlotRange};
+use holdfast_ids::{SLOT_COUNT, SlotId, SlotRange};
 use holdfast_protocol::command_table::CommandId;
 use holdfast_protocol::resp::Protocol;
-use holdfast_storage::slots::{MigrationPhase, Scratch};
+use holdfast_storage::slots::{MigrationPhase, Scratch, held_slots_walked};
 use holdfast_test_support::reply::Reply;
 use holdfast_test_support::wait::wait_until;
 
@@ -437,6 +437,74 @@ fn aborted_transaction(client: &mut TestClient, commands: &[&str]) -> String {
     let reply = client.call("EXEC");
     assert!(reply.starts_with("EXECABORT"), "{reply}");
     reply
+}
+
+#[test]
+#[cfg_attr(not(debug_assertions), ignore = "only a build with debug assertions counts the walks")]
+fn no_command_of_a_transaction_or_script_walks_all_held_slots() {
+    const KEYS: usize = 500;
+    let node = TestNode::open(&["--port", "0", "--maxmemory", "1gb", "--notify-keyspace-events", "KEA"]);
+    let mut client = node.client();
+    let round = [
+        "SET key#N 1",
+        "SET brief#N 1 EX 1000",
+        "PERSIST brief#N",
+        "MSET one#N 1 other#N 2",
+        "MGET key#N missing#N",
+        "RENAME one#N renamed#N",
+        "DEL other#N",
+        "RPUSH list#N a",
+        "BLPOP list#N 0",
+        "DBSIZE",
+    ];
+    // Each of the rounds has its own keys, and leaves three of them. None of these expires: a search for
+    // a key with an expiry would end at the first one.
+    let commands: Vec<_> = (0..KEYS).flat_map(|n| round.map(|it| it.replace("#N", &n.to_string()))).collect();
+    let commands: Vec<_> = commands.iter().map(String::as_str).collect();
+    let calls =
+        round.map(|it| format!("last = redis.call('{}')", it.replace(' ', "','").replace("#N", "'..n..'")));
+    let script = eval(&format!("local last for n = 1, {KEYS} do {} end return last", calls.join(" ")), "0");
+    let watch = (0..KEYS).fold("WATCH".to_owned(), |line, n| format!("{line} watched{n}"));
+    for (database, is_script) in [(0, false), (3, false), (0, true), (3, true)] {
+        client.call("FLUSHALL");
+        client.call(&format!("SELECT {database}"));
+        let before = held_slots_walked();
+        assert_eq!(client.call(&watch), "OK");
+        let size =
+            if is_script { client.call(&script) } else { transaction(&mut client, &commands).pop().unwrap() };
+        let walked = held_slots_walked() - before;
+        assert_eq!(size, (3 * KEYS).to_string());
+        // A request walks its slots a few times: to lock them, to count their keys, and to commit.
+        assert!((KEYS..10 * usize::from(SLOT_COUNT)).contains(&walked), "database {database}: {walked}");
+        client.call("UNWATCH");
+    }
+}
+
+#[test]
+fn a_transaction_that_holds_many_slots_deletes_expired_keys_and_counts_the_keys_of_each_database() {
+    let node = TestNode::standalone();
+    let mut client = node.client();
+    client.call("SET expired old PX 1");
+    let set_at_ms = platform::wall_clock_ms();
+    wait_until("the key expires", || platform::wall_clock_ms() > set_at_ms + 1);
+    let dialogue = [
+        ("DBSIZE", "1"),
+        ("RPUSH expired new", "1"),
+        ("DBSIZE", "1"),
+        ("MSET a 1 b 2 c 3", "OK"),
+        ("MOVE a 1", "1"),
+        ("DBSIZE", "3"),
+        ("SELECT 1", "OK"),
+        ("DBSIZE", "1"),
+        ("SWAPDB 0 1", "OK"),
+        ("DBSIZE", "3"),
+        ("FLUSHDB", "OK"),
+        ("DBSIZE", "0"),
+        ("SELECT 0", "OK"),
+        ("DBSIZE", "1"),
+    ];
+    assert_eq!(transaction(&mut client, &dialogue.map(|it| it.0)), dialogue.map(|it| it.1));
+    assert_eq!(transaction(&mut client, &["SET d 4", "DBSIZE"]), ["OK", "2"]);
 }
 
 #[test]

@@ -51,7 +51,7 @@ pub use counts::{DatabaseCounts, SlotCounts};
 pub use defrag::DefragPass;
 pub use lookups::Lookups;
 pub use observer::{ChangeObserver, KeyEventListener};
-pub use set::{LockedSlots, NotHeld, Refusal, Scratch, SlotSize};
+pub use set::{LockedSlots, NotHeld, Refusal, Scratch, SlotSize, held_slots_walked};
 pub use slot::{MigrationPhase, ReplayError, Slot};
 pub use survey::{DatabaseSurvey, ExpiryEstimate, WatcherSurvey};
 pub use waiting_clients::DatabaseKey;

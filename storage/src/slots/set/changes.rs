@@ -5,8 +5,9 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
+use smallvec::SmallVec;
 
-use super::{Held, LockedSlots, Refusal, Uncommitted};
+use super::{HeldSlots, LockedSlots, Refusal, Uncommitted};
 use crate::apply::{Applied, ApplyError, apply};
 use crate::keyspace::Keyspace;
 use crate::log::{AppendError, Log, LogHealth};
@@ -144,10 +145,12 @@ impl LockedSlots<'_> {
             return Ok(Applied::default());
         }
         let held = &mut self.held[position];
+        self.scratch.uncommitted.count_keys(&held.slot, -1);
         let applied = match self.listener {
             None => held.slot.apply_by(self.database, mutation, change)?,
             Some(listener) => apply_and_notify(&mut held.slot, self.database, mutation, change, listener)?,
         };
+        self.scratch.uncommitted.count_keys(&held.slot, 1);
         if applied.changed > 0 {
             (self.has_changes, self.may_refuse) = (true, false);
             self.scratch.uncommitted.add_record(bytes);
@@ -211,7 +214,10 @@ impl LockedSlots<'_> {
     /// Logs which client the writer's number stands for ([`crate::slots::writers::Writer::note_key`]). Call
     /// it after the last change.
     pub fn note_writer(&mut self, key: &[u8]) {
-        if let Some(first) = self.scratch.records.iter_mut().find(|records| !records.is_empty()) {
+        let changed =
+            self.held.iter().zip(&mut self.scratch.records).filter(|(_, records)| !records.is_empty());
+        // The group begins with the records of its lowest slot.
+        if let Some((_, first)) = changed.min_by_key(|(held, _)| held.id) {
             first.push_writer(key, self.log.record_size());
         }
     }
@@ -275,15 +281,16 @@ impl LockedSlots<'_> {
             wall_clock_ms: self.now_ms,
             writer: self.scratch.uncommitted.writer,
         };
-        let (held, records) = (&mut *self.held, &mut *self.scratch.records);
-        let appended = match (&mut *held, &mut *records) {
-            ([held], [records, ..]) if records.count() == 1 => {
+        let (held, records) = (&mut self.held, &mut *self.scratch.records);
+        let appended = match &mut *records {
+            [records, ..] if held.len() == 1 && records.count() == 1 => {
+                let held = &mut held[0];
                 held.slot.sequence = held.slot.sequence.next();
                 let record = records.finish_one(held.id, held.slot.sequence, stamp);
                 let length = record.len() as u64;
                 self.log.append(record).map(|end| Lsn(end.0 - length)..end)
             }
-            (held, records) => append_group(self.log, held, records, stamp),
+            records => append_group(self.log, held, records, stamp),
         };
         // After a failed append these changes are never committed. No reply may show them, so replies wait
         // for an LSN that is never reached.
@@ -324,23 +331,25 @@ fn apply_and_notify(
     Ok(applied)
 }
 
-/// Appends the records of several slots, or several records of one, as a group. Returns where in the log they
-/// are.
+/// Appends the records of several slots, or several records of one, as a group, in ascending order of the
+/// slots. Returns where in the log they are.
 #[cold]
 fn append_group(
     log: &Log,
-    held: &mut [Held<'_>],
+    held: &mut HeldSlots<'_>,
     records: &mut [SlotRecords],
     stamp: Stamp,
 ) -> Result<Range<Lsn>, AppendError> {
-    let mut left: usize = records.iter().map(SlotRecords::count).sum();
-    for (held, records) in held.iter_mut().zip(&mut *records).filter(|(_, records)| !records.is_empty()) {
+    let mut changed: SmallVec<[_; 16]> =
+        held.iter_mut().zip(records).filter(|(_, records)| !records.is_empty()).collect();
+    changed.sort_unstable_by_key(|(held, _)| held.id);
+    let mut left: usize = changed.iter().map(|(_, records)| records.count()).sum();
+    for (held, records) in &mut changed {
         records.finish(held.id, &mut held.slot.sequence, stamp, &mut left);
     }
     let mut length = 0;
-    let changed = records.iter_mut().filter(|records| !records.is_empty());
-    let finished =
-        changed.flat_map(|records| records.finished()).inspect(|record| length += record.len() as u64);
+    let finished = changed.iter_mut().flat_map(|(_, records)| records.finished());
+    let finished = finished.inspect(|record| length += record.len() as u64);
     let end = log.append_group(finished)?;
     Ok(Lsn(end.0 - length)..end)
 }

@@ -1,5 +1,7 @@
 //! [`LockedSlots`]: the locked slots of one command, through which it reads and changes them.
 
+/// The list of a command's locked slots.
+mod held;
 /// Whether the log's disk has space for a change.
 mod room;
 /// How a command changes its slots.
@@ -8,13 +10,12 @@ mod changes;
 mod whole_values;
 
 use std::cell::Cell;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use holdfast_ids::{DatabaseId, Lsn, SLOT_COUNT, SlotId};
-use parking_lot::{MutexGuard, RwLockReadGuard, RwLockWriteGuard};
-use smallvec::SmallVec;
+use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
 
 use super::all_slots::Slots;
 use super::copy::CopyNumber;
@@ -30,6 +31,8 @@ use super::watch::Watchers;
 use crate::keyspace::{ExpiredFields, Keyspace};
 use crate::log::{AckLevel, Log};
 use crate::types::ValueRef;
+pub use held::held_slots_walked;
+use held::{Held, HeldSlots, wait};
 
 /// Number of slots for which a worker keeps the records' memory from one command to the next. Each may keep
 /// some ten kilobytes.
@@ -40,6 +43,9 @@ const KEPT_SLOTS: usize = 64;
 pub struct Scratch {
     /// The records of each held slot, at the same index as the slot. There may be more, which are empty.
     records: Vec<SlotRecords>,
+    /// The positions of the slots that the command has locked while it ran ([`LockedSlots::hold_if`]). They
+    /// follow the slots that it began with, which are ascending.
+    later_slots: BTreeMap<SlotId, usize>,
     uncommitted: Uncommitted,
     /// Keys that the command has changed and on which clients are blocked, each once.
     pub(super) changed_keys: VecDeque<(DatabaseId, Box<[u8]>)>,
@@ -71,55 +77,17 @@ impl Scratch {
     }
 }
 
-pub(super) struct Held<'a> {
-    id: SlotId,
-    pub(super) slot: MutexGuard<'a, Slot>,
-}
-
-impl<'a> Held<'a> {
-    fn lock(slots: &'a Slots, id: SlotId) -> Self {
-        Self { id, slot: slots.slots[id.index()].lock() }
-    }
-
-    #[inline]
-    fn lock_unless(slots: &'a Slots, id: SlotId, gives_up: &dyn Fn() -> bool) -> Option<Self> {
-        let lock = &slots.slots[id.index()];
-        Some(Self { id, slot: lock.try_lock().or_else(|| wait(|time| lock.try_lock_for(time), gives_up))? })
-    }
-
-    #[cold]
-    fn lock_several(
-        slots: &'a Slots,
-        ids: &[SlotId],
-        gives_up: &dyn Fn() -> bool,
-    ) -> Option<SmallVec<[Self; 1]>> {
-        ids.iter().map(|&id| Self::lock_unless(slots, id, gives_up)).collect()
-    }
-}
-
-/// Repeats `lock_within` until it gets the lock, or `gives_up` says yes.
-#[cold]
-fn wait<G>(lock_within: impl Fn(Duration) -> Option<G>, gives_up: &dyn Fn() -> bool) -> Option<G> {
-    // Far longer than a command takes, because each attempt begins at the end of the lock's queue.
-    const ATTEMPT: Duration = Duration::from_millis(100);
-    loop {
-        match lock_within(ATTEMPT) {
-            None if !gives_up() => {}
-            guard => return guard,
-        }
-    }
-}
-
 /// The locked slots of one command, transaction or script. Reads see the state as of `now_ms`: keys that have
 /// expired by then are hidden. Mutations are applied at once; [`LockedSlots::commit`] logs them, all or
 /// nothing.
 ///
 /// Every request creates and moves a `LockedSlots`, so no field except the locks may be costly to create or
-/// to drop.
+/// to drop. A transaction or script may hold all 16384 slots, so a method that each of its commands calls
+/// must not walk them.
 pub struct LockedSlots<'a> {
     slots: &'a Slots,
     log: &'a Log,
-    pub(super) held: SmallVec<[Held<'a>; 1]>,
+    pub(super) held: HeldSlots<'a>,
     pub(super) scratch: &'a mut Scratch,
     now_ms: u64,
     /// The database that the command uses.
@@ -219,10 +187,7 @@ impl Slots {
             MultiSlotLock::None
         };
         scratch.make_room(ids.len());
-        let held = match *ids {
-            [id] => SmallVec::from_buf([Held::lock_unless(self, id, gives_up)?]),
-            _ => Held::lock_several(self, ids, gives_up)?,
-        };
+        let held = HeldSlots::lock_unless(self, ids, gives_up)?;
         // Read under the locks, because [`Slots::close_to_commands`] waits for these locks.
         let makes_commands_wait =
             |held: &Held<'_>| held.slot.migration_phase.makes_commands_wait(ids.len() == 1);
@@ -314,16 +279,30 @@ impl LockedSlots<'_> {
         self.now_ms = now_ms;
     }
 
-    /// The held slots, ascending.
+    /// The held slots, in the order in which they were locked.
     pub fn ids(&self) -> impl Iterator<Item = SlotId> + '_ {
         self.held.iter().map(|held| held.id)
     }
 
+    /// Number of slots that the command began with.
+    fn first_count(&self) -> usize {
+        self.held.len() - self.scratch.later_slots.len()
+    }
+
     fn position(&self, id: SlotId) -> Option<usize> {
-        if self.held.len() == usize::from(SLOT_COUNT) {
+        let first_count = self.first_count();
+        if first_count == usize::from(SLOT_COUNT) {
             return Some(id.index());
         }
-        self.held.binary_search_by_key(&id, |held| held.id).ok()
+        self.held.search(first_count, id).ok().or_else(|| self.scratch.later_slots.get(&id).copied())
+    }
+
+    /// The lowest held slot that is not below `from`.
+    fn next_held(&self, from: SlotId) -> Option<SlotId> {
+        let first_count = self.first_count();
+        let (Ok(position) | Err(position)) = self.held.search(first_count, from);
+        let first = (position < first_count).then(|| self.held[position].id);
+        first.into_iter().chain(self.scratch.later_slots.range(from..).next().map(|(&id, _)| id)).min()
     }
 
     #[inline]
@@ -449,8 +428,12 @@ impl LockedSlots<'_> {
     }
 
     /// Number of the database's keys in all slots, including what this command has changed so far.
-    pub fn key_count(&self) -> u64 {
-        let uncounted: i64 = self.held.iter().map(|held| held.slot.uncounted_keys(self.database)).sum();
+    pub fn key_count(&mut self) -> u64 {
+        let count = || self.held.iter().map(|held| held.slot.uncounted_keys(self.database)).sum();
+        let uncounted = match self.has_changes {
+            true => self.scratch.uncommitted.added_keys(self.database, count),
+            false => 0,
+        };
         self.slots.counts_of(self.database).0.saturating_add_signed(uncounted)
     }
 
@@ -459,8 +442,8 @@ impl LockedSlots<'_> {
     pub fn next_slot_with_keys(&self, from: u16) -> Option<SlotId> {
         let counted = self.slots.counts(self.database).keys.next_slot(from);
         // The counts do not have this command's own changes yet.
-        let held = self.held.get(self.held.partition_point(|held| held.id.number() < from));
-        let next = counted.into_iter().chain(held.map(|held| held.id)).min();
+        let held = SlotId::new(from).and_then(|from| self.next_held(from));
+        let next = counted.into_iter().chain(held).min();
         if next != SlotId::new(from) {
             self.note_shown_lsn(self.slots.emptied_lsn());
         }
@@ -507,7 +490,9 @@ impl LockedSlots<'_> {
     /// # Errors
     /// The reason why the slot was not locked. The command keeps its other slots.
     pub fn hold_if(&mut self, id: SlotId, is_served: impl FnOnce() -> bool) -> Result<(), NotHeld> {
-        let Err(place) = self.held.binary_search_by_key(&id, |held| held.id) else { return Ok(()) };
+        if self.holds(id) {
+            return Ok(());
+        }
         if !self.held.is_empty() && !self.lock_multi_slot_lock() {
             return Err(NotHeld::Busy);
         }
@@ -519,11 +504,12 @@ impl LockedSlots<'_> {
         if makes_commands_wait && self.has_changes {
             return Err(NotHeld::Busy);
         }
-        // Keep `records` parallel to `held`: rotate the first unused, empty entry to the new slot's index.
-        let last = self.held.len();
-        self.scratch.make_room(last + 1);
-        self.scratch.records[place..=last].rotate_right(1);
-        self.held.insert(place, added);
+        // A first slot is in order by itself. So a script with one undeclared slot allocates nothing.
+        if !self.held.is_empty() {
+            self.scratch.later_slots.insert(id, self.held.len());
+        }
+        self.held.push(added);
+        self.scratch.make_room(self.held.len());
         if !self.may_hold_any() {
             // This is the command's first slot. A call of [`Slots::close_to_commands`] before this lock did
             // not wait for this command, so read the flag again.
@@ -654,9 +640,11 @@ impl LockedSlots<'_> {
         self.position(id).is_some()
     }
 
-    /// Whether the held slots have keys that expire, in the selected database.
-    pub fn has_volatile_keys(&self) -> bool {
-        self.held.iter().any(|held| held.slot.keyspace(self.database).volatile_len() > 0)
+    /// Whether the held slots may have keys that expire, in the selected database. With more than `slots_max`
+    /// held slots the answer is yes, without a look at them.
+    pub fn may_have_volatile_keys(&self, slots_max: usize) -> bool {
+        self.held.len() > slots_max
+            || self.held.iter().any(|held| held.slot.keyspace(self.database).volatile_len() > 0)
     }
 }
 
@@ -669,6 +657,9 @@ impl Drop for LockedSlots<'_> {
         // Blocked clients that the command did not serve stay blocked. Their keys' next change is reported
         // again.
         while self.take_changed_key().is_some() {}
+        if !self.scratch.later_slots.is_empty() {
+            self.scratch.later_slots.clear();
+        }
         if self.has_changes {
             self.scratch.records.iter_mut().for_each(SlotRecords::clear);
             self.scratch.uncommitted = Uncommitted::default();
