@@ -61,7 +61,7 @@ pub fn reads_go_on(down: DownReason, config: &Config) -> bool {
 /// Checks whether this node serves `slot` for this request. It does whenever [`Routes::serves`] says so.
 ///
 /// # Errors
-/// The redirection or refusal that Redis gives.
+/// The redirection or refusal that Redis gives. [`CommandError::SlotClosed`]: the request has to wait.
 pub fn may_serve(
     routes: &Routes,
     slot: SlotId,
@@ -71,6 +71,9 @@ pub fn may_serve(
     let owner = routes.owner(slot);
     if owner == Owner::Unassigned {
         return Err(CommandError::ClusterDownUnbound);
+    }
+    if routes.holds_requests && !sabotage::is_on(Switch::LeaseIgnored) {
+        return Err(CommandError::SlotClosed);
     }
     let reads_old_data = matches!(owner, Owner::MyMaster(_)) && request.readonly_client;
     if let Some(down) = routes.down.filter(|_| !sabotage::is_on(Switch::LeaseIgnored)) {
@@ -126,7 +129,7 @@ pub fn served_epoch(routes: &Routes) -> Option<Epoch> {
 pub enum OnOwnPort {
     /// It answers as a replica does.
     AsReplica,
-    /// The request waits, because this node owns the slots and the condition is temporary.
+    /// The request waits, because the condition is temporary.
     Waits,
     /// The client gets this error.
     Refuses(&'static str),
@@ -145,6 +148,7 @@ pub fn on_own_port(routes: &Routes) -> OnOwnPort {
             "MASTERDOWN Most members of the replica set do not answer this one"
         }
         (Owner::Me(_), _) => return OnOwnPort::Waits,
+        (Owner::MyMaster(_), _) if routes.holds_requests => return OnOwnPort::Waits,
         (Owner::MyMaster(_), _) => return OnOwnPort::AsReplica,
     })
 }
@@ -217,6 +221,17 @@ mod tests {
             assert_eq!(answer(None, 2, true, &config), format!("MOVED 2 {address}"));
         }
         assert_eq!(endpoint(&NodeAddress::default(), EndpointType::Hostname), "?");
+    }
+
+    #[test]
+    fn a_replica_that_waits_for_the_voters_holds_even_reads() {
+        let mut routes = routes(None).holding_requests();
+        routes.slot_owner.fill(1);
+        routes.shards[1].mine = true;
+        assert!(matches!(owner_of_all(&routes), Owner::MyMaster(_)));
+        let read = Request { readonly_command: true, readonly_client: true };
+        assert_eq!(may_serve(&routes, ANY_SLOT, read, &Config::default()), Err(CommandError::SlotClosed));
+        assert!(matches!(on_own_port(&routes), OnOwnPort::Waits));
     }
 
     #[test]

@@ -58,6 +58,20 @@ pub fn check(node: &Node, session: &Session, subject: &Subject<'_>, place: Place
     Ok(())
 }
 
+/// Whether a request waits, instead of being refused because this node cannot rely on its users. A pause of
+/// almost the node timeout ends the lease on the users, and the voters' next pongs renew it.
+#[cold]
+pub fn waits_for_users(node: &Node, session: &Session, subject: &Subject<'_>) -> bool {
+    let Some(cluster) = &node.cluster else { return false };
+    let view = cluster.view();
+    let timeout_ms = view.registry.durations.node_timeout_ms(node.config.snapshot().cluster_node_timeout);
+    let lately_ns = platform::monotonic_ns().saturating_sub(timeout_ms / 2 * 1_000_000);
+    view.cluster_is_up()
+        && cluster.knew_users_at(lately_ns)
+        && session.login.is_authenticated
+        && !may_run_in_doubt(node, session, subject)
+}
+
 /// The error text for a node that cannot confirm that its ACL users are up to date. Even with a majority it
 /// cannot until its start is recorded, which needs a leader of the metadata group.
 #[cold]

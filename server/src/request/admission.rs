@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use holdfast_cluster::gossip::view::Routes;
 use holdfast_ids::SlotId;
-use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::command_table::{CommandId, Flag};
 use holdfast_protocol::resp::Protocol;
 use smallvec::SmallVec;
@@ -125,9 +125,13 @@ fn is_allowed_at_once(login: &Login, call: &Call<'_>) -> bool {
 
 /// Checks permissions. A queued command is checked against the database that earlier queued SELECTs choose.
 #[inline(never)]
-fn check_permissions(node: &Node, session: &mut Session, call: &Call<'_>) -> CommandResult {
+fn check_permissions(node: &Node, session: &mut Session, call: &Call<'_>) -> Result<(), Stop> {
     let selected = session.transaction.as_ref().and_then(|transaction| transaction.selected);
-    permission::check(node, session, &call.subject(selected.unwrap_or(session.database())), Place::Request)?;
+    let subject = call.subject(selected.unwrap_or(session.database()));
+    if session.login.is_in_doubt && permission::waits_for_users(node, session, &subject) {
+        return Err(Stop::TryAgain);
+    }
+    permission::check(node, session, &subject, Place::Request)?;
     if let (CommandId::Select, Some(transaction)) = (call.id, &mut session.transaction) {
         transaction.selected = node.databases.parse_id(call.args[1]).ok().or(selected);
     }

@@ -62,8 +62,8 @@ impl Outcome {
 pub(super) enum Stop {
     /// The client gets this error.
     Refused(CommandError),
-    /// This node is becoming master or replica, a slot moves, or a long script holds it. The request has
-    /// changed nothing, and is tried again in a moment, for a limited time (`retry.rs`).
+    /// This node is becoming master or replica or waits for the voters, a slot moves, or a long script holds
+    /// it. The request has changed nothing, and is tried again in a moment, for a limited time (`retry.rs`).
     TryAgain,
     /// Like `TryAgain`, but the request is tried again when this future ends.
     Wait(Delay),

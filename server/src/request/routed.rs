@@ -114,7 +114,10 @@ pub(super) fn check_route(
             let mut request = Request::new(spec, session.readonly);
             // A script without flags is not known to write. On a replica its first write is refused.
             request.readonly_command &= !scripting::says_that_it_writes(node, call);
-            route::may_serve(routes, slot, request, &node.config.snapshot())?;
+            match route::may_serve(routes, slot, request, &node.config.snapshot()) {
+                Err(CommandError::SlotClosed) => return Err(Stop::TryAgain),
+                checked => checked?,
+            }
         }
     }
     if session.readonly && !node.store.is_complete() && node.is_replica() {

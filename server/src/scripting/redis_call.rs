@@ -289,6 +289,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         };
         match check() {
             Ok(()) => {}
+            Err(CommandError::SlotClosed) => return self.begin_again(),
             Err(CommandError::ClusterDown | CommandError::ClusterDownReadOnly) => {
                 let text = "ERR Script attempted to execute a command while the cluster is down";
                 return Err(CommandError::OwnLimit(text.into()));

@@ -254,6 +254,51 @@ fn without_a_majority_requests_get_clusterdown_until_it_is_back() {
 }
 
 #[test]
+fn a_master_holds_requests_while_the_other_nodes_stand_still() {
+    let timers = ["--cluster-node-timeout", "60000", "--cluster-lease-time", "900"];
+    let cluster = ClusterUnderTest::formed(SUITE, "held", &timers);
+    let (key, elsewhere) = (cluster.key_served_by(0, "held"), cluster.key_served_by(1, "other"));
+    let [own, count, list, gone] = ["own", "count", "list", "gone"].map(|name| format!("{{{key}}}{name}"));
+    assert!(cluster.ask(0, &["SET", &key, "v"]).is_ok());
+    (1..6).for_each(|node| cluster.pause(node));
+    std::thread::sleep(Duration::from_millis(2500));
+    // A node that holds requests does not even redirect them.
+    let mut probe = cluster.client(0);
+    probe.set_timeout(Duration::from_millis(500));
+    while let Ok(reply) = probe.try_call(&["GET", &elsewhere]) {
+        assert!(reply.is_error_code("MOVED"), "{reply}");
+    }
+
+    let script = "return redis.call('INCR', ARGV[1])";
+    let requests: [(&[&[&str]], &str); 5] = [
+        (&[&["GET", &key]], "v"),
+        (&[&["KEYS", &key]], &key),
+        (&[&["EVAL", script, "0", &count]], "1"),
+        (&[&["MULTI"], &["INCR", &own], &["EXEC"]], "OK QUEUED 1"),
+        (&[&["RPUSH", &list, "job"], &["BLPOP", &list, "0"]], &format!("1 {list} job")),
+    ];
+    let clients = requests.map(|(commands, _)| {
+        let mut client = cluster.client(0);
+        commands.iter().for_each(|command| client.send(command).expect("the connection is open"));
+        client
+    });
+    let mut leaves = cluster.client(0);
+    assert!(leaves.call(&["CLIENT", "SETNAME", "leaves"]).is_ok());
+    leaves.send(&["SET", &gone, "v"]).expect("the connection is open");
+    leaves.disconnect();
+    cluster.wait_until("the master to notice that a client has left", TIMEOUT, || {
+        Some(cluster.ask(0, &["CLIENT", "LIST"]).text()).filter(|list| list.contains("name=leaves"))
+    });
+
+    (1..6).for_each(|node| cluster.resume(node));
+    for (mut client, (commands, expected)) in clients.into_iter().zip(requests) {
+        let replies: Vec<String> = commands.iter().map(|_| client.read().expect("a reply").flat()).collect();
+        assert_eq!(replies.join(" "), expected);
+    }
+    assert_eq!(cluster.ask(0, &["EXISTS", &gone]), Reply::Integer(0));
+}
+
+#[test]
 fn a_replica_serves_reads_after_readonly_and_redirects_without_it() {
     let cluster = CLUSTERS.lend();
     let (master, replica) = cluster.shards(0)[0];

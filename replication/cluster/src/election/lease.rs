@@ -1,6 +1,7 @@
 //! Decides whether this node may serve now. A master serves only while it has a lease. After a start, or
 //! after it was in a minority, a node serves only once its registry is as new as those of the voters.
-//! `cluster-require-full-coverage` is checked last.
+//! `cluster-require-full-coverage` is checked last. A node that has only just stopped serving holds requests
+//! instead of refusing them.
 //!
 //! A master has a lease while a majority of the voters has answered pings that it sent less than a lease time
 //! (`durations.rs`) ago by its own clock. A voter that knows of an election grants the old master no more
@@ -169,6 +170,8 @@ pub struct Lease {
     carried_until_ms: u64,
     /// Since when this node has been the master of slots, which needs a lease.
     needed_since_ms: Option<u64>,
+    /// When this node was last found serving; `None` after a start, and once it refuses requests.
+    served_ms: Option<u64>,
 }
 
 impl Lease {
@@ -229,8 +232,36 @@ impl Lease {
         failed.then_some(DownReason::SlotFailed)
     }
 
+    /// Whether this node holds requests instead of refusing them for the reason `down`. It serves none either
+    /// way. When this node or the voters stand still for less than the node timeout, no node has failed, and
+    /// the next pongs end the wait. Call this after each [`Self::down_reason`].
+    pub fn holds_requests(
+        &mut self,
+        detector: &Detector<'_>,
+        table: &NodeTable,
+        down: Option<DownReason>,
+    ) -> bool {
+        let Detector { me, registry, now_ms, timeout_ms } = *detector;
+        let Some(down) = down else {
+            if !registry.serves_slots(me) || now_ms < self.until_ms(detector, table) {
+                self.served_ms = Some(now_ms);
+            }
+            return false;
+        };
+        let is_being_replaced = registry.shard_of(me).is_some_and(|(_, shard_config)| {
+            shard_config.master == me && matches!(shard_config.pending, Some(Pending::Election { .. }))
+        });
+        let may_pass = matches!(down, DownReason::Minority | DownReason::CatchingUp | DownReason::NoLease)
+            && !is_being_replaced
+            && detector.may_have_majority(table);
+        // The extra quarter is for the pings and pongs after a pause of almost the node timeout.
+        let is_recent = |served_ms: &u64| now_ms - served_ms <= timeout_ms + timeout_ms / 4;
+        self.served_ms = self.served_ms.filter(|served_ms| may_pass && is_recent(served_ms));
+        self.served_ms.is_some()
+    }
+
     /// Whether this node has been the master of slots without a lease for as long as a lease lasts. Until
-    /// then commands wait, because the lease usually comes back after a moment in which this machine or the
+    /// then only reads wait, because the lease usually comes back after a moment in which this machine or the
     /// voters were busy.
     fn has_lapsed_for_long(&mut self, detector: &Detector<'_>, table: &NodeTable) -> bool {
         if !detector.registry.serves_slots(detector.me) {

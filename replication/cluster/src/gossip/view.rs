@@ -165,8 +165,10 @@ pub enum Owner<'a> {
 pub struct Routes {
     /// This node.
     pub me: NodeId,
-    /// Why this node serves nothing; `None` means `cluster_state:ok`.
+    /// Why this node refuses requests; `None` means `cluster_state:ok`.
     pub down: Option<DownReason>,
+    /// This node waits for the voters. Until they answer, or until `down` is set, it holds requests.
+    pub holds_requests: bool,
     /// The shards.
     pub shards: Vec<ShardRoute>,
     /// A handover to this node is under way. The old master may already know that it is done, and may have
@@ -219,11 +221,17 @@ impl Routes {
         }
         let pending = my_shard.and_then(|shard| registry.shards.get(&shard)?.pending);
         let taking_over = matches!(pending, Some(Pending::Handover { to, .. }) if to == me);
-        Self { me, down, shards, taking_over, served, slot_owner }
+        Self { me, down, holds_requests: false, shards, taking_over, served, slot_owner }
+    }
+
+    /// These routes for a node that holds requests: it serves no slot.
+    #[must_use]
+    pub fn holding_requests(self) -> Self {
+        Self { holds_requests: true, served: None, ..self }
     }
 
     /// Whether this node serves `slot` now, as its master. Every command asks this first. If not,
-    /// [`Self::owner`] and `down` say why.
+    /// [`Self::owner`], `down` and `holds_requests` say why.
     #[inline]
     pub fn serves(&self, slot: SlotId) -> bool {
         self.served == Some(self.slot_owner[slot.index()])

@@ -608,9 +608,9 @@ impl Cluster {
     fn refresh_view(&mut self, now_ms: u64, out: &mut Outputs) {
         let registry = self.registry.clone();
         let detector = detector(&registry, self, now_ms);
+        let is_behind = !self.start_is_recorded();
         let down = {
             let down = self.lease.down_reason(&detector, &self.table, self.settings.require_full_coverage);
-            let is_behind = !self.start_is_recorded();
             if is_behind {
                 // After a start of all nodes the voters grant nothing before their own starts are recorded.
                 self.lease.wait_anew();
@@ -625,6 +625,9 @@ impl Cluster {
                 down
             }
         };
+        let holds = self.lease.holds_requests(&detector, &self.table, down) && !is_behind;
+        self.routes_are_stale |= holds != self.view.routes.holds_requests;
+        let down = down.filter(|_| !holds);
         let serves = registry.serves_slots(self.me);
         let has_lease = serves && now_ms < self.lease_until_ms(now_ms);
         if core::mem::replace(&mut self.had_lease, has_lease) && serves && !has_lease && !self.is_resetting()
@@ -637,7 +640,8 @@ impl Cluster {
         }
         let table = &self.table;
         let routes = if core::mem::take(&mut self.routes_are_stale) {
-            Arc::new(Routes::new(self.me, &registry, |id| table.health(id), down))
+            let routes = Routes::new(self.me, &registry, |id| table.health(id), down);
+            Arc::new(if holds { routes.holding_requests() } else { routes })
         } else {
             self.view.routes.clone()
         };

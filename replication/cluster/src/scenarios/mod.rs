@@ -44,6 +44,8 @@ fn slot_of_master_1() -> holdfast_ids::SlotRange {
 mod creating;
 /// A master dies, or is cut off, and a replica takes over.
 mod elections;
+/// Nodes stand still, or are cut off: requests wait before they are refused.
+mod pauses;
 /// Which members may take over with `write-ack in-sync`, and what happens when none of them can be reached.
 mod in_sync_set;
 /// A node's directory is replaced by an older copy.

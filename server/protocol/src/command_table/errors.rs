@@ -83,8 +83,8 @@ pub enum CommandError {
     CrossSlot,
     /// A part of a partitioned sorted set cannot answer at the moment. The requesting node retries.
     TryAgain,
-    /// A script needs a slot that is in use, or is being handed over to another master. The request is rolled
-    /// back and run again, so no client sees this error.
+    /// A script needs a slot that is in use or is being handed over to another master, or the node holds
+    /// requests. The request is rolled back and run again, so no client sees this error.
     SlotClosed,
     /// The command exceeds a limit that Redis does not have. Holds the complete error text.
     OwnLimit(Cow<'static, str>),

@@ -204,6 +204,16 @@ fn a_node_that_cannot_rely_on_its_users_serves_no_data_but_can_be_looked_at() {
 }
 
 #[test]
+fn a_request_for_data_waits_when_the_lease_on_the_users_has_only_just_ended() {
+    let test = TestNode::cluster_with(&["--cluster-node-timeout", "60000"]);
+    let mut client = test.client();
+    play(&mut client, "ACL SETUSER app => OK");
+    client.session.login.set_in_doubt(true);
+    assert!(matches!(client.request_in_same_turn("GET k"), crate::request::Outcome::RetryAfter(_)));
+    assert!(matches!(client.request_in_same_turn("PING"), crate::request::Outcome::Done));
+}
+
+#[test]
 fn a_login_at_a_node_in_doubt_has_to_fit_the_users_that_come() {
     let test = TestNode::cluster_with(&["--cluster-node-timeout", "1000"]);
     let (_, mut before) = admin_and_app(&test, "+@all");

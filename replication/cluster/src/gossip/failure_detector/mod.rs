@@ -228,6 +228,12 @@ impl Detector<'_> {
         self.is_majority(self.voters_answering_within(table, self.timeout_ms / 2).count())
     }
 
+    /// Whether a majority of the voters may still answer, because this node does not suspect them.
+    pub fn may_have_majority(&self, table: &NodeTable) -> bool {
+        let voters = self.registry.voters.iter().filter_map(|voter| table.get(*voter));
+        self.is_majority(voters.filter(|peer| peer.suspected_ms.is_none()).count())
+    }
+
     fn is_majority(&self, other_voters: usize) -> bool {
         let mine = usize::from(self.registry.voters.contains(&self.me));
         !self.registry.voters.is_empty() && other_voters + mine >= self.registry.majority()

@@ -5,7 +5,6 @@ use std::vec::Vec;
 use holdfast_ids::{Incarnation, LogPoint, Lsn, SlotRange};
 
 use super::{Node, World};
-use crate::gossip::view::Owner;
 use crate::testing::{node_number, record};
 use crate::*;
 
@@ -142,6 +141,7 @@ impl World {
             || fenced
             || !has_lease
             || view.routes.down.is_some()
+            || view.routes.holds_requests
         {
             return false;
         }
@@ -191,7 +191,8 @@ impl World {
 
     /// Whether every running node considers the cluster fine.
     pub fn all_ok(&self) -> bool {
-        self.nodes.values().filter_map(|n| n.core.as_ref()).all(|c| c.view().routes.down.is_none())
+        let mut routes = self.nodes.values().filter_map(|n| Some(&n.core.as_ref()?.view().routes));
+        routes.all(|routes| routes.down.is_none() && !routes.holds_requests)
     }
 
     /// The running nodes that consider themselves master of `slot` and may serve it.
@@ -202,8 +203,7 @@ impl World {
             let is_fenced = node.role.is_some_and(|(_, epoch, _)| node.fence > epoch);
             self.now_ms < core.lease_until_ms(self.now_ms)
                 && !(node.frozen || node.paused_writes || is_fenced)
-                && routes.down.is_none()
-                && matches!(routes.owner(slot.first), Owner::Me(route) if !route.electing)
+                && routes.serves(slot.first)
         };
         self.nodes.values().filter(serves).map(|node| node_number(node.id)).collect()
     }
