@@ -9,6 +9,7 @@ use crate::admin::cluster::show;
 use crate::admin::info;
 use crate::health::report::HANGS_FIELD;
 use crate::node::Node;
+use crate::node::service_state::WorkerBeats;
 use crate::platform;
 
 /// INFO counts as hanging after this time. That is below the 5 s scrape timeout of the shipped Prometheus
@@ -50,12 +51,16 @@ impl Own {
     }
 
     /// The text of INFO and CLUSTER INFO. While INFO hangs, it is replaced by one field that reports the
-    /// hang.
+    /// hang. Another field says when a worker is busy.
     pub async fn text(&self, node: &Arc<Node>) -> String {
         let asked = node.clone();
         let info = self.read(move || info::without_locks(&asked)).await;
         let of_cluster = node.cluster.as_ref().map(|cluster| show::info(&cluster.view(), cluster));
-        info.unwrap_or_else(|| format!("{HANGS_FIELD}:1\r\n")) + &of_cluster.unwrap_or_default()
+        let mut text = info.unwrap_or_else(|| format!("{HANGS_FIELD}:1\r\n"));
+        if node.service.worker_beats.is_any_busy(platform::monotonic_ms()) {
+            text += &format!("{}:1\r\n", WorkerBeats::BUSY_FIELD);
+        }
+        text + &of_cluster.unwrap_or_default()
     }
 }
 

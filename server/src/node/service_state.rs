@@ -53,6 +53,8 @@ pub struct ServiceState {
     pub job_holds: AtomicUsize,
     /// The last attempt to open the port has failed. Another program may have taken it while it was closed.
     pub cannot_listen: AtomicBool,
+    /// Whether a worker is too busy to serve its links.
+    pub worker_beats: WorkerBeats,
 }
 
 impl ServiceState {
@@ -73,7 +75,37 @@ impl Default for ServiceState {
             workers_with_messages: AtomicUsize::new(0),
             job_holds: AtomicUsize::new(0),
             cannot_listen: AtomicBool::new(false),
+            worker_beats: WorkerBeats::default(),
         }
+    }
+}
+
+/// When each worker last ran its tasks, in ms on the monotonic clock. A worker that runs one long command, or
+/// waits for that command's slots, sends nothing on its links. Other members must not take them for dead.
+#[derive(Default)]
+pub struct WorkerBeats(Mutex<Vec<u64>>);
+
+impl WorkerBeats {
+    /// Time between two beats of a worker.
+    pub const PERIOD_MS: u64 = 500;
+    /// The field that a node's stats have while [`Self::is_any_busy`] is true.
+    pub const BUSY_FIELD: &str = "worker_is_busy";
+
+    /// Adds a worker, and returns its number.
+    pub fn add(&self, now_ms: u64) -> usize {
+        let mut beats = self.0.lock();
+        beats.push(now_ms);
+        beats.len() - 1
+    }
+
+    /// Records that this worker runs its tasks.
+    pub fn beat(&self, worker: usize, now_ms: u64) {
+        self.0.lock()[worker] = now_ms;
+    }
+
+    /// Whether a worker has missed its last beats.
+    pub fn is_any_busy(&self, now_ms: u64) -> bool {
+        self.0.lock().iter().any(|beat_ms| now_ms > beat_ms + 3 * Self::PERIOD_MS)
     }
 }
 
@@ -182,6 +214,17 @@ impl Arrivals {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_is_busy_only_while_one_of_its_workers_misses_its_beats() {
+        let beats = WorkerBeats::default();
+        let [first, second] = [beats.add(0), beats.add(0)];
+        assert!(!beats.is_any_busy(1000));
+        beats.beat(first, 2000);
+        assert!(beats.is_any_busy(2000));
+        beats.beat(second, 2000);
+        assert!(!beats.is_any_busy(2000), "a dead link would be kept");
+    }
 
     #[test]
     fn a_subscriber_that_has_left_is_counted_once_and_only_for_its_epoch() {

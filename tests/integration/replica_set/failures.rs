@@ -81,6 +81,19 @@ fn no_acknowledged_write_is_lost_and_none_runs_twice_when_the_master_dies_or_fal
 }
 
 #[test]
+fn forwarded_clients_stay_connected_while_the_master_is_busy_for_longer_than_a_link_may_be_silent() {
+    // A sleeping worker counts as hanging, so the master would hand over if a replica could lead.
+    let options = ["--cluster-node-timeout", "4000", "--cluster-replica-no-failover", "yes"];
+    let set = ReplicaSet::formed(SUITE, "busy", &options);
+    let (mut busy, mut blocked) = (set.service_client(1), set.service_client(2));
+    send(&mut blocked, "BRPOP jobs 0");
+    wait_for_blocked(&set, 0, 1);
+    busy.set_timeout(TIMEOUT);
+    dialogue(&mut busy, &[("DEBUG SLEEP 11", "OK"), ("LPUSH jobs one", "1")]);
+    assert_eq!(blocked.read().expect("the connection is open").flat(), "jobs one");
+}
+
+#[test]
 fn a_member_without_a_majority_names_the_recovery() {
     let mut set = ReplicaSet::formed(SUITE, "no-majority", &[]);
     (0..2).for_each(|index| set.kill9(index));

@@ -46,8 +46,8 @@ pub enum FrameKind {
     /// Commands that one node's server asks another's to run, and their replies: each frame has requests in
     /// the Redis protocol, or the replies to all requests of one frame.
     Commands,
-    /// A node's stats, for another node's dashboard. Each frame from the dialer is a request, and is answered
-    /// with the text of INFO and CLUSTER INFO.
+    /// A node's stats, for another node's dashboard, or for a member whose link to it is silent. Each frame
+    /// from the dialer is a request, and is answered with the text of INFO and CLUSTER INFO.
     NodeStats,
     /// The connections of clients that a member of a replica set forwards to the master.
     Clients,

@@ -1,38 +1,39 @@
 //! Reads and writes a link that forwards clients. Both members do that in the same way.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::pin::pin;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use holdfast_ids::NodeId;
 use holdfast_net::links::connect::{BusConnection, BusReader, BusWriter};
+use holdfast_net::wire::frame::FrameKind;
 
 use crate::client::forwarding::channel::{Channel, Last, Outbox};
 use crate::client::forwarding::messages::{Kind, Message};
+use crate::health::node_line::parse_fields;
 use crate::node::Node;
+use crate::node::service_state::WorkerBeats;
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
 
 /// Time between two messages of [`Kind::Alive`].
 const ALIVE_PERIOD_MS: u64 = 500;
-/// A link with clients is closed after `cluster-node-timeout` plus this many ms without input. A script may
-/// keep the other side's worker busy for that long.
-const BUSY_MS_MAX: u64 = 5000;
+/// A link with clients is closed after `cluster-node-timeout` plus this many ms without input, unless a
+/// worker of the other member is busy.
+const SILENT_MS_MAX: u64 = 5000;
+/// A member is asked whether it is busy when its link has been silent for this long, and at this interval.
+const ASK_AFTER_MS: u64 = 1500;
 
 /// The channels of a link, and their pending output.
 #[derive(Default)]
 pub(super) struct Link {
     pub outbox: Rc<Outbox>,
     pub channels: RefCell<BTreeMap<u64, Rc<Channel>>>,
-}
-
-/// Tracks how long a link with clients has received nothing.
-#[derive(Default)]
-struct Silence {
-    received_bytes: u64,
-    lasted_ms: u64,
+    /// How long the link has had clients and received nothing, since the other member was last busy.
+    silent_ms: Cell<u64>,
 }
 
 impl Link {
@@ -49,6 +50,7 @@ impl Link {
             why = self.write(writer) => why,
             why = self.read(node, reader, on_message) => why,
             () = falls_silent(node, peer) => "it does not answer".to_owned(),
+            never = self.allow_for_busy_workers(node, peer) => match never {},
         };
         self.channels.borrow().values().for_each(|channel| channel.on_last(Last::Close));
         why
@@ -76,18 +78,31 @@ impl Link {
 
     /// Sends `Alive`; call once per period. `false`: the link is dead, although its member may still answer
     /// on other links. That happens when a firewall forgets a connection, and TCP takes minutes to notice.
-    fn keep_alive(&self, node: &Node, silence: &mut Silence, received_bytes: u64) -> bool {
-        if received_bytes > silence.received_bytes {
-            *silence = Silence { received_bytes, lasted_ms: 0 };
+    fn keep_alive(&self, node: &Node, has_received: bool) -> bool {
+        if has_received {
+            self.silent_ms.set(0);
         }
         if self.channels.borrow().is_empty() {
             return true;
         }
         self.outbox.put(Message { kind: Kind::Alive, channel: 0, body: &[] });
         // Count periods, not elapsed time, so that a stall of this worker counts as only one period.
-        silence.lasted_ms += ALIVE_PERIOD_MS;
-        silence.lasted_ms <= node.config.snapshot().cluster_node_timeout + BUSY_MS_MAX
+        self.silent_ms.set(self.silent_ms.get() + ALIVE_PERIOD_MS);
+        self.silent_ms.get() <= node.config.snapshot().cluster_node_timeout + SILENT_MS_MAX
             || sabotage::is_on(Switch::SilentLinkKept)
+    }
+
+    /// Keeps a silent link for as long as a worker of `member` is busy. Such a worker sends no `Alive`.
+    async fn allow_for_busy_workers(&self, node: &Node, member: NodeId) -> Infallible {
+        loop {
+            platform::sleep_ms(ASK_AFTER_MS).await;
+            if self.silent_ms.get() >= ASK_AFTER_MS
+                && !self.channels.borrow().is_empty()
+                && platform::within_ms(SILENT_MS_MAX, is_busy(node, member)).await == Some(Some(true))
+            {
+                self.silent_ms.set(0);
+            }
+        }
     }
 
     async fn read(
@@ -97,16 +112,17 @@ impl Link {
         mut on_message: impl FnMut(Message<'_>, &Bytes) -> Result<(), String>,
     ) -> String {
         let mut period = pin!(platform::sleep_ms(ALIVE_PERIOD_MS));
-        let mut silence = Silence::default();
+        let mut received_bytes = 0;
         loop {
             let next = tokio::select! {
                 biased;
                 () = &mut period => {
                     period.set(platform::sleep_ms(ALIVE_PERIOD_MS));
-                    if self.keep_alive(node, &mut silence, reader.received_bytes()) {
+                    let before = std::mem::replace(&mut received_bytes, reader.received_bytes());
+                    if self.keep_alive(node, received_bytes > before) {
                         continue;
                     }
-                    return format!("nothing has come on the link for {} ms", silence.lasted_ms);
+                    return format!("nothing has come on the link for {} ms", self.silent_ms.get());
                 }
                 next = reader.next() => next,
             };
@@ -138,6 +154,14 @@ impl Link {
             }
         }
     }
+}
+
+/// Asks `member` whether one of its workers is busy. Its bus answers, so no command can delay the answer.
+async fn is_busy(node: &Node, member: NodeId) -> Option<bool> {
+    let mut connection = node.replica_set()?.dial_server(member, FrameKind::NodeStats).await.ok()?;
+    connection.writer.send(b"?").await.ok()?;
+    let stats = connection.reader.next().await.ok()??;
+    Some(parse_fields(&String::from_utf8_lossy(&stats)).contains_key(WorkerBeats::BUSY_FIELD))
 }
 
 /// Returns when the member stops answering. First waits until it counts as answering, because a member that

@@ -17,6 +17,7 @@ use crate::client::forwarding::channel::{Channel, Last};
 use crate::client::forwarding::messages::Kind;
 use crate::net::worker::Worker;
 use crate::node::Node;
+use crate::node::service_state::WorkerBeats;
 use crate::platform;
 
 /// Pause after a dial that has failed.
@@ -58,6 +59,9 @@ impl Links {
         let links = Rc::new(Self { node, by_member: RefCell::default(), channels_opened: Cell::new(0) });
         if worker.node.config.snapshot().service_port != 0 {
             tokio::task::spawn_local(links.clone().dial_successors());
+        }
+        if worker.node.replica_set().is_some() {
+            tokio::task::spawn_local(beat(worker.node.clone()));
         }
         links
     }
@@ -138,5 +142,15 @@ impl Links {
             let lasted_ms = platform::monotonic_ms() - began_ms;
             tracing::warn!(%member, why, clients, lasted_ms, "the link to the master has ended: its clients are disconnected");
         }
+    }
+}
+
+/// Shows that this worker runs its tasks, and so serves its links.
+async fn beat(node: Arc<Node>) {
+    let beats = &node.service.worker_beats;
+    let worker = beats.add(platform::monotonic_ms());
+    loop {
+        platform::sleep_ms(WorkerBeats::PERIOD_MS).await;
+        beats.beat(worker, platform::monotonic_ms());
     }
 }
