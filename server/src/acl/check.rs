@@ -9,6 +9,7 @@ use holdfast_protocol::command_table::{Category, CommandId, CommandSpec, Flag, r
 use holdfast_protocol::resp::Arguments;
 use holdfast_storage::number::parse_i64;
 
+use super::reach::{ALL_KEYS, READ_KEYS, Reach};
 use super::selector::{Access, Selector};
 use super::user::User;
 
@@ -33,6 +34,8 @@ pub enum Denial {
     Database(Option<i64>),
     /// The command with this name.
     Command(&'static str),
+    /// This ACL rule, which a command needs because it reaches beyond its key arguments.
+    Rule(&'static str),
     /// The key among the arguments at this index.
     Key(usize),
     /// Permission to read all keys, which this option of SORT needs.
@@ -128,6 +131,13 @@ fn access_of(flags: &[KeyFlag]) -> Access {
 #[inline(never)]
 fn check_operands(selector: &Selector, subject: &Subject<'_>) -> Result<(), Denial> {
     let Subject { id, spec, args, .. } = *subject;
+    let needs = Reach::of(spec, args).map_or(&[][..], |reach| reach.needs);
+    if !needs.is_empty() && !selector.has_all_databases() {
+        return Err(Denial::Database(None));
+    }
+    if let Some(rule) = needs.iter().find(|rule| !has_rule(selector, rule)) {
+        return Err(Denial::Rule(rule));
+    }
     if keys::has_keys(spec) && !selector.has_all_keys(Access::BOTH) {
         let mut uses: Vec<(usize, Access)> = keys::of_command(args)
             .unwrap_or_default()
@@ -150,24 +160,7 @@ fn check_operands(selector: &Selector, subject: &Subject<'_>) -> Result<(), Deni
         CommandId::Sort | CommandId::SortRo if !selector.has_all_keys(Access::READ) => {
             return check_sort(args);
         }
-        // HF.ZPARTS can read the members of any partitioned sorted set.
-        CommandId::HfZparts if !selector.has_all_keys(Access::READ) => {
-            return Err(Denial::Command(spec.name));
-        }
-        // BACKUP reads all keys, and TOKENS changes the fencing tokens of all locks.
-        CommandId::HfArchive
-            if args.iter().any(|word| {
-                word.eq_ignore_ascii_case(b"BACKUP") && !selector.has_all_keys(Access::READ)
-                    || word.eq_ignore_ascii_case(b"TOKENS") && !selector.has_all_keys(Access::BOTH)
-            }) =>
-        {
-            return Err(Denial::Command(spec.name));
-        }
-        // HF.ZRESTORE can attach a key to any partitioned sorted set. HF.ZPARTITION ALIAS (next arm) attaches
-        // it to the set that it names.
-        CommandId::HfZrestore if !selector.has_all_keys(Access::BOTH) => {
-            return Err(Denial::Command(spec.name));
-        }
+        // HF.ZPARTITION ALIAS attaches its key to the set that it names.
         CommandId::HfZpartition
             if args.get(3).is_some_and(|name| !selector.allows_key(name, Access::BOTH)) =>
         {
@@ -178,6 +171,19 @@ fn check_operands(selector: &Selector, subject: &Subject<'_>) -> Result<(), Deni
     };
     let is_refused = |index: &usize| !selector.allows_channel(args[*index], id == CommandId::Psubscribe);
     channels.into_iter().find(is_refused).map_or(Ok(()), |index| Err(Denial::Channel(index)))
+}
+
+/// Whether the selector allows what this rule of a [`Reach`] allows: all keys, or `+command|subcommand`.
+fn has_rule(selector: &Selector, rule: &str) -> bool {
+    match rule {
+        READ_KEYS => selector.has_all_keys(Access::READ),
+        ALL_KEYS => selector.has_all_keys(Access::BOTH),
+        _ => {
+            let words = Vec::from_iter(rule[1..].split('|').map(str::as_bytes));
+            CommandId::lookup(words[0])
+                .is_some_and(|id| selector.allows_command(id, id.spec_for(&words), None))
+        }
+    }
 }
 
 /// Refuses SORT with a BY or GET pattern, because such a pattern can name any key.
@@ -212,15 +218,8 @@ fn check_databases(selector: &Selector, subject: &Subject<'_>) -> Result<(), Den
         }
         _ => Vec::new(),
     };
-    let of_all = [
-        "flushall",
-        "hf.zparts|",
-        "hf.zrestore",
-        "cluster|flushslot",
-        "cluster|migrateslots",
-        "cluster|cancelslotmigrations",
-    ];
-    if of_all.iter().any(|name| spec.name.starts_with(name)) {
+    let of_all = ["flushall", "cluster|flushslot", "cluster|migrateslots", "cluster|cancelslotmigrations"];
+    if of_all.contains(&spec.name) {
         return Err(Denial::Database(None));
     }
     let own = (uses_data(spec) && id != CommandId::Swapdb).then_some(i64::from(database.0));

@@ -5,6 +5,8 @@
 mod selector;
 /// A user: passwords and selectors.
 mod user;
+/// What holdfast's own commands reach besides their key arguments.
+mod reach;
 /// Whether a user may run a command.
 mod check;
 /// FORMAT: users as lines of text, in files and in the log.
@@ -15,6 +17,7 @@ mod table;
 pub(crate) mod denials;
 
 pub use check::{Denial, Subject, uses_data};
+pub use reach::{Audit, Reach};
 pub use selector::Selector;
 pub use table::{UserTable, Users};
 pub use user::{DEFAULT, User, hash_of};

@@ -6,13 +6,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use holdfast_archive::contents::epoch_before;
 use holdfast_commands::context::CommandResult;
 use holdfast_ids::SlotId;
-use holdfast_protocol::command_table::CommandId;
 use holdfast_protocol::command_table::arguments::{integer, is};
 use holdfast_protocol::command_table::errors::CommandError;
 
 use super::context::{Next, NodeContext, encoded};
 use crate::archive::upload::{self, PERIOD_MS};
-use crate::client::audit::AuditedCommand;
 use crate::node::Node;
 use crate::platform;
 
@@ -25,8 +23,6 @@ pub fn archive(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             context.node.archive.is_asked.store(true, Relaxed);
         }
         [word] if is(word, "REPAIR") => {
-            let spec = CommandId::HfArchive.spec();
-            AuditedCommand::new(spec, context.call.arguments, &context.session.info).log_done();
             context.node.archive.repairs.fetch_add(1, Relaxed);
             position(context);
         }
@@ -82,8 +78,6 @@ fn backup(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         none => {
             let begun = upload::begin_backup(context.node.clone())
                 .map_err(|why| CommandError::Text(format!("ERR {why}").into()))?;
-            let spec = CommandId::HfArchive.spec();
-            AuditedCommand::new(spec, context.call.arguments, &context.session.info).log_done();
             none.insert(Arc::new(begun.into())).clone()
         }
     };

@@ -111,7 +111,7 @@ impl<'c> Call<'c> {
         let mut audited = None;
         match self.handler.uses_declared_keys() {
             true => self.expire_keys(node, context.data),
-            false => audited = AuditedCommand::of(self.spec, self.args, &session.info),
+            false => audited = self.audited(session),
         }
         let here = match self.handler {
             // Nearly all requests.
@@ -123,7 +123,11 @@ impl<'c> Call<'c> {
             handler => Some(call_any_handler(node, session, handler, context, within)),
         };
         let result = match here {
-            None | Some(Err(CommandError::Partitioned)) => elsewhere(session, context),
+            None | Some(Err(CommandError::Partitioned)) => {
+                // HF.ZRESTORE is audited although it has a key.
+                audited = audited.or_else(|| self.audited(session));
+                elsewhere(session, context)
+            }
             Some(result) => result,
         };
         if session.tracking_mode.is_some() && self.spec.has(Flag::Readonly) {
@@ -138,8 +142,31 @@ impl<'c> Call<'c> {
         };
         match audited {
             None => result,
-            Some(command) => log_outcome(command, result),
+            Some(command) => self.audit(session, command, result),
         }
+    }
+
+    /// Its line for the audit log, if it gets one.
+    #[inline]
+    pub fn audited(&self, session: &Session) -> Option<Box<AuditedCommand>> {
+        AuditedCommand::of(self.spec, self.args, &session.info, &session.audited_streams)
+    }
+
+    /// Logs the outcome. Failures in a stream are left out, because its sender repeats them without end.
+    #[cold]
+    fn audit(
+        &self,
+        session: &mut Session,
+        command: Box<AuditedCommand>,
+        result: CommandResult<Next>,
+    ) -> CommandResult<Next> {
+        if !command.is_stream {
+            return log_outcome(command, result);
+        }
+        result.inspect(|_| {
+            session.audited_streams.push(self.spec.name);
+            command.log_done();
+        })
     }
 
     /// Completes the reply of a command within a transaction or a script, where nothing waits: a blocking

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::clients::ClientInfo;
 use super::command_log;
-use crate::acl::User;
+use crate::acl::{Audit, Reach, User};
 use crate::config::secrets;
 use crate::logging::AUDIT;
 
@@ -37,13 +37,20 @@ pub struct AuditedCommand {
     command: String,
     /// An argument was redacted. The command's error text might quote that argument.
     has_password: bool,
+    /// It is one of a steady stream of such commands.
+    pub is_stream: bool,
 }
 
 impl AuditedCommand {
-    /// `None` unless the command's row says that it is logged.
+    /// `None` unless the command is logged. `streams` names the commands whose streams are logged already.
     #[inline]
-    pub fn of(spec: &CommandSpec, arguments: Arguments<'_>, client: &ClientInfo) -> Option<Box<Self>> {
-        is_logged(spec, arguments).then(|| Self::new(spec, arguments, client))
+    pub fn of(
+        spec: &CommandSpec,
+        arguments: Arguments<'_>,
+        client: &ClientInfo,
+        streams: &[&str],
+    ) -> Option<Box<Self>> {
+        is_logged(spec, arguments, streams).then(|| Self::new(spec, arguments, client))
     }
 
     /// For a command that decides itself when it is logged.
@@ -62,6 +69,7 @@ impl AuditedCommand {
             name: String::from_utf8_lossy(&client.name.lock()).chars().take(128).collect(),
             command: args.iter().map(shown).collect::<Vec<_>>().join(" "),
             has_password: args.iter().any(|word| word == secrets::REDACTED),
+            is_stream: matches!(Reach::of(spec, arguments), Some(Reach { audit: Audit::Stream(_), .. })),
         });
         // Log DEBUG before it runs, because it may end the process or block its worker.
         if spec.name == "debug" {
@@ -102,7 +110,14 @@ impl AuditedCommand {
     }
 }
 
-fn is_logged(spec: &CommandSpec, arguments: Arguments<'_>) -> bool {
+fn is_logged(spec: &CommandSpec, arguments: Arguments<'_>, streams: &[&str]) -> bool {
+    if let Some(reach) = Reach::of(spec, arguments) {
+        return match reach.audit {
+            Audit::No => false,
+            Audit::Each(_) => true,
+            Audit::Stream(_) => !streams.contains(&spec.name),
+        };
+    }
     let has = |index: usize, word: &str| arguments.get(index).is_some_and(|found| is(found, word));
     spec.has(Flag::Audited)
         && match spec.name {
@@ -113,6 +128,11 @@ fn is_logged(spec: &CommandSpec, arguments: Arguments<'_>) -> bool {
 }
 
 fn logged_args(spec: &CommandSpec, arguments: Arguments<'_>) -> Vec<Vec<u8>> {
+    if let Some(Reach { audit: Audit::Each(shown) | Audit::Stream(shown), .. }) = Reach::of(spec, arguments)
+        && shown < arguments.len()
+    {
+        return command_log::shorten(&[&arguments[..shown], &[secrets::REDACTED]].concat());
+    }
     if spec.name == "debug" {
         // Log only the command and subcommand, because further arguments may be keys.
         return command_log::shorten(&arguments[..arguments.len().min(2)]);
@@ -208,7 +228,7 @@ mod tests {
         let is_logged = |request: &str| {
             let words: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
             let (_, spec) = resolve(&words).expect("a command");
-            super::is_logged(spec, &words)
+            super::is_logged(spec, &words, &[])
         };
         for request in ["flushall", "config SET maxmemory 1", "cluster failover", "DEBUG panic"] {
             assert!(is_logged(request), "{request}");

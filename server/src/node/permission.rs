@@ -2,12 +2,11 @@
 //! ACL LOG.
 
 use holdfast_cluster::gossip::view::DownReason;
-use holdfast_protocol::command_table::arguments::is;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_protocol::command_table::{Category, CommandId, Flag};
 
 use crate::acl::denials::{Refused, cut};
-use crate::acl::{DEFAULT, Denial, Subject, hash_of, uses_data};
+use crate::acl::{DEFAULT, Denial, Reach, Subject, hash_of, uses_data};
 use crate::client::client_line::{CallingClient, describe};
 use crate::client::session::{Proof, Session};
 use crate::node::Node;
@@ -97,7 +96,7 @@ fn may_run_in_doubt(node: &Node, session: &Session, Subject { id, spec, args, ..
     } else if uses_data(spec) || spec.is_in(Category::Scripting) || *id == CommandId::Exec {
         spec.has(Flag::Readonly) && node.config.snapshot().cluster_allow_reads_when_down
     } else if matches!(id, CommandId::Sync | CommandId::Psync)
-        || *id == CommandId::HfArchive && args.get(1).is_some_and(|word| is(word, "BACKUP"))
+        || Reach::of(spec, args).is_some_and(Reach::is_copy)
     {
         // Refused, because these commands copy all data.
         false
@@ -113,6 +112,12 @@ pub fn explain(user: &str, subject: &Subject<'_>, denial: Denial) -> String {
     let object = String::from_utf8_lossy(&object_of(subject, denial)).into_owned();
     match denial {
         Denial::Command(name) => format!("User {user} has no permissions to run the '{name}' command"),
+        Denial::Rule(rule) => {
+            let name = subject.spec.name;
+            format!(
+                "User {user} needs the ACL rule {rule} to run the '{name}' command, which reaches all data"
+            )
+        }
         Denial::Key(_) => format!("User {user} has no permissions to access the '{object}' key"),
         Denial::Channel(_) => format!("User {user} has no permissions to access the '{object}' channel"),
         Denial::Database(Some(number)) => {
@@ -130,7 +135,7 @@ fn object_of(subject: &Subject<'_>, denial: Denial) -> Vec<u8> {
         Denial::Key(index) | Denial::Channel(index) => cut(subject.args[index]),
         Denial::Command(name) => name.into(),
         Denial::Database(Some(number)) => number.to_string().into(),
-        Denial::Database(None) | Denial::SortOption(_) => subject.spec.name.into(),
+        Denial::Database(None) | Denial::Rule(_) | Denial::SortOption(_) => subject.spec.name.into(),
     }
 }
 
@@ -145,7 +150,7 @@ fn refuse(
     let (user, stats) = (&session.login.user.name, &node.stats);
     let explained = explain(user, subject, denial);
     let (reason, counter, why) = match denial {
-        Denial::Command(_) => ("command", &stats.denied_commands, explained.as_str()),
+        Denial::Command(_) | Denial::Rule(_) => ("command", &stats.denied_commands, explained.as_str()),
         Denial::Key(_) => ("key", &stats.denied_keys, "No permissions to access a key"),
         Denial::SortOption(_) => ("key", &stats.denied_keys, explained.as_str()),
         Denial::Channel(_) => ("channel", &stats.denied_channels, "No permissions to access a channel"),

@@ -387,6 +387,9 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
                     database.0
                 )));
             }
+            if let Some(command) = call.audited(session) {
+                command.log_done();
+            }
             if matches!(call.id, CommandId::Flushall | CommandId::Flushdb) {
                 node.tracking.on_flush();
             }

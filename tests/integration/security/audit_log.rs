@@ -45,6 +45,33 @@ fn granted_permissions_and_outcomes_are_logged_and_passwords_are_not() {
 }
 
 #[test]
+fn the_commands_of_the_tools_are_logged_without_data_and_a_stream_only_once() {
+    let node = Node::temporary(BINARY, &["--user", "other on nopass ~* +@all"]);
+    let mut client = node.client();
+    for (command, shown) in [
+        ("HF.ARCHIVE TOKENS 5", Some("TOKENS 5")),
+        ("HF.ARCHIVE POSITION", None),
+        ("HF.STANDBY CHANGE hunter2 hunter2 hunter2", Some("CHANGE (redacted)")),
+        ("HF.ZRESTORE board ACCEPTLOSS", Some("board ACCEPTLOSS")),
+        ("HF.IMPORT APPLY run 0 x a 3 SET k hunter2", None),
+        ("HF.IMPORT BEGIN run there", Some("BEGIN run there")),
+        ("HF.IMPORT APPLY run 0  a 3 SET k hunter2", Some("APPLY (redacted)")),
+        ("HF.IMPORT APPLY run 0 a b 3 SET k hunter2", None),
+        ("HF.IMPORT APPLY run 0 b c 1 FLUSHALL", Some("FLUSHALL")),
+        ("AUTH other x", None),
+        ("HF.IMPORT APPLY run 0 c d 3 SET k hunter2", Some("user=other")),
+    ] {
+        let before = node.log().len();
+        let reply = client.call(&Vec::from_iter(command.split(' ')));
+        let log = node.log().split_off(before);
+        let line = log.lines().find(|line| line.contains("an administrative command"));
+        let is_right = shown.map_or(line.is_none(), |shown| line.is_some_and(|line| line.contains(shown)));
+        assert!(is_right, "{command} => {reply}: {log}");
+    }
+    assert!(!node.log().contains("hunter2"), "{}", node.log());
+}
+
+#[test]
 fn refusals_are_logged_and_cannot_fill_the_log() {
     let options = ["--requirepass", "right", "--user", "app on >pw +get ~app:*"];
     let node = Node::temporary(BINARY, &options);

@@ -191,6 +191,29 @@ fn a_standby_keeps_its_password_and_says_when_its_memory_is_full() {
 }
 
 #[test]
+fn the_user_of_the_manual_can_follow_and_switch_and_is_audited() {
+    let ((source, from), (standby, to)) = (lone_node("user-source", &[]), lone_node("user-standby", &[]));
+    let rules =
+        include_str!("../../../docs/standby.md").lines().find_map(|line| line.split_once("'>secret'"));
+    let user = format!("ACL SETUSER standby on nopass{}", rules.unwrap().1.replace('\'', ""));
+    source.client().run_all(&[&user, "SET k hunter2"]);
+    standby.client().run_all(&[&user]);
+    let library = "#!lua name=shop\nredis.register_function('one', function() return 1 end)";
+    assert_eq!(source.client().call(&["FUNCTION", "LOAD", library]).text(), "shop");
+    let service = Service::follow(&from, &to, &["--from-user", "standby", "--user", "standby"]);
+    service.wait_until_caught_up(&to);
+    wait_for("the function", TIMEOUT, || {
+        Some(standby.say("FCALL_RO one 0")).filter(|it| it.contains("not found"))
+    });
+    tool(&format!("standby switch --max-pause 20s --user standby --to {to}")).unwrap();
+    assert_eq!(standby.say("GETDEL k"), "hunter2");
+    assert!(!service.screen().contains("NOPERM"), "{}", service.screen());
+    assert_has(&source.log(), &["HF.STANDBY READ", "HF.STANDBY COPY", "HF.STANDBY CHANGE"]);
+    assert_has(&standby.log(), &["HF.STANDBY APPLY", "HF.STANDBY FUNCTIONS", "HF.STANDBY CHANGE"]);
+    assert!(!standby.log().contains("hunter2"), "{}", standby.log());
+}
+
+#[test]
 fn a_batch_is_whole_and_in_order_and_comes_from_one_service() {
     let ((_source, from), (standby, to)) = (lone_node("batch-source", &[]), lone_node("batch-standby", &[]));
     Service::follow(&from, &to, &[]).wait_until_caught_up(&to);

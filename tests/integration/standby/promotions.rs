@@ -100,7 +100,7 @@ fn the_region_is_lost_the_application_runs_in_the_other_and_goes_back() {
 fn an_incomplete_copy_is_opened_only_when_that_is_asked_for_and_a_living_source_is_fenced() {
     let ((source, from), (standby, to)) =
         (lone_node("partial-source", &[]), lone_node("partial-standby", &[]));
-    source.client().run_all(&["SET k v", "ACL SETUSER blind on nopass +@all -hf.standby|copy"]);
+    source.client().run_all(&["SET k v", "ACL SETUSER blind on nopass ~* +@all -hf.standby|copy"]);
     let service = Service::follow(&from, &to, &["--from-user", "blind"]);
     service.wait_for("NOPERM");
     assert_has(

@@ -75,7 +75,7 @@ fn begin(node: &Arc<Node>, session: &mut Session, arguments: &[Box<[u8]>], rng: 
     let reply = ReplyWriter::new(&mut bytes, protocol);
     let mut call = DataContext { arguments: &args, data: &mut data, reply, rng, databases };
     let mut result = cluster(&mut NodeContext { call: &mut call, node, session, in_transaction: true });
-    if let Some(command) = AuditedCommand::of(CommandId::Cluster.spec_for(&args), &args, &session.info) {
+    if let Some(command) = AuditedCommand::of(CommandId::Cluster.spec_for(&args), &args, &session.info, &[]) {
         result = log_outcome(command, result);
     }
     match result {

@@ -111,6 +111,7 @@ impl Session {
     /// Logs the client in as `user` from `table`. `on_trial` holds its credential for a later check if this
     /// node's users may be stale.
     pub fn log_in(&mut self, table: &UserTable, user: &Arc<User>, on_trial: Option<Proof>) {
+        self.audited_streams.clear();
         self.set_login(Login { on_trial, ..Login::of(user.clone(), table.version, true) });
     }
 

@@ -229,8 +229,8 @@ pub struct Session {
     pub writer: Grant,
     /// The objects of the backup that it makes (HF.ARCHIVE BACKUP).
     pub backup: Option<Arc<Mutex<Receiver<BackupObject>>>>,
-    /// It has read data with HF.STANDBY.
-    pub is_standby: bool,
+    /// The commands that this user sends in a steady stream, and that the audit log has once already.
+    pub audited_streams: Vec<&'static str>,
     /// The images that are made for it (HF.STANDBY COPY), and the log's era when that began.
     pub slot_copy: Option<(u64, Arc<Mutex<Receiver<Copied>>>)>,
 }
@@ -263,7 +263,7 @@ impl Session {
             psync_replica: Wishes::default(),
             writer: Grant::default(),
             backup: None,
-            is_standby: false,
+            audited_streams: Vec::new(),
             slot_copy: None,
         }
     }

@@ -12,14 +12,12 @@ mod target;
 use std::sync::Arc;
 
 use holdfast_commands::context::DataContext;
-use holdfast_protocol::command_table::CommandId;
 use holdfast_protocol::command_table::arguments::{integer, is};
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_protocol::help;
 
 use self::state::{decoded, reply_with};
 use crate::admin::context::Next;
-use crate::client::audit::AuditedCommand;
 use crate::client::session::Session;
 use crate::node::Node;
 
@@ -30,12 +28,6 @@ pub fn command(
     context: &mut DataContext<'_, '_>,
 ) -> CommandResult<Next> {
     let arguments = context.arguments;
-    // These give a client all data. They come many times a second, so a connection is logged once.
-    if (is(arguments[1], "READ") || is(arguments[1], "COPY"))
-        && !std::mem::replace(&mut session.is_standby, true)
-    {
-        AuditedCommand::new(CommandId::HfStandby.spec(), &arguments[..2], &session.info).log_done();
-    }
     match (&arguments[1].to_ascii_lowercase()[..], &arguments[2..]) {
         (b"help", []) => help::reply(&mut context.reply, arguments),
         (b"state", []) => reply_with(&mut context.reply, &state::look(node, context.data, false)?),
