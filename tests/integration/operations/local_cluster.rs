@@ -1,7 +1,7 @@
 //! `holdfast up`, `status` and `down`, run as the real tool.
 
 use std::fs::File;
-use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::process::Command;
 
@@ -10,10 +10,11 @@ use holdfast_harness::cluster::text_of;
 use holdfast_harness::cluster_view::{complaint, info};
 use holdfast_harness::local_cluster::LocalCluster;
 use holdfast_harness::mixed_keys::{assert_all_there, connect, write};
-use holdfast_test_support::wait::{TIMEOUT, wait_for};
+use holdfast_test_support::child::KillOnDrop;
+use holdfast_test_support::wait::{TIMEOUT, wait_for, wait_until};
 
 use crate::BINARY;
-use crate::tool::{holdfast, succeeded};
+use crate::tool::{assert_has, holdfast, succeeded, tool};
 
 /// Checks that the cluster's directory has a secret. Only its owner can read it there, and the process list
 /// does not show it. Returns the secret.
@@ -115,6 +116,54 @@ fn up_starts_a_cluster_and_starts_it_again_with_its_data() {
     assert_eq!(text.trim(), "6 nodes stopped");
     assert!(!holdfast(&["status", "--port", &port]).status.success(), "no node is left to answer");
     assert!(Path::new(dir).join("cluster.json").exists());
+}
+
+fn needs_password(port: u16) -> bool {
+    Client::connect(port).is_ok_and(|mut client| client.call(&["PING"]).is_error_code("NOAUTH"))
+}
+
+#[test]
+fn ctrl_c_stops_a_restarted_node_and_options_stay_until_they_are_forgotten() {
+    let cluster = LocalCluster::new(BINARY);
+    let (dir, port) = (&*cluster.dir, cluster.first_port);
+    let up = |more: &str| tool(&format!("up --detach --dir {dir} --port {port} {more}"));
+    let first = cluster.up(&["--requirepass", "geheim", "--wal-segment-size", "1mb"]);
+    cluster.kill(port + 4);
+    assert_has(&up("-- --maxmemory nonsense").unwrap_err(), &["must be a memory value"]);
+    let text = up("-- --hz 20").unwrap();
+    assert_has(&text, &["earlier up: requirepass, wal-segment-size (--forget"]);
+    assert!(needs_password(port + 4) && !text.contains("geheim"), "{text}");
+    assert!(first.interrupt().success());
+    assert_eq!(tool(&format!("down --dir {dir}")).unwrap().trim(), "0 nodes stopped");
+    assert_has(&up("--forget requirepass").unwrap(), &["earlier up: hz, wal-segment-size (--forget"]);
+    assert!(!needs_password(port));
+}
+
+#[test]
+fn an_up_that_is_starting_nodes_excludes_another_and_leaves_no_open_node_when_it_is_killed() {
+    let cluster = LocalCluster::new(BINARY);
+    let (dir, port) = (&*cluster.dir, cluster.first_port);
+    let up = format!("up --detach --dir {dir} --port {port}");
+    // `up` reads `node.pid` first, and writes it right after it has started the node. The test lets only the
+    // read pass, so `up` stands still at the write.
+    let pid_file = format!("{dir}/{port}/node.pid");
+    std::fs::create_dir_all(format!("{dir}/{port}")).unwrap();
+    assert!(Command::new("mkfifo").arg(&pid_file).status().unwrap().success());
+    let options = ["--", "--requirepass", "geheim", "--wal-segment-size", "1mb"];
+    let first = KillOnDrop(Command::new(BINARY).args(up.split(' ')).args(options).spawn().unwrap());
+    let without_waiting = rustix::fs::OFlags::NONBLOCK.bits().cast_signed();
+    wait_until("up reads node.pid", || {
+        File::options().write(true).custom_flags(without_waiting).open(&pid_file).is_ok()
+    });
+    let has_begun =
+        std::panic::catch_unwind(|| wait_until("the node has its password", || needs_password(port)));
+    // Also after a failure: `holdfast down` would wait at this file for ever.
+    std::fs::remove_file(&pid_file).unwrap();
+    assert!(has_begun.is_ok());
+    assert_has(&tool(&up).unwrap_err(), &["another holdfast up"]);
+    drop(first);
+    tool(&up).unwrap();
+    assert!((port..port + 6).all(needs_password));
 }
 
 #[test]

@@ -35,8 +35,11 @@ pub struct UpArguments {
     pub(super) detach: bool,
     #[command(flatten)]
     pub(super) login: Login,
-    /// Options for every node, as holdfast server takes them: -- --appendfsync always. The next up uses them
-    /// again, unless it is given others
+    /// Remove an option that an earlier up was given: --forget requirepass, --forget 'user app'
+    #[arg(long, value_name = "OPTION")]
+    pub(super) forget: Vec<String>,
+    /// Options for every node, as holdfast server takes them: -- --appendfsync always. They are kept for the
+    /// next up. Each replaces an earlier option of the same name, and the other earlier options stay
     #[arg(last = true)]
     pub(super) options: Vec<String>,
 }

@@ -20,9 +20,10 @@ mod readiness;
 mod down;
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
 use std::net::TcpListener;
+use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -31,10 +32,11 @@ use crate::cluster::forming::{NodeToJoin, form};
 use crate::interrupt::{INTERRUPTED, handle_interrupt};
 use crate::nodes::address_text;
 use crate::print::print_line;
-use cluster_file::config_for;
+use cluster_file::{LocalClusterConfig, config_for};
 use connect::{is_member, login, set_login};
-use options::{keep_options, options, password, secret};
-use processes::{LocalCluster, LocalNode, Process, running_node};
+use down::stop_all;
+use options::{keep_options, kept_options, merge, password, secret};
+use processes::{LocalCluster, LocalNode, Process, running_nodes};
 use readiness::wait_until_serves;
 use terminal::{Progress, print_welcome};
 
@@ -55,7 +57,9 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
     );
     fs::create_dir_all(&arguments.dir)
         .with_context(|| format!("cannot create {}", arguments.dir.display()))?;
-    let (mut config, options) = (config_for(arguments)?, options(arguments)?);
+    let lock = lock_directory(&arguments.dir)?;
+    let (mut config, earlier) = (config_for(arguments)?, kept_options(&arguments.dir)?);
+    let (options, kept_names) = merge(&earlier, &arguments.forget, &arguments.options)?;
     let last =
         u32::from(config.first_port) + u32::from(config.masters) * (1 + u32::from(config.replicas)) + 10_000;
     ensure!(
@@ -63,8 +67,7 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
         "--port {} is too high: the bus ports, 10000 above, would pass 65535",
         config.first_port
     );
-    let running: BTreeMap<u16, u32> =
-        config.ports().filter_map(|port| Some((port, running_node(&arguments.dir, port)?))).collect();
+    let running = running_nodes(&arguments.dir, &config);
     // Once the cluster is formed, skip nodes whose directory is gone: a new node in their place would not be
     // a member.
     let (mut ports, gone): (Vec<u16>, Vec<u16>) = config
@@ -103,45 +106,24 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
     handle_interrupt()?;
     let configuration = secret(&arguments.dir)? + &options;
     set_login(&arguments.login, password(&configuration));
+    if !kept_names.is_empty() {
+        let names = Vec::from_iter(kept_names).join(", ");
+        print_line(format!("options kept from an earlier up: {names} (--forget NAME removes one)"));
+    }
+    // Save the options first: if this process is killed, the next `up` must start the other nodes alike.
+    keep_options(&arguments.dir, &options)?;
     let progress = Progress::new();
-    let mut cluster = LocalCluster { nodes: Vec::new(), unanswering: Vec::new(), detached: false };
-    for &port in &ports {
-        cluster.nodes.push(match running.get(&port) {
-            Some(&pid) => LocalNode::adopt(arguments, port, pid),
-            None => LocalNode::start(arguments, &config, &configuration, port)?,
-        });
+    let started = start_nodes(arguments, &config, &configuration, &ports, &running, &progress);
+    let is_new = |node: &LocalNode| matches!(node.process, Process::Child(_));
+    if !started.as_ref().is_ok_and(|cluster| cluster.nodes.iter().any(is_new)) {
+        // No node runs with these options. They may be wrong, and must not spoil the next start.
+        keep_options(&arguments.dir, &earlier)?;
+    } else if !running.is_empty() && options != earlier {
+        print_line("the nodes that ran already get the new options only at their next start");
     }
-    if (1..ports.len()).contains(&running.len()) {
-        let started: Vec<String> =
-            ports.iter().filter(|port| !running.contains_key(port)).map(u16::to_string).collect();
-        print_line(format!("{} nodes run already; started: {}", running.len(), started.join(", ")));
-    }
-    progress.show("waiting for the nodes to answer");
-    let mut failed = Vec::new();
-    for node in &mut cluster.nodes {
-        let mut answers = node.wait_until_answers(&config.host, &progress);
-        if matches!(node.process, Process::Adopted(_)) && node.ended()?.is_some() {
-            // Start the node after all: it had just been killed, and was adopted while still exiting.
-            *node = LocalNode::start(arguments, &config, &configuration, node.port)?;
-            answers = node.wait_until_answers(&config.host, &progress);
-        }
-        match answers {
-            Ok(()) => {}
-            // A cluster that is already formed can run without this node.
-            Err(error) if config.formed && !INTERRUPTED.load(Ordering::Acquire) => {
-                eprintln!("holdfast: {error:#}");
-                failed.push(node.port);
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    ensure!(failed.len() < ports.len() - running.len() || !running.is_empty(), "no node has started");
-    cluster.unanswering = cluster.nodes.extract_if(.., |node| failed.contains(&node.port)).collect();
+    let mut cluster = started?;
+    let failed = Vec::from_iter(cluster.unanswering.iter().map(|node| node.port));
     ports.retain(|port| !failed.contains(port));
-    if failed.is_empty() {
-        // Save the options only if all nodes accepted them.
-        keep_options(&arguments.dir, &options)?;
-    }
     if !config.formed {
         progress.show("joining the nodes");
         let nodes = config.ports().map(|port| NodeToJoin::ask(&address_text(&config.host, port), login()));
@@ -156,6 +138,8 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
     ports.retain(|&port| is_member(&config.host, port));
     wait_until_serves(&mut cluster, &config, &ports, &progress)?;
     progress.done();
+    // From now on a second `up` may restart a node.
+    drop(lock);
     print_welcome(&config, &ports, arguments);
     if arguments.detach {
         cluster.detached = true;
@@ -164,7 +148,67 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
     }
     cluster.watch()?;
     print_line("stopping the nodes: each syncs its log and takes a checkpoint");
-    cluster.stop_together(&config.host)
+    stop_all(&arguments.dir, &config)?;
+    cluster.stop()
+}
+
+/// Lets only this process start nodes in the directory, until the file is dropped or the process ends. Two at
+/// once would each take the other's nodes for their own.
+fn lock_directory(dir: &Path) -> Result<File> {
+    let path = dir.join("up.lock");
+    let file = File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
+    match file.try_lock() {
+        Err(TryLockError::WouldBlock) => bail!(
+            "another holdfast up is starting the nodes in {}: wait until they serve, or use another --dir",
+            dir.display()
+        ),
+        locked => locked.map(|()| file).with_context(|| format!("cannot lock {}", path.display())),
+    }
+}
+
+/// Starts the nodes on `ports` that are not `running`, and waits until they answer.
+fn start_nodes(
+    arguments: &UpArguments,
+    config: &LocalClusterConfig,
+    configuration: &str,
+    ports: &[u16],
+    running: &BTreeMap<u16, u32>,
+    progress: &Progress,
+) -> Result<LocalCluster> {
+    let mut cluster = LocalCluster { nodes: Vec::new(), unanswering: Vec::new(), detached: false };
+    for &port in ports {
+        cluster.nodes.push(match running.get(&port) {
+            Some(&pid) => LocalNode::adopt(arguments, port, pid),
+            None => LocalNode::start(arguments, config, configuration, port)?,
+        });
+    }
+    if (1..ports.len()).contains(&running.len()) {
+        let started: Vec<String> =
+            ports.iter().filter(|port| !running.contains_key(port)).map(u16::to_string).collect();
+        print_line(format!("{} nodes run already; started: {}", running.len(), started.join(", ")));
+    }
+    progress.show("waiting for the nodes to answer");
+    let mut failed = Vec::new();
+    for node in &mut cluster.nodes {
+        let mut answers = node.wait_until_answers(&config.host, progress);
+        if matches!(node.process, Process::Adopted(_)) && node.ended()?.is_some() {
+            // Start the node after all: it had just been killed, and was adopted while still exiting.
+            *node = LocalNode::start(arguments, config, configuration, node.port)?;
+            answers = node.wait_until_answers(&config.host, progress);
+        }
+        match answers {
+            Ok(()) => {}
+            // A cluster that is already formed can run without this node.
+            Err(error) if config.formed && !INTERRUPTED.load(Ordering::Acquire) => {
+                eprintln!("holdfast: {error:#}");
+                failed.push(node.port);
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    ensure!(failed.len() < ports.len() - running.len() || !running.is_empty(), "no node has started");
+    cluster.unanswering = cluster.nodes.extract_if(.., |node| failed.contains(&node.port)).collect();
+    Ok(cluster)
 }
 
 /// Checks that a node could listen on a port. A process that has just ended may hold it a moment longer.

@@ -1,10 +1,11 @@
 //! The nodes as processes of this machine: starts them, waits until they answer, notices when one ends, stops
 //! them.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -55,6 +56,14 @@ impl LocalNode {
         let log = directory.join("node.log");
         let output = File::options().create(true).append(true).open(&log)?;
         let log_from = output.metadata()?.len();
+        // The node reads its configuration from a file that is complete before it starts. From a pipe it
+        // would read nothing if this process were killed first, and so run without its password.
+        let unnamed_file = || -> std::io::Result<File> {
+            let mut file = tempfile::tempfile_in(&directory)?;
+            file.write_all(configuration.as_bytes())?;
+            file.rewind().map(|()| file)
+        };
+        let input = unnamed_file().with_context(|| format!("cannot write in {}", directory.display()))?;
         let mut command = Command::new(std::env::current_exe().context("cannot find the holdfast binary")?);
         command.args(["server", "-", "--port", &port.to_string(), "--bind", &config.host]);
         match config.replica_set.as_ref().zip(config.set_ports(port)) {
@@ -66,18 +75,14 @@ impl LocalNode {
         command
             .args(["--cluster-announce-ip", &config.host, "--dir"])
             .arg(&directory)
-            .stdin(Stdio::piped())
+            .stdin(input)
             .stdout(output.try_clone()?)
             .stderr(output);
         // Each node has its own process group. So Ctrl-C reaches only this process, which stops the nodes in
         // order.
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
-        let mut child = command.spawn().context("cannot start a node")?;
+        let child = command.spawn().context("cannot start a node")?;
         fs::write(directory.join("node.pid"), child.id().to_string())?;
-        if let Some(mut input) = child.stdin.take() {
-            // Ignore a write error: a node that exits before reading this logs the reason.
-            input.write_all(configuration.as_bytes()).ok();
-        }
         Ok(Self { port, process: Process::Child(child), log, log_from })
     }
 
@@ -186,13 +191,6 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// As [`Self::stop`], but no master hands over.
-    pub(super) fn stop_together(&mut self, host: &str) -> Result<()> {
-        let nodes: Vec<(u16, u32)> = self.nodes.iter().map(|node| (node.port, node.pid())).collect();
-        ask_all_to_stop(host, &nodes);
-        self.stop()
-    }
-
     pub(super) fn stop(&mut self) -> Result<()> {
         self.nodes.append(&mut self.unanswering);
         for node in &mut self.nodes {
@@ -234,7 +232,7 @@ impl Drop for LocalCluster {
 
 /// Asks all these nodes (port, process ID) at once to stop without a handover. After SIGTERM each master
 /// would hand over to a replica that is stopping, too. A node that cannot be asked still needs [`terminate`].
-pub(super) fn ask_all_to_stop(host: &str, nodes: &[(u16, u32)]) {
+pub(super) fn ask_all_to_stop(host: &str, nodes: &BTreeMap<u16, u32>) {
     let ask = |port: u16, pid: u32| -> Result<()> {
         let mut node = connect(host, port)?;
         let info = node.fields(&["INFO", "server"])?;
@@ -242,7 +240,7 @@ pub(super) fn ask_all_to_stop(host: &str, nodes: &[(u16, u32)]) {
         node.call::<()>(&["SHUTDOWN", "NOW"])
     };
     std::thread::scope(|scope| {
-        for &(port, pid) in nodes {
+        for (&port, &pid) in nodes {
             // Ignore the result: a node that shuts down sends no reply, so even success is an error.
             scope.spawn(move || drop(ask(port, pid)));
         }
@@ -257,8 +255,13 @@ pub(super) fn terminate(pid: u32) -> Result<()> {
     }
 }
 
+/// The process IDs of the cluster's nodes that run now, by port.
+pub(super) fn running_nodes(dir: &Path, config: &LocalClusterConfig) -> BTreeMap<u16, u32> {
+    config.ports().filter_map(|port| Some((port, running_node(dir, port)?))).collect()
+}
+
 /// The process ID of the cluster's node on this port, if it runs, also when a user started it by hand.
-pub(super) fn running_node(dir: &Path, port: u16) -> Option<u32> {
+fn running_node(dir: &Path, port: u16) -> Option<u32> {
     let pid = |name: &str| {
         let text = fs::read_to_string(dir.join(port.to_string()).join(name)).ok()?;
         text.trim().parse().ok().filter(|pid| is_our_node(*pid, port))
