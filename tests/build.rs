@@ -9,6 +9,9 @@ use std::{env, fs};
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rustc-check-cfg=cfg(has_sanitizer)");
+    if env::var_os("CARGO_FEATURE_FULL").is_none() {
+        return Ok(());
+    }
     // Without gcc or its libasan, the tests that need the sanitizer say so.
     let found = Command::new("gcc").arg("-print-file-name=libasan.so").output();
     if !found.is_ok_and(|found| Path::new(String::from_utf8_lossy(&found.stdout).trim()).is_absolute()) {

@@ -20,7 +20,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # .ci/long builds an older version from the history.
+          # .ci/full builds an older version from the history.
           fetch-depth: 0
       - name: Restore compiled dependencies
         uses: actions/cache@v4
@@ -38,6 +38,8 @@ jobs:
         with:
           path: target/clients
           key: clients-${{ hashFiles('tests/harness/src/foreign_clients.rs', 'tests/system/applications/mod.rs') }}
+      # .ci/install gets the newest Redis and Valkey, and MinIO, from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
       # Tests make loop devices, network namespaces and containers with systemd. Only root may do that.
       - name: .ci/run
         run: sudo env "HOME=$HOME" "PATH=$PATH" .ci/run

@@ -1,5 +1,6 @@
-//! Tests against real processes on 127.0.0.1. All are in one program, so that they are compiled once and run
-//! side by side. `cargo test --workspace --test integration cluster::failover::` runs one module.
+//! The second tier's tests against real processes on 127.0.0.1. All are in one program, so that they are
+//! compiled once and run side by side. `cargo test --workspace --features full --test integration
+//! cluster::failover::` runs one module.
 
 mod archive;
 mod cluster;
@@ -23,5 +24,5 @@ const BINARY: &str = env!("CARGO_BIN_EXE_holdfast-under-test");
 
 /// A suite whose clusters run in the folder `target/tmp/NAME`.
 const fn suite(name: &'static str) -> Suite {
-    Suite { binary: BINARY, target: env!("CARGO_TARGET_TMPDIR"), name }
+    Suite::new(BINARY, env!("CARGO_TARGET_TMPDIR"), name)
 }

@@ -13,7 +13,7 @@ use holdfast_harness::client::{Client, Reply};
 use holdfast_harness::cluster::{ClusterUnderTest, Suite, slot_of};
 use holdfast_harness::cluster_pool::ClusterPool;
 use holdfast_harness::foreign_clients::python;
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::needs::cannot_run;
 use holdfast_test_support::wait::{TIMEOUT, wait_for_more};
 
 const SUITE: Suite = crate::suite("partitioned");
@@ -216,10 +216,7 @@ fn the_example_program_in_the_document_works() {
     let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/partitioned-sorted-sets.md");
     let page = std::fs::read_to_string(page).expect("the page");
     let program = page.split_once("```python\n").and_then(|(_, after)| after.split_once("```"));
-    let python = match python(env!("CARGO_TARGET_TMPDIR")) {
-        Ok(python) => python,
-        Err(error) => return skip_test(format!("a partitioned set in Python: {error}")),
-    };
+    let python = python(env!("CARGO_TARGET_TMPDIR")).unwrap_or_else(cannot_run);
     let cluster = CLUSTERS.lend();
     let output = Command::new(python)
         .args(["-c", program.expect("a program").0])
@@ -310,9 +307,9 @@ fn a_master_that_is_killed_takes_no_acknowledged_member_with_it() {
 }
 
 #[test]
-fn a_part_that_does_not_answer_gives_an_error_and_no_partial_result() {
+fn timed_a_part_that_does_not_answer_gives_an_error_and_no_partial_result() {
     const MEMBERS: usize = 24;
-    let cluster = CLUSTERS.lend();
+    let cluster = CLUSTERS.lend_with_short_timers();
     let leaderboard = Leaderboard::create(&cluster, "silent");
     let mut clients = leaderboard.clients(&cluster);
     let pairs: Vec<String> = (0..MEMBERS).map(|number| format!("{number} m{number}")).collect();

@@ -9,14 +9,15 @@
 use std::time::{Duration, Instant};
 
 use holdfast_harness::background_writers::{BackgroundWriters, Lost, Written};
-use holdfast_harness::cluster::{ClusterUnderTest, NODE_TIMEOUT, Suite, slot_of};
+use holdfast_harness::cluster::{ClusterUnderTest, Suite, slot_of};
 use holdfast_harness::cluster_view::{self, has_slot};
 use holdfast_harness::router::Router;
+use holdfast_harness::timers::SHORT_NODE_TIMEOUT;
 use holdfast_harness::zeroed_log::zero_log_tail;
 use holdfast_test_support::long_run::setting;
 use holdfast_tools::nodes::NodeLine;
 
-const SUITE: Suite = crate::suite("cluster_chaos");
+const SUITE: Suite = crate::suite("cluster_chaos").with_short_timers();
 /// A small log, so that checkpoints, retention and full copies take part.
 const OPTIONS: &[&str] =
     &["--wal-segment-size", "1mb", "--wal-retain-size", "2mb", "--checkpoint-log-size", "1mb"];
@@ -85,7 +86,7 @@ fn carry_out(
     let nodes = cluster_view::nodes(cluster.nodes[0].address()).expect("node 0 answers");
     let shards = cluster.shards(0);
     let (master, replica) = shards[rng.usize(..shards.len())];
-    let away = Duration::from_millis(rng.u64(10..2 * NODE_TIMEOUT.as_millis() as u64));
+    let away = Duration::from_millis(rng.u64(10..2 * SHORT_NODE_TIMEOUT.as_millis() as u64));
     // Returns the time at which the last of these nodes was dead.
     let mut cut_power = |cluster: &mut ClusterUnderTest, nodes: &[usize]| {
         nodes.iter().for_each(|node| cluster.nodes[*node].signal(libc::SIGKILL));
@@ -134,7 +135,7 @@ fn carry_out(
 }
 
 #[test]
-fn the_cluster_recovers_from_random_faults_without_losing_acknowledged_writes() {
+fn timed_the_cluster_recovers_from_random_faults_without_losing_acknowledged_writes() {
     let rounds = setting("HOLDFAST_TEST_ROUNDS").unwrap_or(USUAL_ROUNDS);
     let seed = if rounds == USUAL_ROUNDS { USUAL_SEED } else { fastrand::u64(..) };
     let seed = setting("HOLDFAST_TEST_SEED").unwrap_or(seed);

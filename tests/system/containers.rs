@@ -9,7 +9,7 @@ use std::time::Instant;
 use holdfast_harness::client::Client;
 use holdfast_harness::cluster::text_of;
 use holdfast_harness::{notices, peers, ports, web};
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::needs::{is_installed, require_programs};
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 use serde_json::{Value, json};
 
@@ -353,14 +353,11 @@ fn pods(podman: &Podman, helm: &str) {
 }
 
 #[test]
-#[ignore = "takes long: .ci/long runs it"]
-fn all_containers_are_replaced_at_once_and_serve_their_data_at_new_addresses() {
+fn timed_all_containers_are_replaced_at_once_and_serve_their_data_at_new_addresses() {
     let helm = peers::installed("helm", "helm").display().to_string();
-    let helm = if web::missing(&[&helm]).is_none() { helm } else { "helm".to_owned() };
-    let no_root = (!rustix::process::geteuid().is_root()).then(|| "only root may do this".to_owned());
-    if let Some(why) = no_root.or_else(|| web::missing(&["podman", "podman-compose", "runc", &helm])) {
-        return skip_test(why);
-    }
+    let helm = if is_installed(&helm) { helm } else { "helm".to_owned() };
+    assert!(rustix::process::geteuid().is_root(), "only root may run these containers");
+    require_programs(&["podman", "podman-compose", "runc", &helm]);
     let podman = Podman::with_image(Path::new(env!("CARGO_TARGET_TMPDIR")).join("containers"));
     let (unstarted, copy) =
         (podman.run(&["podman", "create", "--network=none", IMAGE]), podman.folder.join("doc"));

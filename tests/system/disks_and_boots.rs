@@ -10,25 +10,23 @@ use holdfast_harness::cluster::{ClusterUnderTest, Suite};
 use holdfast_harness::cluster_view;
 use holdfast_harness::loop_device::{Frozen, MountedImage};
 use holdfast_harness::process::Node;
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::needs::cannot_run;
 use holdfast_test_support::wait::TIMEOUT;
 
 const SUITE: Suite = crate::suite("disks_and_boots");
 const OPTIONS: [&str; 2] = ["--wal-segment-size", "8mb"];
 
 #[test]
-fn a_master_whose_disk_hangs_is_replaced_and_no_acknowledged_write_is_lost() {
+fn timed_a_master_whose_disk_hangs_is_replaced_and_no_acknowledged_write_is_lost() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let disk = match MountedImage::create(&directory.path().join("disk"), 512 << 20) {
-        Ok(disk) => disk,
-        Err(error) => return skip_test(format!("a file system in a file: {error:#}")),
-    };
+    let disk = MountedImage::create(&directory.path().join("disk"), 512 << 20).unwrap_or_else(cannot_run);
     let data = disk.path().join("data");
     std::fs::create_dir(&data).expect("the disk is empty");
-    let mut cluster = ClusterUnderTest::lone_nodes(SUITE, "hangs", 0, &OPTIONS);
+    let mut cluster = ClusterUnderTest::lone_nodes(SUITE.with_short_timers(), "hangs", 0, &OPTIONS);
     // Only the node's data are on that disk. Its output goes elsewhere, as systemd's journal does.
-    cluster.add_node(SUITE, &[&OPTIONS[..], &["--dir", &data.to_string_lossy()]].concat());
-    (1..6).for_each(|_| cluster.add_node(SUITE, &OPTIONS));
+    cluster
+        .add_node(SUITE.with_short_timers(), &[&OPTIONS[..], &["--dir", &data.to_string_lossy()]].concat());
+    (1..6).for_each(|_| cluster.add_node(SUITE.with_short_timers(), &OPTIONS));
     cluster.nodes.iter_mut().for_each(Node::wait_until_serves);
     cluster.form();
     let (master, replica) = (0, cluster.replica_of(0, 0));
@@ -86,7 +84,7 @@ fn a_master_stopped_cleanly_before_a_reboot_leads_without_its_replica() {
     let script = r#"mount --bind "$0" /proc/sys/kernel/random/boot_id"#;
     let tried = Command::new("unshare").args(["--mount", "sh", "-c", script]).arg(&boot_id).output();
     if !tried.as_ref().is_ok_and(|output| output.status.success()) {
-        return skip_test(format!("another boot id: {tried:?}"));
+        return cannot_run(format!("another boot id: {tried:?}"));
     }
     let mut cluster = ClusterUnderTest::formed(SUITE, "boots", &OPTIONS);
     cluster.wait_replicas_caught_up();
@@ -122,8 +120,8 @@ fn a_master_stopped_cleanly_before_a_reboot_leads_without_its_replica() {
 }
 
 #[test]
-fn a_node_forgotten_during_a_long_absence_notices_it_and_can_be_added_again() {
-    let mut cluster = ClusterUnderTest::formed(SUITE, "forgotten", &OPTIONS);
+fn timed_a_node_forgotten_during_a_long_absence_notices_it_and_can_be_added_again() {
+    let mut cluster = ClusterUnderTest::formed(SUITE.with_short_timers(), "forgotten", &OPTIONS);
     let (_, replica) = cluster.shards(0)[0];
     let id = cluster.id(replica);
     cluster.kill9(replica);

@@ -1,6 +1,5 @@
 //! A full disk. Writes are refused, reads are served, no acknowledged write is lost, and the node recovers by
-//! itself when there is space again. A master hands over. Needs root for a small tmpfs; skipped with a
-//! message elsewhere.
+//! itself when there is space again. A master hands over. Needs root for a small tmpfs.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,7 +10,7 @@ use holdfast_harness::cluster::{ClusterUnderTest, Suite};
 use holdfast_harness::cluster_view;
 use holdfast_harness::process::Node;
 use holdfast_storage::data_dir::DataDir;
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::needs::cannot_run;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 use crate::BINARY;
@@ -26,11 +25,14 @@ struct SmallDisk {
 }
 
 impl SmallDisk {
-    fn mount(path: &Path, size: &str) -> Option<Self> {
+    fn mount(path: &Path, size: &str) -> Self {
         std::fs::create_dir_all(path).expect("the mount point can be made");
         let options = format!("size={size}");
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(path).status();
-        mounted.is_ok_and(|status| status.success()).then(|| Self { path: path.to_owned() })
+        match mounted.is_ok_and(|status| status.success()) {
+            true => Self { path: path.to_owned() },
+            false => cannot_run("no tmpfs can be mounted"),
+        }
     }
 }
 
@@ -45,9 +47,7 @@ impl Drop for SmallDisk {
 fn a_node_with_a_full_disk_refuses_writes_serves_reads_and_recovers() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mount = directory.path().join("disk");
-    let Some(disk) = SmallDisk::mount(&mount, "24m") else {
-        return skip_test("mounting a tmpfs needs root");
-    };
+    let disk = SmallDisk::mount(&mount, "24m");
     let options = ["--wal-segment-size", "1mb", "--checkpoint-log-size", "1gb", "--appendfsync", "always"];
     let mut node = Node::started(BINARY, &disk.path, &options);
     let mut client = node.client();
@@ -111,9 +111,7 @@ fn overwriting_never_fills_a_disk_of_the_recommended_size() {
     const KEYS: usize = 600;
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mount = directory.path().join("disk");
-    let Some(disk) = SmallDisk::mount(&mount, "160m") else {
-        return skip_test("mounting a tmpfs needs root");
-    };
+    let disk = SmallDisk::mount(&mount, "160m");
     let options = ["--wal-segment-size", "8mb", "--checkpoint-log-size", "16mb", "--wal-retain-size", "16mb"];
     let node = Node::started(BINARY, &disk.path, &options);
     let overwrite = |seed: u64| {
@@ -144,9 +142,7 @@ fn overwriting_never_fills_a_disk_of_the_recommended_size() {
 fn a_node_that_was_killed_on_a_full_disk_starts_again_and_refuses_writes() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mount = directory.path().join("disk");
-    let Some(disk) = SmallDisk::mount(&mount, "150m") else {
-        return skip_test("mounting a tmpfs needs root");
-    };
+    let disk = SmallDisk::mount(&mount, "150m");
     let options = ["--wal-segment-size", "8mb", "--checkpoint-log-size", "1gb"];
     let mut node = Node::started(BINARY, &disk.path, &options);
     let mut client = node.client();
@@ -204,9 +200,7 @@ fn a_node_that_was_killed_on_a_full_disk_starts_again_and_refuses_writes() {
 fn a_result_that_the_disk_has_no_space_for_is_refused_and_changes_nothing() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mount = directory.path().join("disk");
-    let Some(disk) = SmallDisk::mount(&mount, "100m") else {
-        return skip_test("mounting a tmpfs needs root");
-    };
+    let disk = SmallDisk::mount(&mount, "100m");
     let options = ["--wal-segment-size", "8mb", "--checkpoint-log-size", "1gb"];
     let node = Node::started(BINARY, &disk.path, &options);
     let mut client = node.client();
@@ -259,9 +253,7 @@ fn a_result_that_the_disk_has_no_space_for_is_refused_and_changes_nothing() {
 fn a_master_whose_disk_is_full_hands_over_at_once_and_follows_when_there_is_space_again() {
     let options = ["--wal-segment-size", "1mb", "--checkpoint-log-size", "1gb"];
     let mut cluster = ClusterUnderTest::lone_nodes(SUITE, "hands_over", 0, &options);
-    let Some(disk) = SmallDisk::mount(&cluster.directory_of(0), "64m") else {
-        return skip_test("mounting a tmpfs needs root");
-    };
+    let disk = SmallDisk::mount(&cluster.directory_of(0), "64m");
     (0..6).for_each(|_| cluster.add_node(SUITE, &options));
     cluster.nodes.iter_mut().for_each(Node::wait_until_serves);
     cluster.form();

@@ -4,7 +4,7 @@
 //! disconnected and slow machines, handovers. What the clients saw must be what one register per key would
 //! have shown them, and no acknowledged write may be missing.
 //!
-//! * `HOLDFAST_TEST_SECONDS` (20; in `.ci/long` 60): the length of a run. `HOLDFAST_TEST_RUNS` (1): the
+//! * `HOLDFAST_TEST_SECONDS` (20 and 60): the length of a run. `HOLDFAST_TEST_RUNS` (1): the
 //!   number of runs. `HOLDFAST_TEST_SEED`: the seed from which the faults are planned. It is printed, and
 //!   plans the same faults again. Without any of the three, the seed is always the same; a longer run takes a
 //!   random one.
@@ -21,19 +21,14 @@ use holdfast_harness::fault_plan::{Mix, carry_out, plan};
 use holdfast_harness::history::{ConflictKind, Findings, Verdict};
 use holdfast_harness::network::Network;
 use holdfast_harness::recorded_clients::RecordedClients;
-use holdfast_test_support::long_run::{is_long_run, setting};
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::long_run::setting;
+use holdfast_test_support::needs::cannot_run;
 
-const SUITE: Suite = crate::suite("cluster_linearizability");
+const SUITE: Suite = crate::suite("cluster_linearizability").with_short_timers();
 const OPTIONS: &[&str] = &["--wal-segment-size", "8mb"];
 const CLIENTS: u32 = 10;
 /// Register operations that a cluster must answer per second, faults included.
 const ANSWERED_PER_SECOND_MIN: u64 = 100;
-/// The seconds and the seed of `.ci/long`'s run, which guards the main branch.
-const LONG_RUN: (u64, u64) = (60, 1);
-/// The seconds and the seed of an ordinary run. Its faults are a master that is killed and one that is cut
-/// off.
-const SHORT_RUN: (u64, u64) = (20, 466);
 
 /// One run: its faults, and what the clients saw.
 struct Run {
@@ -103,14 +98,19 @@ const HEAD: &str = "| seed | register operations | keys not linearizable | … b
                     stale set reads | set reads taken back |\n|---|---|---|---|---|---|---|---|";
 
 #[test]
-fn random_faults_break_no_linearizability_and_lose_no_acknowledged_write() {
-    let network = match Network::create() {
-        Ok(network) => network,
-        Err(reason) => {
-            return skip_test(format!("no network namespaces (needs root and iproute2): {reason:#}"));
-        }
-    };
-    let (usual_seconds, usual_seed) = if is_long_run() { LONG_RUN } else { SHORT_RUN };
+fn timed_random_faults_break_no_linearizability_and_lose_no_acknowledged_write() {
+    judge_runs(60, 1);
+}
+
+/// This seed kills one master and cuts another one off.
+#[test]
+fn timed_a_killed_master_and_one_that_is_cut_off_break_no_linearizability() {
+    judge_runs(20, 466);
+}
+
+/// One run of this length and with this seed, unless the environment asks for others.
+fn judge_runs(usual_seconds: u64, usual_seed: u64) {
+    let network = Network::create().unwrap_or_else(cannot_run);
     let length = Duration::from_secs(setting("HOLDFAST_TEST_SECONDS").unwrap_or(usual_seconds));
     let is_usual =
         ["HOLDFAST_TEST_SECONDS", "HOLDFAST_TEST_RUNS"].iter().all(|name| std::env::var(name).is_err());

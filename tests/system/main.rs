@@ -1,5 +1,6 @@
 //! Tests that need root, take long, or measure memory: network faults, disks that lose power, machines under
-//! systemd, real applications. `cargo test --workspace --test system power_cut::` runs one module.
+//! systemd, real applications. `cargo test --workspace --features full --test system power_cut::` runs one
+//! module.
 
 mod applications;
 mod chaos;
@@ -23,5 +24,5 @@ const BINARY: &str = env!("CARGO_BIN_EXE_holdfast-under-test");
 
 /// A suite whose clusters run in the folder `target/tmp/NAME`.
 const fn suite(name: &'static str) -> Suite {
-    Suite { binary: BINARY, target: env!("CARGO_TARGET_TMPDIR"), name }
+    Suite::new(BINARY, env!("CARGO_TARGET_TMPDIR"), name)
 }

@@ -87,7 +87,6 @@ fn assert_cluster_has(cluster: &ClusterUnderTest, replies: &str) {
 }
 
 #[test]
-#[ignore = "takes long: .ci/long runs it"]
 fn clusters_of_older_versions_go_on_with_all_their_data() {
     let _reserved = ports::reserve(&HOST.to_string());
     for version in versions() {
@@ -118,7 +117,6 @@ fn clusters_of_older_versions_go_on_with_all_their_data() {
 }
 
 #[test]
-#[ignore = "takes long: .ci/long runs it"]
 fn nodes_without_a_cluster_go_on_with_the_data_of_older_versions() {
     for version in versions() {
         let directory = SUITE.empty_directory(&format!("{ALONE}-{version}"));
@@ -193,13 +191,11 @@ fn upgrade_under_load(name: &str, leave: impl Fn(&ClusterUnderTest, usize)) {
 }
 
 #[test]
-#[ignore = "takes long: .ci/long runs it"]
 fn an_upgrade_by_stopping_each_node_loses_nothing() {
     upgrade_under_load("upgrade-by-stops", |_, _| {});
 }
 
 #[test]
-#[ignore = "takes long: .ci/long runs it"]
 fn an_upgrade_with_cluster_failover_loses_nothing() {
     upgrade_under_load("upgrade-by-failovers", |cluster, index| {
         if cluster.is_master(index) {

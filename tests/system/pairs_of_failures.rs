@@ -10,10 +10,10 @@ use holdfast_harness::client::Client;
 use holdfast_harness::cluster::{ClusterUnderTest, Suite};
 use holdfast_harness::cluster_view::cluster_info;
 use holdfast_harness::network::{MACHINES, Network};
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::needs::cannot_run;
 use holdfast_test_support::wait::TIMEOUT;
 
-const SUITE: Suite = crate::suite("pairs_of_failures");
+const SUITE: Suite = crate::suite("pairs_of_failures").with_short_timers();
 const NODES: usize = 6;
 /// The default, so that the times are those that users see.
 const NODE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -175,14 +175,9 @@ fn settled_voters(cluster: &ClusterUnderTest) -> Vec<usize> {
 }
 
 #[test]
-#[ignore = "takes ten minutes: docs/safety.md has the command"]
-fn whichever_two_things_fail_at_once_shards_go_on_as_the_table_says_and_no_write_is_lost() {
-    let network = match Network::create() {
-        Ok(network) => network,
-        Err(reason) => {
-            return skip_test(format!("no network namespaces (needs root and iproute2): {reason:#}"));
-        }
-    };
+#[ignore = "takes ten minutes: .ci/stress runs it"]
+fn timed_whichever_two_things_fail_at_once_shards_go_on_as_the_table_says_and_no_write_is_lost() {
+    let network = Network::create().unwrap_or_else(cannot_run);
     let timeout = NODE_TIMEOUT.as_millis().to_string();
     let options = [
         ["--cluster-node-timeout", &timeout],

@@ -15,7 +15,7 @@ use std::time::Duration;
 use holdfast_harness::loop_device::MountedImage;
 use holdfast_harness::recoverable_data::{Ack, Acked, RecoverableData};
 use holdfast_harness::zeroed_log::change_boot_id_of_logs;
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::needs::cannot_run;
 use holdfast_test_support::wait::wait_until;
 use parking_lot::Mutex;
 
@@ -77,18 +77,11 @@ impl Drop for Writer {
 }
 
 /// Lets a writer run on a disk and cuts the power, up to `cuts` times. Each writer continues with what the
-/// last cut has left. Returns what was lost at the first cut that lost anything; `None` when this machine
-/// cannot do it.
-fn cut_power(cuts: usize, mode: &str, skip_sync: Option<&str>) -> Option<Vec<String>> {
+/// last cut has left. Returns what was lost at the first cut that lost anything.
+fn cut_power(cuts: usize, mode: &str, skip_sync: Option<&str>) -> Vec<String> {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let disk = |number: usize| directory.path().join(format!("disk-{number}"));
-    let mut mounted = match MountedImage::create(&disk(0), DISK_SIZE) {
-        Ok(mounted) => mounted,
-        Err(error) => {
-            skip_test(format!("cannot mount a file system (needs root and loop devices): {error:#}"));
-            return None;
-        }
-    };
+    let mut mounted = MountedImage::create(&disk(0), DISK_SIZE).unwrap_or_else(cannot_run);
     let mut rng = fastrand::Rng::with_seed(11);
     let mut acked = Acked::default();
     for cut in 1..=cuts {
@@ -114,42 +107,38 @@ fn cut_power(cuts: usize, mode: &str, skip_sync: Option<&str>) -> Option<Vec<Str
         };
         if !losses.is_empty() {
             println!("cut {cut}, after {} acknowledgements: {losses:#?}", acked.count);
-            return Some(losses);
+            return losses;
         }
     }
     println!("{cuts} cuts, {} acknowledgements, nothing lost", acked.count);
-    Some(Vec::new())
+    Vec::new()
 }
 
 #[test]
 fn nothing_acknowledged_as_durable_is_missing_after_a_power_cut() {
     let cuts = std::env::var("POWER_CUTS").ok().and_then(|cuts| cuts.parse().ok()).unwrap_or(CUTS);
-    if let Some(losses) = cut_power(cuts, "all", None) {
-        assert!(losses.is_empty(), "{losses:#?}");
-    }
+    let losses = cut_power(cuts, "all", None);
+    assert!(losses.is_empty(), "{losses:#?}");
 }
 
 /// sled's files are then stale, broken or missing after nearly every cut.
 #[test]
 fn nothing_is_lost_when_the_index_of_the_images_is_never_synced() {
-    if let Some(losses) = cut_power(10, "all", Some("sync:/state")) {
-        assert!(losses.is_empty(), "{losses:#?}");
-    }
+    let losses = cut_power(10, "all", Some("sync:/state"));
+    assert!(losses.is_empty(), "{losses:#?}");
 }
 
 #[test]
 fn no_incarnation_is_used_twice_after_a_power_cut() {
-    if let Some(losses) = cut_power(5, "starts", None) {
-        assert!(losses.is_empty(), "{losses:#?}");
-    }
+    let losses = cut_power(5, "starts", None);
+    assert!(losses.is_empty(), "{losses:#?}");
 }
 
 /// Asserts that a loss is seen when these files are never synced. Otherwise the tests above would prove
 /// nothing.
 fn assert_loss_without_syncs_of(files: &str, mode: &str) {
-    if let Some(losses) = cut_power(10, mode, Some(files)) {
-        assert!(!losses.is_empty(), "{files} is never synced, and no loss was seen");
-    }
+    let losses = cut_power(10, mode, Some(files));
+    assert!(!losses.is_empty(), "{files} is never synced, and no loss was seen");
 }
 
 #[test]

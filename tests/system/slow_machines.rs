@@ -6,11 +6,11 @@ use std::time::Duration;
 use holdfast_harness::client::Reply;
 use holdfast_harness::cluster::{ClusterUnderTest, Suite, text_of};
 use holdfast_harness::process::Node;
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::needs::cannot_run;
 use holdfast_test_support::wait::TIMEOUT;
 
-const SUITE: Suite = crate::suite("slow_machines");
-const OPTIONS: [&str; 4] = ["--wal-segment-size", "1mb", "--cluster-node-timeout", "2000"];
+const SUITE: Suite = crate::suite("slow_machines").with_short_timers();
+const OPTIONS: [&str; 2] = ["--wal-segment-size", "1mb"];
 
 /// A library that makes each sync take longer than any of Raft's limits for a fast disk, while a file exists.
 const SLOW_SYNCS: &str = r#"
@@ -26,14 +26,14 @@ int fdatasync(int file) { return sync_slowly(SYS_fdatasync, file); }
 "#;
 
 #[test]
-fn slow_disks_are_reported_and_a_master_and_the_metadata_leader_are_replaced_on_them() {
+fn timed_slow_disks_are_reported_and_a_master_and_the_metadata_leader_are_replaced_on_them() {
     let mut cluster = ClusterUnderTest::stopped_nodes(SUITE, "syncs", 6, &OPTIONS);
     let [source, library, slow] = ["slow.c", "slow.so", "slow"].map(|name| cluster.directory().join(name));
     std::fs::create_dir_all(cluster.directory()).expect("it can be made");
     std::fs::write(&source, SLOW_SYNCS).expect("it can be written");
     let built = Command::new("gcc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).output();
     if !built.as_ref().is_ok_and(|output| output.status.success()) {
-        return skip_test(format!("gcc: {built:?}"));
+        return cannot_run(format!("gcc: {built:?}"));
     }
     for node in &mut cluster.nodes {
         node.set_environment("LD_PRELOAD", &library.to_string_lossy());
@@ -69,7 +69,7 @@ fn slow_disks_are_reported_and_a_master_and_the_metadata_leader_are_replaced_on_
 }
 
 #[test]
-fn a_node_that_gets_no_processor_for_seconds_is_met() {
+fn timed_a_node_that_gets_no_processor_for_seconds_is_met() {
     let cluster = ClusterUnderTest::lone_nodes(SUITE, "meet", 2, &OPTIONS);
     cluster.pause(1);
     std::thread::scope(|scope| {

@@ -10,18 +10,8 @@ use holdfast_test_support::wait::TIMEOUT;
 
 const SUITE: Suite = crate::suite("cluster_of_thirty");
 const NODES: usize = 30;
-/// Two processor cores are enough: nodes have one thread for clients each, small files, and much time to
-/// answer.
-const OPTIONS: &[&str] = &[
-    "--io-threads",
-    "1",
-    "--wal-segment-size",
-    "1mb",
-    "--cluster-node-timeout",
-    "15000",
-    "--cluster-lease-time",
-    "3000",
-];
+/// Two processor cores are enough: nodes have one thread for clients each, and small files.
+const OPTIONS: &[&str] = &["--io-threads", "1", "--wal-segment-size", "1mb"];
 /// What a node logs when it begins to use registry sync.
 const USES_SYNC: &str = "another node tells this one what the metadata group decides";
 

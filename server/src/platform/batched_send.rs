@@ -100,15 +100,10 @@ mod tests {
 
     use super::*;
 
-    fn batch_sender() -> Option<BatchSender> {
-        BatchSender::new()
-            .inspect_err(|error| holdfast_test_support::skip::skip_test(format!("io_uring: {error}")))
-            .ok()
-    }
-
     #[test]
+    #[ignore = "needs io_uring, which containers often forbid: .ci/full runs it"]
     fn every_socket_gets_its_own_bytes_and_a_full_or_closed_one_none() {
-        let Some(mut sender) = batch_sender() else { return };
+        let mut sender = BatchSender::new().unwrap();
         let pairs: Vec<_> = (0..2 * BATCH_MAX + 3).map(|_| UnixStream::pair().unwrap()).collect();
         let texts: Vec<_> = (0..pairs.len()).map(|number| format!("reply {number}")).collect();
         let (full, closed) = (5, BATCH_MAX + 1);
@@ -132,8 +127,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs io_uring, which containers often forbid: .ci/full runs it"]
     fn the_bytes_that_a_socket_took_are_counted() {
-        let Some(mut sender) = batch_sender() else { return };
+        let mut sender = BatchSender::new().unwrap();
         let (here, there) = UnixStream::pair().unwrap();
         let bytes = vec![7; 8 << 20];
         let mut count = 0;

@@ -1,7 +1,7 @@
 //! `holdfast-bench`: puts the same load on holdfast and its peers, in turn and with the same options, and
 //! reports the ratios. The peers are Valkey and the newest Redis, or those of `--peer`.
 //!
-//! * `cargo run --release -p holdfast-bench --
+//! * `cargo run --release -p holdfast-bench --features full --
 //!   --all`: measures every row of the table in docs/performance.md against its goal, in about 25 minutes,
 //!   and writes that document. `--section NAME` measures only one section of it.
 //! * Without these options: only redis-benchmark's tests, by default all of its default list.

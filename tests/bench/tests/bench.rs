@@ -4,19 +4,16 @@
 use std::process::Command;
 
 use holdfast_harness::peers;
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::needs::require_programs;
 
-fn bench(options: &[&str]) -> Option<String> {
-    if Command::new("redis-benchmark").arg("--version").output().is_err() {
-        skip_test("redis-benchmark is not installed (package redis-tools)");
-        return None;
-    }
+fn bench(options: &[&str]) -> String {
+    require_programs(&["redis-benchmark"]);
     let short = ["--rounds", "1", "--requests", "400", "--clients", "4", "--keys", "100"];
     let output =
         Command::new(env!("CARGO_BIN_EXE_holdfast-bench")).args(short).args(options).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
-    Some(text)
+    text
 }
 
 fn assert_rows(text: &str, rows: &[&str]) {
@@ -29,7 +26,7 @@ fn assert_rows(text: &str, rows: &[&str]) {
 fn every_test_of_redis_benchmark_runs_on_all_servers() {
     let directory = tempfile::tempdir().unwrap();
     let out = directory.path().join("table.md");
-    let Some(text) = bench(&["--pipeline", "16", "--out", out.to_str().unwrap()]) else { return };
+    let text = bench(&["--pipeline", "16", "--out", out.to_str().unwrap()]);
     assert_rows(&text, &["PING_INLINE | 16", "SET | 16", "ZPOPMIN | 16", "LRANGE_600 | 16", "MSET | 16"]);
     assert_eq!(std::fs::read_to_string(out).unwrap(), text);
     assert_rows(&text, &["median of the tests | 16"]);
@@ -39,22 +36,20 @@ fn every_test_of_redis_benchmark_runs_on_all_servers() {
 #[test]
 fn another_build_of_holdfast_can_be_the_peer() {
     let other = env!("CARGO_BIN_EXE_holdfast-bench");
-    let Some(text) = bench(&["--peer", other, "--tests", "set", "--pipeline", "1"]) else { return };
+    let text = bench(&["--peer", other, "--tests", "set", "--pipeline", "1"]);
     assert_rows(&text, &["SET | 1", &format!("rate: {other} | the better")]);
 }
 
 #[test]
 fn only_the_chosen_rows_of_the_front_table_are_measured() {
-    let Some(text) = bench(&["--section", "front", "--rows", "empty", "--scale", "0.002"]) else { return };
+    let text = bench(&["--section", "front", "--rows", "empty", "--scale", "0.002"]);
     assert_rows(&text, &["workload | holdfast", "… its disk space"]);
     assert!(!text.contains("BLPOP") && !text.contains("not measured"), "{text}");
 }
 
 #[test]
 fn the_servers_can_be_measured_as_cluster_nodes() {
-    let Some(text) = bench(&["--pipeline", "1", "--tests", "set,mset,lrange_100", "--cluster"]) else {
-        return;
-    };
+    let text = bench(&["--pipeline", "1", "--tests", "set,mset,lrange_100", "--cluster"]);
     assert_rows(&text, &["SET | 1", "MSET | 1", "LRANGE_100 | 1"]);
     assert!(text.contains("cluster nodes that own all slots"), "{text}");
 }
@@ -77,7 +72,7 @@ fn sections_run(part: usize) {
     // The other rows of `front` wait for minutes, or have a timeout that is too short for a busy machine.
     let rows = ["--rows", "loss,writes,memory,empty,start,reshard,blpop"];
     let rows = if names == "front" { &rows[..] } else { &[] };
-    let Some(text) = bench(&[&options[..], &["--peer", "redis"], rows].concat()) else { return };
+    let text = bench(&[&options[..], &["--peer", "redis"], rows].concat());
     assert!(text.contains(" rows: ") && !text.contains("not measured"), "{text}");
     let document = std::fs::read_to_string(docs.join("performance.md")).unwrap();
     assert!(document.contains(text.trim_end()), "{document}");
@@ -88,31 +83,26 @@ fn sections_run(part: usize) {
 }
 
 #[test]
-#[ignore = "takes long: .ci/long runs it"]
 fn sections_of_redis_benchmark_and_of_fsync_run_at_a_tiny_size() {
     sections_run(0);
 }
 
 #[test]
-#[ignore = "takes long: .ci/long runs it"]
 fn sections_of_replicas_restart_and_checkpoint_run_at_a_tiny_size() {
     sections_run(1);
 }
 
 #[test]
-#[ignore = "takes long: .ci/long runs it"]
 fn sections_of_collections_and_connections_run_at_a_tiny_size() {
     sections_run(2);
 }
 
 #[test]
-#[ignore = "takes long: .ci/long runs it"]
 fn the_front_table_is_measured_at_a_tiny_size() {
     sections_run(3);
 }
 
 #[test]
-#[ignore = "takes long: .ci/long runs it"]
 fn a_replica_set_is_measured_at_a_tiny_size() {
     sections_run(4);
 }

@@ -13,12 +13,11 @@ use holdfast_test_support::wait::TIMEOUT;
 
 use crate::client::{Client, Reply};
 use crate::cluster_view::{self, complaint, has_slot, info_number};
+#[cfg(feature = "full")]
 use crate::network::Network;
 use crate::peers::{Family, Peer};
 use crate::process::{Binary, Node};
-
-/// `cluster-node-timeout` of all test clusters: short, so that failovers are quick.
-pub const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+use crate::timers::Timers;
 
 /// Where the clusters of a suite run: the binary under test, and a directory for the suite. The directory is
 /// emptied before use and stays afterwards, for inspection.
@@ -30,9 +29,21 @@ pub struct Suite {
     pub target: &'static str,
     /// The suite's name.
     pub name: &'static str,
+    /// The timers of its nodes. A test's own options override them.
+    pub timers: Timers,
 }
 
 impl Suite {
+    /// A suite with long timers.
+    pub const fn new(binary: Binary, target: &'static str, name: &'static str) -> Self {
+        Self { binary, target, name, timers: Timers::Long }
+    }
+
+    /// The same suite for tests that are about timers. Their names must begin with `timed_`.
+    pub const fn with_short_timers(self) -> Self {
+        Self { timers: Timers::Short, ..self }
+    }
+
     /// The program that runs as the nodes.
     fn program(self) -> Peer {
         peer().unwrap_or_else(|| Peer::for_this_build(self.binary))
@@ -104,27 +115,30 @@ impl ClusterUnderTest {
     /// Nodes that do not run yet, so that a test can still choose their programs, addresses and data.
     pub fn stopped_nodes(suite: Suite, name: &str, count: usize, options: &[&str]) -> Self {
         let mut cluster = Self::lone_nodes(suite, name, 0, options);
-        (0..count).for_each(|_| cluster.add_stopped_node(&suite.program(), options));
+        (0..count).for_each(|_| cluster.add_stopped_node(&suite.program(), suite.timers, options));
         cluster
     }
 
     /// Forms a cluster of three masters with a replica each on three machines of `network`: two nodes on each
     /// machine, master and replica of a shard on different ones.
+    #[cfg(feature = "full")]
     pub fn formed_on(suite: Suite, name: &str, options: &[&str], network: &Network) -> Self {
-        Self::formed_of(&suite.program(), suite.directory(name), options, Some(network))
+        Self::formed_of(&suite.program(), suite.directory(name), suite.timers, options, Some(network))
     }
 
     /// Forms three masters with a replica each from nodes of `program`. With a `network` they are placed as
     /// in [`Self::formed_on`]; otherwise all run on this machine.
+    #[cfg(feature = "full")]
     pub fn formed_of(
         program: &Peer,
         directory: PathBuf,
+        timers: Timers,
         options: &[&str],
         network: Option<&Network>,
     ) -> Self {
         let mut cluster = Self::without_nodes(program, directory);
         for index in 0..6 {
-            cluster.add_stopped_node(program, options);
+            cluster.add_stopped_node(program, timers, options);
             let Some(network) = network else { continue };
             let (namespace, host) = network.machine(index % 3);
             cluster.nodes[index].move_to(namespace, host);
@@ -184,7 +198,7 @@ impl ClusterUnderTest {
 
     /// Starts one more node, without waiting until it answers.
     pub fn add_node(&mut self, suite: Suite, options: &[&str]) {
-        self.add_stopped_node(&suite.program(), options);
+        self.add_stopped_node(&suite.program(), suite.timers, options);
         self.nodes.last_mut().expect("one was just added").spawn();
     }
 
@@ -202,12 +216,10 @@ impl ClusterUnderTest {
         new
     }
 
-    fn add_stopped_node(&mut self, program: &Peer, options: &[&str]) {
+    fn add_stopped_node(&mut self, program: &Peer, timers: Timers, options: &[&str]) {
         let directory = self.directory_of(self.nodes.len());
-        let timeout = NODE_TIMEOUT.as_millis().to_string();
         // When an option is given twice, the last one wins.
-        let usual = ["--cluster-enabled", "yes", "--cluster-node-timeout", &timeout];
-        let options = &[&usual, options].concat()[..];
+        let options = &[&["--cluster-enabled", "yes"], timers.options(), options].concat()[..];
         let node = match program.family {
             Family::Holdfast => Node::from_program(&program.command(), &directory, options),
             Family::Valkey | Family::Redis => {
@@ -500,7 +512,8 @@ impl ClusterUnderTest {
 }
 
 fn is_known_to_redis(option: &str) -> bool {
-    !["--cluster-secret", "--wal-", "--checkpoint-"].iter().any(|ours| option.starts_with(ours))
+    let ours = ["--cluster-secret", "--cluster-lease-time", "--replica-lag-max", "--wal-", "--checkpoint-"];
+    !ours.iter().any(|ours| option.starts_with(ours))
 }
 
 /// The slot of a key.

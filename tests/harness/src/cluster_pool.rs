@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::cluster::{ClusterUnderTest, Suite};
+use crate::timers::{Timers, assert_named_if_short};
 
 /// A cluster is stopped when no test has borrowed it for this time.
 const IDLE_MAX: Duration = Duration::from_secs(5);
@@ -19,8 +20,8 @@ const IDLE_MAX: Duration = Duration::from_secs(5);
 pub struct ClusterPool {
     suite: Suite,
     options: &'static [&'static str],
-    /// The clusters that are not lent, each with the time of its return.
-    idle: Mutex<Vec<(ClusterUnderTest, Instant)>>,
+    /// The clusters that are not lent, each with its timers and the time of its return.
+    idle: Mutex<Vec<(ClusterUnderTest, Timers, Instant)>>,
     formed: AtomicUsize,
     reaper: Once,
 }
@@ -39,13 +40,25 @@ impl ClusterPool {
 
     /// Lends a cluster until the result is dropped. All its nodes run, and every replica is in sync.
     pub fn lend(&'static self) -> Lent<'static> {
+        self.lend_of(self.suite)
+    }
+
+    /// As [`Self::lend`], for a test whose name begins with `timed_`.
+    pub fn lend_with_short_timers(&'static self) -> Lent<'static> {
+        self.lend_of(self.suite.with_short_timers())
+    }
+
+    fn lend_of(&'static self, suite: Suite) -> Lent<'static> {
+        assert_named_if_short(
+            &[&["--cluster-enabled", "yes"], suite.timers.options(), self.options].concat(),
+        );
         self.reaper.call_once(|| drop(std::thread::spawn(|| self.stop_unused())));
-        let idle = self.idle.lock().pop().map(|(cluster, _)| cluster);
-        let cluster = idle.unwrap_or_else(|| {
+        let idle = self.idle.lock().extract_if(.., |(_, timers, _)| *timers == suite.timers).next();
+        let cluster = idle.map(|(cluster, ..)| cluster).unwrap_or_else(|| {
             let name = format!("shared-{}", self.formed.fetch_add(1, Ordering::Relaxed));
-            ClusterUnderTest::formed(self.suite, &name, self.options)
+            ClusterUnderTest::formed(suite, &name, self.options)
         });
-        let mut lent = Lent { pool: self, cluster: Some(cluster) };
+        let mut lent = Lent { pool: self, timers: suite.timers, cluster: Some(cluster) };
         lent.restart_all();
         lent.wait_until_whole();
         lent
@@ -54,7 +67,8 @@ impl ClusterPool {
     fn stop_unused(&self) {
         loop {
             std::thread::sleep(IDLE_MAX / 5);
-            let unused: Vec<_> = self.idle.lock().extract_if(.., |(_, at)| at.elapsed() > IDLE_MAX).collect();
+            let unused: Vec<_> =
+                self.idle.lock().extract_if(.., |(.., at)| at.elapsed() > IDLE_MAX).collect();
             // Without the lock: stopping six nodes takes a while.
             drop(unused);
         }
@@ -65,6 +79,7 @@ impl ClusterPool {
 /// fails does not return to the pool.
 pub struct Lent<'a> {
     pool: &'a ClusterPool,
+    timers: Timers,
     cluster: Option<ClusterUnderTest>,
 }
 
@@ -89,6 +104,6 @@ impl Drop for Lent<'_> {
             return eprintln!("{}", cluster.logs());
         }
         cluster.assert_no_errors_logged();
-        self.pool.idle.lock().push((cluster, Instant::now()));
+        self.pool.idle.lock().push((cluster, self.timers, Instant::now()));
     }
 }

@@ -1,5 +1,4 @@
-//! Client libraries of other languages, installed once under `target/clients`. When a language or the network
-//! is missing, the test is skipped ([`holdfast_test_support::skip`]).
+//! Client libraries of other languages, installed once under `target/clients`.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};

@@ -85,7 +85,7 @@ impl MountedImage {
     /// Makes an empty file system of `size` bytes in the file `image` and mounts it.
     ///
     /// # Errors
-    /// When this machine or user cannot do that. Then a test is skipped.
+    /// When this machine or user cannot do that.
     pub fn create(image: &Path, size: u64) -> anyhow::Result<Self> {
         Disk::format(image, size)?;
         Self::mount(image)

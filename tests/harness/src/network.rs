@@ -37,7 +37,7 @@ impl Network {
     /// Creates the network.
     ///
     /// # Errors
-    /// When this machine or user cannot do that. Then a test is skipped.
+    /// When this machine or user cannot do that.
     pub fn create() -> anyhow::Result<Self> {
         static CREATED: AtomicUsize = AtomicUsize::new(0);
         // Two tests that create their networks at once would choose the same subnet.

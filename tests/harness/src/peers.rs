@@ -1,5 +1,5 @@
 //! Finds the servers to compare holdfast with: Valkey, the newest Redis, and the redis-server in `PATH`.
-//! `.ci/run` installs the first two below `$HOLDFAST_PEERS`, as `valkey/bin/valkey-server` and
+//! `.ci/install` installs the first two below `$HOLDFAST_PEERS`, as `valkey/bin/valkey-server` and
 //! `redis/bin/redis-server`. A server that is not there is looked for in `PATH`.
 
 use std::fmt;
@@ -102,10 +102,14 @@ fn find(folder: &str, program: &str) -> Option<Peer> {
     Peer::at(installed(folder, program)).or_else(|| Peer::at(program))
 }
 
-/// Where `.ci/run` installs this program.
+/// The directory of what the tests need and the system does not have.
+pub fn directory() -> PathBuf {
+    std::env::var_os("HOLDFAST_PEERS").map_or_else(|| DIRECTORY.into(), PathBuf::from)
+}
+
+/// Where `.ci/install` installs this program.
 pub fn installed(folder: &str, program: &str) -> PathBuf {
-    let directory = std::env::var_os("HOLDFAST_PEERS").map_or_else(|| DIRECTORY.into(), PathBuf::from);
-    directory.join(folder).join("bin").join(program)
+    directory().join(folder).join("bin").join(program)
 }
 
 /// Valkey's server.

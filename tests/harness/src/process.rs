@@ -15,6 +15,7 @@ use tempfile::TempDir;
 
 use crate::client::Client;
 use crate::ports::free_port;
+use crate::timers::{LONG_TIMERS, assert_named_if_short, is_member};
 
 /// Path of the binary under test. The test programs pass `env!("CARGO_BIN_EXE_holdfast-under-test")`.
 pub type Binary = &'static str;
@@ -39,9 +40,11 @@ pub struct Node {
 }
 
 impl Node {
-    /// A node that is not started yet. Its data is in `directory`.
+    /// A node that is not started yet. Its data is in `directory`. A member of a cluster has long timers,
+    /// unless the options name others.
     pub fn new(binary: Binary, directory: &Path, options: &[&str]) -> Self {
-        Self::from_program(&[binary, "server"], directory, options)
+        let timers = if is_member(options) { &LONG_TIMERS[..] } else { &[] };
+        Self::from_program(&[binary, "server"], directory, &[timers, options].concat())
     }
 
     /// As [`Self::new`], with another program that takes the same options as a node, such as redis-server.
@@ -71,17 +74,17 @@ impl Node {
 
     /// A started node whose directory is removed when the node is dropped.
     pub fn temporary(binary: Binary, options: &[&str]) -> Self {
-        Self::temporary_of(&[binary, "server"], options)
+        Self::temporary_of(|directory| Self::new(binary, directory, options))
     }
 
     /// As [`Self::temporary`], but the redis-server in `PATH`. It saves nothing.
     pub fn redis_server() -> Self {
-        Self::temporary_of(&["redis-server"], &["--save", ""])
+        Self::temporary_of(|directory| Self::from_program(&["redis-server"], directory, &["--save", ""]))
     }
 
-    fn temporary_of(program: &[&str], options: &[&str]) -> Self {
+    fn temporary_of(new: impl FnOnce(&Path) -> Self) -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let mut node = Self::from_program(program, directory.path(), options);
+        let mut node = new(directory.path());
         node._temporary = Some(directory);
         node.start();
         node
@@ -170,6 +173,9 @@ impl Node {
     /// Starts the process without waiting for it.
     pub fn spawn(&mut self) {
         assert!(self.child.is_none(), "the node runs already");
+        if self.program.last().is_some_and(|word| word == "server") {
+            assert_named_if_short(&Vec::from_iter(self.options.iter().map(String::as_str)));
+        }
         let output = File::options().create(true).append(true).open(self.directory.join("stdout.log"));
         let output = output.expect("the node's directory can be written");
         let child = Command::new(&self.program[0])

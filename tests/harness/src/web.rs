@@ -1,6 +1,6 @@
 //! Sends HTTP requests with curl, as readers of the documents do.
 
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 /// The status and the body of the answer to curl with these arguments; status 0 when there is none.
 ///
@@ -18,14 +18,4 @@ pub fn curl(arguments: &[&str]) -> (u16, String) {
 /// GET of a path on this machine.
 pub fn get(port: u16, path: &str) -> (u16, String) {
     curl(&[&format!("http://127.0.0.1:{port}{path}")])
-}
-
-/// The first of these programs that is not installed, as a reason to skip a test.
-pub fn missing(programs: &[&str]) -> Option<String> {
-    let is_there = |program: &str| {
-        let found =
-            Command::new("sh").args(["-c", "command -v \"$0\"", program]).stdout(Stdio::null()).status();
-        found.is_ok_and(|status| status.success())
-    };
-    programs.iter().find(|program| !is_there(program)).map(|program| format!("{program} is not installed"))
 }

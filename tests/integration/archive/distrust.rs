@@ -80,7 +80,7 @@ fn a_deleted_value_is_gone_from_archive_and_disk_a_day_after_archive_keep() {
     let libraries = std::fs::read_dir("/usr/lib").unwrap().map(|folder| folder.unwrap().path());
     let mut libraries = libraries.map(|folder| folder.join("faketime/libfaketimeMT.so.1"));
     let Some(library) = libraries.find(|library| library.exists()) else {
-        return skip::skip_test("faketime is not installed");
+        return cannot_run("faketime is not installed");
     };
     let storage = Storage::folder();
     let (url, clock) = (storage.url(), storage.root.path().join("clock"));

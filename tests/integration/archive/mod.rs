@@ -23,8 +23,7 @@ use holdfast_harness::peers;
 use holdfast_harness::ports::free_port;
 use holdfast_harness::process::Node;
 use holdfast_harness::router::Router;
-use holdfast_test_support::long_run::is_long_run;
-use holdfast_test_support::skip;
+use holdfast_test_support::needs::{cannot_run, require_programs};
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 use serde_json::{Value, json};
 
@@ -43,7 +42,7 @@ const SMALL: [&str; 8] = [
     "1",
 ];
 
-/// MinIO, or a folder where that is not installed.
+/// MinIO, or a folder.
 struct Storage {
     root: tempfile::TempDir,
     port: u16,
@@ -58,10 +57,9 @@ impl Storage {
 
     fn s3() -> Self {
         let mut storage = Self::folder();
-        storage.program = Some(peers::installed("minio", "minio")).filter(|program| program.exists());
-        if storage.program.is_none() {
-            println!("MinIO is not installed: the archive is a folder");
-        }
+        let minio = peers::installed("minio", "minio");
+        require_programs(&[&minio.to_string_lossy()]);
+        storage.program = Some(minio);
         storage.port = free_port();
         std::fs::create_dir_all(storage.root.path().join("up/backups")).unwrap();
         storage.start();
@@ -246,10 +244,8 @@ fn a_flushall_is_undone_after_a_failover_an_outage_and_migrations() {
     cluster.wait_until_promoted(replica);
     writers.wait_for_more(200);
     cluster.restart(master);
-    if is_long_run() {
-        // The length of the outage.
-        std::thread::sleep(Duration::from_secs(60));
-    }
+    // The length of the outage.
+    std::thread::sleep(Duration::from_secs(60));
     storage.start();
     cluster.wait_until_whole();
     let (from, to) = (cluster.master_of_slot(replica, 0), cluster.master_of_slot(replica, 16383));
@@ -600,7 +596,7 @@ fn history_diff_and_feed_say_who_did_what() {
             succeeded(&storage.holdfast(&["wal", "dump", storage.root.path().to_str().unwrap()]))
                 .contains("Ada")
         ),
-        Err(_) => skip::skip_test("lz4 is not installed"),
+        Err(_) => cannot_run("lz4 is not installed"),
     }
     std::fs::remove_file(chunk).unwrap();
     assert!(

@@ -8,10 +8,7 @@ fn args(line: &str) -> Vec<&str> {
 
 /// A cluster of `count` masters, fewer than `redis-cli --cluster create` accepts.
 fn small_cluster(name: &str, count: usize) -> ClusterUnderTest {
-    // Nothing fails over here. With the usual limits, a node that stands still for two seconds on a busy
-    // machine makes the others answer CLUSTERDOWN.
-    let options = [&SMALL[..], &["--cluster-node-timeout", "15000", "--cluster-lease-time", "5000"]].concat();
-    let cluster = ClusterUnderTest::lone_nodes(SUITE, name, count, &options);
+    let cluster = ClusterUnderTest::lone_nodes(SUITE, name, count, &SMALL);
     let mut create = Command::new(SUITE.binary);
     succeeded(&create.args(args("cluster create --replicas 0")).args(cluster.addresses()).output().unwrap());
     cluster.wait_until("all nodes to serve", TIMEOUT, || {

@@ -39,9 +39,9 @@ fn wait_until_in_sync(cluster: &ClusterUnderTest) {
 }
 
 #[test]
-fn a_cluster_serves_again_after_all_its_nodes_have_come_back_with_other_addresses() {
+fn timed_a_cluster_serves_again_after_all_its_nodes_have_come_back_with_other_addresses() {
     let secret = ["--cluster-secret", "a secret"];
-    let mut cluster = ClusterUnderTest::stopped_nodes(SUITE, "all", 6, &secret);
+    let mut cluster = ClusterUnderTest::stopped_nodes(SUITE.with_short_timers(), "all", 6, &secret);
     start_at(&mut cluster, 1, 0, &[]);
     cluster.form();
     wait_until_it_serves(&cluster, "the first write");
@@ -71,7 +71,12 @@ fn a_cluster_serves_again_after_all_its_nodes_have_come_back_with_other_addresse
     cluster.pause(0);
     copy(&cluster.directory_of(0), &cluster.directory_of(6));
     cluster.resume(0);
-    let options = [&secret[..], &["--cluster-enabled", "yes", "--cluster-announce-ip", "127.0.3.1"]].concat();
+    let options = [
+        &secret[..],
+        &["--cluster-enabled", "yes", "--cluster-announce-ip", "127.0.3.1"],
+        &holdfast_harness::timers::SHORT_TIMERS,
+    ]
+    .concat();
     let mut clone = Node::new(SUITE.binary, &cluster.directory_of(6), &options);
     clone.set_address([127, 0, 3, 9].into(), cluster.nodes[0].port);
     clone.start();

@@ -3,11 +3,12 @@
 
 use holdfast_harness::background_writers::BackgroundWriters;
 use holdfast_harness::client::Reply;
-use holdfast_harness::cluster::{ClusterUnderTest, NODE_TIMEOUT, Suite, peer};
+use holdfast_harness::cluster::{ClusterUnderTest, Suite, peer};
 use holdfast_harness::cluster_pool::ClusterPool;
 use holdfast_harness::cluster_view::info_number;
 use holdfast_harness::mixed_keys::{connect, write};
 use holdfast_harness::router::Router;
+use holdfast_harness::timers::SHORT_NODE_TIMEOUT;
 use holdfast_test_support::wait::TIMEOUT;
 
 const SUITE: Suite = crate::suite("cluster_catch_up");
@@ -57,15 +58,15 @@ fn assert_equal_digests(cluster: &ClusterUnderTest) {
 }
 
 #[test]
-fn a_replica_paused_under_writes_catches_up_without_a_full_copy() {
-    let cluster = CLUSTERS.lend();
+fn timed_a_replica_paused_under_writes_catches_up_without_a_full_copy() {
+    let cluster = CLUSTERS.lend_with_short_timers();
     let (master, replica) = cluster.shards(0)[0];
     let (full, _) = served(&cluster, master);
     let writers = BackgroundWriters::start(&cluster.ports(), 3, "paused");
     writers.wait_for_more(300);
     cluster.pause(replica);
     // This sleep is the duration of the fault.
-    std::thread::sleep(NODE_TIMEOUT / 2);
+    std::thread::sleep(SHORT_NODE_TIMEOUT / 2);
     writers.wait_for_more(300);
     cluster.resume(replica);
     writers.wait_for_more(300);
@@ -76,8 +77,8 @@ fn a_replica_paused_under_writes_catches_up_without_a_full_copy() {
 }
 
 #[test]
-fn a_replica_paused_past_the_node_timeout_is_marked_failed_and_needs_no_full_copy() {
-    let cluster = CLUSTERS.lend();
+fn timed_a_replica_paused_past_the_node_timeout_is_marked_failed_and_needs_no_full_copy() {
+    let cluster = CLUSTERS.lend_with_short_timers();
     let (master, replica) = cluster.shards(0)[1];
     let (full, _) = served(&cluster, master);
     cluster.pause(replica);
@@ -100,8 +101,8 @@ fn a_replica_paused_past_the_node_timeout_is_marked_failed_and_needs_no_full_cop
 }
 
 #[test]
-fn a_replica_restarted_within_log_retention_needs_no_full_copy() {
-    let mut cluster = CLUSTERS.lend();
+fn timed_a_replica_restarted_within_log_retention_needs_no_full_copy() {
+    let mut cluster = CLUSTERS.lend_with_short_timers();
     let (master, replica) = cluster.shards(0)[2];
     let (full, partial) = served(&cluster, master);
     write_mib(&cluster, master, "before the kill", 1);
@@ -136,8 +137,8 @@ fn a_replica_away_longer_than_log_retention_takes_a_full_copy() {
 }
 
 #[test]
-fn a_full_copy_under_concurrent_writes_ends_with_equal_digests() {
-    let mut cluster = CLUSTERS.lend();
+fn timed_a_full_copy_under_concurrent_writes_ends_with_equal_digests() {
+    let mut cluster = CLUSTERS.lend_with_short_timers();
     let (master, replica) = cluster.shards(0)[1];
     let (full, _) = served(&cluster, master);
     write(&mut connect(&cluster.addresses()), "copied", 0..5000);
@@ -158,8 +159,8 @@ fn a_full_copy_under_concurrent_writes_ends_with_equal_digests() {
 }
 
 #[test]
-fn a_full_copy_includes_values_larger_than_a_segment_and_large_collections() {
-    let mut cluster = CLUSTERS.lend();
+fn timed_a_full_copy_includes_values_larger_than_a_segment_and_large_collections() {
+    let mut cluster = CLUSTERS.lend_with_short_timers();
     let (master, replica) = cluster.shards(0)[2];
     let (full, _) = served(&cluster, master);
     let tag = cluster.key_served_by(master, "large");

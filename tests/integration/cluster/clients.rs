@@ -12,15 +12,14 @@ use holdfast_harness::cluster_pool::ClusterPool;
 use holdfast_harness::foreign_clients::{ioredis, python};
 use holdfast_harness::mixed_keys::{assert_all_there, connect, write};
 use holdfast_harness::router::Router;
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::needs::cannot_run;
 use holdfast_test_support::wait::{wait_for_more, wait_until};
 use redis::Commands;
 
-use crate::BINARY;
 use crate::tool::succeeded;
 
 const TARGET: &str = env!("CARGO_TARGET_TMPDIR");
-const SUITE: Suite = Suite { binary: BINARY, target: TARGET, name: "cluster_clients" };
+const SUITE: Suite = crate::suite("cluster_clients");
 static CLUSTERS: ClusterPool = ClusterPool::new(SUITE, &["--wal-segment-size", "8mb"]);
 /// Number of keys that each client writes.
 const COUNT: u64 = 3000;
@@ -80,10 +79,7 @@ fn cluster_links_has_the_two_links_of_each_node_side_by_side() {
 
 #[test]
 fn a_python_program_with_redis_py_works() {
-    let python = match python(TARGET) {
-        Ok(python) => python,
-        Err(reason) => return skip_test(format!("no redis-py: {reason}")),
-    };
+    let python = python(TARGET).unwrap_or_else(cannot_run);
     let cluster = CLUSTERS.lend();
     let (port, count) = (cluster.nodes[1].port.to_string(), COUNT.to_string());
     assert_runs(Command::new(python).args([&script("python_client.py"), &port, &count]));
@@ -91,10 +87,7 @@ fn a_python_program_with_redis_py_works() {
 
 #[test]
 fn a_nodejs_program_with_ioredis_works() {
-    let modules = match ioredis(TARGET) {
-        Ok(modules) => modules,
-        Err(reason) => return skip_test(format!("no ioredis: {reason}")),
-    };
+    let modules = ioredis(TARGET).unwrap_or_else(cannot_run);
     let cluster = CLUSTERS.lend();
     let (port, count) = (cluster.nodes[2].port.to_string(), COUNT.to_string());
     let mut command = Command::new("node");
@@ -162,22 +155,16 @@ fn assert_runs_through_handovers(command: &mut Command) {
 
 #[test]
 fn a_python_program_notices_no_handover() {
-    match python(TARGET) {
-        Ok(python) => {
-            assert_runs_through_handovers(Command::new(python).arg(script("python_through_handovers.py")))
-        }
-        Err(reason) => skip_test(format!("no redis-py: {reason}")),
-    }
+    let python = python(TARGET).unwrap_or_else(cannot_run);
+    assert_runs_through_handovers(Command::new(python).arg(script("python_through_handovers.py")));
 }
 
 #[test]
 fn a_nodejs_program_notices_no_handover() {
-    match ioredis(TARGET) {
-        Ok(modules) => assert_runs_through_handovers(
-            Command::new("node").env("NODE_PATH", modules).arg(script("node_through_handovers.js")),
-        ),
-        Err(reason) => skip_test(format!("no ioredis: {reason}")),
-    }
+    let modules = ioredis(TARGET).unwrap_or_else(cannot_run);
+    assert_runs_through_handovers(
+        Command::new("node").env("NODE_PATH", modules).arg(script("node_through_handovers.js")),
+    );
 }
 
 #[test]

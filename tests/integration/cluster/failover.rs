@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 
 use holdfast_harness::background_writers::BackgroundWriters;
 use holdfast_harness::client::Reply;
-use holdfast_harness::cluster::{ClusterUnderTest, NODE_TIMEOUT, Suite, peer, slot_of};
+use holdfast_harness::cluster::{ClusterUnderTest, Suite, peer, slot_of};
 use holdfast_harness::cluster_pool::ClusterPool;
 use holdfast_harness::cluster_view;
 use holdfast_harness::mixed_keys::{assert_all_there, connect, write};
 use holdfast_harness::router::{Router, redirection};
+use holdfast_harness::timers::SHORT_NODE_TIMEOUT;
 use holdfast_harness::zeroed_log::{wait_until_log_is_durable, zero_log_range};
 use holdfast_ids::Lsn;
 use holdfast_test_support::long_run::setting;
@@ -34,7 +35,7 @@ fn wait_until_serves(cluster: &ClusterUnderTest, replica: usize, key: &str, sinc
         let reply = client.call(&["SET", key, "after"]);
         let is_redirected = matches!(&reply, Reply::Error(text) if redirection(text).is_some());
         assert!(reply.is_ok() || is_redirected || reply.is_error_code("CLUSTERDOWN"), "{reply}");
-        assert!(since.elapsed() < NODE_TIMEOUT + SLACK, "the failover is late\n{}", cluster.logs());
+        assert!(since.elapsed() < SHORT_NODE_TIMEOUT + SLACK, "the failover is late\n{}", cluster.logs());
         (!reply.is_ok()).then(|| reply.to_string())
     });
     since.elapsed()
@@ -54,8 +55,8 @@ fn the_replica_of_a_killed_master_serves_every_key_and_the_master_returns_as_its
     cluster.kill9(master);
     let took = wait_until_serves(&cluster, replica, &key, Instant::now());
     println!(
-        "kill -9 of a master: its replica serves after {took:?}; node timeout {NODE_TIMEOUT:?}, allowed {:?}",
-        NODE_TIMEOUT + Duration::from_secs(2)
+        "kill -9 of a master: its replica serves after {took:?}; node timeout {SHORT_NODE_TIMEOUT:?}, allowed {:?}",
+        SHORT_NODE_TIMEOUT + Duration::from_secs(2)
     );
     cluster.wait_until_promoted(replica);
     let mut connection = connect(&cluster.addresses());
@@ -89,9 +90,10 @@ fn a_master_that_is_stopped_hands_over_first_and_no_write_fails() {
     cluster.assert_equal_digests();
 }
 
-/// A rolling restart in a hurry: when the master is stopped, its replica is not in sync again yet.
+/// A rolling restart in a hurry: when the master is stopped, its replica is not in sync again yet. The
+/// master waits a fixed second for a replica that is away.
 #[test]
-fn a_master_that_is_stopped_right_after_its_replica_restarted_hands_over_to_it() {
+fn timed_a_master_that_is_stopped_right_after_its_replica_restarted_hands_over_to_it() {
     let mut cluster = CLUSTERS.lend();
     let (mut master, mut replica) = cluster.shards(0)[0];
     let key = cluster.key_served_by(master, "hurried");
@@ -187,20 +189,22 @@ fn failover_force_and_takeover_promote_the_replica_of_a_silent_master() {
 
 /// The node still answers pings on the bus, but its clients get no answers.
 #[test]
-fn a_master_whose_worker_hangs_is_replaced() {
+fn timed_a_master_whose_worker_hangs_is_replaced() {
     // Do not use a cluster from the pool, because the node logs an (expected) error.
-    let cluster = ClusterUnderTest::formed(SUITE, "hangs", &[]);
+    let cluster = ClusterUnderTest::formed(SUITE.with_short_timers(), "hangs", &[]);
     let (master, replica) = cluster.shards(0)[0];
     let key = cluster.key_served_by(master, "hangs");
     let mut client = cluster.client(master);
     client.send(&["DEBUG", "SLEEP", "60"]).expect("sent");
     let took = wait_until_serves(&cluster, replica, &key, Instant::now());
-    println!("a worker of a master hangs: its replica serves after {took:?}; node timeout {NODE_TIMEOUT:?}");
+    println!(
+        "a worker of a master hangs: its replica serves after {took:?}; node timeout {SHORT_NODE_TIMEOUT:?}"
+    );
 }
 
 #[test]
-fn a_master_replaced_while_it_was_paused_answers_no_transaction_with_old_data() {
-    let cluster = CLUSTERS.lend();
+fn timed_a_master_replaced_while_it_was_paused_answers_no_transaction_with_old_data() {
+    let cluster = CLUSTERS.lend_with_short_timers();
     let (master, replica) = cluster.shards(0)[2];
     let key = cluster.key_served_by(master, "stale");
     assert!(cluster.ask(master, &["SET", &key, "before"]).is_ok());
@@ -226,8 +230,8 @@ fn a_master_replaced_while_it_was_paused_answers_no_transaction_with_old_data() 
 }
 
 #[test]
-fn without_a_majority_requests_get_clusterdown_until_it_is_back() {
-    let mut cluster = CLUSTERS.lend();
+fn timed_without_a_majority_requests_get_clusterdown_until_it_is_back() {
+    let mut cluster = CLUSTERS.lend_with_short_timers();
     let mut connection = connect(&cluster.addresses());
     write(&mut connection, "majority", 0..1000);
     cluster.wait_replicas_caught_up();
@@ -254,7 +258,7 @@ fn without_a_majority_requests_get_clusterdown_until_it_is_back() {
 }
 
 #[test]
-fn a_master_holds_requests_while_the_other_nodes_stand_still() {
+fn timed_a_master_holds_requests_while_the_other_nodes_stand_still() {
     let timers = ["--cluster-node-timeout", "60000", "--cluster-lease-time", "900"];
     let cluster = ClusterUnderTest::formed(SUITE, "held", &timers);
     let (key, elsewhere) = (cluster.key_served_by(0, "held"), cluster.key_served_by(1, "other"));
@@ -320,9 +324,7 @@ fn a_log_tail_that_no_replica_has_is_quarantined_when_its_master_returns() {
     if peer().is_some() {
         return;
     }
-    // The paused replica must stay in the in-sync set, however long the master takes to log the tail.
-    let options = ["--wal-segment-size", "8mb", "--replica-lag-max", "600000"];
-    let mut cluster = ClusterUnderTest::formed(SUITE, "tail", &options);
+    let mut cluster = ClusterUnderTest::formed(SUITE, "tail", &["--wal-segment-size", "8mb"]);
     let (master, replica) = cluster.shards(0)[1];
     let tag = cluster.key_served_by(master, "tail");
     cluster.wait_caught_up(master, replica);
@@ -445,8 +447,8 @@ fn writes_that_a_master_lost_in_a_power_cut_are_restored_from_its_replica() {
 }
 
 #[test]
-fn a_write_acknowledged_while_the_replica_is_out_of_sync_is_not_lost() {
-    let mut cluster = CLUSTERS.lend();
+fn timed_a_write_acknowledged_while_the_replica_is_out_of_sync_is_not_lost() {
+    let mut cluster = CLUSTERS.lend_with_short_timers();
     let (master, replica) = cluster.shards(0)[2];
     let tag = cluster.key_served_by(master, "alone");
     cluster.wait_caught_up(master, replica);
@@ -465,7 +467,7 @@ fn a_write_acknowledged_while_the_replica_is_out_of_sync_is_not_lost() {
     cluster.kill9(master);
     cluster.resume(replica);
     // The replica lacks the write. It must not take over, however long its master is away.
-    std::thread::sleep(NODE_TIMEOUT * 3);
+    std::thread::sleep(SHORT_NODE_TIMEOUT * 3);
     assert!(!cluster.is_master(replica), "a replica outside the in-sync set was promoted");
     cluster.restart(master);
     cluster.wait_until_whole();

@@ -14,9 +14,12 @@ use holdfast_test_support::wait::TIMEOUT;
 use crate::tool::holdfast;
 
 const SUITE: Suite = crate::suite("cluster_in_sync");
+static CLUSTERS: ClusterPool = ClusterPool::new(SUITE, &["--wal-segment-size", "8mb"]);
 /// With this limit, a replica is dropped well before the node timeout ends its connection.
-static CLUSTERS: ClusterPool =
-    ClusterPool::new(SUITE, &["--wal-segment-size", "8mb", "--replica-lag-max", "700"]);
+static IMPATIENT: ClusterPool = ClusterPool::new(
+    crate::suite("cluster_in_sync_impatient").with_short_timers(),
+    &["--wal-segment-size", "8mb", "--replica-lag-max", "700"],
+);
 
 /// One shard of the cluster, and a key of its slots.
 struct Shard<'a> {
@@ -117,8 +120,8 @@ impl Shard<'_> {
 }
 
 #[test]
-fn every_view_shows_the_in_sync_set_and_why_a_replica_was_dropped() {
-    let mut cluster = CLUSTERS.lend();
+fn timed_every_view_shows_the_in_sync_set_and_why_a_replica_was_dropped() {
+    let mut cluster = IMPATIENT.lend();
     let (master, replica) = cluster.shards(0)[0];
     let key = cluster.key_served_by(master, "seen");
     cluster.wait_caught_up(master, replica);
@@ -129,6 +132,8 @@ fn every_view_shows_the_in_sync_set_and_why_a_replica_was_dropped() {
     shard(&cluster, of).assert_in_sync();
     let mut client = cluster.client(master);
     client.set_timeout(TIMEOUT);
+    // A replica that is paused before it has synced its shard's first records is dropped for its disk.
+    assert_eq!(client.run_all(&[&format!("SET {key} synced"), "WAITAOF 1 1 0"]).flat(), "1 1");
 
     cluster.pause(replica);
     shard(&cluster, of).assert_out_of_sync(&mut client, "silent");
@@ -182,8 +187,8 @@ fn cluster_info_and_status_show_the_metadata_groups_leader_and_voters() {
 }
 
 #[test]
-fn waitaof_counts_the_disks_that_have_the_write() {
-    let cluster = CLUSTERS.lend();
+fn timed_waitaof_counts_the_disks_that_have_the_write() {
+    let cluster = IMPATIENT.lend();
     let (master, replica) = cluster.shards(0)[1];
     let key = cluster.key_served_by(master, "waitaof");
     cluster.wait_caught_up(master, replica);
@@ -223,7 +228,7 @@ fn an_in_sync_replica_cannot_leave_a_master_that_does_not_answer() {
 
 #[test]
 fn an_error_reply_does_not_reveal_an_unacknowledged_write() {
-    let cluster = ClusterUnderTest::formed(SUITE, "told", &["--replica-lag-max", "600000"]);
+    let cluster = ClusterUnderTest::formed(SUITE, "told", &[]);
     let (master, replica) = cluster.shards(0)[1];
     let key = cluster.key_served_by(master, "told");
     cluster.wait_caught_up(master, replica);
@@ -253,10 +258,11 @@ fn an_error_reply_does_not_reveal_an_unacknowledged_write() {
 }
 
 #[test]
-fn an_unacknowledged_write_at_a_replaced_master_gets_an_error_and_is_kept_in_a_readable_log() {
+fn timed_an_unacknowledged_write_at_a_replaced_master_gets_an_error_and_is_kept_in_a_readable_log() {
     // No replica is dropped from the in-sync set, so a write that the replica does not have stays
     // unacknowledged.
-    let cluster = ClusterUnderTest::formed(SUITE, "held", &["--replica-lag-max", "600000"]);
+    let cluster =
+        ClusterUnderTest::formed(SUITE.with_short_timers(), "held", &["--replica-lag-max", "600000"]);
     let (master, replica) = cluster.shards(0)[2];
     let key = cluster.key_served_by(master, "held");
     cluster.wait_caught_up(master, replica);

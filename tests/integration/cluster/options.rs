@@ -30,8 +30,7 @@ fn assert_held(client: &mut Client, what: &str) {
 
 #[test]
 fn a_write_ack_set_at_run_time_applies_to_later_writes_only() {
-    let patient = ["--replica-lag-max", "600000"];
-    let cluster = ClusterUnderTest::formed(SUITE, "write_ack", &patient);
+    let cluster = ClusterUnderTest::formed(SUITE, "write_ack", &[]);
     let master = cluster.master_of_slot(0, 0);
     let replica = cluster.replica_of(master, master);
     let key = cluster.key_served_by(master, "write_ack");
@@ -60,8 +59,9 @@ fn a_write_ack_set_at_run_time_applies_to_later_writes_only() {
 }
 
 #[test]
-fn a_master_with_too_few_replicas_in_sync_refuses_writes_until_they_are_back() {
-    let cluster = ClusterUnderTest::formed(SUITE, "min_replicas", &["--replica-lag-max", "3000"]);
+fn timed_a_master_with_too_few_replicas_in_sync_refuses_writes_until_they_are_back() {
+    let cluster =
+        ClusterUnderTest::formed(SUITE.with_short_timers(), "min_replicas", &["--replica-lag-max", "3000"]);
     let master = cluster.master_of_slot(0, 0);
     let replica = cluster.replica_of(master, master);
     let key = cluster.key_served_by(master, "min_replicas");

@@ -3,7 +3,8 @@
 use std::time::Instant;
 
 use holdfast_harness::background_writers::BackgroundWriters;
-use holdfast_harness::cluster::{ClusterUnderTest, NODE_TIMEOUT, Suite};
+use holdfast_harness::cluster::{ClusterUnderTest, Suite};
+use holdfast_harness::timers::SHORT_NODE_TIMEOUT;
 use holdfast_test_support::wait::TIMEOUT;
 
 const SUITE: Suite = crate::suite("cluster_rebalance");
@@ -16,8 +17,9 @@ fn set_rebalance(cluster: &ClusterUnderTest, value: &str) {
 }
 
 #[test]
-fn a_killed_master_that_returns_leads_again_and_no_acknowledged_write_is_lost() {
-    let (mut cluster, shards) = ClusterUnderTest::on_three_machines(SUITE, "three_machines", &[]);
+fn timed_a_killed_master_that_returns_leads_again_and_no_acknowledged_write_is_lost() {
+    let (mut cluster, shards) =
+        ClusterUnderTest::on_three_machines(SUITE.with_short_timers(), "three_machines", &[]);
     let (master, replica) = shards[0];
     let writers = BackgroundWriters::start(&cluster.ports(), 4, "rebalance");
     writers.wait_for_more(500);
@@ -31,7 +33,7 @@ fn a_killed_master_that_returns_leads_again_and_no_acknowledged_write_is_lost() 
     set_rebalance(&cluster, "no");
     cluster.wait_until_whole();
     // During this time the old master must not take the lead back.
-    std::thread::sleep(5 * NODE_TIMEOUT);
+    std::thread::sleep(5 * SHORT_NODE_TIMEOUT);
     assert!(cluster.is_master(replica) && !cluster.is_master(master), "rebalanced early\n{}", cluster.logs());
     set_rebalance(&cluster, "yes");
     let back = Instant::now();
@@ -39,7 +41,7 @@ fn a_killed_master_that_returns_leads_again_and_no_acknowledged_write_is_lost() 
         (!cluster.is_master(master)).then(|| "it does not".into())
     });
     let took = back.elapsed();
-    println!("leads again {took:?} after it was switched on; node timeout {NODE_TIMEOUT:?}");
+    println!("leads again {took:?} after it was switched on; node timeout {SHORT_NODE_TIMEOUT:?}");
     cluster.wait_until_whole();
     writers.wait_for_more(500);
     // On a busy machine another master may have been taken for dead in the meantime. It returns in the same

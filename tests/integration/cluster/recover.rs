@@ -35,12 +35,10 @@ fn shard_of(cluster: &ClusterUnderTest, shards: &[(usize, usize)], key: &str) ->
     shards.iter().position(|shard| shard.0 == master).expect("a shard")
 }
 
-/// Uses Redis's default node timeout of 15 s. The failovers here do not need to wait for it.
+/// The failovers here do not wait for the node timeout.
 #[test]
 fn both_voting_masters_are_killed_at_once_and_the_third_master_later_and_all_slots_are_served() {
-    let options = ["--cluster-node-timeout", "15000"];
-    let (mut cluster, shards) =
-        ClusterUnderTest::on_three_machines(SUITE, "three_processes_killed", &options);
+    let (mut cluster, shards) = ClusterUnderTest::on_three_machines(SUITE, "three_processes_killed", &[]);
     let keys: Vec<String> =
         shards.iter().map(|(master, _)| cluster.key_served_by(*master, "probe")).collect();
     let all_serve = |cluster: &ClusterUnderTest, serving: [usize; 3]| {

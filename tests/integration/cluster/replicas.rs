@@ -100,8 +100,8 @@ fn commands_without_the_write_flag_change_nothing_on_a_replica() {
 }
 
 #[test]
-fn a_script_that_has_written_continues_when_the_replicas_disconnect() {
-    let mut set = pair("script", &["--io-threads", "2"]);
+fn timed_a_script_that_has_written_continues_when_the_replicas_disconnect() {
+    let mut set = pair("script", &["--io-threads", "2", "--replica-lag-max", "2000"]);
     let (masters, replicas) = set.nodes.split_at_mut(1);
     let (one, two) = (&masters[0], &mut replicas[0]);
     let settings = ["min-replicas-to-write", "1", "busy-reply-threshold", "60000"];
@@ -145,7 +145,7 @@ fn client_unblock_ends_a_wait_for_replicas() {
 
 #[test]
 fn a_replica_says_for_how_long_its_master_has_been_silent() {
-    let set = pair("silent", &["--cluster-node-timeout", "60000"]);
+    let set = pair("silent", &[]);
     set.pause(0);
     wait_until("a silence", || {
         info(&set.nodes[1], "master_last_io_seconds_ago").parse().is_ok_and(|seconds: i64| seconds >= 2)

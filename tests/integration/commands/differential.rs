@@ -1,12 +1,12 @@
 //! Random sequences of data commands, transactions and scripts, and kills of the node: a node must answer as
 //! Valkey 9.1 or Redis 8.8 does. Where one of them is missing (`tests/harness/src/peers.rs`), it must answer
-//! as the redis-server in `PATH` does. An ordinary run always has the same sequences, and `.ci/long` has
-//! more. `HOLDFAST_TEST_SEED` runs the one with this seed. `HOLDFAST_TEST_SECONDS` runs sequences for this
-//! long, from a random seed on. `HOLDFAST_TEST_WITHOUT=lcs,exec junk` leaves out commands that begin with
-//! these texts: known differences, which would hide others.
+//! as the redis-server in `PATH` does. An ordinary run always has the same sequences. `HOLDFAST_TEST_SEED`
+//! runs the one with this seed. `HOLDFAST_TEST_SECONDS` runs sequences for this long, from a random seed on.
+//! `HOLDFAST_TEST_WITHOUT=lcs,exec junk` leaves out commands that begin with these texts: known differences,
+//! which would hide others.
 //!
 //! ```text
-//! HOLDFAST_TEST_SECONDS=3600 cargo test --workspace --test integration commands::differential:: -- --nocapture
+//! HOLDFAST_TEST_SECONDS=3600 cargo test --workspace --features full --test integration commands::differential:: -- --nocapture
 //! ```
 
 use std::collections::BTreeSet;
@@ -21,18 +21,16 @@ use holdfast_harness::differential::shrink::shrink;
 use holdfast_harness::differential::step::Step;
 use holdfast_harness::peers::{self, Peer};
 use holdfast_protocol::command_table::CommandId;
-use holdfast_test_support::long_run::{is_long_run, setting};
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::long_run::setting;
+use holdfast_test_support::needs::cannot_run;
 use parking_lot::Mutex;
 
 use crate::BINARY;
 
 /// The first seed of a run without a seed or a time.
 const FIRST_SEED: u64 = 1;
-/// The number of sequences in an ordinary run. They take about ten seconds.
-const SEQUENCES: u64 = 120;
-/// The same for `.ci/long`: two minutes on two cores.
-const LONG_SEQUENCES: u64 = 600;
+/// The number of sequences in an ordinary run. They take about a minute.
+const SEQUENCES: u64 = 600;
 /// Pairs of servers that play at the same time, each its own sequences. A pair often waits, for example until
 /// keys have expired.
 const PAIRS: u64 = 2;
@@ -179,7 +177,7 @@ fn chosen_peers() -> Vec<Peer> {
 fn random_commands_get_the_same_answers_as_from_valkey_or_redis() {
     let peers = chosen_peers();
     if peers.is_empty() {
-        return skip_test("redis-server is not installed (package redis-server)");
+        return cannot_run("redis-server is not installed (package redis-server)");
     }
     // Unlike `eprintln!`, this is shown for a test that passes, too.
     writeln!(std::io::stderr(), "compared with {}", peers::listed(&peers)).expect("errors can be printed");
@@ -187,7 +185,7 @@ fn random_commands_get_the_same_answers_as_from_valkey_or_redis() {
     let (first, count) = match (asked_for, budget) {
         (Some(seed), _) => (seed, 1),
         (None, Some(_)) => (fastrand::u64(..1 << 40), u64::MAX >> 1),
-        (None, None) => (FIRST_SEED, if is_long_run() { LONG_SEQUENCES } else { SEQUENCES }),
+        (None, None) => (FIRST_SEED, SEQUENCES),
     };
     let run = Run {
         peers,

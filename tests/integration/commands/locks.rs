@@ -8,7 +8,7 @@ use holdfast_harness::cluster::{ClusterUnderTest, Suite};
 use holdfast_harness::foreign_clients::{ioredis, python};
 use holdfast_harness::process::Node;
 use holdfast_harness::zeroed_log::{wait_until_log_is_durable, zero_log_tail};
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::needs::cannot_run;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 const SUITE: Suite = crate::suite("locks");
@@ -20,7 +20,7 @@ fn lock(client: &mut Client, name: &str, owner: u32) -> Reply {
 
 #[test]
 fn fencing_tokens_keep_rising_across_handovers_failovers_and_restarts() {
-    let mut cluster = ClusterUnderTest::formed(SUITE, "tokens", &["--cluster-node-timeout", "1000"]);
+    let mut cluster = ClusterUnderTest::formed(SUITE, "tokens", &[]);
     let mut master = cluster.master_of_slot(0, 0);
     let name = cluster.key_served_by(master, "lock");
     let (mut newest, mut owner) = (0, 0);
@@ -139,23 +139,13 @@ fn the_example_programs_in_the_locks_document_work() {
     };
     let node = Node::temporary(SUITE.binary, &[]);
     let target = env!("CARGO_TARGET_TMPDIR");
-    let mut commands = Vec::new();
-    match python(target) {
-        Ok(python) => commands.push((Command::new(python), "-c", program("python"))),
-        Err(error) => skip_test(format!("the locks in Python: {error}")),
-    }
-    match ioredis(target) {
-        Ok(modules) => {
-            let mut command = Command::new("node");
-            command.env("NODE_PATH", modules);
-            commands.push((command, "-e", program("javascript")));
-        }
-        Err(error) => skip_test(format!("the locks in JavaScript: {error}")),
-    }
-    match Command::new("ruby").args(["-e", "require 'redis'"]).output() {
-        Ok(output) if output.status.success() => commands.push((Command::new("ruby"), "-e", program("ruby"))),
-        _ => skip_test("the locks in Ruby: install ruby-redis"),
-    }
+    let mut javascript = Command::new("node");
+    javascript.env("NODE_PATH", ioredis(target).unwrap_or_else(cannot_run));
+    let commands = [
+        (Command::new(python(target).unwrap_or_else(cannot_run)), "-c", program("python")),
+        (javascript, "-e", program("javascript")),
+        (Command::new("ruby"), "-e", program("ruby")),
+    ];
     for (mut command, flag, program) in commands {
         let output =
             command.args([flag, &program]).env("PORT", node.port.to_string()).output().expect("it starts");

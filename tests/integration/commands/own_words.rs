@@ -9,7 +9,7 @@ use holdfast_harness::client::Reply;
 use holdfast_harness::peers::{self, Peer};
 use holdfast_harness::process::Node;
 use holdfast_protocol::command_table::{CommandId, CommandSpec};
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::needs::cannot_run;
 
 use crate::BINARY;
 
@@ -77,7 +77,7 @@ fn no_tracked_file_shares_eight_words_in_a_row_with_a_peers_documentation_of_com
     let mut theirs = Documentation::default();
     let peers: Vec<Peer> = peers::newest().into_iter().chain(peers::installed_redis()).collect();
     if peers.is_empty() {
-        return skip_test("neither redis-server nor valkey-server is installed");
+        return cannot_run("neither redis-server nor valkey-server is installed");
     }
     peers.iter().for_each(|peer| theirs.read(peer));
     let texts: Vec<Vec<String>> = theirs.texts.iter().map(|text| words(text)).collect();
@@ -92,7 +92,7 @@ fn no_tracked_file_shares_eight_words_in_a_row_with_a_peers_documentation_of_com
         .output();
     let names = match listed {
         Ok(output) if output.status.success() => String::from_utf8(output.stdout).expect("names of files"),
-        other => return skip_test(format!("git does not list the tracked files: {other:?}")),
+        other => return cannot_run(format!("git does not list the tracked files: {other:?}")),
     };
     let mut shared = BTreeSet::new();
     for name in names.split_terminator('\0') {

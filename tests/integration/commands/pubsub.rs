@@ -132,7 +132,7 @@ fn a_subscriber_that_does_not_read_is_disconnected_and_takes_limited_memory() {
 
 #[test]
 fn messages_reach_all_nodes_but_not_before_earlier_writes_are_acknowledged() {
-    let options = ["--replica-lag-max", "600000", "--client-query-buffer-limit", "16mb"];
+    let options = ["--client-query-buffer-limit", "16mb"];
     let cluster = ClusterUnderTest::formed(SUITE, "cluster", &options);
     let (master, replica) = cluster.shards(0)[1];
     cluster.wait_caught_up(master, replica);
@@ -160,10 +160,17 @@ fn messages_reach_all_nodes_but_not_before_earlier_writes_are_acknowledged() {
     // Messages that are held back have the same memory limit as requests that have not run yet.
     let (mut flood, message) = (cluster.client(master), "x".repeat(1 << 20));
     flood.send(&["SET", &key, "v"]).expect("sent");
-    let is_disconnected = (0..400).any(|_| flood.send(&["PUBLISH", "quiet", &message]).is_err());
+    // The connection is closed only when its held reply has left, so its sender waits until then.
+    let flood =
+        std::thread::spawn(move || (0..400).any(|_| flood.send(&["PUBLISH", "quiet", &message]).is_err()));
+    cluster.wait_until("the limit to be reached", TIMEOUT, || {
+        let count: u64 = cluster.client(master).info("client_query_buffer_limit_disconnections");
+        (count == 0 && !flood.is_finished()).then(String::new)
+    });
     let resident_mib = cluster.nodes[master].resident_kib() >> 10;
-    assert!(is_disconnected && resident_mib < 200, "{is_disconnected}, {resident_mib} MiB");
     cluster.resume(replica);
+    let is_disconnected = flood.join().expect("it does not panic");
+    assert!(is_disconnected && resident_mib < 200, "{is_disconnected}, {resident_mib} MiB");
     assert!(other.read().expect("an answer").is_ok());
     assert_eq!(text(subscribers[master].read().expect("a message")), "it is set");
 }

@@ -224,7 +224,7 @@ fn xread_blocked_on_a_replica_gets_new_entries() {
 #[test]
 fn no_event_is_lost_or_handled_twice_when_the_master_is_killed() {
     const CONSUMERS: usize = 3;
-    let options = ["--cluster-node-timeout", "1500", "--wal-segment-size", "1mb"];
+    let options = ["--wal-segment-size", "1mb"];
     let mut cluster = ClusterUnderTest::formed(SUITE, "events", &options);
     let master = cluster.shards(0)[0].0;
     let replica = cluster.replica_of(0, master);

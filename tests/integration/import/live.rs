@@ -2,13 +2,15 @@
 
 use holdfast_harness::cluster::{ClusterUnderTest, redis_cli, text_of};
 use holdfast_harness::process::Node;
+use holdfast_harness::timers::Timers;
 use holdfast_test_support::long_run::is_long_run;
+use holdfast_test_support::needs::cannot_run;
 use holdfast_test_support::wait::wait_for;
 
 use super::contents::assert_same;
 use super::support::{
     Import, LONG_PAUSE, SOURCE_OPTIONS, TIMEOUT, Writer, all_peers, details, directory, import, lone_node,
-    masters, play, server, target_cluster, wait_for_answer,
+    masters, newest_peer, play, server, target_cluster, wait_for_answer,
 };
 use crate::tool::{assert_has, holdfast_answering};
 
@@ -57,7 +59,7 @@ fn random_commands_of_each_server_arrive_in_a_cluster() {
 
 #[test]
 fn the_target_of_a_source_that_has_died_is_opened_with_what_it_has() {
-    let Some(peer) = all_peers().pop() else { return };
+    let peer = newest_peer();
     let (target, mut source) = (lone_node("dead"), server(&peer, "dead", &[]));
     let to = target.address().to_string();
     target.say("HF.IMPORT BEGIN killed nowhere:1");
@@ -83,7 +85,7 @@ fn the_target_of_a_source_that_has_died_is_opened_with_what_it_has() {
 
 #[test]
 fn nothing_is_lost_or_doubled_when_the_import_the_link_a_master_and_the_source_fail() {
-    let Some(peer) = all_peers().pop() else { return };
+    let peer = newest_peer();
     let (mut cluster, mut source) = (
         target_cluster("failures"),
         server(&peer, "failures", &["--appendonly", "yes", "--appendfsync", "no"]),
@@ -128,10 +130,15 @@ fn nothing_is_lost_or_doubled_when_the_import_the_link_a_master_and_the_source_f
 }
 
 #[test]
-fn a_cluster_is_followed_through_a_failover_and_a_moving_slot() {
-    let Some(peer) = all_peers().pop() else { return };
-    let mut source =
-        ClusterUnderTest::formed_of(&peer, directory("from-cluster", "source"), SOURCE_OPTIONS, None);
+fn timed_a_cluster_is_followed_through_a_failover_and_a_moving_slot() {
+    let peer = newest_peer();
+    let mut source = ClusterUnderTest::formed_of(
+        &peer,
+        directory("from-cluster", "source"),
+        Timers::Short,
+        SOURCE_OPTIONS,
+        None,
+    );
     let (target, writer) = (lone_node("from-cluster"), Writer::start(&source.ports(), true));
     let mut running = Import::start(&url(&source.nodes[5]), &target, &LONG_PAUSE);
     running.wait_for("ready:");
@@ -163,7 +170,7 @@ fn a_cluster_is_followed_through_a_failover_and_a_moving_slot() {
 
 #[test]
 fn a_switch_that_finds_a_difference_or_takes_too_long_is_undone_and_cancel_opens_both_sides() {
-    let Some(peer) = all_peers().pop() else { return };
+    let peer = newest_peer();
     let (source, target) = (server(&peer, "undone", &[]), lone_node("undone"));
     source.say("DEBUG POPULATE 5000");
     let refusal = |expected: &[&str]| {
@@ -191,7 +198,7 @@ fn a_switch_that_finds_a_difference_or_takes_too_long_is_undone_and_cancel_opens
 
 #[test]
 fn source_and_target_never_both_take_writes_whenever_the_import_is_stopped() {
-    let Some(peer) = all_peers().pop() else { return };
+    let peer = newest_peer();
     let (source, target) = (server(&peer, "switches", &[]), lone_node("switches"));
     let (from, mut rng) = (url(&source), fastrand::Rng::with_seed(1));
     for round in 0..if is_long_run() { 40 } else { 6 } {
@@ -236,7 +243,7 @@ fn source_and_target_never_both_take_writes_whenever_the_import_is_stopped() {
 
 #[test]
 fn keys_that_have_expired_by_the_targets_clock_live_as_long_as_at_the_source() {
-    let Some(peer) = all_peers().pop() else { return };
+    let peer = newest_peer();
     let (source, target) = (server(&peer, "late", &[]), lone_node("late"));
     let mut running = Import::start(&url(&source), &target, &LONG_PAUSE);
     running.wait_for("ready:");
@@ -253,7 +260,7 @@ fn keys_that_have_expired_by_the_targets_clock_live_as_long_as_at_the_source() {
 
 #[test]
 fn a_run_that_is_killed_in_its_hook_is_finished_by_the_next() {
-    let Some(peer) = all_peers().pop() else { return };
+    let peer = newest_peer();
     let (source, target) = (server(&peer, "hook", &[]), lone_node("hook"));
     source.say("SET k v");
     let start = |hook| {
@@ -272,7 +279,8 @@ fn a_run_that_is_killed_in_its_hook_is_finished_by_the_next() {
 
 #[test]
 fn what_holdfast_cannot_hold_ends_the_import_unless_it_is_left_out() {
-    let Some(peer) = holdfast_harness::peers::newest_redis().filter(|peer| peer.is_recent()) else { return };
+    let peer = holdfast_harness::peers::newest_redis().filter(|peer| peer.is_recent());
+    let peer = peer.unwrap_or_else(|| cannot_run("Redis 8.8 is not installed"));
     let (source, target) = (server(&peer, "without", &[]), lone_node("without"));
     for command in ["ARSET a 5 x 123 1.5 averyveryverylongstring", "ARINSERT b p q", "SET c 1", "SET d 1"] {
         source.say(command);
@@ -298,7 +306,7 @@ fn what_holdfast_cannot_hold_ends_the_import_unless_it_is_left_out() {
 
 #[test]
 fn a_switch_is_refused_while_a_replica_cannot_be_fenced_and_a_failed_hook_is_reported_to_who_asked() {
-    let Some(peer) = all_peers().pop() else { return };
+    let peer = newest_peer();
     let (source, target) = (server(&peer, "unfenced", &[]), lone_node("unfenced"));
     let replica = server(&peer, "unfenced-replica", &["--replicaof", "127.0.0.1", &source.port.to_string()]);
     wait_for_answer(&replica, "INFO replication", "master_link_status:up");
@@ -323,7 +331,7 @@ fn a_switch_is_refused_while_a_replica_cannot_be_fenced_and_a_failed_hook_is_rep
 
 #[test]
 fn a_transaction_that_was_applied_in_part_is_completed_and_not_repeated() {
-    let Some(peer) = all_peers().pop() else { return };
+    let peer = newest_peer();
     let (source, target) =
         (server(&peer, "in-part", &["--repl-ping-replica-period", "3600"]), lone_node("in-part"));
     let mut running = Import::start(&url(&source), &target, &[]);

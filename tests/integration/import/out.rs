@@ -13,8 +13,8 @@ use holdfast_test_support::wait::wait_for;
 
 use super::contents::{Details, assert_same};
 use super::support::{
-    SUITE, TIMEOUT, Writer, all_peers, details, import, lone_node, masters, play, server, target_cluster,
-    wait_for_answer,
+    SUITE, TIMEOUT, Writer, all_peers, details, import, lone_node, masters, newest_peer, play, server,
+    target_cluster, wait_for_answer,
 };
 
 fn follow(psync_replica: &Node, node: &Node) {
@@ -88,7 +88,7 @@ fn psync_replicas_of_a_shard_go_on_after_failovers_without_a_new_file() {
     }
     writer.wait_for_more();
     writer.stop();
-    let Some(peer) = peers.first() else { return };
+    let peer = &peers[0];
     let psync_replicas: Vec<&Node> = psync_replicas.iter().collect();
     assert_eq!(assert_same("all shards", &masters(&cluster), &psync_replicas, details(peer)), 27);
     assert_eq!(cluster.nodes.iter().map(files_sent).sum::<usize>(), 3, "{}", cluster.logs());
@@ -109,7 +109,7 @@ fn psync_replicas_of_a_shard_go_on_after_failovers_without_a_new_file() {
 
 #[test]
 fn a_psync_replica_that_has_more_than_the_new_master_gets_a_new_file() {
-    let Some(peer) = all_peers().pop() else { return };
+    let peer = newest_peer();
     let (mut set, psync_replica) =
         (ReplicaSet::master_and_spare(SUITE, "behind", &[]), server(&peer, "ahead", &[]));
     set.nodes[0].say("SET k 0");
@@ -173,7 +173,7 @@ fn a_file_is_of_one_moment_and_is_read_by_the_servers_and_by_holdfast() {
 
 #[test]
 fn a_psync_replica_gets_a_new_file_from_a_node_that_was_restored_and_nothing_without_permission() {
-    let Some(peer) = all_peers().pop() else { return };
+    let peer = newest_peer();
     let (mut node, psync_replica) =
         (lone_node("restored"), server(&peer, "restored", &["--masteruser", "u", "--masterauth", "p"]));
     node.say("ACL SETUSER u on >p +psync +replconf +ping");

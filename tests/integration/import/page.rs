@@ -11,7 +11,7 @@ use holdfast_harness::ports::free_port;
 use holdfast_harness::process::Node;
 use holdfast_test_support::wait::wait_for;
 
-use super::support::{Import, TIMEOUT, all_peers, directory, lone_node, server, wait_for_answer};
+use super::support::{Import, TIMEOUT, directory, lone_node, newest_peer, server, wait_for_answer};
 use crate::BINARY;
 
 const PAGE: &str = include_str!("../../../docs/moving.md");
@@ -74,7 +74,7 @@ pub fn commands_in(text: &str) -> impl Iterator<Item = &str> {
 
 #[test]
 fn every_command_of_the_page_works() {
-    let Some(peer) = all_peers().pop() else { return };
+    let peer = newest_peer();
     let directory = directory("page", "files");
     make_certificates(&directory);
     let file = |name: &str| directory.join(name).display().to_string();

@@ -9,12 +9,13 @@ use holdfast_harness::peers::Peer;
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_test_support::child::KillOnDrop;
+use holdfast_test_support::needs::cannot_run;
 use holdfast_test_support::wait::wait_for;
 
 use super::contents::assert_same;
 use super::page::{commands_in, recipe};
 use super::support::{
-    Import, LONG_PAUSE, SUITE, TIMEOUT, all_peers, details, directory, import, lone_node, server,
+    Import, LONG_PAUSE, SUITE, TIMEOUT, details, directory, import, lone_node, newest_peer, server,
     wait_for_answer,
 };
 use crate::BINARY;
@@ -60,9 +61,9 @@ impl Watched {
 
 #[test]
 fn sidekiq_moves_in_as_the_recipe_says_although_both_sides_fail_over() {
-    let Some(peer) = all_peers().pop() else { return };
+    let peer = newest_peer();
     if !Command::new("ruby").args(["-e", "require 'sidekiq'"]).output().is_ok_and(|it| it.status.success()) {
-        return holdfast_test_support::skip::skip_test("there is no Sidekiq");
+        return cannot_run("there is no Sidekiq");
     }
     let mut set = ReplicaSet::formed(SUITE, "recipe", &[]);
     let old = Watched::start(&peer, "recipe");
@@ -160,7 +161,7 @@ fn sidekiq_moves_in_as_the_recipe_says_although_both_sides_fail_over() {
 
 #[test]
 fn the_switch_needs_most_sentinels_to_agree_and_leaves_them_no_server_to_promote() {
-    let Some(peer) = all_peers().pop() else { return };
+    let peer = newest_peer();
     let (mut old, target) = (Watched::start(&peer, "agree"), lone_node("agree"));
     old.servers[0].say("SET k v");
     let from = format!("sentinel://{}/main", old.sentinels[0].address());
@@ -209,7 +210,7 @@ fn the_switch_needs_most_sentinels_to_agree_and_leaves_them_no_server_to_promote
 
 #[test]
 fn a_file_and_single_keys_reach_a_replica_set_through_any_member() {
-    let Some(peer) = all_peers().pop() else { return };
+    let peer = newest_peer();
     let (source, set) = (server(&peer, "members", &[]), ReplicaSet::master_and_spare(SUITE, "members", &[]));
     set.join(1);
     set.wait_caught_up(0, 1);

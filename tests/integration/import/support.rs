@@ -17,6 +17,7 @@ use holdfast_harness::peers::{self, Peer};
 use holdfast_harness::process::Node;
 use holdfast_harness::router::Router;
 use holdfast_test_support::child::KillOnDrop;
+use holdfast_test_support::needs::require_programs;
 use holdfast_test_support::wait::wait_for;
 
 use super::contents::Details;
@@ -33,12 +34,15 @@ pub const LONG_PAUSE: [&str; 2] = ["--max-pause", "20s"];
 
 /// Debian's Redis, and the newest Redis and Valkey, as far as they are installed.
 pub fn all_peers() -> Vec<Peer> {
+    require_programs(&["redis-server"]);
     let mut all: Vec<Peer> = peers::installed_redis().into_iter().chain(peers::newest()).collect();
     all.dedup();
-    if all.is_empty() {
-        holdfast_test_support::skip::skip_test("there is no redis-server");
-    }
     all
+}
+
+/// The last of [`all_peers`].
+pub fn newest_peer() -> Peer {
+    all_peers().pop().expect("redis-server tells its version")
 }
 
 pub fn details(peer: &Peer) -> Details {

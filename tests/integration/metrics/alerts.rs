@@ -12,7 +12,7 @@ use holdfast_harness::process::Node;
 use holdfast_harness::prometheus::Prometheus;
 use holdfast_harness::router::Router;
 use holdfast_harness::web;
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::needs::{cannot_run, require_programs};
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 use serde_json::{Value, json};
 
@@ -37,9 +37,7 @@ fn every_rule_fires_in_its_test_and_links_to_its_remedy() {
         assert!(rule.contains(&format!("failure-modes.md#{}\n", name.to_lowercase())), "{name} has no link");
         assert!(remedies.contains(&format!("\n### {name}\n")), "{name} has no remedy");
     }
-    if let Some(why) = web::missing(&["promtool"]) {
-        return skip_test(why);
-    }
+    require_programs(&["promtool"]);
     for (args, file) in [(["test", "rules"], "alerts-test.yml"), (["check", "config"], "prometheus.yml")] {
         succeeded(&Command::new("promtool").args(args).arg(shipped(file)).output().expect("it starts"));
     }
@@ -94,24 +92,20 @@ fn alerts(prometheus: &Prometheus, query: &str) -> BTreeSet<String> {
 
 /// Each incident has a cluster or a node of its own, so that all can happen at once.
 #[test]
-#[ignore = "takes long: .ci/long runs it"]
-fn each_incident_gives_its_alert_and_no_other() {
-    if let Some(why) = web::missing(&["prometheus", "losetup"]) {
-        return skip_test(why);
-    }
+fn timed_each_incident_gives_its_alert_and_no_other() {
+    require_programs(&["prometheus", "losetup"]);
     let files = SUITE.empty_directory("incidents");
-    let disk = match MountedImage::create(&files.join("disk"), 300 << 20) {
-        Ok(disk) => disk,
-        Err(error) => return skip_test(format!("no disk can be mounted: {error:#}")),
-    };
+    let disk = MountedImage::create(&files.join("disk"), 300 << 20).unwrap_or_else(cannot_run);
     let frozen_disk = MountedImage::create(&files.join("frozen"), 300 << 20).expect("a second disk");
     let path = |name: &str| files.join(name).display().to_string();
     make_certificates(&files);
     std::fs::create_dir(files.join("archive")).expect("a folder");
     let archive = format!("file://{}", path("archive"));
-    let well = Watched::formed("well", &["--archive", &archive, "--min-replicas-to-write", "1"]);
+    let timers = ["--cluster-node-timeout", "6000", "--replica-lag-max", "2000"];
+    let well = [&timers[..], &["--archive", &archive, "--min-replicas-to-write", "1"]].concat();
+    let well = Watched::formed("well", &well);
     let [mut master, mut shard, mut majority, mut secret] =
-        ["master", "shard", "majority", "secret"].map(|name| Watched::formed(name, &[]));
+        ["master", "shard", "majority", "secret"].map(|name| Watched::formed(name, &timers));
     let memory = lone_node("memory", &[]);
     let full = lone_node_in(&disk.path().join("node"), &["--wal-segment-size", "1mb"]);
     let frozen = lone_node_in(&frozen_disk.path().join("node"), &["--wal-segment-size", "1mb"]);

@@ -14,8 +14,9 @@ use std::process::Command;
 use holdfast_harness::cluster::text_of;
 use holdfast_harness::ports::free_port;
 use holdfast_harness::process::Node;
+use holdfast_harness::timers::SHORT_TIMERS;
 use holdfast_harness::web::{self, get};
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::needs::require_programs;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 use watched::{SUITE, Watched};
@@ -42,8 +43,8 @@ fn wait_for_readiness(port: u16, status: u16, text: &str) {
 }
 
 #[test]
-fn metrics_and_health_checks_follow_the_loss_of_one_machine_and_of_two() {
-    let Watched { mut cluster, ports } = Watched::formed("machines", &[]);
+fn timed_metrics_and_health_checks_follow_the_loss_of_one_machine_and_of_two() {
+    let Watched { mut cluster, ports } = Watched::formed("machines", &SHORT_TIMERS);
     let in_sync = format!(
         "holdfast_replica_in_sync{{id=\"{}\",address=\"{}\"}}",
         &cluster.id(4)[..8],
@@ -129,9 +130,7 @@ fn commands_are_counted_and_nothing_of_a_client_is_shown() {
     }
     let status = holdfast(&["status", "--port", &node.port.to_string(), "--password", "PRIVATE-password"]);
     assert!(text_of(&status).starts_with("OK "), "{}", text_of(&status));
-    if let Some(why) = web::missing(&["promtool"]) {
-        return skip_test(why);
-    }
+    require_programs(&["promtool"]);
     let check = format!("curl -s --noproxy '*' 127.0.0.1:{port}/metrics | promtool check metrics");
     let said = text_of(&Command::new("sh").args(["-c", &check]).output().expect("sh starts"));
     // Ignore complaints about `redis_` metrics: they keep the names that redis_exporter uses.

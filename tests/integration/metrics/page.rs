@@ -4,8 +4,7 @@ use std::time::Instant;
 
 use holdfast_harness::background_writers::BackgroundWriters;
 use holdfast_harness::browser::{self, Browser};
-use holdfast_harness::web;
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::needs::require_programs;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 use super::watched::{SUITE, Watched};
@@ -19,9 +18,7 @@ fn wait_for_text(browser: &Browser, wanted: &[&str]) {
 
 #[test]
 fn the_page_follows_a_failover_and_says_when_it_knows_nothing() {
-    if let Some(why) = web::missing(&browser::PROGRAMS) {
-        return skip_test(why);
-    }
+    require_programs(&browser::PROGRAMS);
     let (Watched { mut cluster, ports }, pictures) =
         (Watched::formed("page", &[]), SUITE.empty_directory("pictures"));
     let [master, replica] = [0, 4].map(|node| cluster.nodes[node].address());

@@ -36,8 +36,7 @@ pub struct Watched {
 
 impl Watched {
     pub fn formed(name: &str, options: &[&str]) -> Self {
-        // With this timeout a busy machine causes no failover that the test did not ask for.
-        let usual = ["--cluster-secret", "a secret of this test", "--cluster-node-timeout", "6000"];
+        let usual = ["--cluster-secret", "a secret of this test"];
         let small = ["--wal-segment-size", "1mb", "--io-threads", "1", "--maxmemory", "200mb"];
         let mut cluster =
             ClusterUnderTest::stopped_nodes(SUITE, name, 6, &[&usual, &small[..], options].concat());

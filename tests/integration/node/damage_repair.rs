@@ -43,8 +43,8 @@ struct Shard {
 impl Shard {
     /// Forms a cluster and writes to one of its shards. Returns when the logs of both members have
     /// everything, on the disk.
-    fn filled(name: &str) -> Self {
-        let cluster = ClusterUnderTest::formed(SUITE, name, OPTIONS);
+    fn filled(suite: Suite, name: &str) -> Self {
+        let cluster = ClusterUnderTest::formed(suite, name, OPTIONS);
         let (master, replica) = cluster.shards(0)[0];
         let tags: Vec<String> =
             (0..8).map(|number| cluster.key_served_by(master, &format!("m{number}"))).collect();
@@ -147,7 +147,7 @@ fn records(wal: &Path) -> BTreeMap<Lsn, Vec<u8>> {
 
 #[test]
 fn the_scrub_repairs_a_flipped_bit_in_the_log_of_a_running_node() {
-    let shard = Shard::filled("running");
+    let shard = Shard::filled(SUITE, "running");
     shard.assert_scrub_repairs(shard.replica);
     shard.assert_scrub_repairs(shard.master);
     shard.assert_same_log();
@@ -156,7 +156,7 @@ fn the_scrub_repairs_a_flipped_bit_in_the_log_of_a_running_node() {
 
 #[test]
 fn a_flipped_bit_in_the_log_of_a_stopped_node_is_repaired_before_it_serves() {
-    let mut shard = Shard::filled("stopped");
+    let mut shard = Shard::filled(SUITE, "stopped");
     for index in [shard.replica, shard.master] {
         shard.cluster.kill9(index);
         let path = shard.segment(index);
@@ -177,7 +177,7 @@ fn a_flipped_bit_in_the_log_of_a_stopped_node_is_repaired_before_it_serves() {
 
 #[test]
 fn a_node_with_a_damaged_log_waits_for_the_member_that_has_the_bytes() {
-    let mut shard = Shard::filled("waiting");
+    let mut shard = Shard::filled(SUITE, "waiting");
     let (master, replica) = (shard.master, shard.replica);
     shard.cluster.kill9(replica);
     shard.cluster.kill9(master);
@@ -193,8 +193,8 @@ fn a_node_with_a_damaged_log_waits_for_the_member_that_has_the_bytes() {
 }
 
 #[test]
-fn a_damaged_image_is_fetched_from_a_member_that_has_gone_on_and_nothing_else_is_copied() {
-    let mut shard = Shard::filled("one-image");
+fn timed_a_damaged_image_is_fetched_from_a_member_that_has_gone_on_and_nothing_else_is_copied() {
+    let mut shard = Shard::filled(SUITE.with_short_timers(), "one-image");
     let (master, replica) = (shard.master, shard.replica);
     let copies = shard.number(master, "sync_full");
     assert!(shard.cluster.ask(replica, &["SAVE"]).is_ok());
@@ -220,8 +220,8 @@ fn a_damaged_image_is_fetched_from_a_member_that_has_gone_on_and_nothing_else_is
 }
 
 #[test]
-fn a_node_with_damaged_slot_images_serves_only_after_a_full_copy() {
-    let mut shard = Shard::filled("images");
+fn timed_a_node_with_damaged_slot_images_serves_only_after_a_full_copy() {
+    let mut shard = Shard::filled(SUITE.with_short_timers(), "images");
     for index in [shard.replica, shard.master] {
         assert!(shard.cluster.ask(index, &["SAVE"]).is_ok());
         shard.cluster.kill9(index);
@@ -261,8 +261,8 @@ fn a_node_with_damaged_slot_images_serves_only_after_a_full_copy() {
 }
 
 #[test]
-fn a_replica_that_needs_a_damaged_part_of_its_masters_log_gets_a_full_copy() {
-    let mut shard = Shard::filled("lagging");
+fn timed_a_replica_that_needs_a_damaged_part_of_its_masters_log_gets_a_full_copy() {
+    let mut shard = Shard::filled(SUITE.with_short_timers(), "lagging");
     let (master, replica) = (shard.master, shard.replica);
     shard.cluster.kill9(replica);
     // The master has the only copy of what the replica lacks.

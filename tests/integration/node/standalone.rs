@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use holdfast_harness::client::{Client, Reply, encode};
 use holdfast_harness::process::Node;
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::needs::cannot_run;
 use holdfast_test_support::wait::{TIMEOUT, wait_for, wait_until};
 
 use crate::BINARY;
@@ -116,7 +116,7 @@ fn debians_redis_conf_starts_the_node_and_a_bad_line_is_named() {
 
     let debian = "/etc/redis/redis.conf";
     if !std::path::Path::new(debian).exists() {
-        return skip_test(format!("{debian} does not exist (package redis-server)"));
+        return cannot_run(format!("{debian} does not exist (package redis-server)"));
     }
     let mut node = Node::new(BINARY, directory.path(), &["--logfile", "", "--pidfile", ""]);
     node.set_config(debian);
@@ -250,7 +250,7 @@ fn redis_benchmark_runs_without_errors() {
     let port = node.port.to_string();
     let run = Command::new("redis-benchmark").args(["-p", &port, "-n", "2000", "-q"]).output();
     let Ok(run) = run else {
-        return skip_test("redis-benchmark is not installed (package redis-tools)");
+        return cannot_run("redis-benchmark is not installed (package redis-tools)");
     };
     let output = String::from_utf8_lossy(&run.stdout).into_owned() + &String::from_utf8_lossy(&run.stderr);
     assert!(run.status.success(), "{output}");

@@ -8,13 +8,11 @@ use holdfast_harness::cluster::{Suite, slot_of, text_of};
 use holdfast_harness::cluster_pool::ClusterPool;
 use holdfast_harness::foreign_clients::{ioredis, python};
 use holdfast_harness::ports::free_ports;
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::needs::cannot_run;
 use holdfast_test_support::wait::TIMEOUT;
 
-use crate::BINARY;
-
 const TARGET: &str = env!("CARGO_TARGET_TMPDIR");
-const SUITE: Suite = Suite { binary: BINARY, target: TARGET, name: "examples" };
+const SUITE: Suite = crate::suite("examples");
 static CLUSTERS: ClusterPool = ClusterPool::new(SUITE, &["--wal-segment-size", "8mb"]);
 
 fn example(name: &str) -> String {
@@ -51,10 +49,7 @@ fn lines_despite_killed_master(program: &mut Command, count: [&str; 2], enough: 
 
 #[test]
 fn the_leaderboard_has_every_players_best_score() {
-    let python = match python(TARGET) {
-        Ok(python) => python,
-        Err(reason) => return skip_test(format!("no redis-py: {reason}")),
-    };
+    let python = python(TARGET).unwrap_or_else(cannot_run);
     let mut program = Command::new(python);
     let lines =
         lines_despite_killed_master(program.arg(example("leaderboard.py")), ["ZCARD", "leaderboard"], 100);
@@ -70,10 +65,7 @@ fn the_leaderboard_has_every_players_best_score() {
 
 #[test]
 fn the_job_queue_has_one_result_for_each_job() {
-    let modules = match ioredis(TARGET) {
-        Ok(modules) => modules,
-        Err(reason) => return skip_test(format!("no ioredis: {reason}")),
-    };
+    let modules = ioredis(TARGET).unwrap_or_else(cannot_run);
     let mut program = Command::new("node");
     program.env("NODE_PATH", modules).arg(example("job_queue.js"));
     let lines = lines_despite_killed_master(&mut program, ["HLEN", "{squares}:results"], 100);
@@ -97,7 +89,7 @@ fn a_worker_that_has_lost_its_lock_sells_no_ticket() {
 }
 
 #[test]
-fn the_picture_of_a_failover_shows_no_lost_write() {
+fn timed_the_picture_of_a_failover_shows_no_lost_write() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let picture = directory.path().join("failover.svg");
     let output = Command::new("python3")
@@ -105,10 +97,7 @@ fn the_picture_of_a_failover_shows_no_lost_write() {
         .args(["--holdfast", SUITE.binary, "--port", &free_ports(6).to_string(), "--out"])
         .arg(&picture)
         .output();
-    let output = match output {
-        Ok(output) => output,
-        Err(error) => return skip_test(format!("no Python: {error}")),
-    };
+    let output = output.unwrap_or_else(cannot_run);
     assert!(output.status.success(), "{}", text_of(&output));
     let drawn = std::fs::read_to_string(picture).expect("the picture");
     assert!(drawn.contains(" found, 0 lost</text>"), "{drawn}");

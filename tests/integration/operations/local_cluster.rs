@@ -10,6 +10,7 @@ use holdfast_harness::cluster::text_of;
 use holdfast_harness::cluster_view::{complaint, info};
 use holdfast_harness::local_cluster::LocalCluster;
 use holdfast_harness::mixed_keys::{assert_all_there, connect, write};
+use holdfast_harness::timers::{LONG_TIMERS, SHORT_TIMERS};
 use holdfast_test_support::child::KillOnDrop;
 use holdfast_test_support::wait::{TIMEOUT, wait_for, wait_until};
 
@@ -34,7 +35,7 @@ fn assert_has_a_secret_of_its_own(dir: &Path, port: u16) -> String {
 }
 
 #[test]
-fn up_starts_a_cluster_and_starts_it_again_with_its_data() {
+fn timed_up_starts_a_cluster_and_starts_it_again_with_its_data() {
     let cluster = LocalCluster::new(BINARY);
     let (dir, first_port) = (&*cluster.dir, cluster.first_port);
     let port = first_port.to_string();
@@ -179,13 +180,12 @@ fn fewer_than_three_masters_are_refused_with_the_reason() {
 }
 
 #[test]
-#[ignore = "takes long: .ci/long runs it"]
 fn up_names_the_nodes_that_wait_for_log_bytes_that_no_node_has() {
     let cluster = LocalCluster::new(BINARY);
     let (dir, first_port) = (&*cluster.dir, cluster.first_port);
     let up = ["up", "--detach", "--dir", dir, "--port", &first_port.to_string()];
     // Sync every write. A power cut may lose what was not synced, so that would not count as damage.
-    succeeded(&holdfast(&[&up[..], &["--", "--appendfsync", "always"]].concat()));
+    succeeded(&holdfast(&[&up[..], &["--", "--appendfsync", "always"], &LONG_TIMERS].concat()));
     let addresses: Vec<String> =
         (first_port..first_port + 6).map(|port| format!("127.0.0.1:{port}")).collect();
     write(&mut connect(&addresses), "up", 0..2000);
@@ -221,11 +221,11 @@ fn up_names_the_nodes_that_wait_for_log_bytes_that_no_node_has() {
 }
 
 #[test]
-fn a_node_joins_a_local_cluster_only_with_its_secret() {
+fn timed_a_node_joins_a_local_cluster_only_with_its_secret() {
     let cluster = LocalCluster::new(BINARY);
     let port = cluster.first_port.to_string();
     succeeded(&holdfast(&["up", "--detach", "--dir", &cluster.dir, "--port", &port]));
-    let options = ["--cluster-enabled", "yes", "--cluster-node-timeout", "5000"];
+    let options = [&["--cluster-enabled", "yes"], &SHORT_TIMERS[..]].concat();
     let mut node = holdfast_harness::process::Node::temporary(BINARY, &options);
     let meet = ["CLUSTER", "MEET", "127.0.0.1", &port];
     assert!(node.client().call(&meet).to_string().contains("cluster-secret"));

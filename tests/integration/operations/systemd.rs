@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use holdfast_harness::process::Node;
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::needs::cannot_run;
 
 use crate::BINARY;
 
@@ -125,12 +125,12 @@ fn assert_little_exposed(name: &str) {
         .arg(&instance)
         .output();
     let Ok(output) = output else {
-        return skip_test("systemd-analyze is not installed (package systemd)");
+        return cannot_run("systemd-analyze is not installed (package systemd)");
     };
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let error = String::from_utf8_lossy(&output.stderr).into_owned();
     if error.contains("Unknown") || error.contains("unrecognized option") {
-        return skip_test(format!("this systemd-analyze is too old to look at a file: {error}"));
+        return cannot_run(format!("this systemd-analyze is too old to look at a file: {error}"));
     }
     println!("{}", text.lines().last().unwrap_or_default());
     assert!(output.status.success(), "the exposure is above 3.0\n{text}\n{error}");

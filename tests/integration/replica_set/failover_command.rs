@@ -7,9 +7,13 @@ use super::SUITE;
 use super::sentinel::sentinel;
 
 #[test]
-fn failover_hands_over_to_the_named_replica_and_can_be_aborted() {
+fn timed_failover_hands_over_to_the_named_replica_and_can_be_aborted() {
     // A paused replica must not be suspected during the test.
-    let set = ReplicaSet::formed(SUITE, "failover-command", &["--cluster-node-timeout", "20000"]);
+    let set = ReplicaSet::formed(
+        SUITE,
+        "failover-command",
+        &["--cluster-node-timeout", "20000", "--replica-lag-max", "2000"],
+    );
     let ask = |index: usize, line: &str| set.ask(index, &line.split(' ').collect::<Vec<_>>()).flat();
     let to = |index: usize| format!("FAILOVER TO 127.0.0.1 {}", set.nodes[index].port);
     assert_eq!(ask(0, "SET key kept"), "OK");

@@ -15,8 +15,8 @@ use super::one_redis::{assert_closed, dialogue, say, send, wait_for_blocked};
 use crate::tool::tool;
 
 #[test]
-fn no_acknowledged_write_is_lost_and_none_runs_twice_when_the_master_dies_or_falls_silent() {
-    let mut set = ReplicaSet::formed(SUITE, "failovers", &[]);
+fn timed_no_acknowledged_write_is_lost_and_none_runs_twice_when_the_master_dies_or_falls_silent() {
+    let mut set = ReplicaSet::formed(SUITE.with_short_timers(), "failovers", &[]);
     let addresses = [0, 1, 2].map(|member| set.service_address(member));
     let (is_over, next) = (AtomicBool::new(false), AtomicU64::new(0));
     // The pauses set the pace of the load.
@@ -81,7 +81,7 @@ fn no_acknowledged_write_is_lost_and_none_runs_twice_when_the_master_dies_or_fal
 }
 
 #[test]
-fn forwarded_clients_stay_connected_while_the_master_is_busy_for_longer_than_a_link_may_be_silent() {
+fn timed_forwarded_clients_stay_connected_while_the_master_is_busy_for_longer_than_a_link_may_be_silent() {
     // A sleeping worker counts as hanging, so the master would hand over if a replica could lead.
     let options = ["--cluster-node-timeout", "4000", "--cluster-replica-no-failover", "yes"];
     let set = ReplicaSet::formed(SUITE, "busy", &options);
@@ -94,14 +94,14 @@ fn forwarded_clients_stay_connected_while_the_master_is_busy_for_longer_than_a_l
 }
 
 #[test]
-fn a_member_without_a_majority_names_the_recovery() {
-    let mut set = ReplicaSet::formed(SUITE, "no-majority", &[]);
+fn timed_a_member_without_a_majority_names_the_recovery() {
+    let mut set = ReplicaSet::formed(SUITE.with_short_timers(), "no-majority", &[]);
     (0..2).for_each(|index| set.kill9(index));
     set.wait_until("status to name it", TIMEOUT, || {
         let text = tool(&format!("status --port {}", set.nodes[2].port)).unwrap_or_else(|it| it);
         (!text.contains("holdfast cluster recover") || !text.contains("no_majority")).then_some(text)
     });
-    let mut spare = ReplicaSet::stopped(SUITE, "no-majority-spare", 1, &[]);
+    let mut spare = ReplicaSet::stopped(SUITE.with_short_timers(), "no-majority-spare", 1, &[]);
     spare.restart_all();
     let refusal =
         tool(&format!("cluster add {} --port {}", spare.addresses()[0], set.nodes[2].port)).unwrap_err();
@@ -109,8 +109,8 @@ fn a_member_without_a_majority_names_the_recovery() {
 }
 
 #[test]
-fn a_member_that_is_cut_off_closes_its_port_and_its_clients_are_given_nothing() {
-    let mut set = ReplicaSet::stopped(SUITE, "cut_off", 3, &[]);
+fn timed_a_member_that_is_cut_off_closes_its_port_and_its_clients_are_given_nothing() {
+    let mut set = ReplicaSet::stopped(SUITE.with_short_timers(), "cut_off", 3, &[]);
     let metrics = free_port();
     set.nodes[0].add_options(&["--metrics-port", &metrics.to_string()]);
     set.restart_all();

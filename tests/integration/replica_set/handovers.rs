@@ -229,7 +229,7 @@ fn a_successor_takes_no_client_for_idle_and_expires_no_key_behind_a_subscribers_
 
 #[test]
 fn a_message_that_waits_for_a_slow_replica_reaches_the_subscribers_of_the_successor() {
-    let set = ReplicaSet::formed(SUITE, "held-message", &["--cluster-node-timeout", "30000"]);
+    let set = ReplicaSet::formed(SUITE, "held-message", &[]);
     for round in 0..6 {
         let (master, successor, slow) = (round % 3, (round + 1) % 3, (round + 2) % 3);
         let (mut subscriber, mut publisher) = (set.service_client(successor), set.service_client(master));
@@ -445,8 +445,7 @@ fn a_master_that_stops_closes_no_connection_until_its_successor_runs_commands() 
 
 #[test]
 fn a_member_that_stops_closes_no_connection_while_a_job_waits_for_the_log() {
-    let options = ["--replica-lag-max", "60000", "--cluster-node-timeout", "60000"];
-    let mut set = ReplicaSet::formed(SUITE, "slow-job", &options);
+    let mut set = ReplicaSet::formed(SUITE, "slow-job", &[]);
     let [mut idle, mut worker] = [1; 2].map(|member| set.service_client(member));
     let mut sender = set.service_client(0);
     dialogue(&mut idle, &[("PING", "PONG")]);

@@ -4,6 +4,7 @@ use holdfast_harness::cluster::ClusterUnderTest;
 use holdfast_harness::ports::{free_port, free_ports};
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::{NAME, ReplicaSet};
+use holdfast_harness::timers::LONG_TIMERS;
 use holdfast_harness::{cluster_view, web};
 use holdfast_test_support::wait::TIMEOUT;
 
@@ -61,10 +62,10 @@ fn directives_that_make_no_sense_are_refused_at_the_start() {
         (&["--replica-set", "a", "--sentinel-port", "+10000"], "and cluster-port are both"),
         (&["--replica-set", "a", "--sentinel-port", "+1"], "sentinel-port needs a service-port"),
     ] {
-        let mut node = Node::new(SUITE.binary, directory.path(), &[]);
+        let mut node = Node::new(SUITE.binary, directory.path(), &LONG_TIMERS);
         assert_has(&refusal_at_start(&mut node, options, &[]), &[why]);
     }
-    let mut lone = Node::started(SUITE.binary, directory.path(), &[]);
+    let mut lone = Node::started(SUITE.binary, directory.path(), &LONG_TIMERS);
     assert!(lone.client().call(&["SET", "k", "v"]).is_ok());
     lone.kill();
     let (as_witness, back) =
@@ -143,8 +144,8 @@ fn create_forms_a_replica_set_around_the_member_with_data_and_members_are_replac
 }
 
 #[test]
-fn two_copies_and_a_witness_lose_nothing_whichever_is_killed() {
-    let mut set = ReplicaSet::stopped(SUITE, "witness", 3, &[]);
+fn timed_two_copies_and_a_witness_lose_nothing_whichever_is_killed() {
+    let mut set = ReplicaSet::stopped(SUITE.with_short_timers(), "witness", 3, &[]);
     let metrics_port = free_port();
     set.nodes[2].add_options(&["--witness", "yes", "--metrics-port", &metrics_port.to_string()]);
     set.restart_all();
@@ -228,7 +229,7 @@ fn two_copies_and_a_witness_lose_nothing_whichever_is_killed() {
 
 #[test]
 fn tools_say_what_members_lack_and_one_that_stops_waits_for_a_slow_master() {
-    let options = ["--cluster-node-timeout", "30000", "--shutdown-timeout", "60"];
+    let options = ["--shutdown-timeout", "60"];
     let mut set = ReplicaSet::stopped(SUITE, "lacking", 3, &options);
     let metrics_port = free_port();
     set.nodes[0].add_options(&["--databases", "32"]);

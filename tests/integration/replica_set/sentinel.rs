@@ -8,8 +8,6 @@ use holdfast_test_support::wait::TIMEOUT;
 
 use super::SUITE;
 
-/// A pause of the machine must not cost a member its majority, because it closes its connections then.
-pub const PATIENT: [&str; 2] = ["--cluster-node-timeout", "10000"];
 const ADDRESS: [&str; 3] = ["SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME];
 
 /// A client of a member's Sentinel port. Waits until the member answers there.
@@ -46,8 +44,12 @@ fn await_events(subscriber: &mut Client, events: &[String]) {
 }
 
 #[test]
-fn every_member_answers_as_a_sentinel_through_a_handover_and_an_election() {
-    let mut set = ReplicaSet::formed(SUITE, "sentinel", &PATIENT);
+fn timed_every_member_answers_as_a_sentinel_through_a_handover_and_an_election() {
+    let mut set = ReplicaSet::formed(
+        SUITE,
+        "sentinel",
+        &["--cluster-node-timeout", "10000", "--cluster-lease-time", "900"],
+    );
     for index in 0..3 {
         check_answers(&set, index);
     }
@@ -120,8 +122,8 @@ fn every_member_answers_as_a_sentinel_through_a_handover_and_an_election() {
 /// The member mostly learns of its successor before it reads the questions. The other order is forced by
 /// `a_master_whose_lease_has_ended_unnoticed_does_not_name_itself` in the server's unit tests.
 #[test]
-fn a_master_that_was_replaced_while_it_stood_still_does_not_name_itself() {
-    let set = ReplicaSet::formed(SUITE, "paused", &[]);
+fn timed_a_master_that_was_replaced_while_it_stood_still_does_not_name_itself() {
+    let set = ReplicaSet::formed(SUITE.with_short_timers(), "paused", &[]);
     let (old, mut clients) = (set.wait_until_settled(), Vec::new());
     let own = args(set.service_address(old));
     for mut client in (0..20).map(|_| sentinel(&set, old)) {
@@ -143,7 +145,7 @@ fn a_master_that_was_replaced_while_it_stood_still_does_not_name_itself() {
 
 #[test]
 fn a_witness_is_a_sentinel_and_no_replica() {
-    let set = ReplicaSet::formed_with_witness(SUITE, "sentinel-witness", &PATIENT);
+    let set = ReplicaSet::formed_with_witness(SUITE, "sentinel-witness", &[]);
     for index in [0, 2] {
         let texts =
             [&format!("port {} ", set.service_address(0).port()), "num-slaves 1 num-other-sentinels 2"];

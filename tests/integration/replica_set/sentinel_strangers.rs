@@ -12,11 +12,11 @@ use holdfast_harness::cluster::text_of;
 use holdfast_harness::network::Network;
 use holdfast_harness::ports::free_port;
 use holdfast_harness::replica_set::{NAME, ReplicaSet};
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::needs::cannot_run;
 use holdfast_test_support::wait::TIMEOUT;
 
 use super::SUITE;
-use super::sentinel::{PATIENT, sentinel};
+use super::sentinel::sentinel;
 
 const FAILOVER: [&str; 3] = ["SENTINEL", "FAILOVER", NAME];
 const MASTER: [&str; 3] = ["SENTINEL", "MASTER", NAME];
@@ -29,7 +29,7 @@ fn await_close(set: &ReplicaSet, client: &mut Client, who: &str) {
 
 #[test]
 fn strangers_get_addresses_and_nothing_else() {
-    let set = ReplicaSet::formed(SUITE, "sentinel-strangers", &[PATIENT, ["--maxclients", "100"]].concat());
+    let set = ReplicaSet::formed(SUITE, "sentinel-strangers", &["--maxclients", "100"]);
     check_limits(&set);
     check_logins(&set);
     set.assert_no_errors_logged();
@@ -113,7 +113,7 @@ fn check_logins(set: &ReplicaSet) {
 
 #[test]
 fn protected_mode_keeps_other_machines_off_the_sentinel_port() {
-    let Ok(network) = Network::create().map_err(|error| skip_test(format!("{error:#}"))) else { return };
+    let network = Network::create().unwrap_or_else(cannot_run);
     let mut set = ReplicaSet::stopped(SUITE, "sentinel-protected", 1, &["--protected-mode", "no"]);
     let (namespace, host) = network.machine(0);
     set.nodes[0].move_to(namespace, host);

@@ -140,7 +140,7 @@ fn functions_survive_a_crash_and_a_failover() {
     assert_eq!(sell(&node), Reply::Integer(3));
     assert_eq!(node.client().call(&["DBSIZE"]), Reply::Integer(1));
 
-    let mut cluster = ClusterUnderTest::formed(SUITE, "functions", &["--cluster-node-timeout", "1500"]);
+    let mut cluster = ClusterUnderTest::formed(SUITE, "functions", &[]);
     let master = cluster.shards(0)[0].0;
     let replica = cluster.replica_of(0, master);
     let key = cluster.key_served_by(master, "apples");

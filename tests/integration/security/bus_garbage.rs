@@ -181,13 +181,19 @@ fn a_peer_that_sends_its_hello_byte_by_byte_is_disconnected() {
 }
 
 #[test]
-fn a_wrong_secret_is_refused_and_logged_only_once() {
+fn timed_a_wrong_secret_is_refused_and_logged_only_once() {
     for (name, secret) in [("wrong secret", Some("other")), ("no secret", None)] {
         let with = |secret| ["--wal-segment-size", "8mb", "--loglevel", "debug", "--cluster-secret", secret];
-        let insider = ClusterUnderTest::lone_nodes(SUITE, &format!("{name}, insider"), 1, &with("right"));
+        let insider = ClusterUnderTest::lone_nodes(
+            SUITE.with_short_timers(),
+            &format!("{name}, insider"),
+            1,
+            &with("right"),
+        );
         let options = with(secret.unwrap_or_default());
         let options = if secret.is_some() { &options[..] } else { &options[..4] };
-        let outsider = ClusterUnderTest::lone_nodes(SUITE, &format!("{name}, outsider"), 1, options);
+        let outsider =
+            ClusterUnderTest::lone_nodes(SUITE.with_short_timers(), &format!("{name}, outsider"), 1, options);
         let port = insider.nodes[0].port.to_string();
         let count = |log: &str, level: &str, text: &str| {
             log.lines().filter(|line| line.contains(level) && line.contains(text)).count()
@@ -299,7 +305,8 @@ fn wait_until_in_touch_with(cluster: &ClusterUnderTest, passwords: [&str; 2]) {
 }
 
 #[test]
-fn without_a_cluster_secret_the_password_guards_the_bus_and_can_be_changed_on_one_node_after_the_other() {
+fn timed_without_a_cluster_secret_the_password_guards_the_bus_and_can_be_changed_on_one_node_after_the_other()
+{
     let mut cluster = pair("password");
     let id = cluster.id(0);
     assert!(cluster.ask(1, &["CLUSTER", "REPLICATE", &id]).is_ok());
@@ -327,7 +334,12 @@ fn without_a_cluster_secret_the_password_guards_the_bus_and_can_be_changed_on_on
         }
     }
     // A user of this machine who does not know the password cannot join.
-    let stranger = ClusterUnderTest::lone_nodes(SUITE, "stranger", 1, &["--wal-segment-size", "8mb"]);
+    let stranger = ClusterUnderTest::lone_nodes(
+        SUITE.with_short_timers(),
+        "stranger",
+        1,
+        &["--wal-segment-size", "8mb"],
+    );
     let port = cluster.nodes[0].port.to_string();
     let _may_be_refused = stranger.ask(0, &["CLUSTER", "MEET", "127.0.0.1", &port]);
     cluster.wait_until("the stranger to be refused", TIMEOUT, || {

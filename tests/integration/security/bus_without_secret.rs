@@ -5,10 +5,11 @@ use std::path::Path;
 
 use holdfast_harness::cluster::{ClusterUnderTest, Suite};
 use holdfast_harness::process::Node;
+use holdfast_harness::timers::SHORT_TIMERS;
 use holdfast_test_support::wait::TIMEOUT;
 
 const SUITE: Suite = crate::suite("bus_without_secret");
-const USUAL: [&str; 4] = ["--wal-segment-size", "8mb", "--cluster-node-timeout", "3000"];
+const USUAL: [&str; 2] = ["--wal-segment-size", "8mb"];
 const ADMIN: &str = "admin on >admin-password ~* &* +@all";
 
 fn as_admin(node: &Node, command: &str) -> String {
@@ -28,9 +29,11 @@ fn wait_for_reply(cluster: &ClusterUnderTest, node: usize, command: &str, wanted
     });
 }
 
-/// A stranger's node, which has this password, tries to meet `node`. Both must say what to do.
+/// A stranger's node, which has this password, tries to meet `node`. Both must say what to do. The
+/// stranger tries for a node timeout.
 fn assert_refuses(node: &Node, password: &str, directory: &Path) {
-    let options = [&USUAL[..], &["--cluster-enabled", "yes", "--requirepass", password]].concat();
+    let options =
+        [&USUAL[..], &SHORT_TIMERS, &["--cluster-enabled", "yes", "--requirepass", password]].concat();
     let stranger = Node::started(SUITE.binary, directory, &options);
     let mut client = stranger.client();
     client.call(&["AUTH", password]);
@@ -41,7 +44,7 @@ fn assert_refuses(node: &Node, password: &str, directory: &Path) {
 }
 
 #[test]
-fn a_password_opens_the_bus_only_while_it_gives_a_client_all_permissions() {
+fn timed_a_password_opens_the_bus_only_while_it_gives_a_client_all_permissions() {
     let cases = [
         ("off", "", "off"),
         ("restricted", "known", "resetkeys ~app:*"),
@@ -65,8 +68,8 @@ fn a_password_opens_the_bus_only_while_it_gives_a_client_all_permissions() {
 }
 
 #[test]
-fn after_default_is_switched_off_the_members_go_on_and_strangers_stay_out() {
-    let mut cluster = ClusterUnderTest::lone_nodes(SUITE, "members", 3, &USUAL);
+fn timed_after_default_is_switched_off_the_members_go_on_and_strangers_stay_out() {
+    let mut cluster = ClusterUnderTest::lone_nodes(SUITE.with_short_timers(), "members", 3, &USUAL);
     wait_for_reply(&cluster, 0, "CLUSTER ADDSLOTSRANGE 0 16383", "OK");
     for node in [1, 2] {
         wait_for_reply(&cluster, node, &format!("CLUSTER MEET 127.0.0.1 {}", cluster.nodes[0].port), "OK");

@@ -11,7 +11,7 @@ use holdfast_harness::ports::free_port;
 use holdfast_harness::process::Node;
 use holdfast_harness::web;
 use holdfast_test_support::frame::Frame;
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::needs::require_programs;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 use crate::BINARY;
@@ -137,9 +137,7 @@ fn a_client_that_does_not_log_in_is_closed_whatever_it_sends() {
 
 #[test]
 fn the_metrics_port_answers_only_for_names_that_it_knows() {
-    if let Some(why) = web::missing(&["curl"]) {
-        return skip_test(why);
-    }
+    require_programs(&["curl"]);
     let (directory, port) = (tempfile::tempdir().expect("a temporary directory"), free_port().to_string());
     let _node = Node::started(
         BINARY,

@@ -18,8 +18,8 @@ fn may_log_in(node: &Node, password: &str) -> bool {
 }
 
 #[test]
-fn a_password_is_changed_on_all_nodes_at_once_and_outlasts_failovers_and_restarts() {
-    let mut cluster = ClusterUnderTest::formed(SUITE, "passwords", &[]);
+fn timed_a_password_is_changed_on_all_nodes_at_once_and_outlasts_failovers_and_restarts() {
+    let mut cluster = ClusterUnderTest::formed(SUITE.with_short_timers(), "passwords", &[]);
     for round in 0..12 {
         let (old, new) = (round.to_string(), (round + 1).to_string());
         assert_eq!(cluster.client(round % 6).say(&format!("ACL SETUSER app reset on >{new} +@all ~*")), "OK");
@@ -64,8 +64,8 @@ fn a_password_is_changed_on_all_nodes_at_once_and_outlasts_failovers_and_restart
 }
 
 #[test]
-fn a_node_that_stood_still_during_a_change_serves_nothing_by_the_old_rules() {
-    let cluster = ClusterUnderTest::formed(SUITE, "stood_still", &[]);
+fn timed_a_node_that_stood_still_during_a_change_serves_nothing_by_the_old_rules() {
+    let cluster = ClusterUnderTest::formed(SUITE.with_short_timers(), "stood_still", &[]);
     let (master, replica) = cluster.shards(0)[0];
     assert_eq!(cluster.client(master).say("ACL SETUSER app on nopass +@all"), "OK");
     let mut app = cluster.client(replica);

@@ -2,15 +2,14 @@
 //! joins and gets a quarter of the slots. Then slots move again and again, and a node is killed at a step of
 //! each migration. At last the shard is drained and leaves.
 //!
-//! Each of five nodes is killed at each of five steps in a long run. The run that guards main has five of
-//! these 25 rounds: each step and each node once.
+//! Each of five nodes is killed at each of five steps.
 
 use std::net::SocketAddr;
 
 use holdfast_harness::cluster::{ClusterUnderTest, redis_cli, slot_of, text_of};
 use holdfast_harness::mixed_keys::{assert_all_there, connect, write};
 use holdfast_harness::recorded_clients::RecordedClients;
-use holdfast_test_support::long_run::{is_long_run, setting};
+use holdfast_test_support::long_run::setting;
 use holdfast_test_support::wait::TIMEOUT;
 
 use super::migrations::{
@@ -67,13 +66,12 @@ fn steps_and_victims(seed: u64) -> Vec<(&'static str, Victim)> {
 /// The rounds of this run.
 fn rounds() -> Vec<(&'static str, Victim)> {
     let asked_for = setting("HOLDFAST_TEST_ROUNDS");
-    let usual = if is_long_run() { STEPS.len() * VICTIMS.len() } else { STEPS.len() };
     let seed = setting("HOLDFAST_TEST_SEED").unwrap_or_else(|| match asked_for {
         Some(_) => fastrand::u64(..),
         None => USUAL_SEED,
     });
     println!("HOLDFAST_TEST_SEED={seed}");
-    let count = asked_for.map_or(usual, |count| count as usize);
+    let count = asked_for.map_or(STEPS.len() * VICTIMS.len(), |count| count as usize);
     steps_and_victims(seed).into_iter().cycle().take(count).collect()
 }
 

@@ -2,8 +2,7 @@
 //! die, and until a client cancels the migration. What clients see must be what one register per key would
 //! have shown them.
 //!
-//! `HOLDFAST_TEST_ROUNDS=25` lets `growth::` kill each node at each step of a migration, as `.ci/long` does.
-//! `HOLDFAST_TEST_SEED` determines the order.
+//! `HOLDFAST_TEST_ROUNDS` sets how many nodes `growth::` kills, and `HOLDFAST_TEST_SEED` their order.
 
 /// Requests migrations, and waits until they have reached a step.
 mod migrations;

@@ -7,7 +7,7 @@ use holdfast_harness::cluster::{ClusterUnderTest, redis_cli, slot_of, text_of};
 use holdfast_harness::mixed_keys::{assert_all_there, connect, write};
 use holdfast_harness::process::Node;
 use holdfast_harness::router::Router;
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::needs::require_programs;
 use holdfast_test_support::wait::TIMEOUT;
 
 use super::migrations::two_masters;
@@ -119,9 +119,7 @@ fn write_large(source: &mut Client) -> Vec<String> {
 
 #[test]
 fn redis_cli_imports_keys_of_every_type_from_a_redis_server() {
-    if Command::new("redis-server").arg("--version").output().is_err() {
-        return skip_test("redis-server is not installed (package redis-server)");
-    }
+    require_programs(&["redis-server"]);
     let cluster = CLUSTERS.lend();
     let redis = Node::redis_server();
     let mut source = redis.client();

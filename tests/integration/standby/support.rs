@@ -25,7 +25,12 @@ pub const SMALL: [&str; 4] = ["--wal-segment-size", "4mb", "--cluster-databases"
 
 /// A cluster of this many masters, each with this many replicas.
 pub fn cluster(name: &str, masters: usize, replicas: usize) -> ClusterUnderTest {
-    let cluster = ClusterUnderTest::lone_nodes(SUITE, name, masters * (1 + replicas), &SMALL);
+    cluster_of(SUITE, name, masters, replicas)
+}
+
+/// As [`cluster`], with the timers of this suite.
+pub fn cluster_of(suite: Suite, name: &str, masters: usize, replicas: usize) -> ClusterUnderTest {
+    let cluster = ClusterUnderTest::lone_nodes(suite, name, masters * (1 + replicas), &SMALL);
     tool(&format!("cluster create --replicas {replicas} {}", cluster.addresses().join(" "))).unwrap();
     cluster
 }

@@ -1,8 +1,8 @@
 //! Helpers that the tests of several packages share. This crate depends on no other crate of holdfast, so
 //! each of them can use it. Modules in layer order, lowest first.
 
-/// Skips a test on a machine that lacks something it needs.
-pub mod skip;
+/// Fails a test on a machine that lacks something it needs.
+pub mod needs;
 /// Whether tests that take long run in full, and with which numbers.
 pub mod long_run;
 /// Waits for a condition, with one generous timeout.

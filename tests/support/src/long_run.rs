@@ -1,7 +1,6 @@
-//! Tests that take long. An ordinary run shortens them, or ignores them (`#[ignore]`, with the reason);
-//! `.ci/long` runs them in full.
+//! Tests that can do more than an ordinary run has time for. `.ci/stress` runs them in full.
 
-/// Whether tests run in full: with `HOLDFAST_TEST_LONG=1` in the environment, as `.ci/long` sets it.
+/// Whether tests run in full: with `HOLDFAST_TEST_LONG=1` in the environment.
 pub fn is_long_run() -> bool {
     std::env::var("HOLDFAST_TEST_LONG").is_ok_and(|value| value == "1")
 }

@@ -1,4 +1,4 @@
-//! A real redis-server to compare with, if one is installed.
+//! A real redis-server to compare with. Unit tests that use it are ignored, and run in the second tier.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 
 use crate::child::KillOnDrop;
 use crate::frame::encode;
+use crate::needs::cannot_run;
 use crate::reply::Reply;
-use crate::skip::skip_test;
 use crate::wait::wait_until;
 
 /// A running redis-server that stores no data on disk. It is stopped when this is dropped.
@@ -18,26 +18,24 @@ pub struct RedisServer {
 }
 
 impl RedisServer {
-    /// Starts a redis-server. `None`, with a message, when it is not installed.
-    pub fn start() -> Option<Self> {
+    /// Starts a redis-server.
+    ///
+    /// # Panics
+    /// When it is not installed.
+    pub fn start() -> Self {
         Self::start_at(0)
     }
 
     /// As [`Self::start`]. The server also listens on this port.
-    pub fn start_at(port: u16) -> Option<Self> {
+    pub fn start_at(port: u16) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let socket = directory.path().join("socket");
         let mut command = Command::new("redis-server");
         command.args(["--port", &port.to_string(), "--bind", "127.0.0.1"]);
         command.args(["--save", "", "--appendonly", "no", "--unixsocket"]).arg(&socket);
         command.arg("--dir").arg(directory.path()).stdout(Stdio::null()).stderr(Stdio::null());
-        match command.spawn() {
-            Ok(child) => Some(Self { _process: KillOnDrop(child), directory }),
-            Err(error) => {
-                skip_test(format!("redis-server cannot be started ({error}; package redis-server)"));
-                None
-            }
-        }
+        let child = command.spawn().unwrap_or_else(|error| cannot_run(format!("redis-server: {error}")));
+        Self { _process: KillOnDrop(child), directory }
     }
 
     /// Connects a client that speaks RESP2 or RESP3, and empties the server.

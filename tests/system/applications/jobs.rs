@@ -4,9 +4,8 @@
 use super::programs::Application;
 
 #[test]
-#[ignore = "takes long: .ci/long runs it"]
 fn bullmq_does_every_job_although_a_master_is_killed() {
-    let Some(mut bullmq) = Application::in_javascript() else { return };
+    let mut bullmq = Application::in_javascript();
     let (cluster, _up) = bullmq.start_cluster();
     bullmq.run("bullmq_jobs.js", |key| cluster.kill_master_of(key));
     bullmq.judge_jobs(0);
@@ -15,9 +14,8 @@ fn bullmq_does_every_job_although_a_master_is_killed() {
 /// Celery knows no cluster. Its worker takes a task out of the queue (BRPOP) before it notes that it has the
 /// task. When the node dies between the two, the task is lost, as with Redis.
 #[test]
-#[ignore = "takes long: .ci/long runs it"]
 fn celery_does_every_task_although_its_node_is_killed() {
-    let Some(mut celery) = Application::in_python() else { return };
+    let mut celery = Application::in_python();
     let mut node = celery.start_node();
     let worker = ["-m", "celery", "-A", "celery_tasks", "worker", "--concurrency", "2", "--loglevel", "INFO"];
     celery.run_with_worker(&worker, "celery_tasks.py", |_| {
@@ -29,9 +27,8 @@ fn celery_does_every_task_although_its_node_is_killed() {
 
 /// RQ knows no cluster. Its workers move jobs from list to list, so none is lost.
 #[test]
-#[ignore = "takes long: .ci/long runs it"]
 fn rq_does_every_job_although_its_node_is_killed() {
-    let Some(mut rq) = Application::in_python() else { return };
+    let mut rq = Application::in_python();
     let mut node = rq.start_node();
     let url = format!("redis://127.0.0.1:{}/0", node.port);
     let pool = ["-m", "rq.cli", "worker-pool", "-n", "2", "-w", "rq_jobs.NotingWorker", "-u", &url, "jobs"];
@@ -46,9 +43,8 @@ fn rq_does_every_job_although_its_node_is_killed() {
 /// a job again, but loses those that are on their way when the node dies: one for each thread of the worker,
 /// and one that was scheduled for this moment.
 #[test]
-#[ignore = "takes long: .ci/long runs it"]
 fn sidekiq_does_no_job_twice_although_its_node_is_killed() {
-    let Some(mut sidekiq) = Application::in_ruby() else { return };
+    let mut sidekiq = Application::in_ruby();
     let mut node = sidekiq.start_node();
     let worker = ["-S", "sidekiq", "--concurrency", "5", "--require", "./sidekiq_jobs.rb"];
     sidekiq.run_with_worker(&worker, "sidekiq_jobs.rb", |_| {
@@ -61,9 +57,8 @@ fn sidekiq_does_no_job_twice_although_its_node_is_killed() {
 /// The layers of Channels know no cluster. A message that is on its way to its receiver (BZPOPMIN) when the
 /// node dies is lost.
 #[test]
-#[ignore = "takes long: .ci/long runs it"]
 fn channels_delivers_every_message_although_its_node_is_killed() {
-    let Some(mut channels) = Application::in_python() else { return };
+    let mut channels = Application::in_python();
     let mut node = channels.start_node();
     channels.run("channels_messages.py", |_| {
         node.kill();

@@ -20,8 +20,7 @@ mod replica_set;
 mod sentinel_clients;
 
 const TARGET: &str = env!("CARGO_TARGET_TMPDIR");
-const SUITE: holdfast_harness::cluster::Suite =
-    holdfast_harness::cluster::Suite { binary: BINARY, target: TARGET, name: "applications" };
+const SUITE: holdfast_harness::cluster::Suite = crate::suite("applications");
 const NODE_REDIS: &str = "redis@5.12.5";
 const PYTHON_PACKAGES: [&str; 8] = [
     "celery[redis]==5.7.0",

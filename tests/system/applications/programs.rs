@@ -12,7 +12,7 @@ use std::time::Duration;
 use holdfast_harness::foreign_clients::{node_modules_with, python_with};
 use holdfast_harness::local_cluster::{LocalCluster, Up};
 use holdfast_harness::process::Node;
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::needs::{cannot_run, require_programs};
 use tempfile::TempDir;
 
 use super::{BINARY, NODE_PACKAGES, NODE_REDIS, PYTHON_PACKAGES, TARGET, ledger};
@@ -31,42 +31,38 @@ pub struct Application {
 }
 
 impl Application {
-    /// An application in Python. `None` when its packages cannot be installed; the test is skipped then.
-    pub fn in_python() -> Option<Self> {
-        let python = python_with("applications", TARGET, &PYTHON_PACKAGES).map_err(skip_test).ok()?;
-        Some(Self::new(python, vec![("PYTHONDONTWRITEBYTECODE", "1".into())]))
+    /// An application in Python.
+    pub fn in_python() -> Self {
+        let python = python_with("applications", TARGET, &PYTHON_PACKAGES).unwrap_or_else(cannot_run);
+        Self::new(python, vec![("PYTHONDONTWRITEBYTECODE", "1".into())])
     }
 
     /// An application on Node.js.
-    pub fn in_javascript() -> Option<Self> {
+    pub fn in_javascript() -> Self {
         let modules =
-            node_modules_with("applications-node", TARGET, &NODE_PACKAGES).map_err(skip_test).ok()?;
-        Some(Self::new("node".into(), vec![("NODE_PATH", modules.into())]))
+            node_modules_with("applications-node", TARGET, &NODE_PACKAGES).unwrap_or_else(cannot_run);
+        Self::new("node".into(), vec![("NODE_PATH", modules.into())])
     }
 
     /// An application in Ruby, with the packages of the system.
-    pub fn in_ruby() -> Option<Self> {
-        if Command::new("sidekiq").arg("--version").output().is_err() {
-            skip_test("Sidekiq is missing: install ruby-sidekiq");
-            return None;
-        }
-        Some(Self::new("ruby".into(), Vec::new()))
+    pub fn in_ruby() -> Self {
+        require_programs(&["sidekiq"]);
+        Self::new("ruby".into(), Vec::new())
     }
 
     /// An application on Node.js with node-redis.
-    pub fn with_node_redis() -> Option<Self> {
-        let modules = node_modules_with("node-redis", TARGET, &[NODE_REDIS]).map_err(skip_test).ok()?;
-        Some(Self::new("node".into(), vec![("NODE_PATH", modules.into())]))
+    pub fn with_node_redis() -> Self {
+        let modules = node_modules_with("node-redis", TARGET, &[NODE_REDIS]).unwrap_or_else(cannot_run);
+        Self::new("node".into(), vec![("NODE_PATH", modules.into())])
     }
 
     /// An application in PHP, with the packages of the system.
-    pub fn in_php() -> Option<Self> {
+    pub fn in_php() -> Self {
         let found = Command::new("php").args(["-r", "require 'Predis/Autoloader.php';"]).output();
         if !found.is_ok_and(|output| output.status.success()) {
-            skip_test("Predis is missing: install php-cli and php-predis");
-            return None;
+            return cannot_run("Predis is not installed");
         }
-        Some(Self::new("php".into(), Vec::new()))
+        Self::new("php".into(), Vec::new())
     }
 
     fn new(interpreter: PathBuf, mut environment: Vec<(&'static str, OsString)>) -> Self {
@@ -86,7 +82,7 @@ impl Application {
     /// Starts a cluster for the application.
     pub fn start_cluster(&mut self) -> (LocalCluster, Up) {
         let cluster = LocalCluster::new(BINARY);
-        let up = cluster.up(&[]);
+        let up = cluster.up(&holdfast_harness::timers::LONG_TIMERS);
         self.ports.push(cluster.first_port);
         (cluster, up)
     }

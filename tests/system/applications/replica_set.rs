@@ -13,18 +13,15 @@ use std::time::{Duration, Instant};
 use holdfast_harness::balancer::Balancer;
 use holdfast_harness::network::Network;
 use holdfast_harness::replica_set::ReplicaSet;
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::needs::cannot_run;
 use holdfast_test_support::wait::TIMEOUT;
 
 use super::SUITE;
 use super::programs::{Application, Steady};
 
-/// So many programs keep a small machine busy. Its pauses must not cause elections.
-const PATIENT: [&str; 4] = ["--cluster-node-timeout", "15000", "--cluster-lease-time", "3000"];
-
 struct Library {
     name: &'static str,
-    install: fn() -> Option<Application>,
+    install: fn() -> Application,
     sender: &'static str,
     worker: &'static [&'static str],
     /// The most jobs that may be lost when a member fails. They are on their way to the worker, and the
@@ -141,13 +138,13 @@ struct Trial {
 }
 
 impl Trial {
-    fn begin(set: ReplicaSet, has_timeouts: bool) -> Option<Self> {
+    fn begin(set: ReplicaSet, has_timeouts: bool) -> Self {
         let balancer = Balancer::over((0..3).map(|index| set.service_address(index)));
         let sentinels: Vec<_> = (0..3).map(|index| set.sentinel_address(index).to_string()).collect();
         let mut queues = Vec::new();
         for (way, sentinels) in [("one address", String::new()), ("Sentinel", sentinels.join(" "))] {
             for library in &LIBRARIES {
-                let mut application = (library.install)()?;
+                let mut application = (library.install)();
                 application.set_variable("PORTS", balancer.port());
                 application.set_variable("SENTINELS", &sentinels);
                 application.set_variable("DATABASE", queues.len());
@@ -169,7 +166,7 @@ impl Trial {
         trial.await_new_jobs();
         // While sixteen programs start, a library may run into a timeout of its own.
         trial.judge("the start", |_, outcome| outcome.lost == 0);
-        Some(trial)
+        trial
     }
 
     /// How long each queue takes to run a job that it sends from now on; `None` if longer than `timeout`.
@@ -250,10 +247,10 @@ impl Drop for Trial {
     }
 }
 
+/// A member that stops gives its clients fixed times to confirm their jobs (docs/design/timeouts.md).
 #[test]
-#[ignore = "takes long: .ci/long runs it"]
-fn job_queues_go_on_through_handovers_a_rolling_restart_and_a_kill() {
-    let Some(mut trial) = Trial::begin(ReplicaSet::formed(SUITE, "queues", &PATIENT), false) else { return };
+fn timed_job_queues_go_on_through_handovers_a_rolling_restart_and_a_kill() {
+    let mut trial = Trial::begin(ReplicaSet::formed(SUITE, "queues", &[]), false);
     for round in 1..=20 {
         trial.set.hand_over_to(round % 3);
         trial.set.wait_until_promoted(round % 3);
@@ -281,10 +278,15 @@ fn job_queues_go_on_through_handovers_a_rolling_restart_and_a_kill() {
 /// it is back.
 fn through_faults_of_the_network(has_timeouts: bool) {
     const SILENCE: Duration = Duration::from_secs(30);
-    let Ok(network) = Network::create().map_err(|error| skip_test(format!("{error:#}"))) else { return };
+    let network = Network::create().unwrap_or_else(cannot_run);
     let options =
         ["--protected-mode", "no", "--cluster-secret", "a secret", "--cluster-node-timeout", "4000"];
-    let mut set = ReplicaSet::stopped(SUITE, &format!("queues-network-{has_timeouts}"), 3, &options);
+    let mut set = ReplicaSet::stopped(
+        SUITE.with_short_timers(),
+        &format!("queues-network-{has_timeouts}"),
+        3,
+        &options,
+    );
     for (index, node) in set.nodes.iter_mut().enumerate() {
         let (namespace, host) = network.machine(index);
         node.move_to(namespace, host);
@@ -292,7 +294,7 @@ fn through_faults_of_the_network(has_timeouts: bool) {
     }
     set.restart_all();
     set.form();
-    let Some(mut trial) = Trial::begin(set, has_timeouts) else { return };
+    let mut trial = Trial::begin(set, has_timeouts);
 
     // The silent machine has the master, and the first Sentinel in the applications' lists.
     network.unplug(0).expect("the kernel allows it");
@@ -313,13 +315,13 @@ fn through_faults_of_the_network(has_timeouts: bool) {
 }
 
 #[test]
-#[ignore = "takes minutes: run it by hand"]
-fn by_hand_job_queues_keep_their_jobs_through_a_silent_machine_and_a_cut() {
+#[ignore = "takes minutes: .ci/stress runs it"]
+fn timed_job_queues_keep_their_jobs_through_a_silent_machine_and_a_cut() {
     through_faults_of_the_network(false);
 }
 
 #[test]
-#[ignore = "takes minutes: run it by hand"]
-fn by_hand_job_queues_with_timeouts_go_on_while_a_machine_is_silent() {
+#[ignore = "takes minutes: .ci/stress runs it"]
+fn timed_job_queues_with_timeouts_go_on_while_a_machine_is_silent() {
     through_faults_of_the_network(true);
 }

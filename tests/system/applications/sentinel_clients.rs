@@ -6,7 +6,7 @@ use holdfast_test_support::wait::TIMEOUT;
 use super::SUITE;
 use super::programs::Application;
 
-type Install = fn() -> Option<Application>;
+type Install = fn() -> Application;
 
 const LIBRARIES: [(&str, Install, &[&str]); 5] = [
     ("redis-py", Application::in_python, &["count.py"]),
@@ -22,13 +22,12 @@ fn counts(application: &Application) -> Vec<u64> {
 }
 
 #[test]
-#[ignore = "takes long: .ci/long runs it"]
 fn client_libraries_follow_a_handover_and_an_election_by_sentinel() {
-    let mut set = ReplicaSet::formed(SUITE, "sentinel-clients", &["--cluster-node-timeout", "10000"]);
+    let mut set = ReplicaSet::formed(SUITE, "sentinel-clients", &[]);
     let sentinels: Vec<_> = (0..3).map(|index| set.sentinel_address(index).to_string()).collect();
     let mut clients = Vec::new();
     for (database, (name, install, args)) in LIBRARIES.into_iter().enumerate() {
-        let Some(mut application) = install() else { continue };
+        let mut application = install();
         application.set_variable("SENTINELS", sentinels.join(" "));
         application.set_variable("DATABASE", database);
         clients.push((name, application.start_steady(args), application));

@@ -71,8 +71,7 @@ fn a_name_server_that_does_not_answer_delays_no_other_client() {
     let tried = std::process::Command::new(has_own_view[0]).args(&has_own_view[1..]).status();
     let (Ok(silent), true) = (std::net::UdpSocket::bind(SILENT), tried.is_ok_and(|status| status.success()))
     else {
-        println!("skipped: only root can give a node a name server of its own");
-        return;
+        return holdfast_test_support::needs::cannot_run("the node cannot get a name server of its own");
     };
     let script = format!("mount --bind {} /etc/resolv.conf && exec \"$0\" \"$@\"", settings.display());
     let program = ["unshare", "--mount", "sh", "-c", &script, BINARY, "server"];

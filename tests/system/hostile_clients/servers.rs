@@ -16,7 +16,7 @@ use crate::BINARY;
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The options of both members. A master that a case keeps busy for seconds is not to be replaced.
-const MEMBER: &[&str] = &["--replica-set", NAME, "--cluster-node-timeout", "60000"];
+const MEMBER: &[&str] = &["--replica-set", NAME];
 
 /// The kinds of servers.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,15 +46,10 @@ pub fn servers(options: &[&str]) -> Vec<Server> {
     servers_of(&[Kind::Lone, Kind::Forwarded, Kind::Redis], options)
 }
 
-/// Starts servers of these kinds, as far as they are installed.
+/// Starts servers of these kinds.
 pub fn servers_of(kinds: &[Kind], options: &[&str]) -> Vec<Server> {
-    let has_redis = std::process::Command::new("redis-server").arg("--version").output().is_ok();
-    if !has_redis {
-        assert!(std::env::var_os("CI").is_none(), "redis-server is not installed");
-        println!("redis-server is not installed: nothing to compare with");
-    }
-    let installed = kinds.iter().filter(|kind| has_redis || **kind != Kind::Redis);
-    installed.map(|kind| Server::start(*kind, options)).collect()
+    holdfast_test_support::needs::require_programs(&["redis-server"]);
+    kinds.iter().map(|kind| Server::start(*kind, options)).collect()
 }
 
 /// Makes one member the master and the other its replica. The harness for replica sets knows no passwords.

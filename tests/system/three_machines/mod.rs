@@ -12,11 +12,10 @@ use std::time::{Duration, Instant};
 
 use holdfast_harness::background_writers::Written;
 use holdfast_harness::machines::testbed::{
-    NodeLocation, PASSWORD, Testbed, make_package, program_to_install, reason_to_skip,
+    NodeLocation, PASSWORD, Testbed, make_package, program_to_install,
 };
 use holdfast_harness::prometheus::Prometheus;
-use holdfast_harness::web;
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::needs::require_programs;
 use holdfast_test_support::wait::wait_for;
 
 use crate::BINARY;
@@ -57,11 +56,7 @@ struct Scenario {
 }
 
 #[test]
-#[ignore = "takes long: .ci/long runs it"]
-fn no_acknowledged_write_is_lost_on_three_machines_under_systemd() {
-    if let Some(why) = reason_to_skip() {
-        return skip_test(format!("three machines under systemd: {why}"));
-    }
+fn timed_no_acknowledged_write_is_lost_on_three_machines_under_systemd() {
     let (_turn, started) = (MACHINES.lock(), Instant::now());
     let mut scenario = Scenario::boot(&["1.0.0", "1.0.1"]);
     println!("three machines booted after {:?}", started.elapsed());
@@ -84,11 +79,8 @@ fn no_acknowledged_write_is_lost_on_three_machines_under_systemd() {
 }
 
 #[test]
-#[ignore = "takes long: .ci/long runs it"]
-fn from_the_package_to_tls_users_and_alerts_and_the_data_outlast_the_package() {
-    if let Some(why) = reason_to_skip().or_else(|| web::missing(&["prometheus"])) {
-        return skip_test(format!("three machines under systemd: {why}"));
-    }
+fn timed_from_the_package_to_tls_users_and_alerts_and_the_data_outlast_the_package() {
+    require_programs(&["prometheus"]);
     let _turn = MACHINES.lock();
     let mut scenario = Scenario::boot(&["1.0.0"]);
     let stopwatch = Instant::now();

@@ -49,6 +49,32 @@ impl Package {
     }
 }
 
+/// Cargo passes over a test program that needs a feature, without a word. Finds those that the first tier's
+/// last lines do not name, or that the second tier does not run.
+pub fn programs_left_out_silently(files: &Files) -> Vec<Finding> {
+    const LIST: &str = "tools/tests/left_out.rs";
+    let scripts = [files[".ci/full"], files[".ci/common"]].concat();
+    let mut findings = Vec::new();
+    for package in Package::all(files) {
+        let mut name = "";
+        for (section, key, value, line) in &package.manifest {
+            if key == "name" {
+                name = value;
+            }
+            if key != "required-features" || section == "[[bin]]" {
+                continue;
+            }
+            let is_named = files[LIST].contains(&format!("/{}", name.replace('-', "_")));
+            if !is_named || !scripts.contains(&format!("--{} {name} ", section.trim_matches(['[', ']']))) {
+                let text =
+                    format!("the first tier leaves {name} out: name it in {LIST}, and run it in .ci/full");
+                findings.push(Finding::new(&format!("{}Cargo.toml", package.folder), *line, text));
+            }
+        }
+    }
+    findings
+}
+
 /// The entries of a `Cargo.toml` that stand on one line.
 fn manifest(text: &str) -> Vec<(String, String, String, usize)> {
     let mut section = "";

@@ -50,6 +50,11 @@ fn packages_depend_only_on_packages_above_them_in_the_workspace() {
 }
 
 #[test]
+fn every_test_program_that_the_first_tier_leaves_out_is_named_and_run_later() {
+    expect_none(&layers::programs_left_out_silently(&FILES));
+}
+
+#[test]
 fn modules_import_only_modules_above_them_in_their_list() {
     expect_none(&layers::imports_against_the_order(&MODULES));
 }

@@ -1,5 +1,6 @@
 //! Runs the same commands on a [`CommandTester`] and on a real redis-server, in both protocols. The first
-//! difference fails the test.
+//! difference fails the test. The first tier has no redis-server, so such a test is marked
+//! `#[ignore = "needs redis-server: .ci/full runs it"]`.
 
 use std::ops::Range;
 
@@ -68,7 +69,7 @@ fn bulk(encoded: &[u8]) -> Vec<u8> {
 }
 
 fn in_both_protocols(work: impl Fn(Pair)) {
-    let Some(server) = RedisServer::start() else { return };
+    let server = RedisServer::start();
     for protocol in [Protocol::Resp2, Protocol::Resp3] {
         work(Pair {
             tester: CommandTester::new(protocol),

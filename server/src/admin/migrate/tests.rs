@@ -62,9 +62,10 @@ fn run_dialogue(client: &mut RedisClient, port: u16, dialogue: &str) {
 }
 
 #[test]
+#[ignore = "needs redis-server: .ci/full runs it"]
 fn keys_go_to_redis_and_come_back() {
     let port = free_port();
-    let Some(_redis) = RedisServer::start_at(port) else { return };
+    let _redis = RedisServer::start_at(port);
     let node = ServingNode::start();
     let (mut here, mut there) = (RedisClient::at(node.port), RedisClient::at(port));
     run_dialogue(

@@ -149,10 +149,8 @@ fn a_group_longer_than_a_message_is_applied_when_all_pieces_have_arrived() {
     assert_eq!((replica.log().end().lsn, replica.digest()), (end, master.digest()));
 }
 
-/// Run it by hand; it takes some seconds on a quiet machine:
-/// `cargo test -p holdfast-storage --lib -- --ignored three_copies`.
 #[test]
-#[ignore = "takes 5 GB of memory and 3 GB of disk"]
+#[ignore = "takes 5 GB of memory and 3 GB of disk: .ci/stress runs it"]
 fn three_copies_of_360_mb_in_one_transaction_survive_a_restart_and_reach_a_replica() {
     let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let open = |path: &Path| Store::open(path, StoreConfig::default()).unwrap().0;

@@ -1,5 +1,5 @@
-//! The Debian file system that all machines are copies of. debootstrap makes it once, and it stays under
-//! target/ for later runs.
+//! The Debian file system that all machines are copies of. debootstrap makes it once, and it stays beside
+//! the peers for later runs.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

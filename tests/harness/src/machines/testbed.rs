@@ -15,9 +15,10 @@ use super::{cgroup, debian};
 use crate::background_writers::BackgroundWriters;
 use crate::client::Client;
 use crate::cluster_view::field;
+use crate::peers;
 use crate::program::run;
 use crate::router::Router;
-use crate::{peers, web};
+use holdfast_test_support::needs::require_programs;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const PORTS: [u16; 2] = [7000, 7001];
@@ -68,26 +69,25 @@ pub struct Testbed {
     directory: PathBuf,
 }
 
-/// Why machines cannot be booted here; `None` when they can.
-pub fn reason_to_skip() -> Option<String> {
-    if !rustix::process::geteuid().is_root() {
-        return Some("only root may boot machines".into());
-    }
-    let cargo_deb = peers::installed("cargo-deb", "cargo-deb").display().to_string();
-    let programs =
-        ["systemd-nspawn", "debootstrap", "ip", "nsenter", "setpriv", "unshare", "losetup", "mkfs.ext4"];
-    web::missing(&programs).or_else(|| web::missing(&["cargo-deb"]).and(web::missing(&[&cargo_deb])))
-}
-
 impl Testbed {
-    /// Boots three machines. Their files are in a directory below `target`, beside the Debian file system
-    /// that they are copies of. The calling thread joins their network.
+    /// Boots three machines. Their files are in a directory below `target`.
+    /// The calling thread joins their network.
     ///
     /// # Errors
     /// When one cannot be made or does not boot.
     pub fn boot(target: &Path) -> anyhow::Result<Self> {
+        anyhow::ensure!(rustix::process::geteuid().is_root(), "only root may boot machines");
+        require_programs(&[
+            "systemd-nspawn",
+            "debootstrap",
+            "ip",
+            "nsenter",
+            "setpriv",
+            "unshare",
+            "losetup",
+        ]);
         let cache = target.join("machines");
-        let debian = debian::root(&cache)?;
+        let debian = debian::root(&peers::directory().join("machines"))?;
         sweep(&cache)?;
         let directory = cache.join(format!("trio-{}", std::process::id()));
         let mut lan = Lan::create(WORKSTATION)?;

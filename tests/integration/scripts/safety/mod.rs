@@ -10,16 +10,16 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use holdfast_harness::client::Reply;
-use holdfast_test_support::long_run::{is_long_run, setting};
+use holdfast_test_support::long_run::setting;
 use holdfast_test_support::lua_grammar;
-use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::needs::cannot_run;
 
 use sanitized::{PROGRAM, Sanitized};
 
 #[test]
 fn the_sanitizer_sees_when_lua_reads_past_a_block_of_the_rust_allocator() {
     if !cfg!(has_sanitizer) {
-        return skip_test("gcc or its libasan is missing");
+        return cannot_run("gcc or its libasan is missing");
     }
     let output = Command::new(PROGRAM[0]).args(&PROGRAM[1..]).arg("read-past-a-block").output();
     let report = String::from_utf8_lossy(&output.expect("the program starts").stderr).into_owned();
@@ -33,7 +33,7 @@ fn scripts_from_a_grammar_do_no_harm() {
     let seconds = setting("HOLDFAST_TEST_SECONDS");
     let seed = setting("HOLDFAST_TEST_SEED").or(seconds.map(|_| fastrand::u64(..))).unwrap_or(1);
     println!("HOLDFAST_TEST_SEED={seed}");
-    let time = Duration::from_secs(seconds.unwrap_or(if is_long_run() { 20 } else { 0 }));
+    let time = Duration::from_secs(seconds.unwrap_or(20));
     let mut node = Sanitized::with(&["--busy-reply-threshold", "100", "--script-rollback-threshold", "100"]);
     let (mut rng, began, mut count) = (fastrand::Rng::with_seed(seed), Instant::now(), 0);
     while count < 300 || began.elapsed() < time {

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
+use holdfast_test_support::needs::cannot_run;
 use holdfast_test_support::redis::{RedisClient, RedisServer};
 use holdfast_test_support::reply::Reply;
-use holdfast_test_support::skip::skip_test;
 
 use super::*;
 use crate::resp::Protocol;
@@ -56,14 +56,14 @@ struct Redis {
 }
 
 impl Redis {
-    /// Starts redis-server 7.0. `None` when this version is not installed.
-    fn start() -> Option<Self> {
-        let version = Command::new("redis-server").arg("--version").output().ok()?;
+    /// Starts redis-server 7.0.
+    fn start() -> Self {
+        let server = RedisServer::start();
+        let version = Command::new("redis-server").arg("--version").output().unwrap();
         if !String::from_utf8_lossy(&version.stdout).contains("v=7.0.") {
-            return None;
+            return cannot_run("the redis-server in PATH is not version 7.0");
         }
-        let server = RedisServer::start()?;
-        Some(Self { client: server.connect(true), _server: server })
+        Self { client: server.connect(true), _server: server }
     }
 
     fn ask(&mut self, args: &[&str]) -> Value {
@@ -108,10 +108,9 @@ fn each(visit: impl FnMut(&'static CommandSpec)) {
 }
 
 #[test]
+#[ignore = "needs redis-server: .ci/full runs it"]
 fn every_command_and_subcommand_has_the_arity_flags_keys_and_syntax_of_redis_server() {
-    let Some(mut redis) = Redis::start() else {
-        return skip_test("no redis-server 7.0 is installed (package redis-server)");
-    };
+    let mut redis = Redis::start();
     let mut compared = 0;
     each(|spec| {
         // A container is compared without its subcommands, because holdfast has only some of them. Each
@@ -180,10 +179,9 @@ fn lists_are_filtered_by_category_and_pattern() {
 }
 
 #[test]
+#[ignore = "needs redis-server: .ci/full runs it"]
 fn getkeys_and_flags_are_answered_as_redis_answers_them() {
-    let Some(mut redis) = Redis::start() else {
-        return skip_test("no redis-server 7.0 is installed (package redis-server)");
-    };
+    let mut redis = Redis::start();
     for full in [
         "get a",
         "get",

@@ -48,15 +48,9 @@ fn a_redis_conf_is_accepted_with_notes_on_what_is_not_needed() {
 }
 
 #[test]
+#[ignore = "needs redis-server: .ci/full runs it"]
 fn debians_redis_conf_is_accepted() {
-    let text = match std::fs::read_to_string("/etc/redis/redis.conf") {
-        Ok(text) => text,
-        Err(error) => {
-            return holdfast_test_support::skip::skip_test(format!(
-                "/etc/redis/redis.conf (package redis-server): {error}"
-            ));
-        }
-    };
+    let text = std::fs::read_to_string("/etc/redis/redis.conf").expect("Debian's redis-server is installed");
     let (_directory, path) = written(&text);
     let count = load(&[&path]).unwrap().not_needed().len();
     assert!((30..80).contains(&count), "{count}");

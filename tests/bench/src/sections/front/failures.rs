@@ -5,11 +5,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
-use holdfast_harness::cluster::{ClusterUnderTest, NODE_TIMEOUT};
+use holdfast_harness::cluster::ClusterUnderTest;
 use holdfast_harness::fault_plan::{Mix, carry_out, plan};
 use holdfast_harness::network::Network;
 use holdfast_harness::process::Node;
 use holdfast_harness::recorded_clients::RecordedClients;
+use holdfast_harness::timers::{SHORT_NODE_TIMEOUT, Timers};
 
 use crate::failover_clock::{TIMEOUT, time_without_master};
 use crate::machine::CoreChoice;
@@ -48,7 +49,7 @@ fn cluster(
     on: Option<&Network>,
 ) -> ClusterUnderTest {
     let directory = context.below.join(format!("cluster-{}", kind.index()));
-    ClusterUnderTest::formed_of(kind.program(), directory, options, on)
+    ClusterUnderTest::formed_of(kind.program(), directory, Timers::Short, options, on)
 }
 
 /// Masters are cut off from the other nodes, while clients still reach them.
@@ -68,7 +69,7 @@ fn loss(context: &SectionContext<'_>, table: &mut Table, mix: Mix, fault: &str) 
         "acknowledged SADDs lost: {CLIENTS} clients for {} s; {} × a master is {fault} for 6 to 10 s; node timeout {} s",
         length.as_secs(),
         steps.len(),
-        NODE_TIMEOUT.as_secs(),
+        SHORT_NODE_TIMEOUT.as_secs(),
     );
     for (waits, work) in [(false, work.as_str()), (true, "… acknowledged only by `WAIT 1` after each SADD")]
     {

@@ -5,11 +5,12 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result};
 use holdfast_harness::client::Client;
-use holdfast_harness::cluster::{NODE_TIMEOUT, Suite};
+use holdfast_harness::cluster::Suite;
 use holdfast_harness::network::Network;
 use holdfast_harness::ports::free_port;
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::{NAME, ReplicaSet};
+use holdfast_harness::timers::SHORT_NODE_TIMEOUT;
 use holdfast_test_support::child::KillOnDrop;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
@@ -18,10 +19,10 @@ use crate::sections::context::SectionContext;
 use crate::servers::OPTIONS;
 
 /// A formed replica set with the benchmark's options. Its first member is the master. On a network, each
-/// member has a machine, and the node timeout is [`NODE_TIMEOUT`] instead of the default.
+/// member has a machine, and the node timeout is [`SHORT_NODE_TIMEOUT`] instead of the default.
 pub fn replica_set(context: &SectionContext<'_>, members: usize, network: Option<&Network>) -> ReplicaSet {
     let target = context.below.to_string_lossy().into_owned().leak();
-    let suite = Suite { binary: &Kind::Holdfast.program().program, target, name: "replica-set" };
+    let suite = Suite::new(&Kind::Holdfast.program().program, target, "replica-set").with_short_timers();
     let options = [OPTIONS, &["--io-threads", "1", "--checkpoint-log-size", "64gb"]].concat();
     let mut set = ReplicaSet::stopped(suite, "members", members, &options);
     let default_timeout = holdfast_server::config::Config::default().cluster_node_timeout.to_string();
@@ -88,7 +89,7 @@ pub fn peers(context: &SectionContext<'_>, count: usize, network: Option<&Networ
 /// # Errors
 /// When their configuration cannot be written.
 pub fn sentinels(master: &Node, network: &Network) -> Result<Vec<Node>> {
-    let (host, port, timeout_ms) = (master.address().ip(), master.port, NODE_TIMEOUT.as_millis());
+    let (host, port, timeout_ms) = (master.address().ip(), master.port, SHORT_NODE_TIMEOUT.as_millis());
     let text = format!(
         "sentinel monitor {NAME} {host} {port} 2\nsentinel down-after-milliseconds {NAME} {timeout_ms}\n\
          sentinel failover-timeout {NAME} 10000\n"

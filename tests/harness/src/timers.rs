@@ -1,0 +1,94 @@
+//! The timers of the nodes under test.
+//!
+//! On a busy machine any process can stand still for seconds. With short timers the cluster takes that for a
+//! failure, and the test meets a failover that it did not plan. So the timers are long, unless a test is
+//! about one of them. The name of such a test begins with `timed_`, and `.ci/full` runs these tests one at a
+//! time.
+
+use std::time::Duration;
+
+/// `cluster-node-timeout` with [`Timers::Short`].
+pub const SHORT_NODE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The options of [`Timers::Long`], in ms. A killed master is still replaced within seconds, because its
+/// ports refuse connections; only its lease has to run out.
+pub const LONG_TIMERS: [&str; 6] =
+    ["--cluster-node-timeout", "60000", "--replica-lag-max", "60000", "--cluster-lease-time", "4000"];
+
+/// The options of [`Timers::Short`]. They override long timers.
+pub const SHORT_TIMERS: [&str; 6] =
+    ["--cluster-node-timeout", "2000", "--replica-lag-max", "2000", "--cluster-lease-time", "900"];
+
+/// How long the nodes of a cluster wait for each other.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Timers {
+    /// No pause that a busy machine causes changes an outcome.
+    Long,
+    /// [`SHORT_NODE_TIMEOUT`], with the default lease (0.9 s) and `replica-lag-max` (2 s).
+    Short,
+}
+
+impl Timers {
+    /// The options of a node with these timers.
+    pub fn options(self) -> &'static [&'static str] {
+        match self {
+            Self::Long => &LONG_TIMERS,
+            Self::Short => &SHORT_TIMERS,
+        }
+    }
+}
+
+/// The value of an option. When it is given twice, the last one wins.
+fn value<'a>(options: &[&'a str], name: &str) -> Option<&'a str> {
+    options.windows(2).rfind(|pair| pair[0] == name).map(|pair| pair[1])
+}
+
+/// Whether these options make a node a member of a cluster or of a replica set. Other nodes have no timers.
+pub fn is_member(options: &[&str]) -> bool {
+    value(options, "--cluster-enabled") == Some("yes") || value(options, "--replica-set").is_some()
+}
+
+/// The first timer that these options leave shorter than [`LONG_TIMERS`].
+fn short_timer(options: &[&str]) -> Option<&'static str> {
+    let ms = |options: &[&str], name| value(options, name).and_then(|value| value.parse::<u64>().ok());
+    let mut names = LONG_TIMERS.into_iter().step_by(2).filter(|_| is_member(options));
+    names.find(|name| ms(options, name) < ms(&LONG_TIMERS, name))
+}
+
+/// Checks the options of a node of holdfast that the calling test is about to start.
+///
+/// # Panics
+/// When a timer is short, and the test's name does not say so.
+pub fn assert_named_if_short(options: &[&str]) {
+    // A test's thread has the test's path as its name. The benchmark's threads have no such names.
+    let thread = std::thread::current();
+    let Some((_, test)) = thread.name().and_then(|name| name.rsplit_once("::")) else { return };
+    if let Some(timer) = short_timer(options) {
+        assert!(
+            test.starts_with("timed_"),
+            "{timer} is short. Give the node LONG_TIMERS, or begin the test's name with `timed_`."
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MEMBER: &[&str] = &["--replica-set", "main"];
+
+    #[test]
+    fn a_timer_is_short_by_default_and_the_last_option_wins() {
+        assert_eq!(short_timer(MEMBER), Some("--cluster-node-timeout"));
+        assert_eq!(short_timer(&[MEMBER, &LONG_TIMERS].concat()), None);
+        let lag = ["--replica-lag-max", "700"];
+        assert_eq!(short_timer(&[MEMBER, &LONG_TIMERS, &lag].concat()), Some(lag[0]));
+        assert_eq!(short_timer(&lag), None, "a lone node waits for no other");
+    }
+
+    #[test]
+    #[should_panic(expected = "begin the test's name with `timed_`")]
+    fn a_test_that_does_not_name_its_short_timers_fails() {
+        assert_named_if_short(&[MEMBER, &SHORT_TIMERS].concat());
+    }
+}
