@@ -10,7 +10,7 @@ use holdfast_harness::cluster::text_of;
 use holdfast_harness::cluster_view::{complaint, info};
 use holdfast_harness::local_cluster::LocalCluster;
 use holdfast_harness::mixed_keys::{assert_all_there, connect, write};
-use holdfast_harness::timers::{LONG_TIMERS, SHORT_TIMERS};
+use holdfast_harness::timers::SHORT_TIMERS;
 use holdfast_test_support::child::KillOnDrop;
 use holdfast_test_support::wait::{TIMEOUT, wait_for, wait_until};
 
@@ -131,11 +131,17 @@ fn ctrl_c_stops_a_restarted_node_and_options_stay_until_they_are_forgotten() {
     let first = cluster.up(&["--requirepass", "geheim", "--wal-segment-size", "1mb"]);
     cluster.kill(port + 4);
     assert_has(&up("-- --maxmemory nonsense").unwrap_err(), &["must be a memory value"]);
-    let text = up("-- --hz 20").unwrap();
-    assert_has(&text, &["earlier up: requirepass, wal-segment-size (--forget"]);
+    for change in ["-- --requirepass other", "--forget requirepass"] {
+        assert_has(&up(change).unwrap_err(), &["would not get the change of requirepass", "holdfast down"]);
+    }
+    let text = up("-- --wal-segment-size 1mb").unwrap();
+    assert_has(&text, &["earlier up: requirepass (--forget"]);
     assert!(needs_password(port + 4) && !text.contains("geheim"), "{text}");
     assert!(first.interrupt().success());
     assert_eq!(tool(&format!("down --dir {dir}")).unwrap().trim(), "0 nodes stopped");
+    up("-- --hz 20").unwrap();
+    assert!(needs_password(port));
+    tool(&format!("down --dir {dir}")).unwrap();
     assert_has(&up("--forget requirepass").unwrap(), &["earlier up: hz, wal-segment-size (--forget"]);
     assert!(!needs_password(port));
 }
@@ -180,12 +186,12 @@ fn fewer_than_three_masters_are_refused_with_the_reason() {
 }
 
 #[test]
-fn up_names_the_nodes_that_wait_for_log_bytes_that_no_node_has() {
+fn timed_up_names_the_nodes_that_wait_for_log_bytes_that_no_node_has() {
     let cluster = LocalCluster::new(BINARY);
     let (dir, first_port) = (&*cluster.dir, cluster.first_port);
     let up = ["up", "--detach", "--dir", dir, "--port", &first_port.to_string()];
     // Sync every write. A power cut may lose what was not synced, so that would not count as damage.
-    succeeded(&holdfast(&[&up[..], &["--", "--appendfsync", "always"], &LONG_TIMERS].concat()));
+    succeeded(&holdfast(&[&up[..], &["--", "--appendfsync", "always"]].concat()));
     let addresses: Vec<String> =
         (first_port..first_port + 6).map(|port| format!("127.0.0.1:{port}")).collect();
     write(&mut connect(&addresses), "up", 0..2000);

@@ -26,7 +26,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 
 use crate::cluster::forming::{NodeToJoin, form};
 use crate::interrupt::{INTERRUPTED, handle_interrupt};
@@ -35,7 +35,7 @@ use crate::print::print_line;
 use cluster_file::{LocalClusterConfig, config_for};
 use connect::{is_member, login, set_login};
 use down::stop_all;
-use options::{keep_options, kept_options, merge, password, secret};
+use options::{changed_names, keep_options, kept_options, merge, password, secret};
 use processes::{LocalCluster, LocalNode, Process, running_nodes};
 use readiness::wait_until_serves;
 use terminal::{Progress, print_welcome};
@@ -59,7 +59,8 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
         .with_context(|| format!("cannot create {}", arguments.dir.display()))?;
     let lock = lock_directory(&arguments.dir)?;
     let (mut config, earlier) = (config_for(arguments)?, kept_options(&arguments.dir)?);
-    let (options, kept_names) = merge(&earlier, &arguments.forget, &arguments.options)?;
+    let (options, kept_names) = merge(&earlier, &arguments.forget, &arguments.options)
+        .context("no node was started, and none of the options after -- is kept")?;
     let last =
         u32::from(config.first_port) + u32::from(config.masters) * (1 + u32::from(config.replicas)) + 10_000;
     ensure!(
@@ -68,6 +69,14 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
         config.first_port
     );
     let running = running_nodes(&arguments.dir, &config);
+    // Otherwise some nodes would have a new password, for example, and the others an old one or none.
+    let changed = Vec::from_iter(changed_names(&earlier, &options)).join(", ");
+    ensure!(
+        running.is_empty() || changed.is_empty(),
+        "nodes of this cluster run already, and would not get the change of {changed}. Stop them with holdfast down \
+         --dir {}, and run this command again",
+        arguments.dir.display()
+    );
     // Once the cluster is formed, skip nodes whose directory is gone: a new node in their place would not be
     // a member.
     let (mut ports, gone): (Vec<u16>, Vec<u16>) = config
@@ -114,14 +123,10 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
     keep_options(&arguments.dir, &options)?;
     let progress = Progress::new();
     let started = start_nodes(arguments, &config, &configuration, &ports, &running, &progress);
-    let is_new = |node: &LocalNode| matches!(node.process, Process::Child(_));
-    if !started.as_ref().is_ok_and(|cluster| cluster.nodes.iter().any(is_new)) {
-        // No node runs with these options. They may be wrong, and must not spoil the next start.
-        keep_options(&arguments.dir, &earlier)?;
-    } else if !running.is_empty() && options != earlier {
-        print_line("the nodes that ran already get the new options only at their next start");
-    }
-    let mut cluster = started?;
+    let mut cluster = started.map_err(|error| match changed.is_empty() {
+        true => error,
+        false => anyhow!("{error:#}\nThe change of {changed} is kept. If that is the cause, give another value, or use --forget"),
+    })?;
     let failed = Vec::from_iter(cluster.unanswering.iter().map(|node| node.port));
     ports.retain(|port| !failed.contains(port));
     if !config.formed {

@@ -9,6 +9,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_protocol::resp::quoting;
 use holdfast_server::config::directives::{DIRECTIVES, find};
+use holdfast_server::config::{Invocation, SharedConfig};
 use holdfast_server::platform::replace_file;
 use holdfast_storage::platform::random;
 
@@ -34,9 +35,7 @@ pub(super) fn secret(dir: &Path) -> Result<String> {
 /// Keeps the nodes' options for the next start. Only this user can read them.
 pub(super) fn keep_options(dir: &Path, options: &str) -> Result<()> {
     let path = dir.join(OPTIONS);
-    // Drop `users-from-file`: it is for one start only, and would keep overriding the stored users.
-    let options: String =
-        options.split_inclusive('\n').filter(|line| name_of(line) != "users-from-file").collect();
+    let options: String = lasting(options).flat_map(|line| [line, "\n"]).collect();
     replace_file(&path, options.as_bytes()).with_context(|| format!("cannot write {}", path.display()))
 }
 
@@ -52,14 +51,29 @@ pub(super) fn kept_options(dir: &Path) -> Result<String> {
 /// What a line sets; empty for a comment. A new line replaces the kept lines of the same name. The name holds
 /// no password, so it may be shown.
 fn name_of(line: &str) -> String {
-    let mut words = line.split([' ', '\t', '\n', '"', '\'', '=']).filter(|word| !word.is_empty());
-    let name = words.next().filter(|word| !word.starts_with('#')).unwrap_or_default().to_ascii_lowercase();
+    let mut words = line.split([' ', '\t', '\n', '"', '\'']).filter(|word| !word.is_empty());
+    let first = words.next().filter(|word| !word.starts_with('#')).and_then(|word| word.split('=').next());
+    let name = first.unwrap_or_default().to_ascii_lowercase();
     let name = find(&name).map_or(&*name, |index| DIRECTIVES[index].name);
-    match (name, words.next()) {
-        // These have a line for each user, file, or class of clients.
-        ("user" | "include" | "client-output-buffer-limit", Some(which)) => format!("{name} {which}"),
-        _ => name.to_owned(),
-    }
+    // These have a line for each user, file, or list of classes of clients.
+    let which = match name {
+        "user" | "include" => Vec::from_iter(words.next()),
+        "client-output-buffer-limit" => words.filter(|word| word.starts_with(char::is_alphabetic)).collect(),
+        _ => Vec::new(),
+    };
+    [&[name], &which[..]].concat().join(" ")
+}
+
+/// The lines that are kept for later starts. `users-from-file` is for one start only, because it would keep
+/// overriding the stored users.
+fn lasting(options: &str) -> impl Iterator<Item = &str> {
+    options.lines().filter(|line| name_of(line) != "users-from-file")
+}
+
+/// The names of the lasting options that only one of the two texts has, or that they give different values.
+pub(super) fn changed_names(one: &str, other: &str) -> BTreeSet<String> {
+    let [one, other] = [one, other].map(|options| BTreeSet::from_iter(lasting(options)));
+    one.symmetric_difference(&other).map(|line| name_of(line)).filter(|name| !name.is_empty()).collect()
 }
 
 /// The options of this start: the `kept` lines that are neither forgotten nor given again, and then the words
@@ -76,26 +90,29 @@ pub(super) fn merge(kept: &str, forget: &[String], words: &[String]) -> Result<(
     Ok((lines.join("\n") + &given + "\n", names))
 }
 
-/// The words after `--` as lines of redis.conf. A line break precedes each line.
+/// The words after `--` as lines of redis.conf. A line break precedes each line. An option that no node would
+/// start with is refused here, before it is saved.
 fn lines_of(words: &[String]) -> Result<String> {
+    let Ok(Invocation::Run { source: None, options }) = Invocation::parse(words.iter().map(Into::into))
+    else {
+        bail!("the words after -- are no options: write them as in -- --maxmemory 1gb")
+    };
     let mut text = String::new();
-    for word in words {
-        match word.strip_prefix("--") {
-            // Refuse this early: the nodes would accept it, so it would be saved, and they could never form a
-            // cluster.
-            Some(name) if name.eq_ignore_ascii_case("witness") => bail!(
+    for line in &options {
+        match &*line.words[0].to_ascii_lowercase() {
+            // The nodes would accept it, and could never form a cluster.
+            "witness" => bail!(
                 "options after -- are for every node, and witnesses alone hold no data. To try a witness, start one with \
                  holdfast server, and run holdfast cluster add"
             ),
-            Some(name) if name.eq_ignore_ascii_case("replica-set") => {
-                bail!("--replica-set is an option of holdfast up itself: put it before --")
-            }
-            Some(name) => text += &format!("\n{name}"),
-            None if text.is_empty() => {
-                bail!("the first word after -- is no option: write it as in -- --maxmemory 1gb")
-            }
-            None => text += &format!(" {}", quoting::quoted(word.as_bytes())),
+            "replica-set" => bail!("--replica-set is an option of holdfast up itself: put it before --"),
+            name if name.contains('=') => bail!("--{}: write a space before the value, not =", name_of(name)),
+            // The nodes read the file.
+            "include" => {}
+            _ => drop(SharedConfig::load(None, std::slice::from_ref(line))?),
         }
+        text += &format!("\n{}", line.words[0]);
+        text.extend(line.words[1..].iter().map(|word| format!(" {}", quoting::quoted(word.as_bytes()))));
     }
     Ok(text)
 }
@@ -137,5 +154,27 @@ mod tests {
     fn a_word_that_would_have_no_effect_is_refused() {
         assert!(merged("hz 5\n", &["requirepass"], "").unwrap_err().to_string().contains("hz"));
         assert!(merged("", &[], "requirepass pw").is_err());
+    }
+
+    #[test]
+    fn an_option_that_no_node_would_take_is_refused_without_showing_a_password() {
+        for (words, why) in [("--maxmemroy 1gb", "maxmemory"), ("--requirepass=hunter2", "not =")] {
+            let error = merged("", &[], &format!("--requirepass hunter2 {words}")).unwrap_err().to_string();
+            assert!(error.contains(why) && !error.contains("hunter2"), "{error}");
+        }
+        assert_eq!(merged("", &[], "--requirepass --hunter2").unwrap().0, "requirepass --hunter2\n");
+    }
+
+    #[test]
+    fn an_option_replaces_no_line_that_sets_something_else() {
+        let kept = "user CN=alice on\nclient-output-buffer-limit normal 0 0 0 pubsub 1mb 0 0\n";
+        let given = "--user CN=bob on --client-output-buffer-limit normal 1mb 0 0";
+        assert!(merged(kept, &[], given).unwrap().0.starts_with(kept));
+    }
+
+    #[test]
+    fn options_in_another_order_are_no_change() {
+        assert!(changed_names("hz 5\nsave\n", "# a\nsave\nusers-from-file yes\nhz 5\n").is_empty());
+        assert_eq!(Vec::from_iter(changed_names("hz 5\nsave\n", "hz 6\n")), ["hz", "save"]);
     }
 }

@@ -103,7 +103,7 @@ impl LocalNode {
 
     fn check_alive(&mut self) -> Result<()> {
         if let Some(status) = self.ended()? {
-            let text = fs::read_to_string(&self.log).unwrap_or_default();
+            let text = self.log_of_this_start().unwrap_or_default();
             let lines: Vec<&str> = text.lines().collect();
             let tail = lines[lines.len().saturating_sub(8)..].join("\n  ");
             bail!(
@@ -115,14 +115,17 @@ impl LocalNode {
         Ok(())
     }
 
-    /// The newest line of this level in the node's log since it was started.
-    fn newest_line(&self, level: &str) -> Result<Option<String>> {
+    fn log_of_this_start(&self) -> Result<String> {
         let mut log = File::open(&self.log)?;
         log.seek(SeekFrom::Start(self.log_from))?;
         let mut text = Vec::new();
         log.read_to_end(&mut text)?;
-        let text = String::from_utf8_lossy(&text);
-        Ok(text.lines().rfind(|line| line.contains(level)).map(str::to_owned))
+        Ok(String::from_utf8_lossy(&text).into_owned())
+    }
+
+    /// The newest line of this level in the node's log since it was started.
+    fn newest_line(&self, level: &str) -> Result<Option<String>> {
+        Ok(self.log_of_this_start()?.lines().rfind(|line| line.contains(level)).map(str::to_owned))
     }
 
     pub(super) fn wait_until_answers(&mut self, host: &str, progress: &Progress) -> Result<()> {
@@ -138,7 +141,7 @@ impl LocalNode {
             ensure!(!text.contains("NOPERM"), "{text}: give --user with all permissions");
             ensure!(
                 !["NOAUTH", "WRONGPASS"].into_iter().any(|code| text.contains(code)),
-                "the node on port {} needs a password: add it at the end, as -- --requirepass PASSWORD. If users were set with ACL, give --user and --password",
+                "the node on port {} does not take the login of holdfast up. If CONFIG SET or ACL has changed the password, give --password, and perhaps --user",
                 self.port
             );
             if error_line.is_none() {
