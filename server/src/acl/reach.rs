@@ -76,11 +76,13 @@ fn listed(name: &str, args: Arguments<'_>) -> Option<Reach> {
         // Each command in the batch is also checked and audited by itself.
         "hf.import|apply" => (&[ALL_KEYS], Stream(2)),
 
-        "hf.standby|state" => (&[], No),
+        // A standby's role lists the users that it has from its source. The service deletes those that the
+        // source lacks.
+        "hf.standby|state" => (&["+acl|users"], No),
+        "hf.standby|change" => (&[ALL_KEYS, "+acl|deluser"], Each(2)),
         "hf.standby|forget" => (&[], Each(3)),
         "hf.standby|read" | "hf.standby|copy" => (COPY, Stream(2)),
         "hf.standby|keep" => (&[READ_KEYS], Each(3)),
-        "hf.standby|change" => (&[ALL_KEYS], Each(2)),
         "hf.standby|attach" | "hf.standby|apply" => (&[ALL_KEYS], Stream(2)),
         // The service sends the functions again after each note in the source's system database.
         "hf.standby|functions" => (&[ALL_KEYS, "+function|restore"], Stream(2)),
@@ -147,9 +149,9 @@ mod tests {
     fn a_user_who_lacks_some_keys_or_databases_runs_only_commands_that_reach_no_other_key() {
         for rules in ["~own* +@all", "~own* %W~* +@all", "~* db=0 +@all"] {
             assert_eq!(
-                allowed(rules),
+                allowed(&format!("{rules} -acl|users")),
                 "hf.archive position, hf.archive repair, hf.archive upload, hf.extend, hf.fenced, hf.lock, \
-                 hf.standby forget, hf.standby state, hf.unlock, hf.zpartition",
+                 hf.standby forget, hf.unlock, hf.zpartition",
                 "{rules}"
             );
         }
@@ -161,6 +163,8 @@ mod tests {
         assert_eq!(all.matches("hf.standby").count(), CommandId::HfStandby.spec().subcommands.len() - 1);
         for (rules, expected) in [
             ("~* +@all -acl|list", copies),
+            ("~* +@all -acl|users", "hf.standby state"),
+            ("~* +@all -acl|deluser", "hf.standby change"),
             ("~* +@all -function|dump", copies),
             ("~* +@all -function|restore", "hf.standby functions"),
             ("~* +@all -function|flush", "hf.import cancel, hf.import restart"),

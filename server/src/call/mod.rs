@@ -160,13 +160,12 @@ impl<'c> Call<'c> {
         command: Box<AuditedCommand>,
         result: CommandResult<Next>,
     ) -> CommandResult<Next> {
-        if !command.is_stream {
-            return log_outcome(command, result);
+        match (command.is_stream, &result) {
+            (true, Err(_)) => return result,
+            (true, Ok(_)) => session.audited_streams.push(self.spec.name),
+            (false, _) => {}
         }
-        result.inspect(|_| {
-            session.audited_streams.push(self.spec.name);
-            command.log_done();
-        })
+        log_outcome(command, result)
     }
 
     /// Completes the reply of a command within a transaction or a script, where nothing waits: a blocking

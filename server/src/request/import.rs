@@ -34,6 +34,7 @@ use holdfast_storage::{IMPORT_NOTE, is_note};
 use crate::acl::lines::STORED_KEY;
 use crate::call::Call;
 use crate::call::dispatch::Handler;
+use crate::client::audit::AuditedCommand;
 use crate::client::session::Session;
 use crate::cluster::route;
 use crate::node::Node;
@@ -381,6 +382,9 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
                 run(call, *handler, DataContext { arguments: call.args, data, reply, rng, databases })
             {
                 set(data, &[(b"phase", b"broken")]);
+                // The batch's earlier commands stay, and a stream's failures are not audited otherwise.
+                let spec = CommandId::HfImport.spec_for(arguments);
+                AuditedCommand::new(spec, arguments, &session.info).log_error("INCOMPLETE");
                 let (name, key) = (call.spec.name, call.keys().next().unwrap_or_default().escape_ascii());
                 return Err(text(format!(
                     "ERR '{name}' has failed for the key \"{key}\" of database {}: {error}",

@@ -2,6 +2,7 @@
 
 use holdfast_harness::client::Client;
 use holdfast_harness::process::Node;
+use holdfast_test_support::wait::wait_until;
 
 use crate::BINARY;
 
@@ -60,6 +61,7 @@ fn the_commands_of_the_tools_are_logged_without_data_and_a_stream_only_once() {
         ("HF.IMPORT APPLY run 0 b c 1 FLUSHALL", Some("FLUSHALL")),
         ("AUTH other x", None),
         ("HF.IMPORT APPLY run 0 c d 3 SET k hunter2", Some("user=other")),
+        ("HF.IMPORT APPLY run 0 d e 2 DEL k 3 SET j hunter2 3 SADD j x", Some("INCOMPLETE")),
     ] {
         let before = node.log().len();
         let reply = client.call(&Vec::from_iter(command.split(' ')));
@@ -69,6 +71,17 @@ fn the_commands_of_the_tools_are_logged_without_data_and_a_stream_only_once() {
         assert!(is_right, "{command} => {reply}: {log}");
     }
     assert!(!node.log().contains("hunter2"), "{}", node.log());
+}
+
+#[test]
+fn a_stream_whose_first_command_fails_later_is_not_logged_as_a_success() {
+    let node = Node::temporary(BINARY, &["--cluster-enabled", "yes"]);
+    node.client().run_all(&["CLUSTER ADDSLOTSRANGE 0 16383"]);
+    wait_until("the node serves", || node.say("HF.ZPARTITION board") == "OK");
+    let before = node.log().len();
+    assert!(node.say("HF.ZRESTORE board PART 0 junk").starts_with("ERR"));
+    let log = node.log().split_off(before);
+    assert!(log.contains("has failed") && !log.contains("has run"), "{log}");
 }
 
 #[test]
