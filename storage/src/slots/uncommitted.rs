@@ -1,6 +1,9 @@
 //! A command's uncommitted changes, and why further changes may be refused.
 
-use holdfast_ids::DatabaseId;
+use std::collections::BTreeSet;
+
+use holdfast_ids::{DatabaseId, SlotId};
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use super::slot::Slot;
 use super::writers::WriterNumber;
@@ -29,8 +32,28 @@ pub(super) struct Uncommitted {
     pub(super) grown_bytes: i64,
     /// The writer of the changes.
     pub(super) writer: WriterNumber,
-    /// By how many keys these databases have grown. It has only those whose size a command has asked for.
-    added_keys: Vec<(DatabaseId, i64)>,
+    /// Only for the databases whose size or keys a command has asked for. Reads fill it, so it needs a
+    /// lock; no other thread takes that.
+    added_keys: Mutex<Vec<(DatabaseId, AddedKeys)>>,
+}
+
+/// What the counts of a database's keys do not have yet.
+#[derive(Default)]
+pub(super) struct AddedKeys {
+    /// By how many keys the database has grown.
+    pub(super) count: i64,
+    /// The slots that have more keys than are counted.
+    pub(super) slots: BTreeSet<SlotId>,
+}
+
+impl AddedKeys {
+    fn add(&mut self, id: SlotId, uncounted: i64) {
+        self.count += uncounted;
+        match uncounted > 0 {
+            true => self.slots.insert(id),
+            false => self.slots.remove(&id),
+        };
+    }
 }
 
 impl Default for Uncommitted {
@@ -40,7 +63,7 @@ impl Default for Uncommitted {
             room_bytes: UNCHECKED_BYTES,
             grown_bytes: 0,
             writer: WriterNumber::default(),
-            added_keys: Vec::new(),
+            added_keys: Mutex::default(),
         }
     }
 }
@@ -51,22 +74,35 @@ impl Uncommitted {
         self.record_bytes += bytes;
     }
 
-    /// By how many keys the database has grown. Only the first call needs `count`, which walks all held
-    /// slots. From then on [`Self::count_keys`] keeps the number right.
-    pub(super) fn added_keys(&mut self, database: DatabaseId, count: impl FnOnce() -> i64) -> i64 {
-        if let Some(&(_, added)) = self.added_keys.iter().find(|(known, _)| *known == database) {
-            return added;
-        }
-        let added = count();
-        self.added_keys.push((database, added));
-        added
+    /// The keys that were added to the database. Only the first call walks the `held` slots. From then on
+    /// [`Self::before_change`] and [`Self::after_change`] keep the result right.
+    pub(super) fn added_keys<'s>(
+        &self,
+        database: DatabaseId,
+        held: impl Iterator<Item = (SlotId, &'s Slot)>,
+    ) -> MappedMutexGuard<'_, AddedKeys> {
+        MutexGuard::map(self.added_keys.lock(), |all| {
+            let index = all.iter().position(|(known, _)| *known == database).unwrap_or_else(|| {
+                let mut added = AddedKeys::default();
+                held.for_each(|(id, slot)| added.add(id, slot.uncounted_keys(database)));
+                all.push((database, added));
+                all.len() - 1
+            });
+            &mut all[index].1
+        })
     }
 
-    /// Call this with `sign` -1 before a slot is changed, and with 1 afterwards.
     #[inline]
-    pub(super) fn count_keys(&mut self, slot: &Slot, sign: i64) {
-        for (database, added) in &mut self.added_keys {
-            *added += sign * slot.uncounted_keys(*database);
+    pub(super) fn before_change(&mut self, slot: &Slot) {
+        for (database, added) in self.added_keys.get_mut() {
+            added.count -= slot.uncounted_keys(*database);
+        }
+    }
+
+    #[inline]
+    pub(super) fn after_change(&mut self, id: SlotId, slot: &Slot) {
+        for (database, added) in self.added_keys.get_mut() {
+            added.add(id, slot.uncounted_keys(*database));
         }
     }
 }

@@ -145,12 +145,12 @@ impl LockedSlots<'_> {
             return Ok(Applied::default());
         }
         let held = &mut self.held[position];
-        self.scratch.uncommitted.count_keys(&held.slot, -1);
+        self.scratch.uncommitted.before_change(&held.slot);
         let applied = match self.listener {
             None => held.slot.apply_by(self.database, mutation, change)?,
             Some(listener) => apply_and_notify(&mut held.slot, self.database, mutation, change, listener)?,
         };
-        self.scratch.uncommitted.count_keys(&held.slot, 1);
+        self.scratch.uncommitted.after_change(held.id, &held.slot);
         if applied.changed > 0 {
             (self.has_changes, self.may_refuse) = (true, false);
             self.scratch.uncommitted.add_record(bytes);

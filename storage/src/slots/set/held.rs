@@ -127,9 +127,29 @@ mod tests {
     use holdfast_ids::SlotId;
 
     use crate::log::{ReadError, RecordKind};
-    use crate::mutation::Mutation;
+    use crate::mutation::{DeleteReason, Mutation};
     use crate::slots::Scratch;
     use crate::store::testing::open;
+
+    #[test]
+    fn a_search_for_keys_passes_over_held_slots_without_keys_and_finds_the_commands_own() {
+        let temp = tempfile::tempdir().unwrap();
+        let (store, mut scratch) = (open(temp.path()), Scratch::default());
+        let ids = Vec::from_iter(SlotId::all());
+        let mut data = store.lock_for_script(&ids, 1, &mut scratch);
+        assert_eq!(data.next_slot_with_keys(0), None);
+        let key = || b"key".as_slice().into();
+        for id in [ids[100], ids[5000], ids[10_000]] {
+            data.mutate_in(id, &Mutation::SetInteger { key: key(), value: 1 });
+            assert_eq!(data.next_slot_with_keys(0), Some(ids[100]));
+        }
+        data.mutate_in(ids[100], &Mutation::Delete { key: key(), reason: DeleteReason::Command });
+        assert_eq!((data.next_slot_with_keys(0), data.key_count()), (Some(ids[5000]), 2));
+        let mut rng = fastrand::Rng::with_seed(1);
+        let drawn = std::collections::BTreeSet::from_iter((0..50).map(|_| data.slot_of_random_key(&mut rng)));
+        assert_eq!(Vec::from_iter(drawn), [Some(ids[5000]), Some(ids[10_000])]);
+        data.commit().unwrap();
+    }
 
     #[test]
     fn a_slot_that_is_locked_later_moves_no_other_slot_and_its_record_is_logged_in_order() {

@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use holdfast_ids::{DatabaseId, Lsn, SLOT_COUNT, SlotId};
-use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{MappedMutexGuard, RwLockReadGuard, RwLockWriteGuard};
 
 use super::all_slots::Slots;
 use super::copy::CopyNumber;
@@ -26,7 +26,7 @@ use super::recent_changes::RecentChanges;
 use super::records::SlotRecords;
 use super::slot::{MigrationPhase, Slot};
 pub use super::uncommitted::Refusal;
-use super::uncommitted::Uncommitted;
+use super::uncommitted::{AddedKeys, Uncommitted};
 use super::watch::Watchers;
 use crate::keyspace::{ExpiredFields, Keyspace};
 use crate::log::{AckLevel, Log};
@@ -297,14 +297,6 @@ impl LockedSlots<'_> {
         self.held.search(first_count, id).ok().or_else(|| self.scratch.later_slots.get(&id).copied())
     }
 
-    /// The lowest held slot that is not below `from`.
-    fn next_held(&self, from: SlotId) -> Option<SlotId> {
-        let first_count = self.first_count();
-        let (Ok(position) | Err(position)) = self.held.search(first_count, from);
-        let first = (position < first_count).then(|| self.held[position].id);
-        first.into_iter().chain(self.scratch.later_slots.range(from..).next().map(|(&id, _)| id)).min()
-    }
-
     #[inline]
     pub(super) fn position_of_key(&self, key: &[u8]) -> usize {
         if self.held.len() == 1 {
@@ -427,34 +419,41 @@ impl LockedSlots<'_> {
         })
     }
 
+    /// What this command has added to the database. The counts have that only after the commit.
+    fn added_keys(&self) -> Option<MappedMutexGuard<'_, AddedKeys>> {
+        let held = self.held.iter().map(|held| (held.id, &*held.slot));
+        self.has_changes.then(|| self.scratch.uncommitted.added_keys(self.database, held))
+    }
+
     /// Number of the database's keys in all slots, including what this command has changed so far.
-    pub fn key_count(&mut self) -> u64 {
-        let count = || self.held.iter().map(|held| held.slot.uncounted_keys(self.database)).sum();
-        let uncounted = match self.has_changes {
-            true => self.scratch.uncommitted.added_keys(self.database, count),
-            false => 0,
-        };
-        self.slots.counts_of(self.database).0.saturating_add_signed(uncounted)
+    pub fn key_count(&self) -> u64 {
+        let added = self.added_keys().map_or(0, |added| added.count);
+        self.slots.counts_of(self.database).0.saturating_add_signed(added)
     }
 
     /// The first slot from the number `from` on that may have keys in the database. The reply then shows that
     /// the slots before it have none, and waits as if they were visited.
     pub fn next_slot_with_keys(&self, from: u16) -> Option<SlotId> {
         let counted = self.slots.counts(self.database).keys.next_slot(from);
-        // The counts do not have this command's own changes yet.
-        let held = SlotId::new(from).and_then(|from| self.next_held(from));
-        let next = counted.into_iter().chain(held).min();
+        let added = SlotId::new(from).and_then(|from| self.added_keys()?.slots.range(from..).next().copied());
+        let next = counted.into_iter().chain(added).min();
         if next != SlotId::new(from) {
             self.note_shown_lsn(self.slots.emptied_lsn());
         }
         next
     }
 
-    /// The slot of a random key of the database, each key equally likely, except those that this command has
-    /// added. `None` when there is no key, and now and then while other commands delete keys.
+    /// The slot of a random key of the database, each key equally likely; those that this command has added
+    /// only roughly. `None` when there is no key, and now and then while other commands delete keys.
     pub fn slot_of_random_key(&self, rng: &mut fastrand::Rng) -> Option<SlotId> {
         let counts = &self.slots.counts(self.database).keys;
-        counts.locate(rng.u64(..counts.total().max(1))).map(|(id, _)| id)
+        let (total, added) = (counts.total(), self.added_keys());
+        let drawn = rng.u64(..(total + added.as_ref().map_or(0, |added| added.slots.len() as u64)).max(1));
+        if drawn < total {
+            return counts.locate(drawn).map(|(id, _)| id);
+        }
+        let (added, from) = (added?, SlotId::new(rng.u16(..SLOT_COUNT))?);
+        added.slots.range(from..).chain(&added.slots).next().copied()
     }
 
     /// The command has seen data that were changed or read at this LSN: its reply has to wait for it.
