@@ -58,7 +58,10 @@ fn subscribe_to(
     kind: SubscriptionKind,
     word: &[u8],
 ) -> CommandResult<Next> {
-    let NodeContext { call, node, session, .. } = context;
+    let NodeContext { call, node, session, in_transaction } = context;
+    if !*in_transaction {
+        session.check_own_messages()?;
+    }
     for &name in &call.arguments[1..] {
         if session.subscriptions.add(kind, name) {
             node.channels.subscribe(kind, name, &session.info);

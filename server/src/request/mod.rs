@@ -135,8 +135,10 @@ pub fn run_request(
             Outcome::Later(later) => later.is_wanted = false,
             Outcome::Blocked(waiting) => waiting.is_wanted = false,
             // SUBSCRIBE and related commands are confirmed even to a client that wants no replies, because it
-            // gets the messages, too.
-            _ if !is_refused && found.is_some_and(|call| changes_subscriptions(call.id.spec())) => {}
+            // gets the messages, too. In a transaction they are only queued.
+            _ if !is_refused
+                && session.transaction.is_none()
+                && found.is_some_and(|call| changes_subscriptions(call.id.spec())) => {}
             _ => output.truncate(start),
         }
         if session.reply_mode == ReplyMode::Skip {

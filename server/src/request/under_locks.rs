@@ -22,7 +22,7 @@ use crate::blocking::{self, BlockedRequest};
 use crate::call::Call;
 use crate::call::dispatch::Handler;
 use crate::client::key_events::Recorder;
-use crate::client::session::Session;
+use crate::client::session::{ReplyMode, Session};
 use crate::node::Node;
 use crate::platform::probe;
 use crate::platform::sabotage::{self, Switch};
@@ -155,7 +155,10 @@ pub(super) fn run_under_locks(
     if waits_for_disk && !is_ungated {
         return Ok(when_durable(node, session, call, ReplyPoint { lsn, era }, output, start));
     }
-    output.break_if_incomplete(bytes_max);
+    // A reply that the client does not want is dropped, however long it is.
+    if session.reply_mode == ReplyMode::On {
+        output.break_if_incomplete(bytes_max);
+    }
     output.gate(lsn);
     Ok(outcome)
 }

@@ -63,6 +63,23 @@ fn a_write_without_a_reply_may_wait_for_replicas_after_all_earlier_replies_were_
 }
 
 #[test]
+fn a_client_gets_no_reply_that_it_has_switched_off_and_no_message_from_before_it_subscribed() {
+    let set = ReplicaSet::formed(SUITE, "unwanted", &["--client-output-buffer-limit", "normal 1mb 0 0"]);
+    for member in [0, 1] {
+        let mut client = set.service_client(member);
+        for (pipeline, replies) in [
+            ("SETRANGE large 3000000 x|CLIENT REPLY SKIP|GET large|PING", "3000001|PONG"),
+            ("CLIENT REPLY OFF|MULTI|SUBSCRIBE news|DISCARD|CLIENT REPLY ON", "OK"),
+            ("SET k v|PUBLISH news old|SUBSCRIBE news", "OK|0|subscribe news 1"),
+            ("UNSUBSCRIBE", "unsubscribe news 0"),
+        ] {
+            client.send_raw((pipeline.replace('|', "\r\n") + "\r\n").as_bytes()).unwrap();
+            replies.split('|').for_each(|reply| assert_eq!(client.read().expect(pipeline).flat(), reply));
+        }
+    }
+}
+
+#[test]
 fn every_member_leads_to_one_plain_redis() {
     let set = ReplicaSet::formed(SUITE, "plain", &[]);
     for member in 0..3 {

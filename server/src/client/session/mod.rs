@@ -375,8 +375,8 @@ impl Session {
         }
     }
 
-    /// Checks whether the client may unsubscribe now. Messages that it has published must be delivered first,
-    /// because it may be subscribed to them.
+    /// Checks whether the client may change its subscriptions now. Messages that it has published must be
+    /// delivered first, by the subscriptions that it had then.
     ///
     /// # Errors
     /// [`CommandError::SlotClosed`]: the command is run again, until these messages have been sent.
