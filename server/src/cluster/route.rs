@@ -72,7 +72,7 @@ pub fn may_serve(
     if owner == Owner::Unassigned {
         return Err(CommandError::ClusterDownUnbound);
     }
-    if routes.holds_requests && !sabotage::is_on(Switch::LeaseIgnored) {
+    if routes.held_for.is_some() && !sabotage::is_on(Switch::LeaseIgnored) {
         return Err(CommandError::SlotClosed);
     }
     let reads_old_data = matches!(owner, Owner::MyMaster(_)) && request.readonly_client;
@@ -148,7 +148,7 @@ pub fn on_own_port(routes: &Routes) -> OnOwnPort {
             "MASTERDOWN Most members of the replica set do not answer this one"
         }
         (Owner::Me(_), _) => return OnOwnPort::Waits,
-        (Owner::MyMaster(_), _) if routes.holds_requests => return OnOwnPort::Waits,
+        (Owner::MyMaster(_), _) if routes.held_for.is_some() => return OnOwnPort::Waits,
         (Owner::MyMaster(_), _) => return OnOwnPort::AsReplica,
     })
 }
@@ -225,7 +225,7 @@ mod tests {
 
     #[test]
     fn a_replica_that_waits_for_the_voters_holds_even_reads() {
-        let mut routes = routes(None).holding_requests();
+        let mut routes = routes(None).holding_requests(DownReason::NoLease);
         routes.slot_owner.fill(1);
         routes.shards[1].mine = true;
         assert!(matches!(owner_of_all(&routes), Owner::MyMaster(_)));

@@ -28,7 +28,7 @@ struct RoleState {
 /// A master must have begun its role. A replica must be able to take over, if there is a master to follow: an
 /// operator who waits for this node to be ready may stop its master next.
 fn why_not_in_role(view: &View, state: RoleState) -> Option<&'static str> {
-    match view.routes.down {
+    match view.routes.why_not_serving() {
         Some(DownReason::NotJoined) => return Some("waiting to join the cluster"),
         Some(DownReason::Minority) => return Some("waiting for a majority of the voters"),
         Some(DownReason::CatchingUp) => return Some("catching up with the metadata group"),

@@ -12,10 +12,11 @@ use crate::client::session::Session;
 use crate::config::Config;
 use crate::platform;
 
-/// Time between two tries.
-const TRY_AGAIN_MS: u64 = 2;
+/// The least and the most time between two tries. In between it is a twentieth of the time waited so far, so
+/// that many held requests leave the processor to the work that ends their wait.
+const TRY_AGAIN_MS: (u64, u64) = (2, 100);
 /// How long a request is tried again, besides the time that a script may take. It is much longer than a
-/// handover or an election.
+/// handover or an election. With a long node timeout it is twice that, which outlasts a pause of the voters.
 const TIMEOUT_MS: u64 = 30_000;
 
 /// Returns the future that a stopped request awaits before its next try.
@@ -32,10 +33,15 @@ pub(super) fn delay(stop: Stop, session: &mut Session, config: &Config) -> Comma
         }
         Stop::TryAgain => {
             let now_ms = platform::monotonic_ms();
-            let timeout_ms =
-                TIMEOUT_MS.saturating_add(config.busy_reply_threshold.max(config.script_rollback_threshold));
-            if now_ms < *session.retry_deadline_ms.get_or_insert(now_ms.saturating_add(timeout_ms)) {
-                return Ok(Box::pin(platform::sleep_ms(TRY_AGAIN_MS)));
+            let timeout_ms = TIMEOUT_MS
+                .max(2 * config.cluster_node_timeout)
+                .saturating_add(config.busy_reply_threshold.max(config.script_rollback_threshold));
+            let deadline_ms = *session.retry_deadline_ms.get_or_insert(now_ms.saturating_add(timeout_ms));
+            if now_ms < deadline_ms {
+                let waited_ms = timeout_ms.saturating_sub(deadline_ms - now_ms);
+                return Ok(Box::pin(platform::sleep_ms(
+                    (waited_ms / 20).clamp(TRY_AGAIN_MS.0, TRY_AGAIN_MS.1),
+                )));
             }
             let text = "TRYAGAIN The request has waited too long for a slot or for this node's role, and has not run";
             Err(CommandError::Text(text.into()))
@@ -47,6 +53,15 @@ pub(super) fn delay(stop: Stop, session: &mut Session, config: &Config) -> Comma
 mod tests {
     use crate::node::testing::TestNode;
     use crate::request::Outcome;
+
+    #[test]
+    fn a_request_is_tried_for_longer_than_the_voters_may_stand_still() {
+        let test = TestNode::open(&["--port", "0", "--cluster-node-timeout", "600000"]);
+        let (mut client, began_ms) = (test.client(), crate::platform::monotonic_ms());
+        test.node.store.slots().close_to_commands();
+        assert!(matches!(client.request("SET k v"), Outcome::RetryAfter(_)));
+        assert!(client.session.retry_deadline_ms > Some(began_ms + 600_000 * 5 / 4));
+    }
 
     #[test]
     fn a_request_that_can_never_run_is_refused_in_the_end() {

@@ -273,6 +273,9 @@ fn timed_a_master_holds_requests_while_the_other_nodes_stand_still() {
         assert!(reply.is_error_code("MOVED"), "{reply}");
     }
 
+    let info = cluster.ask(0, &["CLUSTER", "INFO"]).text();
+    assert!(info.contains("cluster_down_reason:no_lease"), "holdfast status would say OK: {info}");
+
     let script = "return redis.call('INCR', ARGV[1])";
     let requests: [(&[&[&str]], &str); 5] = [
         (&[&["GET", &key]], "v"),

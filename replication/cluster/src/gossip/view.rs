@@ -167,8 +167,8 @@ pub struct Routes {
     pub me: NodeId,
     /// Why this node refuses requests; `None` means `cluster_state:ok`.
     pub down: Option<DownReason>,
-    /// This node waits for the voters. Until they answer, or until `down` is set, it holds requests.
-    pub holds_requests: bool,
+    /// Why this node holds requests. It does so until the voters answer, or until `down` is set.
+    pub held_for: Option<DownReason>,
     /// The shards.
     pub shards: Vec<ShardRoute>,
     /// A handover to this node is under way. The old master may already know that it is done, and may have
@@ -221,17 +221,22 @@ impl Routes {
         }
         let pending = my_shard.and_then(|shard| registry.shards.get(&shard)?.pending);
         let taking_over = matches!(pending, Some(Pending::Handover { to, .. }) if to == me);
-        Self { me, down, holds_requests: false, shards, taking_over, served, slot_owner }
+        Self { me, down, held_for: None, shards, taking_over, served, slot_owner }
     }
 
     /// These routes for a node that holds requests: it serves no slot.
     #[must_use]
-    pub fn holding_requests(self) -> Self {
-        Self { holds_requests: true, served: None, ..self }
+    pub fn holding_requests(self, why: DownReason) -> Self {
+        Self { held_for: Some(why), served: None, ..self }
+    }
+
+    /// Why this node serves nothing, whether it refuses requests or holds them. Health checks ask this.
+    pub fn why_not_serving(&self) -> Option<DownReason> {
+        self.down.or(self.held_for)
     }
 
     /// Whether this node serves `slot` now, as its master. Every command asks this first. If not,
-    /// [`Self::owner`], `down` and `holds_requests` say why.
+    /// [`Self::owner`], `down` and `held_for` say why.
     #[inline]
     pub fn serves(&self, slot: SlotId) -> bool {
         self.served == Some(self.slot_owner[slot.index()])

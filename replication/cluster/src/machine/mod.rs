@@ -626,8 +626,8 @@ impl Cluster {
             }
         };
         let holds = self.lease.holds_requests(&detector, &self.table, down) && !is_behind;
-        self.routes_are_stale |= holds != self.view.routes.holds_requests;
-        let down = down.filter(|_| !holds);
+        let (down, held_for) = if holds { (None, down) } else { (down, None) };
+        self.routes_are_stale |= held_for != self.view.routes.held_for;
         let serves = registry.serves_slots(self.me);
         let has_lease = serves && now_ms < self.lease_until_ms(now_ms);
         if core::mem::replace(&mut self.had_lease, has_lease) && serves && !has_lease && !self.is_resetting()
@@ -641,7 +641,7 @@ impl Cluster {
         let table = &self.table;
         let routes = if core::mem::take(&mut self.routes_are_stale) {
             let routes = Routes::new(self.me, &registry, |id| table.health(id), down);
-            Arc::new(if holds { routes.holding_requests() } else { routes })
+            Arc::new(if let Some(why) = held_for { routes.holding_requests(why) } else { routes })
         } else {
             self.view.routes.clone()
         };

@@ -35,10 +35,10 @@ fn no_node_refuses_requests_when_any_nodes_stand_still_for_less_than_the_node_ti
 fn a_master_that_is_cut_off_serves_nothing_while_it_holds_requests_and_refuses_after_the_node_timeout() {
     let mut w = with_default_timers(1);
     w.partition(&[1], &ALL[1..], true);
-    let held_ms = w.run_until(2000, |w| w.view(1).routes.holds_requests).expect("two lease times");
+    let held_ms = w.run_until(2000, |w| w.view(1).routes.held_for.is_some()).expect("two lease times");
     let has_stopped_holding = |w: &World| {
         assert!(!w.view(1).routes.serves(slot_of_master_1().first));
-        !w.view(1).routes.holds_requests
+        w.view(1).routes.held_for.is_none()
     };
     let refused_ms = held_ms + w.run_until(DEFAULT_TIMEOUT_MS, has_stopped_holding).expect("a refusal");
     assert!((DEFAULT_TIMEOUT_MS..DEFAULT_TIMEOUT_MS + 500).contains(&refused_ms), "{refused_ms} ms");
@@ -49,7 +49,7 @@ fn a_master_that_is_cut_off_serves_nothing_while_it_holds_requests_and_refuses_a
 fn a_master_holds_no_requests_when_the_processes_of_most_voters_have_ended() {
     let mut w = with_default_timers(1);
     ALL[1..].iter().for_each(|n| w.kill_process(*n));
-    assert_eq!(w.run_until(2000, |w| w.view(1).routes.holds_requests), None);
+    assert_eq!(w.run_until(2000, |w| w.view(1).routes.held_for.is_some()), None);
     assert_eq!(w.view(1).routes.down, Some(DownReason::NoLease));
 }
 
@@ -65,7 +65,7 @@ fn a_master_that_was_replaced_during_a_short_pause_serves_none_of_the_requests_t
     assert_eq!(w.serving(slot), [5]);
     w.freeze(2, false);
     w.run(200);
-    assert!(w.view(2).routes.holds_requests && !w.view(2).routes.serves(slot.first));
+    assert!(w.view(2).routes.held_for.is_some() && !w.view(2).routes.serves(slot.first));
     w.without_registries.clear();
     assert!(w.run_until(1000, World::all_ok).is_some());
     assert!(matches!(w.view(2).routes.owner(slot.first), gossip::view::Owner::MyMaster(_)));

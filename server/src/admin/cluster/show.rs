@@ -42,8 +42,8 @@ pub fn info(view: &View, handle: &Handle) -> String {
     }
     field("cluster_stats_messages_received", &stats.received.total());
     field("total_cluster_links_buffer_limit_exceeded", &0);
-    // Unlike Redis, holdfast tells why the cluster is down.
-    if let Some(down) = view.routes.down {
+    // Unlike Redis, holdfast tells why it serves nothing, also while it only holds requests.
+    if let Some(down) = view.routes.why_not_serving() {
         field("cluster_down_reason", &down.name());
     }
     field("cluster_refused_nodes", &handle.refused_nodes());

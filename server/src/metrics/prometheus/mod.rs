@@ -231,12 +231,12 @@ fn safety(all: &mut Families, view: &View, write_ack: WriteAck) {
     all.gauge("redis_cluster_state", "Whether this node says cluster_state:ok")
         .set(&[], view.cluster_is_up());
     // With `cluster-require-full-coverage no` an empty node that is alone says ok, too.
-    all.gauge("holdfast_serves", "Whether this node says cluster_state:ok, in a cluster that has slots")
-        .set(&[], view.cluster_is_up() && view.stats.slots_assigned > 0);
+    all.gauge("holdfast_serves", "Whether this node serves, in a cluster that has slots")
+        .set(&[], view.routes.why_not_serving().is_none() && view.stats.slots_assigned > 0);
     all.gauge("holdfast_cluster_down", "Why this node serves nothing").one_of(
         "reason",
         &reasons,
-        view.routes.down.map_or("", DownReason::name),
+        view.routes.why_not_serving().map_or("", DownReason::name),
     );
     all.gauge("holdfast_machines_that_may_fail", "Machines that may fail at once, whichever they are")
         .set(&[], safety::machines_that_may_fail(&nodes, &shards) as u64);

@@ -141,7 +141,7 @@ impl World {
             || fenced
             || !has_lease
             || view.routes.down.is_some()
-            || view.routes.holds_requests
+            || view.routes.held_for.is_some()
         {
             return false;
         }
@@ -192,7 +192,7 @@ impl World {
     /// Whether every running node considers the cluster fine.
     pub fn all_ok(&self) -> bool {
         let mut routes = self.nodes.values().filter_map(|n| Some(&n.core.as_ref()?.view().routes));
-        routes.all(|routes| routes.down.is_none() && !routes.holds_requests)
+        routes.all(|routes| routes.why_not_serving().is_none())
     }
 
     /// The running nodes that consider themselves master of `slot` and may serve it.
