@@ -60,6 +60,10 @@ fn a_master_imports_slots_as_in_redis_8() {
         let status = cluster.ask(to, &["CLUSTER", "MIGRATION", "STATUS", "ID", &id]).flat();
         (!status.contains("completed")).then_some(status)
     });
+    // The source may report the decision before the metadata group does.
+    cluster.wait_until("the target to list the slots", TIMEOUT, || {
+        (cluster.master_of_slot(to, 5050) != to).then(String::new)
+    });
     assert_eq!((cluster.master_of_slot(to, 5050), cluster.master_of_slot(to, 5051)), (to, from));
     assert_eq!(cluster.ask(to, &["CLUSTER", "MIGRATION", "CANCEL", "ALL"]).integer(), 0);
     let refused = cluster.ask(to, &["CLUSTER", "MIGRATION", "IMPORT", "5000", "5001"]).to_string();
