@@ -43,12 +43,21 @@ fn run_target(name: &str, target: Target, input: &[u8]) {
 
 #[test]
 fn no_input_makes_a_reader_panic() {
+    // Each target runs for a fixed time, so two at once take half as long.
+    std::thread::scope(|scope| {
+        for half in TARGETS.chunks(TARGETS.len().div_ceil(2)) {
+            scope.spawn(|| try_targets(half));
+        }
+    });
+}
+
+fn try_targets(targets: &[(&str, Target)]) {
     let seconds = setting("HOLDFAST_TEST_SECONDS");
     let seed = setting("HOLDFAST_TEST_SEED").or(seconds.map(|_| fastrand::u64(..))).unwrap_or(SEED);
     println!("HOLDFAST_TEST_SEED={seed}");
     let usual = if is_long_run() { LONG_RUN } else { SHORT_RUN };
     let time = seconds.map_or(usual, Duration::from_secs);
-    for (name, target) in TARGETS {
+    for &(name, target) in targets {
         let corpus = corpus(name);
         corpus.iter().for_each(|input| run_target(name, target, input));
         let (mut rng, began, mut count) = (fastrand::Rng::with_seed(seed), Instant::now(), 0);
