@@ -77,7 +77,8 @@ fn data_archive_and_backup_are_their_owners_alone_whatever_the_umask() {
     let args = [BINARY, "backup", "--node", &from, &to];
     let output = Command::new("sh").args(&with_umask[1..]).args(args).output().expect("it starts");
     assert!(output.status.success(), "{}", text_of(&output));
-    assert_eq!(node.log().matches("HF.ARCHIVE BACKUP").count(), 1, "a copy of all data is logged");
+    let is_of_backup = |line: &&str| line.contains("has run") && line.contains("HF.ARCHIVE BACKUP");
+    assert_eq!(node.log().lines().filter(is_of_backup).count(), 1, "a copy of all data is logged");
     node.terminate();
     let is_open = |path: &PathBuf| path.metadata().expect("it exists").mode() & 0o077 != 0;
     let open: Vec<_> =
