@@ -2,13 +2,17 @@
 //! Linux uses for outgoing connections (32768 and up). Otherwise such a connection could take a node's port
 //! while the node is being restarted.
 //!
-//! A process goes round the whole range before it offers a port again. Lock files keep other test processes
-//! away from the ports that it has taken most recently.
+//! A process goes round the whole range before it offers a port again. Locks keep other test processes
+//! away from the ports that it has taken most recently. A lock is a Unix socket with an abstract name. Lock
+//! files would stay behind, and shut out the next user of this machine who runs the tests.
 
 use std::collections::VecDeque;
-use std::fs::{File, OpenOptions};
 use std::net::TcpListener;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Mutex;
+
+use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 const FIRST: u16 = 20_000;
 const LAST: u16 = 22_767;
@@ -17,7 +21,7 @@ const LAST: u16 = 22_767;
 const LOCKED_MAX: usize = 400;
 
 /// The ports that this process has taken most recently, the newest last.
-static LOCKED: Mutex<VecDeque<(u16, File)>> = Mutex::new(VecDeque::new());
+static LOCKED: Mutex<VecDeque<(u16, UnixDatagram)>> = Mutex::new(VecDeque::new());
 
 /// A data port that no other test uses, with its bus port 10000 above it.
 ///
@@ -51,24 +55,23 @@ pub fn free_ports(count: u16) -> u16 {
 /// while another test has it.
 ///
 /// # Panics
-/// When the temporary directory cannot be written.
-pub fn reserve(name: &str) -> File {
-    let file = lock_file(name).expect("the temporary directory can be written");
-    rustix::fs::flock(&file, rustix::fs::FlockOperation::LockExclusive).expect("a file can be locked");
-    file
+/// When the other test keeps it for ten minutes.
+pub fn reserve(name: &str) -> UnixDatagram {
+    let mut held = None;
+    wait_for(name, 5 * TIMEOUT, || {
+        lock(name).map(|lock| held = Some(lock)).err().map(|error| error.to_string())
+    });
+    held.expect("it was waited for")
 }
 
-fn lock_file(name: &str) -> std::io::Result<File> {
-    let directory = std::env::temp_dir().join("holdfast-test-ports");
-    std::fs::create_dir_all(&directory)?;
-    OpenOptions::new().create(true).truncate(false).write(true).open(directory.join(name))
+fn lock(name: &str) -> std::io::Result<UnixDatagram> {
+    UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(format!("holdfast-tests/{name}"))?)
 }
 
 /// Locks the port. `None` when another process has the lock, or when one of the two ports is in use.
-fn take(port: u16) -> Option<File> {
-    let file = lock_file(&port.to_string()).ok()?;
-    rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive).ok()?;
+fn take(port: u16) -> Option<UnixDatagram> {
+    let lock = lock(&port.to_string()).ok()?;
     TcpListener::bind(("127.0.0.1", port)).ok()?;
     TcpListener::bind(("127.0.0.1", port + 10_000)).ok()?;
-    Some(file)
+    Some(lock)
 }
