@@ -88,6 +88,7 @@ impl Testbed {
         ]);
         let cache = target.join("machines");
         let debian = debian::root(&peers::directory().join("machines"))?;
+        std::fs::create_dir_all(&cache).with_context(|| format!("create {}", cache.display()))?;
         sweep(&cache)?;
         let directory = cache.join(format!("trio-{}", std::process::id()));
         let mut lan = Lan::create(WORKSTATION)?;
