@@ -10,7 +10,7 @@
 //!
 //! `cargo test -p holdfast-cluster --test slot_migration_model -- --nocapture` prints the number of states.
 //! To search within other limits: `HOLDFAST_MODEL='writes=2 migrations=2 crashes=2 …' cargo test --release …
-//! search_within_given_limits`; see [`search_within_given_limits`].
+//! search_within_given_limits -- --ignored`; see [`search_within_given_limits`].
 
 use std::collections::HashSet;
 use std::rc::Rc;
@@ -570,8 +570,9 @@ fn without_any_of_its_protections_a_moving_slot_has_two_masters_or_lacks_a_write
 /// Searches within the limits that `HOLDFAST_MODEL` gives as `name=number`: `writes migrations crashes`.
 /// `without=` takes the name of a protection to switch off.
 #[test]
+#[ignore = "a tool: it needs HOLDFAST_MODEL"]
 fn search_within_given_limits() {
-    let Ok(given) = std::env::var("HOLDFAST_MODEL") else { return };
+    let given = std::env::var("HOLDFAST_MODEL").expect("HOLDFAST_MODEL gives the limits");
     let word =
         |name: &str| given.split_whitespace().find_map(|word| word.strip_prefix(name)?.strip_prefix('='));
     let number = |name| word(name).map_or(1_u8, |number| number.parse().expect("a small number"));

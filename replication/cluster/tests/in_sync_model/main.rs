@@ -5,7 +5,7 @@
 //!
 //! `cargo test -p holdfast-cluster --test in_sync_model -- --nocapture` prints the number of states. To
 //! search within other limits: `HOLDFAST_MODEL='members=3 epochs=4 writes=2 …' cargo test --release …
-//! search_within_given_limits`; see [`search_within_given_limits`].
+//! search_within_given_limits -- --ignored`; see [`search_within_given_limits`].
 
 /// The state of one shard.
 mod state;
@@ -160,8 +160,9 @@ fn a_shard_answers_again_when_a_replica_dies_while_it_is_added() {
 /// forces`. `states=` limits the number of states, and `without=` takes the name of a protection to switch
 /// off.
 #[test]
+#[ignore = "a tool: it needs HOLDFAST_MODEL"]
 fn search_within_given_limits() {
-    let Ok(given) = std::env::var("HOLDFAST_MODEL") else { return };
+    let given = std::env::var("HOLDFAST_MODEL").expect("HOLDFAST_MODEL gives the limits");
     let word =
         |name: &str| given.split_whitespace().find_map(|word| word.strip_prefix(name)?.strip_prefix('='));
     let number = |name, default| word(name).map_or(default, |number| number.parse().expect("a number"));
