@@ -307,9 +307,9 @@ fn a_master_that_is_killed_takes_no_acknowledged_member_with_it() {
 }
 
 #[test]
-fn timed_a_part_that_does_not_answer_gives_an_error_and_no_partial_result() {
+fn a_part_that_does_not_answer_gives_an_error_and_no_partial_result() {
     const MEMBERS: usize = 24;
-    let cluster = CLUSTERS.lend_with_short_timers();
+    let cluster = CLUSTERS.lend_with_medium_timers();
     let leaderboard = Leaderboard::create(&cluster, "silent");
     let mut clients = leaderboard.clients(&cluster);
     let pairs: Vec<String> = (0..MEMBERS).map(|number| format!("{number} m{number}")).collect();

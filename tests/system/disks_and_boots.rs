@@ -86,7 +86,7 @@ fn a_master_stopped_cleanly_before_a_reboot_leads_without_its_replica() {
     if !tried.as_ref().is_ok_and(|output| output.status.success()) {
         return cannot_run(format!("another boot id: {tried:?}"));
     }
-    let mut cluster = ClusterUnderTest::formed(SUITE, "boots", &OPTIONS);
+    let mut cluster = ClusterUnderTest::formed(SUITE.with_medium_timers(), "boots", &OPTIONS);
     cluster.wait_replicas_caught_up();
     let mut shards = cluster.shards(0);
     shards.sort_unstable();
@@ -120,8 +120,8 @@ fn a_master_stopped_cleanly_before_a_reboot_leads_without_its_replica() {
 }
 
 #[test]
-fn timed_a_node_forgotten_during_a_long_absence_notices_it_and_can_be_added_again() {
-    let mut cluster = ClusterUnderTest::formed(SUITE.with_short_timers(), "forgotten", &OPTIONS);
+fn a_node_forgotten_during_a_long_absence_notices_it_and_can_be_added_again() {
+    let mut cluster = ClusterUnderTest::formed(SUITE.with_medium_timers(), "forgotten", &OPTIONS);
     let (_, replica) = cluster.shards(0)[0];
     let id = cluster.id(replica);
     cluster.kill9(replica);

@@ -39,6 +39,11 @@ impl Suite {
         Self { binary, target, name, timers: Timers::Long }
     }
 
+    /// The same suite for tests that wait until a node is given up.
+    pub const fn with_medium_timers(self) -> Self {
+        Self { timers: Timers::Medium, ..self }
+    }
+
     /// The same suite for tests that are about timers. Their names must begin with `timed_`.
     pub const fn with_short_timers(self) -> Self {
         Self { timers: Timers::Short, ..self }

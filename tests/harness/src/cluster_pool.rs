@@ -43,6 +43,11 @@ impl ClusterPool {
         self.lend_of(self.suite)
     }
 
+    /// As [`Self::lend`], for a test that waits until a node is given up.
+    pub fn lend_with_medium_timers(&'static self) -> Lent<'static> {
+        self.lend_of(self.suite.with_medium_timers())
+    }
+
     /// As [`Self::lend`], for a test whose name begins with `timed_`.
     pub fn lend_with_short_timers(&'static self) -> Lent<'static> {
         self.lend_of(self.suite.with_short_timers())

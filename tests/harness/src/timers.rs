@@ -1,19 +1,26 @@
 //! The timers of the nodes under test.
 //!
 //! On a busy machine any process can stand still for seconds. With short timers the cluster takes that for a
-//! failure, and the test meets a failover that it did not plan. So the timers are long, unless a test is
-//! about one of them. The name of such a test begins with `timed_`, and `.ci/full` runs these tests one at a
-//! time.
+//! failure, and the test meets a failover that it did not plan. So the timers are long. A test that has to
+//! wait for one to run out gets medium ones, which still outlast such a pause. Only a test that is about a
+//! timer gets short ones. Its name begins with `timed_`, and `.ci/full` runs these tests one at a time.
 
 use std::time::Duration;
 
 /// `cluster-node-timeout` with [`Timers::Short`].
 pub const SHORT_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// `cluster-node-timeout` with [`Timers::Medium`].
+pub const MEDIUM_NODE_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The options of [`Timers::Long`], in ms. A killed master is still replaced within seconds, because its
 /// ports refuse connections; only its lease has to run out.
 pub const LONG_TIMERS: [&str; 6] =
     ["--cluster-node-timeout", "60000", "--replica-lag-max", "60000", "--cluster-lease-time", "4000"];
+
+/// The options of [`Timers::Medium`]. They override long timers.
+pub const MEDIUM_TIMERS: [&str; 6] =
+    ["--cluster-node-timeout", "10000", "--replica-lag-max", "10000", "--cluster-lease-time", "4000"];
 
 /// The options of [`Timers::Short`]. They override long timers.
 pub const SHORT_TIMERS: [&str; 6] =
@@ -24,6 +31,8 @@ pub const SHORT_TIMERS: [&str; 6] =
 pub enum Timers {
     /// No pause that a busy machine causes changes an outcome.
     Long,
+    /// For a test that waits until a node is given up, and does not care how long that takes.
+    Medium,
     /// [`SHORT_NODE_TIMEOUT`], with the default lease (0.9 s) and `replica-lag-max` (2 s).
     Short,
 }
@@ -33,6 +42,7 @@ impl Timers {
     pub fn options(self) -> &'static [&'static str] {
         match self {
             Self::Long => &LONG_TIMERS,
+            Self::Medium => &MEDIUM_TIMERS,
             Self::Short => &SHORT_TIMERS,
         }
     }
@@ -48,11 +58,11 @@ pub fn is_member(options: &[&str]) -> bool {
     value(options, "--cluster-enabled") == Some("yes") || value(options, "--replica-set").is_some()
 }
 
-/// The first timer that these options leave shorter than [`LONG_TIMERS`].
+/// The first timer that these options leave shorter than [`MEDIUM_TIMERS`].
 fn short_timer(options: &[&str]) -> Option<&'static str> {
     let ms = |options: &[&str], name| value(options, name).and_then(|value| value.parse::<u64>().ok());
-    let mut names = LONG_TIMERS.into_iter().step_by(2).filter(|_| is_member(options));
-    names.find(|name| ms(options, name) < ms(&LONG_TIMERS, name))
+    let mut names = MEDIUM_TIMERS.into_iter().step_by(2).filter(|_| is_member(options));
+    names.find(|name| ms(options, name) < ms(&MEDIUM_TIMERS, name))
 }
 
 /// Checks the options of a node of holdfast that the calling test is about to start.
@@ -66,7 +76,7 @@ pub fn assert_named_if_short(options: &[&str]) {
     if let Some(timer) = short_timer(options) {
         assert!(
             test.starts_with("timed_"),
-            "{timer} is short. Give the node LONG_TIMERS, or begin the test's name with `timed_`."
+            "{timer} is short. Give the node LONG_TIMERS or MEDIUM_TIMERS, or begin the test's name with `timed_`."
         );
     }
 }
@@ -81,6 +91,7 @@ mod tests {
     fn a_timer_is_short_by_default_and_the_last_option_wins() {
         assert_eq!(short_timer(MEMBER), Some("--cluster-node-timeout"));
         assert_eq!(short_timer(&[MEMBER, &LONG_TIMERS].concat()), None);
+        assert_eq!(short_timer(&[MEMBER, &MEDIUM_TIMERS].concat()), None);
         let lag = ["--replica-lag-max", "700"];
         assert_eq!(short_timer(&[MEMBER, &LONG_TIMERS, &lag].concat()), Some(lag[0]));
         assert_eq!(short_timer(&lag), None, "a lone node waits for no other");

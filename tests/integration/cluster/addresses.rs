@@ -39,9 +39,9 @@ fn wait_until_in_sync(cluster: &ClusterUnderTest) {
 }
 
 #[test]
-fn timed_a_cluster_serves_again_after_all_its_nodes_have_come_back_with_other_addresses() {
+fn a_cluster_serves_again_after_all_its_nodes_have_come_back_with_other_addresses() {
     let secret = ["--cluster-secret", "a secret"];
-    let mut cluster = ClusterUnderTest::stopped_nodes(SUITE.with_short_timers(), "all", 6, &secret);
+    let mut cluster = ClusterUnderTest::stopped_nodes(SUITE.with_medium_timers(), "all", 6, &secret);
     start_at(&mut cluster, 1, 0, &[]);
     cluster.form();
     wait_until_it_serves(&cluster, "the first write");
@@ -74,7 +74,7 @@ fn timed_a_cluster_serves_again_after_all_its_nodes_have_come_back_with_other_ad
     let options = [
         &secret[..],
         &["--cluster-enabled", "yes", "--cluster-announce-ip", "127.0.3.1"],
-        &holdfast_harness::timers::SHORT_TIMERS,
+        &holdfast_harness::timers::MEDIUM_TIMERS,
     ]
     .concat();
     let mut clone = Node::new(SUITE.binary, &cluster.directory_of(6), &options);

@@ -77,8 +77,8 @@ fn timed_a_replica_paused_under_writes_catches_up_without_a_full_copy() {
 }
 
 #[test]
-fn timed_a_replica_paused_past_the_node_timeout_is_marked_failed_and_needs_no_full_copy() {
-    let cluster = CLUSTERS.lend_with_short_timers();
+fn a_replica_paused_past_the_node_timeout_is_marked_failed_and_needs_no_full_copy() {
+    let cluster = CLUSTERS.lend_with_medium_timers();
     let (master, replica) = cluster.shards(0)[1];
     let (full, _) = served(&cluster, master);
     cluster.pause(replica);
@@ -101,8 +101,8 @@ fn timed_a_replica_paused_past_the_node_timeout_is_marked_failed_and_needs_no_fu
 }
 
 #[test]
-fn timed_a_replica_restarted_within_log_retention_needs_no_full_copy() {
-    let mut cluster = CLUSTERS.lend_with_short_timers();
+fn a_replica_restarted_within_log_retention_needs_no_full_copy() {
+    let mut cluster = CLUSTERS.lend_with_medium_timers();
     let (master, replica) = cluster.shards(0)[2];
     let (full, partial) = served(&cluster, master);
     write_mib(&cluster, master, "before the kill", 1);
@@ -137,8 +137,8 @@ fn a_replica_away_longer_than_log_retention_takes_a_full_copy() {
 }
 
 #[test]
-fn timed_a_full_copy_under_concurrent_writes_ends_with_equal_digests() {
-    let mut cluster = CLUSTERS.lend_with_short_timers();
+fn a_full_copy_under_concurrent_writes_ends_with_equal_digests() {
+    let mut cluster = CLUSTERS.lend_with_medium_timers();
     let (master, replica) = cluster.shards(0)[1];
     let (full, _) = served(&cluster, master);
     write(&mut connect(&cluster.addresses()), "copied", 0..5000);
@@ -159,8 +159,8 @@ fn timed_a_full_copy_under_concurrent_writes_ends_with_equal_digests() {
 }
 
 #[test]
-fn timed_a_full_copy_includes_values_larger_than_a_segment_and_large_collections() {
-    let mut cluster = CLUSTERS.lend_with_short_timers();
+fn a_full_copy_includes_values_larger_than_a_segment_and_large_collections() {
+    let mut cluster = CLUSTERS.lend_with_medium_timers();
     let (master, replica) = cluster.shards(0)[2];
     let (full, _) = served(&cluster, master);
     let tag = cluster.key_served_by(master, "large");

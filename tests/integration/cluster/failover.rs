@@ -230,8 +230,8 @@ fn timed_a_master_replaced_while_it_was_paused_answers_no_transaction_with_old_d
 }
 
 #[test]
-fn timed_without_a_majority_requests_get_clusterdown_until_it_is_back() {
-    let mut cluster = CLUSTERS.lend_with_short_timers();
+fn without_a_majority_requests_get_clusterdown_until_it_is_back() {
+    let mut cluster = CLUSTERS.lend_with_medium_timers();
     let mut connection = connect(&cluster.addresses());
     write(&mut connection, "majority", 0..1000);
     cluster.wait_replicas_caught_up();

@@ -100,8 +100,8 @@ fn commands_without_the_write_flag_change_nothing_on_a_replica() {
 }
 
 #[test]
-fn timed_a_script_that_has_written_continues_when_the_replicas_disconnect() {
-    let mut set = pair("script", &["--io-threads", "2", "--replica-lag-max", "2000"]);
+fn a_script_that_has_written_continues_when_the_replicas_disconnect() {
+    let mut set = pair("script", &["--io-threads", "2", "--replica-lag-max", "10000"]);
     let (masters, replicas) = set.nodes.split_at_mut(1);
     let (one, two) = (&masters[0], &mut replicas[0]);
     let settings = ["min-replicas-to-write", "1", "busy-reply-threshold", "60000"];

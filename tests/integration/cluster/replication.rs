@@ -181,8 +181,8 @@ fn flushall_empties_the_replica_too() {
 }
 
 #[test]
-fn timed_wait_counts_replicas_that_have_the_write_and_gives_up_in_time() {
-    let cluster = CLUSTERS.lend_with_short_timers();
+fn wait_counts_replicas_that_have_the_write_and_gives_up_in_time() {
+    let cluster = CLUSTERS.lend_with_medium_timers();
     let (master, replica, tag) = shard(&cluster, "wait");
     let mut client = cluster.client(master);
     assert!(client.call(&["SET", &tag, "1"]).is_ok());

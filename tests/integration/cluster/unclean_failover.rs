@@ -32,7 +32,7 @@ fn info(cluster: &ClusterUnderTest, index: usize, name: &str) -> String {
 /// Sets up a `Stale` cluster. `unclean-failover` is `allowed` on the master, whose setting applies to its
 /// shard, and `contrary` on all other nodes.
 fn stale(name: &str, allowed: &str, contrary: &str) -> Stale {
-    let mut cluster = ClusterUnderTest::formed(SUITE.with_short_timers(), name, &[]);
+    let mut cluster = ClusterUnderTest::formed(SUITE.with_medium_timers(), name, &[]);
     let master = cluster.master_of_slot(0, 0);
     let replica = cluster.replica_of(master, master);
     let key = cluster.key_served_by(master, "unclean");
@@ -58,7 +58,7 @@ fn stale(name: &str, allowed: &str, contrary: &str) -> Stale {
 }
 
 #[test]
-fn timed_without_unclean_failover_a_shard_stays_down_until_its_in_sync_member_returns() {
+fn without_unclean_failover_a_shard_stays_down_until_its_in_sync_member_returns() {
     let Stale { mut cluster, master, replica, key } = stale("no", "no", "yes");
     // The `write-ack` setting of other nodes, including the metadata leader, must not make this shard lose
     // writes.
@@ -97,7 +97,7 @@ fn timed_without_unclean_failover_a_shard_stays_down_until_its_in_sync_member_re
 }
 
 #[test]
-fn timed_when_the_newest_writes_are_lost_for_good_an_operator_lets_the_stale_replica_lead() {
+fn when_the_newest_writes_are_lost_for_good_an_operator_lets_the_stale_replica_lead() {
     let Stale { mut cluster, master, replica, key } = stale("accept_loss", "no", "no");
     let accept_loss = |answer: &str| {
         let output = holdfast_answering(&["cluster", "accept-loss", &cluster.addresses()[replica]], answer);
@@ -127,8 +127,8 @@ fn timed_when_the_newest_writes_are_lost_for_good_an_operator_lets_the_stale_rep
 }
 
 #[test]
-fn timed_accept_loss_names_the_slots_that_moved_in_and_those_that_moved_out_can_come_back() {
-    let mut cluster = ClusterUnderTest::formed(SUITE.with_short_timers(), "moved", &[]);
+fn accept_loss_names_the_slots_that_moved_in_and_those_that_moved_out_can_come_back() {
+    let mut cluster = ClusterUnderTest::formed(SUITE.with_medium_timers(), "moved", &[]);
     let [(master, replica), (other, _), ..] = cluster.shards(0)[..] else { panic!("three shards") };
     let (leaves, comes) = (cluster.key_served_by(master, "leaves"), cluster.key_served_by(other, "comes"));
     let wait_for = |cluster: &ClusterUnderTest, node: usize, command: &[&str], wanted: &str| {
@@ -176,7 +176,7 @@ fn timed_accept_loss_names_the_slots_that_moved_in_and_those_that_moved_out_can_
 }
 
 #[test]
-fn timed_with_unclean_failover_a_stale_replica_takes_over_and_logs_a_warning() {
+fn with_unclean_failover_a_stale_replica_takes_over_and_logs_a_warning() {
     let Stale { mut cluster, master, replica, key } = stale("yes", "yes", "no");
     cluster.wait_until_master(replica);
     cluster.wait_until_promoted(replica);
@@ -204,9 +204,8 @@ fn timed_with_unclean_failover_a_stale_replica_takes_over_and_logs_a_warning() {
 const PATIENT: [&str; 2] = ["--cluster-node-timeout", "60000"];
 
 #[test]
-fn timed_a_stale_replica_keeps_its_data_while_its_master_hangs_and_status_names_it_when_the_master_is_back_empty()
- {
-    let mut cluster = ClusterUnderTest::formed(SUITE.with_short_timers(), "last_stale_copy", &PATIENT);
+fn a_stale_replica_keeps_its_data_while_its_master_hangs_and_status_names_it_when_the_master_is_back_empty() {
+    let mut cluster = ClusterUnderTest::formed(SUITE.with_medium_timers(), "last_stale_copy", &PATIENT);
     let (replica, key) = (cluster.replica_of(0, 0), cluster.key_served_by(0, "stale"));
     cluster.wait_replicas_caught_up();
     cluster.kill9(replica);

@@ -130,12 +130,12 @@ fn nothing_is_lost_or_doubled_when_the_import_the_link_a_master_and_the_source_f
 }
 
 #[test]
-fn timed_a_cluster_is_followed_through_a_failover_and_a_moving_slot() {
+fn a_cluster_is_followed_through_a_failover_and_a_moving_slot() {
     let peer = newest_peer();
     let mut source = ClusterUnderTest::formed_of(
         &peer,
         directory("from-cluster", "source"),
-        Timers::Short,
+        Timers::Medium,
         SOURCE_OPTIONS,
         None,
     );

@@ -92,7 +92,7 @@ fn alerts(prometheus: &Prometheus, query: &str) -> BTreeSet<String> {
 
 /// Each incident has a cluster or a node of its own, so that all can happen at once.
 #[test]
-fn timed_each_incident_gives_its_alert_and_no_other() {
+fn each_incident_gives_its_alert_and_no_other() {
     require_programs(&["prometheus", "losetup"]);
     let files = SUITE.empty_directory("incidents");
     let disk = MountedImage::create(&files.join("disk"), 300 << 20).unwrap_or_else(cannot_run);
@@ -101,7 +101,7 @@ fn timed_each_incident_gives_its_alert_and_no_other() {
     make_certificates(&files);
     std::fs::create_dir(files.join("archive")).expect("a folder");
     let archive = format!("file://{}", path("archive"));
-    let timers = ["--cluster-node-timeout", "6000", "--replica-lag-max", "2000"];
+    let timers = holdfast_harness::timers::MEDIUM_TIMERS;
     let well = [&timers[..], &["--archive", &archive, "--min-replicas-to-write", "1"]].concat();
     let well = Watched::formed("well", &well);
     let [mut master, mut shard, mut majority, mut secret] =

@@ -14,7 +14,7 @@ use std::process::Command;
 use holdfast_harness::cluster::text_of;
 use holdfast_harness::ports::free_port;
 use holdfast_harness::process::Node;
-use holdfast_harness::timers::SHORT_TIMERS;
+use holdfast_harness::timers::MEDIUM_TIMERS;
 use holdfast_harness::web::{self, get};
 use holdfast_test_support::needs::require_programs;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
@@ -43,8 +43,8 @@ fn wait_for_readiness(port: u16, status: u16, text: &str) {
 }
 
 #[test]
-fn timed_metrics_and_health_checks_follow_the_loss_of_one_machine_and_of_two() {
-    let Watched { mut cluster, ports } = Watched::formed("machines", &SHORT_TIMERS);
+fn metrics_and_health_checks_follow_the_loss_of_one_machine_and_of_two() {
+    let Watched { mut cluster, ports } = Watched::formed("machines", &MEDIUM_TIMERS);
     let in_sync = format!(
         "holdfast_replica_in_sync{{id=\"{}\",address=\"{}\"}}",
         &cluster.id(4)[..8],

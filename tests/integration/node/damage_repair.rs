@@ -193,8 +193,8 @@ fn a_node_with_a_damaged_log_waits_for_the_member_that_has_the_bytes() {
 }
 
 #[test]
-fn timed_a_damaged_image_is_fetched_from_a_member_that_has_gone_on_and_nothing_else_is_copied() {
-    let mut shard = Shard::filled(SUITE.with_short_timers(), "one-image");
+fn a_damaged_image_is_fetched_from_a_member_that_has_gone_on_and_nothing_else_is_copied() {
+    let mut shard = Shard::filled(SUITE.with_medium_timers(), "one-image");
     let (master, replica) = (shard.master, shard.replica);
     let copies = shard.number(master, "sync_full");
     assert!(shard.cluster.ask(replica, &["SAVE"]).is_ok());
@@ -220,8 +220,8 @@ fn timed_a_damaged_image_is_fetched_from_a_member_that_has_gone_on_and_nothing_e
 }
 
 #[test]
-fn timed_a_node_with_damaged_slot_images_serves_only_after_a_full_copy() {
-    let mut shard = Shard::filled(SUITE.with_short_timers(), "images");
+fn a_node_with_damaged_slot_images_serves_only_after_a_full_copy() {
+    let mut shard = Shard::filled(SUITE.with_medium_timers(), "images");
     for index in [shard.replica, shard.master] {
         assert!(shard.cluster.ask(index, &["SAVE"]).is_ok());
         shard.cluster.kill9(index);
@@ -261,8 +261,8 @@ fn timed_a_node_with_damaged_slot_images_serves_only_after_a_full_copy() {
 }
 
 #[test]
-fn timed_a_replica_that_needs_a_damaged_part_of_its_masters_log_gets_a_full_copy() {
-    let mut shard = Shard::filled(SUITE.with_short_timers(), "lagging");
+fn a_replica_that_needs_a_damaged_part_of_its_masters_log_gets_a_full_copy() {
+    let mut shard = Shard::filled(SUITE.with_medium_timers(), "lagging");
     let (master, replica) = (shard.master, shard.replica);
     shard.cluster.kill9(replica);
     // The master has the only copy of what the replica lacks.

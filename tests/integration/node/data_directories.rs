@@ -8,7 +8,7 @@ use holdfast_harness::client::Reply;
 use holdfast_harness::cluster::{ClusterUnderTest, Suite, redis_cli, slot_of, text_of};
 use holdfast_harness::cluster_view::{self, has_slot};
 use holdfast_harness::process::Node;
-use holdfast_harness::timers::SHORT_NODE_TIMEOUT;
+use holdfast_harness::timers::MEDIUM_NODE_TIMEOUT;
 use holdfast_harness::zeroed_log::wait_until_log_is_durable;
 use holdfast_test_support::files::copy;
 use holdfast_test_support::wait::TIMEOUT;
@@ -28,8 +28,8 @@ fn value_in(directory: &Path, key: &str) -> String {
 }
 
 #[test]
-fn timed_a_copy_that_is_started_beside_its_node_takes_part_in_nothing_and_older_directories_do_not_win() {
-    let mut cluster = ClusterUnderTest::formed(SUITE.with_short_timers(), "copy", &[]);
+fn a_copy_that_is_started_beside_its_node_takes_part_in_nothing_and_older_directories_do_not_win() {
+    let mut cluster = ClusterUnderTest::formed(SUITE.with_medium_timers(), "copy", &[]);
     let key = cluster.key_served_by(0, "directories");
     let replica = cluster.replica_of(0, 0);
     let get = |cluster: &ClusterUnderTest, node: usize| cluster.ask(node, &["GET", &key]).flat();
@@ -47,7 +47,7 @@ fn timed_a_copy_that_is_started_beside_its_node_takes_part_in_nothing_and_older_
     cluster.wait_replicas_caught_up();
     assert!(cluster.ask(master, &["SET", &key, "new"]).is_ok());
 
-    cluster.add_node(SUITE.with_short_timers(), &[]);
+    cluster.add_node(SUITE.with_medium_timers(), &[]);
     cluster.nodes[6].wait_until_serves();
     cluster.wait_until("the copy to notice that it is one", TIMEOUT, || {
         let reason = cluster_view::cluster_info(cluster.nodes[6].port, "cluster_down_reason");
@@ -66,7 +66,7 @@ fn timed_a_copy_that_is_started_beside_its_node_takes_part_in_nothing_and_older_
         std::fs::rename(older, &original).unwrap();
         (0..6).filter(|node| *node != replica).for_each(|node| cluster.nodes[node].start());
         // Much longer than an election takes.
-        std::thread::sleep(SHORT_NODE_TIMEOUT + Duration::from_secs(3));
+        std::thread::sleep(MEDIUM_NODE_TIMEOUT + Duration::from_secs(3));
         cluster.nodes[replica].start();
         cluster.wait_until("the newer replica to lead", TIMEOUT, || {
             let value = get(&cluster, replica);
@@ -84,14 +84,14 @@ fn timed_a_copy_that_is_started_beside_its_node_takes_part_in_nothing_and_older_
 /// sleeps for a node timeout. By then they have heard from the node, or consider it dead.
 fn let_others_hear_of_the_log(directory: &Path) {
     wait_until_log_is_durable(directory);
-    std::thread::sleep(SHORT_NODE_TIMEOUT);
+    std::thread::sleep(MEDIUM_NODE_TIMEOUT);
 }
 
 /// A snapshot of a running node records the same starts as the node, so it does not look outdated. Only the
 /// other nodes remember how far its log went.
 #[test]
-fn timed_a_snapshot_of_a_lone_master_leads_only_when_an_operator_accepts_the_loss() {
-    let mut cluster = ClusterUnderTest::formed(SUITE.with_short_timers(), "snapshot", &[]);
+fn a_snapshot_of_a_lone_master_leads_only_when_an_operator_accepts_the_loss() {
+    let mut cluster = ClusterUnderTest::formed(SUITE.with_medium_timers(), "snapshot", &[]);
     let key = cluster.key_served_by(0, "directories");
     let replica = cluster.replica_of(0, 0);
     let get = |cluster: &ClusterUnderTest, node: usize| cluster.ask(node, &["GET", &key]).flat();
@@ -114,7 +114,7 @@ fn timed_a_snapshot_of_a_lone_master_leads_only_when_an_operator_accepts_the_los
     std::fs::rename(&snapshot, &directory).unwrap();
     cluster.restart(0);
     // During this time the node must not begin to serve.
-    std::thread::sleep(SHORT_NODE_TIMEOUT);
+    std::thread::sleep(MEDIUM_NODE_TIMEOUT);
     assert_ne!(get(&cluster, 0), "old", "the replica has a newer value");
     cluster.restart(replica);
     cluster.wait_until("the replica to lead", TIMEOUT, || {
@@ -151,8 +151,8 @@ fn timed_a_snapshot_of_a_lone_master_leads_only_when_an_operator_accepts_the_los
 
 /// The remedy of failure-modes.md for `may lack its shard's newest writes`.
 #[test]
-fn timed_a_master_that_was_started_on_an_older_directory_leads_again_with_the_newer_one() {
-    let mut cluster = ClusterUnderTest::formed(SUITE.with_short_timers(), "newer_back", &[]);
+fn a_master_that_was_started_on_an_older_directory_leads_again_with_the_newer_one() {
+    let mut cluster = ClusterUnderTest::formed(SUITE.with_medium_timers(), "newer_back", &[]);
     let (key, replica) = (cluster.key_served_by(0, "directories"), cluster.replica_of(0, 0));
     let directory = cluster.nodes[0].directory().to_owned();
     let [backup, snapshot, newer] =
@@ -208,9 +208,9 @@ fn timed_a_master_that_was_started_on_an_older_directory_leads_again_with_the_ne
 }
 
 #[test]
-fn timed_voters_remember_through_their_own_restart_how_far_the_log_of_a_master_without_replicas_went() {
+fn voters_remember_through_their_own_restart_how_far_the_log_of_a_master_without_replicas_went() {
     let mut cluster = ClusterUnderTest::lone_nodes(
-        SUITE.with_short_timers(),
+        SUITE.with_medium_timers(),
         "remembered",
         3,
         &["--appendfsync", "always"],

@@ -10,7 +10,7 @@ use holdfast_harness::cluster::text_of;
 use holdfast_harness::cluster_view::{complaint, info};
 use holdfast_harness::local_cluster::LocalCluster;
 use holdfast_harness::mixed_keys::{assert_all_there, connect, write};
-use holdfast_harness::timers::SHORT_TIMERS;
+use holdfast_harness::timers::MEDIUM_TIMERS;
 use holdfast_test_support::child::KillOnDrop;
 use holdfast_test_support::wait::{TIMEOUT, wait_for, wait_until};
 
@@ -186,7 +186,7 @@ fn fewer_than_three_masters_are_refused_with_the_reason() {
 }
 
 #[test]
-fn timed_up_names_the_nodes_that_wait_for_log_bytes_that_no_node_has() {
+fn up_names_the_nodes_that_wait_for_log_bytes_that_no_node_has() {
     let cluster = LocalCluster::new(BINARY);
     let (dir, first_port) = (&*cluster.dir, cluster.first_port);
     let up = ["up", "--detach", "--dir", dir, "--port", &first_port.to_string()];
@@ -227,11 +227,11 @@ fn timed_up_names_the_nodes_that_wait_for_log_bytes_that_no_node_has() {
 }
 
 #[test]
-fn timed_a_node_joins_a_local_cluster_only_with_its_secret() {
+fn a_node_joins_a_local_cluster_only_with_its_secret() {
     let cluster = LocalCluster::new(BINARY);
     let port = cluster.first_port.to_string();
     succeeded(&holdfast(&["up", "--detach", "--dir", &cluster.dir, "--port", &port]));
-    let options = [&["--cluster-enabled", "yes"], &SHORT_TIMERS[..]].concat();
+    let options = [&["--cluster-enabled", "yes"], &MEDIUM_TIMERS[..]].concat();
     let mut node = holdfast_harness::process::Node::temporary(BINARY, &options);
     let meet = ["CLUSTER", "MEET", "127.0.0.1", &port];
     assert!(node.client().call(&meet).to_string().contains("cluster-secret"));

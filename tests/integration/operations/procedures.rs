@@ -317,8 +317,8 @@ fn backups_of_replicas_restore_flushed_keys() {
 }
 
 #[test]
-fn timed_status_names_the_problem_and_fails() {
-    let mut cluster = CLUSTERS.lend_with_short_timers();
+fn status_names_the_problem_and_fails() {
+    let mut cluster = CLUSTERS.lend_with_medium_timers();
     let port = cluster.nodes[0].port.to_string();
     let status = || {
         let output = holdfast(&["status", "--port", &port]);
@@ -389,10 +389,10 @@ fn journal_lines_have_priorities_and_name_the_client_of_a_config_change() {
 /// A night with docs/operations.md and nothing else: a client has emptied a node, a bit flips, a shard is
 /// left with one damaged copy, and in the end two of three machines are lost.
 #[test]
-fn timed_the_documented_commands_solve_a_series_of_incidents() {
+fn the_documented_commands_solve_a_series_of_incidents() {
     let operator = Operator::with(SUITE.binary);
     let options = ["--wal-segment-size", "1mb", "--checkpoint-log-size", "1gb", "--scrub-rate", "0"];
-    let mut cluster = ClusterUnderTest::formed(SUITE.with_short_timers(), "night", &options);
+    let mut cluster = ClusterUnderTest::formed(SUITE.with_medium_timers(), "night", &options);
     let [(master, replica), (other, _), _] = cluster.shards(0)[..] else { panic!("three shards") };
     let dirs: Vec<String> =
         cluster.nodes.iter().map(|node| node.directory().to_str().expect("text").to_owned()).collect();

@@ -166,9 +166,9 @@ fn the_keys_of_a_detached_directory_enter_a_cluster_by_import() {
 }
 
 #[test]
-fn timed_a_node_that_cannot_join_does_so_when_its_secret_its_directory_or_its_address_is_corrected() {
+fn a_node_that_cannot_join_does_so_when_its_secret_its_directory_or_its_address_is_corrected() {
     const SECRET: [&str; 2] = ["--cluster-secret", "the secret of this cluster"];
-    let mut cluster = ClusterUnderTest::stopped_nodes(SUITE.with_short_timers(), "join", 4, &[]);
+    let mut cluster = ClusterUnderTest::stopped_nodes(SUITE.with_medium_timers(), "join", 4, &[]);
     let meet = |cluster: &ClusterUnderTest, new: usize| {
         cluster.nodes[new].say(&format!("CLUSTER MEET 127.0.0.1 {}", cluster.nodes[0].port))
     };
@@ -221,9 +221,9 @@ fn timed_a_node_that_cannot_join_does_so_when_its_secret_its_directory_or_its_ad
 }
 
 #[test]
-fn timed_a_shard_without_a_master_serves_again_by_each_of_the_documented_ways() {
+fn a_shard_without_a_master_serves_again_by_each_of_the_documented_ways() {
     let mut cluster =
-        ClusterUnderTest::formed(SUITE.with_short_timers(), "shard", &["--cluster-rebalance-masters", "no"]);
+        ClusterUnderTest::formed(SUITE.with_medium_timers(), "shard", &["--cluster-rebalance-masters", "no"]);
     let [(master, replica), (other, other_replica), _] = cluster.shards(0)[..] else {
         panic!("three shards")
     };
@@ -293,8 +293,8 @@ fn a_slot_moves_to_a_master_that_had_old_keys_of_it_after_flushall_there() {
 }
 
 #[test]
-fn timed_a_recovery_can_be_undone_before_any_node_has_started() {
-    let mut cluster = ClusterUnderTest::stopped_nodes(SUITE.with_short_timers(), "voters", 3, &[]);
+fn a_recovery_can_be_undone_before_any_node_has_started() {
+    let mut cluster = ClusterUnderTest::stopped_nodes(SUITE.with_medium_timers(), "voters", 3, &[]);
     for (node, zone) in cluster.nodes.iter_mut().zip(["a", "b", "c"]) {
         node.add_options(&["--cluster-zone", zone]);
     }

@@ -94,14 +94,14 @@ fn timed_forwarded_clients_stay_connected_while_the_master_is_busy_for_longer_th
 }
 
 #[test]
-fn timed_a_member_without_a_majority_names_the_recovery() {
-    let mut set = ReplicaSet::formed(SUITE.with_short_timers(), "no-majority", &[]);
+fn a_member_without_a_majority_names_the_recovery() {
+    let mut set = ReplicaSet::formed(SUITE.with_medium_timers(), "no-majority", &[]);
     (0..2).for_each(|index| set.kill9(index));
     set.wait_until("status to name it", TIMEOUT, || {
         let text = tool(&format!("status --port {}", set.nodes[2].port)).unwrap_or_else(|it| it);
         (!text.contains("holdfast cluster recover") || !text.contains("no_majority")).then_some(text)
     });
-    let mut spare = ReplicaSet::stopped(SUITE.with_short_timers(), "no-majority-spare", 1, &[]);
+    let mut spare = ReplicaSet::stopped(SUITE.with_medium_timers(), "no-majority-spare", 1, &[]);
     spare.restart_all();
     let refusal =
         tool(&format!("cluster add {} --port {}", spare.addresses()[0], set.nodes[2].port)).unwrap_err();

@@ -144,8 +144,8 @@ fn create_forms_a_replica_set_around_the_member_with_data_and_members_are_replac
 }
 
 #[test]
-fn timed_two_copies_and_a_witness_lose_nothing_whichever_is_killed() {
-    let mut set = ReplicaSet::stopped(SUITE.with_short_timers(), "witness", 3, &[]);
+fn two_copies_and_a_witness_lose_nothing_whichever_is_killed() {
+    let mut set = ReplicaSet::stopped(SUITE.with_medium_timers(), "witness", 3, &[]);
     let metrics_port = free_port();
     set.nodes[2].add_options(&["--witness", "yes", "--metrics-port", &metrics_port.to_string()]);
     set.restart_all();

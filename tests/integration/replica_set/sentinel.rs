@@ -44,12 +44,8 @@ fn await_events(subscriber: &mut Client, events: &[String]) {
 }
 
 #[test]
-fn timed_every_member_answers_as_a_sentinel_through_a_handover_and_an_election() {
-    let mut set = ReplicaSet::formed(
-        SUITE,
-        "sentinel",
-        &["--cluster-node-timeout", "10000", "--cluster-lease-time", "900"],
-    );
+fn every_member_answers_as_a_sentinel_through_a_handover_and_an_election() {
+    let mut set = ReplicaSet::formed(SUITE.with_medium_timers(), "sentinel", &[]);
     for index in 0..3 {
         check_answers(&set, index);
     }

@@ -69,9 +69,9 @@ fn wait_until_linked(cluster: &ClusterUnderTest, nodes: &[usize]) {
 }
 
 #[test]
-fn timed_a_node_needs_both_the_secret_and_a_nodes_certificate_of_the_authority() {
+fn a_node_needs_both_the_secret_and_a_nodes_certificate_of_the_authority() {
     let files = certificates();
-    let mut cluster = ClusterUnderTest::stopped_nodes(SUITE.with_short_timers(), "strangers", 2, &USUAL);
+    let mut cluster = ClusterUnderTest::stopped_nodes(SUITE.with_medium_timers(), "strangers", 2, &USUAL);
     start(&mut cluster, 0, &with_certificate(&files, "0"), &["--tls-replication", "yes"]);
     // With tls-port a node shows its certificate, and accepts any.
     let tls_port = free_port().to_string();
@@ -99,9 +99,9 @@ fn timed_a_node_needs_both_the_secret_and_a_nodes_certificate_of_the_authority()
 }
 
 #[test]
-fn timed_a_revoked_node_loses_its_open_connections_and_the_others_go_on() {
+fn a_revoked_node_loses_its_open_connections_and_the_others_go_on() {
     let files = certificates();
-    let mut cluster = ClusterUnderTest::stopped_nodes(SUITE.with_short_timers(), "revoked", 3, &USUAL);
+    let mut cluster = ClusterUnderTest::stopped_nodes(SUITE.with_medium_timers(), "revoked", 3, &USUAL);
     for node in 0..3 {
         let mut options = with_certificate(&files, &node.to_string());
         if node == 2 {

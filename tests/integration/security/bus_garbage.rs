@@ -181,19 +181,23 @@ fn a_peer_that_sends_its_hello_byte_by_byte_is_disconnected() {
 }
 
 #[test]
-fn timed_a_wrong_secret_is_refused_and_logged_only_once() {
+fn a_wrong_secret_is_refused_and_logged_only_once() {
     for (name, secret) in [("wrong secret", Some("other")), ("no secret", None)] {
         let with = |secret| ["--wal-segment-size", "8mb", "--loglevel", "debug", "--cluster-secret", secret];
         let insider = ClusterUnderTest::lone_nodes(
-            SUITE.with_short_timers(),
+            SUITE.with_medium_timers(),
             &format!("{name}, insider"),
             1,
             &with("right"),
         );
         let options = with(secret.unwrap_or_default());
         let options = if secret.is_some() { &options[..] } else { &options[..4] };
-        let outsider =
-            ClusterUnderTest::lone_nodes(SUITE.with_short_timers(), &format!("{name}, outsider"), 1, options);
+        let outsider = ClusterUnderTest::lone_nodes(
+            SUITE.with_medium_timers(),
+            &format!("{name}, outsider"),
+            1,
+            options,
+        );
         let port = insider.nodes[0].port.to_string();
         let count = |log: &str, level: &str, text: &str| {
             log.lines().filter(|line| line.contains(level) && line.contains(text)).count()
@@ -305,8 +309,7 @@ fn wait_until_in_touch_with(cluster: &ClusterUnderTest, passwords: [&str; 2]) {
 }
 
 #[test]
-fn timed_without_a_cluster_secret_the_password_guards_the_bus_and_can_be_changed_on_one_node_after_the_other()
-{
+fn without_a_cluster_secret_the_password_guards_the_bus_and_can_be_changed_on_one_node_after_the_other() {
     let mut cluster = pair("password");
     let id = cluster.id(0);
     assert!(cluster.ask(1, &["CLUSTER", "REPLICATE", &id]).is_ok());
@@ -335,7 +338,7 @@ fn timed_without_a_cluster_secret_the_password_guards_the_bus_and_can_be_changed
     }
     // A user of this machine who does not know the password cannot join.
     let stranger = ClusterUnderTest::lone_nodes(
-        SUITE.with_short_timers(),
+        SUITE.with_medium_timers(),
         "stranger",
         1,
         &["--wal-segment-size", "8mb"],

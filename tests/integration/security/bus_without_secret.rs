@@ -5,7 +5,7 @@ use std::path::Path;
 
 use holdfast_harness::cluster::{ClusterUnderTest, Suite};
 use holdfast_harness::process::Node;
-use holdfast_harness::timers::SHORT_TIMERS;
+use holdfast_harness::timers::MEDIUM_TIMERS;
 use holdfast_test_support::wait::TIMEOUT;
 
 const SUITE: Suite = crate::suite("bus_without_secret");
@@ -33,7 +33,7 @@ fn wait_for_reply(cluster: &ClusterUnderTest, node: usize, command: &str, wanted
 /// stranger tries for a node timeout.
 fn assert_refuses(node: &Node, password: &str, directory: &Path) {
     let options =
-        [&USUAL[..], &SHORT_TIMERS, &["--cluster-enabled", "yes", "--requirepass", password]].concat();
+        [&USUAL[..], &MEDIUM_TIMERS, &["--cluster-enabled", "yes", "--requirepass", password]].concat();
     let stranger = Node::started(SUITE.binary, directory, &options);
     let mut client = stranger.client();
     client.call(&["AUTH", password]);
@@ -44,7 +44,7 @@ fn assert_refuses(node: &Node, password: &str, directory: &Path) {
 }
 
 #[test]
-fn timed_a_password_opens_the_bus_only_while_it_gives_a_client_all_permissions() {
+fn a_password_opens_the_bus_only_while_it_gives_a_client_all_permissions() {
     let cases = [
         ("off", "", "off"),
         ("restricted", "known", "resetkeys ~app:*"),
@@ -68,8 +68,8 @@ fn timed_a_password_opens_the_bus_only_while_it_gives_a_client_all_permissions()
 }
 
 #[test]
-fn timed_after_default_is_switched_off_the_members_go_on_and_strangers_stay_out() {
-    let mut cluster = ClusterUnderTest::lone_nodes(SUITE.with_short_timers(), "members", 3, &USUAL);
+fn after_default_is_switched_off_the_members_go_on_and_strangers_stay_out() {
+    let mut cluster = ClusterUnderTest::lone_nodes(SUITE.with_medium_timers(), "members", 3, &USUAL);
     wait_for_reply(&cluster, 0, "CLUSTER ADDSLOTSRANGE 0 16383", "OK");
     for node in [1, 2] {
         wait_for_reply(&cluster, node, &format!("CLUSTER MEET 127.0.0.1 {}", cluster.nodes[0].port), "OK");

@@ -18,8 +18,8 @@ fn may_log_in(node: &Node, password: &str) -> bool {
 }
 
 #[test]
-fn timed_a_password_is_changed_on_all_nodes_at_once_and_outlasts_failovers_and_restarts() {
-    let mut cluster = ClusterUnderTest::formed(SUITE.with_short_timers(), "passwords", &[]);
+fn a_password_is_changed_on_all_nodes_at_once_and_outlasts_failovers_and_restarts() {
+    let mut cluster = ClusterUnderTest::formed(SUITE.with_medium_timers(), "passwords", &[]);
     for round in 0..12 {
         let (old, new) = (round.to_string(), (round + 1).to_string());
         assert_eq!(cluster.client(round % 6).say(&format!("ACL SETUSER app reset on >{new} +@all ~*")), "OK");

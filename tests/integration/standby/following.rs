@@ -17,9 +17,9 @@ fn wait_for_users(standby: &ClusterUnderTest, users: &str) {
 }
 
 #[test]
-fn timed_everything_comes_from_three_shards_into_two_while_shards_come_and_go() {
+fn everything_comes_from_three_shards_into_two_while_shards_come_and_go() {
     let (mut source, standby) =
-        (cluster_of(SUITE.with_short_timers(), "all-source", 3, 0), cluster("all-standby", 2, 0));
+        (cluster_of(SUITE.with_medium_timers(), "all-source", 3, 0), cluster("all-standby", 2, 0));
     let (from, to) = (&source.addresses()[0], &standby.addresses()[0]);
     let (mut near, mut far) = (Router::new(&source.ports()), Router::new(&standby.ports()));
     let ask = |router: &mut Router, line: &str| {
@@ -46,7 +46,7 @@ fn timed_everything_comes_from_three_shards_into_two_while_shards_come_and_go() 
     sample_data::write_all(|line| ask(&mut near, line));
     let other = source.key_served_by(1, "other");
     source.client(1).run_all(&["SELECT 3", &format!("SET {other} 3")]);
-    source.add_node(SUITE.with_short_timers(), &SMALL);
+    source.add_node(SUITE.with_medium_timers(), &SMALL);
     source.nodes[3].wait_until_serves();
     let (port, new, old) = (source.nodes[0].port, &source.addresses()[3], &source.addresses()[1]);
     for line in [format!("add {new}"), format!("drain {old}"), format!("remove {old}")] {

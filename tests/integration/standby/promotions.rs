@@ -153,9 +153,9 @@ fn a_standby_that_is_copied_again_in_part_says_so_and_the_source_keeps_what_it_l
 }
 
 #[test]
-fn timed_shards_that_come_and_go_after_a_promotion_hide_neither_the_winner_nor_unsent_writes() {
+fn shards_that_come_and_go_after_a_promotion_hide_neither_the_winner_nor_unsent_writes() {
     let (mut old, mut new) =
-        (cluster("drained-old", 2, 0), cluster_of(SUITE.with_short_timers(), "drained-new", 1, 0));
+        (cluster("drained-old", 2, 0), cluster_of(SUITE.with_medium_timers(), "drained-new", 1, 0));
     let (from, to) = (old.addresses().remove(0), new.addresses().remove(0));
     // Without a key, the promoted node would join the cluster of the node that is added.
     assert!(old.ask(0, &["SET", &old.key_served_by(0, "sent"), "v"]).is_ok());
@@ -163,7 +163,7 @@ fn timed_shards_that_come_and_go_after_a_promotion_hide_neither_the_winner_nor_u
     tool(&format!("standby promote --yes --to {to}")).unwrap();
     let key = old.key_served_by(1, "unsent");
     assert!(old.ask(1, &["SET", &key, "v"]).is_ok());
-    new.add_node(SUITE.with_short_timers(), &SMALL);
+    new.add_node(SUITE.with_medium_timers(), &SMALL);
     new.nodes[1].wait_until_serves();
     let [added, drained] = [&new, &old].map(|cluster| cluster.addresses().remove(1));
     for (line, cluster) in

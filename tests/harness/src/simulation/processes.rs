@@ -18,7 +18,7 @@ const SEED: &str = "HOLDFAST_SIMULATED_SEED";
 const SCENARIO: &str = "HOLDFAST_SIMULATED_SCENARIO";
 /// Environment variable: the file to which a child writes its trace.
 const TRACE: &str = "HOLDFAST_SIMULATED_TRACE";
-/// A run that takes longer is stuck, and is killed.
+/// A run that takes longer is stuck, and is killed. Its waits for a processor do not count.
 const TIMEOUT: Duration = Duration::from_secs(240);
 
 /// The result of a child process.
@@ -82,6 +82,16 @@ pub fn run_in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + S
     results.into_iter().map(|(_, result)| result).collect()
 }
 
+/// How long the threads of a process have waited for a processor: the second field of `schedstat`, in ns
+/// (Linux's Documentation/scheduler/sched-stats.rst). Zero if the kernel does not count it.
+fn time_in_run_queue(process: u32) -> Duration {
+    let threads = std::fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
+    let waited = threads.filter_map(|thread| {
+        std::fs::read_to_string(thread.path().join("schedstat")).ok()?.split(' ').nth(1)?.parse().ok()
+    });
+    waited.map(Duration::from_nanos).sum()
+}
+
 /// Runs one seed of a scenario in a process of its own. That process is this test binary, whose test
 /// `run_one_seed` calls [`run_in_this_process`].
 ///
@@ -114,7 +124,7 @@ pub fn run(directory: &Path, scenario: &str, seed: u64) -> RunResult {
         if let Some(status) = child.try_wait().expect("a child can be waited for") {
             break Some(status);
         }
-        if started.elapsed() > TIMEOUT {
+        if started.elapsed() > TIMEOUT && started.elapsed() > TIMEOUT + time_in_run_queue(child.id()) {
             child.kill().and_then(|()| child.wait()).expect("a child can be killed");
             break None;
         }
