@@ -37,6 +37,18 @@ fn clients_without_the_password_cannot_occupy_much_memory() {
 }
 
 #[test]
+fn what_follows_a_login_that_has_to_wait_does_not_count_as_a_strangers() {
+    for server in servers(&["--requirepass", "secret"]) {
+        let (mut operator, mut client) = (server.client(), server.client());
+        operator.run_all(&["AUTH secret", "CLIENT PAUSE 500 ALL"]);
+        let value = "v".repeat(300_000);
+        client.send_raw(&[encode(&["AUTH", "secret"]), encode(&["ECHO", &value])].concat()).expect("sent");
+        let replies = [(); 2].map(|()| client.read().map(|reply| reply.flat().len()).ok());
+        assert_eq!(replies, [Some(2), Some(value.len())], "{}", server.name());
+    }
+}
+
+#[test]
 fn request_limits_follow_auth_and_reset_within_one_packet() {
     let many: Vec<String> = (0..40).map(|number| format!("word{number}")).collect();
     let mut large = vec!["RPUSH".to_owned(), "list".to_owned()];

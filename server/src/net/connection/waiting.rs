@@ -9,7 +9,9 @@ use std::sync::atomic::Ordering;
 use tokio::io::AsyncReadExt;
 
 use super::unread::Unread;
-use super::{Connection, OUTPUT_PAUSE_BYTES, SHARED_BYTES, Then, disconnected};
+use super::{
+    Connection, OUTPUT_PAUSE_BYTES, SHARED_BYTES, Then, UNAUTHENTICATED_QUERY_BYTES_MAX, disconnected,
+};
 use crate::client::stream::FromClient;
 use crate::net::worker::Worker;
 use crate::platform;
@@ -104,6 +106,12 @@ impl Connection {
     /// When the client has disconnected or sends too much.
     async fn next_while_waiting(&mut self) -> io::Result<()> {
         let is_blocked = self.outlet.output.borrow().is_blocked;
+        // The request that waits may be the login, and what follows it is not a stranger's. It stays in the
+        // socket for now. `login-timeout` ends the wait at the latest.
+        let may_log_in =
+            !self.session.login.is_authenticated && self.session.info.is_waiting.load(Ordering::Relaxed);
+        let reads =
+            !(self.input_is_over || may_log_in && self.unread.len() >= UNAUTHENTICATED_QUERY_BYTES_MAX);
         let Self { input, unread, outlet, session, input_is_over, worker, .. } = self;
         tokio::select! {
             biased;
@@ -114,7 +122,7 @@ impl Connection {
                 worker.node.stats.writes.add(1);
                 session.info.note_activity();
             }
-            read = read_ahead(worker, input, unread), if !*input_is_over => {
+            read = read_ahead(worker, input, unread), if reads => {
                 let count = read?;
                 *input_is_over = count == 0;
                 worker.node.stats.count_read(count);
@@ -127,7 +135,9 @@ impl Connection {
             self.may_stay();
         }
         self.take_some_mail();
-        self.check_query_buffer()?;
+        if !may_log_in {
+            self.check_query_buffer()?;
+        }
         self.check_connected()
     }
 
