@@ -1,5 +1,7 @@
 //! Commands that write checkpoints or report on them: SAVE BGSAVE BGREWRITEAOF LASTSAVE SHUTDOWN.
 
+use std::fmt::Display;
+
 use holdfast_commands::context::CommandResult;
 use holdfast_protocol::command_table::arguments::is;
 use holdfast_protocol::command_table::errors::CommandError;
@@ -18,8 +20,9 @@ pub fn lastsave(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 pub fn save(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let node = context.node.clone();
     Ok(Next::ok_later(context.session.protocol, async move {
-        let done = node.checkpoint().await;
-        done.map_err(|error| CommandError::Text(format!("ERR the checkpoint failed: {error}").into()))
+        let failed =
+            |why: &dyn Display| CommandError::Text(format!("ERR the checkpoint failed: {why}").into());
+        node.checkpoint().await.map_err(|why| failed(&why))?.map_err(|why| failed(&why))
     }))
 }
 

@@ -129,7 +129,9 @@ pub fn hello(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     reply.bulk(b"mode");
     reply.bulk(if node.is_sharded() { b"cluster" } else { b"standalone" });
     reply.bulk(b"role");
-    reply.bulk(if node.is_replica() || node.is_member_out_of_service() { b"replica" } else { b"master" });
+    let is_replica =
+        node.is_replica() || node.is_member_out_of_service() || node.registered_master().is_some();
+    reply.bulk(if is_replica { b"replica" } else { b"master" });
     reply.bulk(b"modules");
     reply.array(0);
     Ok(Next::Reply)

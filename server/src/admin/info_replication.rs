@@ -31,6 +31,13 @@ pub fn write(node: &Node, mut field: impl FnMut(&str, Arguments<'_>)) {
             field("slave_read_only", format_args!("1"));
             field("replica_announced", format_args!("1"));
         }
+        None if let Some(master) = node.registered_master() => {
+            field("role", format_args!("slave"));
+            field("master_host", format_args!("{}", master.ip));
+            field("master_port", format_args!("{}", master.port));
+            field("master_link_status", format_args!("down"));
+            field("slave_read_only", format_args!("1"));
+        }
         // The node has opened a member's directory read-only, without its cluster, or is a member that may
         // not serve as master.
         None if node.standalone.is_some() && node.is_replica() || node.is_member_out_of_service() => {

@@ -10,6 +10,7 @@ use crate::platform;
 /// ROLE
 pub fn role(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let (node, reply) = (context.node, &mut context.call.reply);
+    let master = node.registered_master();
     match node.replication().and_then(|peers| peers.master_link()) {
         Some(link) => {
             reply.array(5);
@@ -19,11 +20,14 @@ pub fn role(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             reply.bulk(link.state.name().as_bytes());
             reply.integer(node.store.log().positions().written_lsn().0 as i64);
         }
-        None if node.is_member_out_of_service() && !context.session.info.is_of_service_port => {
+        None if (master.is_some() || node.is_member_out_of_service())
+            && !context.session.info.is_of_service_port =>
+        {
+            let (host, port) = master.as_ref().map_or(("?", 0), |master| (&master.ip, master.port));
             reply.array(5);
             reply.bulk(b"slave");
-            reply.bulk(b"?");
-            reply.integer(0);
+            reply.bulk(host.as_bytes());
+            reply.integer(port.into());
             reply.bulk(b"connect");
             reply.integer(-1);
         }

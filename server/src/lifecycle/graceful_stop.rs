@@ -102,22 +102,16 @@ async fn redirect_clients(node: &Node, mut redirected: u64) {
 /// Takes a final checkpoint to speed up the next start, after waiting for any running one. Nothing is lost if
 /// it fails, because the log has all data.
 pub async fn take_last_checkpoint(node: &Node) {
-    let failure = loop {
-        let store = node.store.clone();
-        match platform::spawn_blocking(move || store.checkpoint()).await {
-            Ok(Ok(_)) => return,
-            Ok(Err(PassError::Running)) => platform::sleep_ms(CHECK_PERIOD_MS).await,
-            // This is usual when the other members of the shard stop, too. If the disk is the reason, the
-            // stop reports that when it syncs the log.
-            Ok(Err(
-                why @ (PassError::LogNotSafe { .. } | PassError::MasterChanges | PassError::Incomplete),
-            )) => {
-                tracing::info!(%why, "no checkpoint at the stop; the next start reads more of the log");
-                return;
-            }
-            Ok(Err(error)) => break error.to_string(),
-            Err(error) => break error.to_string(),
+    let failure = match node.checkpoint().await {
+        Ok(Ok(())) => return,
+        // This is usual when the other members of the shard stop, too. If the disk is the reason, the stop
+        // reports that when it syncs the log.
+        Ok(Err(why @ (PassError::LogNotSafe { .. } | PassError::MasterChanges | PassError::Incomplete))) => {
+            tracing::info!(%why, "no checkpoint at the stop; the next start reads more of the log");
+            return;
         }
+        Ok(Err(error)) => error.to_string(),
+        Err(error) => error.to_string(),
     };
     tracing::warn!(error = %failure, "the checkpoint at the stop failed; the log has all data");
 }

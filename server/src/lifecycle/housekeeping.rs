@@ -194,6 +194,8 @@ fn keep_to_maxmemory(node: &Node) {
     let (mut scratch, mut rng) = (Scratch::default(), platform::rng());
     while node.is_over_memory(&config)
         && !node.is_replica()
+        // This task has to interrupt such a script, so it must not wait for its locks.
+        && !node.scripts.has_long_running()
         && config.maxmemory_policy != MaxmemoryPolicy::Noeviction
         && platform::monotonic_ms().saturating_sub(began_ms) < BUDGET_MS
     {
@@ -297,9 +299,8 @@ fn close_idle_clients(node: &Node) {
 pub async fn take_checkpoints(node: Arc<Node>, mut wanted: UnboundedReceiver<&'static str>) {
     while let Some(reason) = wanted.recv().await {
         while wanted.try_recv().is_ok() {}
-        let store = node.store.clone();
-        let error = match platform::spawn_blocking(move || store.checkpoint()).await {
-            Ok(Ok(_)) => continue,
+        let error = match node.checkpoint().await {
+            Ok(Ok(())) => continue,
             Ok(Err(why)) if matches!(why, PassError::MasterChanges) || !node.store.is_complete() => {
                 tracing::info!(reason, %why, "no checkpoint now");
                 continue;

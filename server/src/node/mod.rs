@@ -29,11 +29,14 @@ pub(crate) mod user_changes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
+use holdfast_cluster::registry::change::NodeAddress;
 use holdfast_replication::Published;
+use holdfast_storage::checkpoint::pass::PassError;
 use holdfast_storage::log::{AckLevel, LogHealth};
 use holdfast_storage::slots::Scratch;
 use holdfast_storage::store::Store;
 use tokio::sync::mpsc;
+use tokio::task::JoinError;
 
 pub use self::replicas::Acknowledged;
 use holdfast_commands::databases::Databases;
@@ -279,6 +282,12 @@ impl Node {
             .is_some_and(|set| route::served_epoch(&set.view().routes).is_none() || !set.has_lease())
     }
 
+    /// The address of this node's master by the registry. After a start it is known before the node follows.
+    pub fn registered_master(&self) -> Option<NodeAddress> {
+        let view = self.cluster.as_ref()?.view();
+        Some(view.node(view.myself()?.replica_of?)?.record.address.clone())
+    }
+
     /// Whether this node's ACL users are known to be up to date as of this call. A node that has just
     /// started, or is about to join a cluster, cannot know that.
     pub fn is_sure_of_users(&self) -> bool {
@@ -381,16 +390,19 @@ impl Node {
         Scratch::default()
     }
 
-    /// Takes a checkpoint on a thread of its own and waits for it.
+    /// Takes a checkpoint on a thread of its own and waits for it. One that is running may lack the newest
+    /// changes, so it is waited for and does not count.
     ///
     /// # Errors
-    /// Why there is no new checkpoint, as text for the client.
-    pub async fn checkpoint(self: &Arc<Self>) -> Result<(), String> {
-        let store = self.store.clone();
-        let done = platform::spawn_blocking(move || store.checkpoint()).await;
-        match done {
-            Ok(result) => result.map(|_| ()).map_err(|error| error.to_string()),
-            Err(error) => Err(error.to_string()),
+    /// Why there is no new checkpoint. The outer error: the thread has failed.
+    pub async fn checkpoint(&self) -> Result<Result<(), PassError>, JoinError> {
+        const CHECK_PERIOD_MS: u64 = 20;
+        loop {
+            let store = self.store.clone();
+            match platform::spawn_blocking(move || store.checkpoint()).await? {
+                Err(PassError::Running) => platform::sleep_ms(CHECK_PERIOD_MS).await,
+                done => return Ok(done.map(drop)),
+            }
         }
     }
 

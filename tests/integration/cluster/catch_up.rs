@@ -192,3 +192,19 @@ fn a_full_copy_includes_values_larger_than_a_segment_and_large_collections() {
     let length = router.call(&["STRLEN", &format!("{tag}value")]).expect("the cluster answers");
     assert_eq!(length, Reply::Integer(20 << 20));
 }
+
+#[test]
+fn a_restarted_replica_names_its_master_before_it_has_reached_any_node() {
+    let mut cluster = CLUSTERS.lend();
+    let (master, replica) = cluster.shards(0)[0];
+    cluster.kill9(replica);
+    let others = Vec::from_iter((0..6).filter(|node| *node != replica));
+    others.iter().for_each(|&node| cluster.pause(node));
+    cluster.nodes[replica].start();
+    let [role, info, hello] =
+        ["ROLE", "INFO", "HELLO"].map(|command| cluster.ask(replica, &[command]).flat());
+    others.iter().for_each(|&node| cluster.resume(node));
+    assert!(role.starts_with(&format!("slave 127.0.0.1 {} ", cluster.nodes[master].port)), "{role}");
+    assert!(info.contains("role:slave") && hello.contains("role replica"), "{hello}\n{info}");
+    cluster.wait_until_whole();
+}

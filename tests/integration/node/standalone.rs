@@ -471,3 +471,18 @@ fn memory_that_a_few_remaining_keys_pin_is_given_back() {
     });
     assert_eq!(client.say("DEBUG DIGEST"), digest);
 }
+
+#[test]
+fn checkpoints_that_are_asked_for_at_once_wait_for_each_other() {
+    let node = Node::temporary(BINARY, &[]);
+    let mut clients = [(); 3].map(|()| node.client());
+    for round in 0..10 {
+        clients[0].run_all(&[&format!("SET key {round}")]);
+        for (client, command) in clients.iter_mut().zip(["SAVE", "BGREWRITEAOF", "SAVE"]) {
+            client.send(&[command]).expect("sent");
+        }
+        let replies = clients.each_mut().map(|client| client.read().expect("a reply"));
+        assert!(replies[0].is_ok() && replies[2].is_ok(), "{replies:?}");
+    }
+    assert!(!node.log().contains("ERROR"), "{}", node.log());
+}
