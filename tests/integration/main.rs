@@ -3,6 +3,7 @@
 //! cluster::failover::` runs one module.
 
 mod archive;
+mod atomicity;
 mod cluster;
 mod commands;
 mod import;

@@ -542,8 +542,8 @@ fn cluster(node: &Node, text: &mut String) {
 
 fn keyspace(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
     let slots = node.store.slots();
-    for number in 0..node.databases.count {
-        let (keys, volatile) = slots.counts_of(DatabaseId(number as u8));
+    let of_each = (0..node.databases.count).map(|number| (number, slots.counts_of(DatabaseId(number as u8))));
+    for (number, (keys, volatile)) in slots.with_settled_counts(|| Vec::from_iter(of_each)) {
         if keys > 0 {
             let ttl_ms = survey.expiries.get(number as usize).map_or(0, |found| found.average_ttl_ms);
             text.push_str(&format!("db{number}:keys={keys},expires={volatile},avg_ttl={ttl_ms}"));

@@ -45,10 +45,11 @@ pub enum Handler {
     Blocking(&'static BlockingCommand),
     /// Runs under the locks of all slots.
     AllSlots(DataHandler),
-    /// Runs without a lock, and may visit slots one at a time. In a transaction it runs under the locks of
-    /// all slots.
+    /// Runs without a lock, and may visit slots one at a time. A transaction or script with such a command
+    /// keeps all other commands out.
     SlotBySlot(DataHandler),
-    /// As `SlotBySlot`, with access to the node and the client.
+    /// As `SlotBySlot`, with access to the node and the client. In a transaction it runs under the locks of
+    /// all slots.
     NodeSlotBySlot(NodeHandler),
     /// Uses no slot.
     Plain(DataHandler),
@@ -97,7 +98,7 @@ impl Handler {
 
     /// Whether a transaction with this command locks all slots.
     pub fn locks_all_in_transaction(self) -> bool {
-        matches!(self, Self::AllSlots(_) | Self::SlotBySlot(_) | Self::NodeSlotBySlot(_))
+        matches!(self, Self::AllSlots(_) | Self::NodeSlotBySlot(_))
     }
 }
 

@@ -92,6 +92,11 @@ impl<'c> Call<'c> {
         self.spec.has(Flag::Write) || self.handler.runs_writing_script()
     }
 
+    /// Whether its answer depends on which keys a whole database has.
+    pub fn surveys_keys(&self) -> bool {
+        matches!(self.handler, Handler::SlotBySlot(_)) || self.id == CommandId::Dbsize
+    }
+
     /// Runs the command while its slots are locked: deletes those of its keys that have expired, calls its
     /// handler, and records its reads for CLIENT TRACKING. `elsewhere` runs the commands that this layer
     /// cannot: scripts, MIGRATE, HF.IMPORT, and commands whose handler has found a partitioned sorted set.
@@ -111,7 +116,12 @@ impl<'c> Call<'c> {
         let mut audited = None;
         match self.handler.uses_declared_keys() {
             true => self.expire_keys(node, context.data),
-            false => audited = self.audited(session),
+            false => {
+                audited = self.audited(session);
+                if within == Within::Group && self.surveys_keys() {
+                    context.data.exclude_others();
+                }
+            }
         }
         let here = match self.handler {
             // Nearly all requests.

@@ -284,7 +284,7 @@ impl<'l> Changes<'l> {
         session: Option<&mut Session>,
         data: &LockedSlots<'_>,
     ) -> Result<(), Refusal> {
-        if data.ids().next().is_some() {
+        if data.holds_any() {
             return Err(CommandError::NotInTransaction.into());
         }
         let old = self.removed.iter().filter_map(|name| Some((name, self.loaded.libraries.get(name)?.slot)));

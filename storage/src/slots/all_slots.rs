@@ -9,12 +9,12 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::counts::{DatabaseCounts, Totals};
 use super::expiry::NextExpiries;
+use super::lanes::Lanes;
 use super::notes::{IMPORT_NOTE, PSYNC_NOTE};
 use super::observer::ChangeObserver;
 use super::slot::{MigrationPhase, ReplayError, Slot};
 use super::watch::WatchFlag;
-use crate::log::format::view_checked_record;
-use crate::log::{MORE_FOLLOWS, RecordKind, RecordView};
+use crate::log::{RecordKind, RecordView};
 use crate::mutation::peek_key;
 use crate::types::ValueRef;
 use crate::types::key_hash::{BATCH_MAX, hashes_of};
@@ -25,7 +25,7 @@ use crate::types::table::KeyInElement;
 pub struct Slots {
     pub(super) slots: Box<[SlotLock]>,
     /// Key counts of each database. They are updated after each command.
-    totals: Totals,
+    pub(super) totals: Totals,
     next_expiries: NextExpiries,
     /// For each slot, whether it may have clients that watch keys or are blocked on them. Changed under the
     /// slot's lock.
@@ -51,6 +51,7 @@ pub struct Slots {
     is_observed: AtomicBool,
     /// Held by commands that lock several slots; see [`super::set`].
     pub(super) multi_slot_lock: RwLock<()>,
+    pub(super) lanes: Box<Lanes>,
 }
 
 impl Default for Slots {
@@ -72,6 +73,7 @@ impl Default for Slots {
             observer: OnceLock::new(),
             is_observed: AtomicBool::new(false),
             multi_slot_lock: RwLock::new(()),
+            lanes: Box::default(),
         }
     }
 }
@@ -203,6 +205,12 @@ impl Slots {
     pub fn counts_of(&self, database: DatabaseId) -> (u64, u64) {
         let counts = self.counts(database);
         (counts.keys.total(), counts.volatile.total())
+    }
+
+    /// Runs `read`, which sees in the counts all changes of a command or none. It must lock no slot.
+    pub fn with_settled_counts<R>(&self, read: impl FnOnce() -> R) -> R {
+        let _settled = self.totals.changing.write();
+        read()
     }
 
     /// The LSN for which a reply has to wait that shows, from [`Self::counts`], that slots have no keys. Call
@@ -503,44 +511,6 @@ impl Slots {
     pub(crate) fn apply_after_gap(&self, record: &RecordView<'_>) -> Result<bool, ReplayError> {
         self.with(record.header.slot, |slot| slot.skip_to(record.header.sequence));
         self.apply_record(record)
-    }
-
-    /// Applies the first of `records`, and any that directly follow from the same command for the same slot.
-    /// `records` begin at `lsn` and must have been verified. The slot stays locked in between, so that no
-    /// reader sees half of a command. Returns the number of bytes applied; `None` when the slot stays locked
-    /// for longer than `timeout`.
-    ///
-    /// # Errors
-    /// As [`Self::apply_record`].
-    pub(crate) fn apply_command(
-        &self,
-        records: &[u8],
-        lsn: Lsn,
-        timeout: Duration,
-    ) -> Result<Option<usize>, ReplayError> {
-        let first = view_checked_record(records, lsn);
-        if first.header.kind != RecordKind::Mutations {
-            return Ok(Some(first.bytes.len()));
-        }
-        let Some(slot) = self.slots[first.header.slot.index()].try_lock_for(timeout) else {
-            return Ok(None);
-        };
-        self.with_locked(first.header.slot, slot, |slot| {
-            let (mut record, mut length) = (first, 0);
-            loop {
-                slot.apply_record(&record, self.observer())?;
-                length += record.bytes.len();
-                if record.header.flags & MORE_FOLLOWS == 0 || length == records.len() {
-                    break;
-                }
-                record = view_checked_record(&records[length..], lsn.advance(length as u64));
-                if record.header.slot != first.header.slot || record.header.kind != first.header.kind {
-                    break;
-                }
-            }
-            self.observer().inspect(|observer| observer.changes_reported());
-            Ok(Some(length))
-        })
     }
 
     /// Empties all slots and resets their sequences, before the node is rebuilt from a checkpoint or a full

@@ -5,6 +5,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, AtomicU32, AtomicU64, Ordering};
 
 use holdfast_ids::{DatabaseId, Lsn, SLOT_COUNT, SlotId};
+use parking_lot::{RwLock, RwLockReadGuard};
 
 use crate::keyspace::Keyspace;
 
@@ -84,25 +85,41 @@ pub(super) struct Totals {
     /// The newest LSN at which a slot lost its last key of a database. A reply that passes over empty slots
     /// shows that they are empty, so it waits for this LSN.
     pub(super) emptied_lsn: AtomicU64,
+    /// Shared by the commands that are changing the counts of several slots or databases. A reader that must
+    /// not see half of such a change takes it exclusively.
+    pub(super) changing: RwLock<()>,
 }
 
 impl Default for Totals {
     fn default() -> Self {
         let databases = (0..=DatabaseId::SYSTEM.0).map(|_| DatabaseCounts::default()).collect();
-        Self { databases, emptied_lsn: AtomicU64::new(0) }
+        Self { databases, emptied_lsn: AtomicU64::new(0), changing: RwLock::new(()) }
     }
 }
 
 impl Totals {
-    /// Replaces a slot's previous contribution to the totals, `before`, by its counts as of `lsn`.
+    /// [`super::Slots::with_settled_counts`] sees all changes until this is dropped as one. They are in this
+    /// many slots or databases.
+    #[inline]
+    pub(super) fn change_together(&self, parts: usize) -> Option<RwLockReadGuard<'_, ()>> {
+        // Recursive, because one of a command's slots may have several databases.
+        (parts > 1).then(|| self.changing.read_recursive())
+    }
+
+    /// Replaces a slot's previous contribution to the totals, `counted`, by its counts as of `lsn`.
+    #[inline]
     pub(super) fn recount(
         &self,
         id: SlotId,
         database: DatabaseId,
-        before: KeyCounts,
         now: KeyCounts,
+        counted: &mut KeyCounts,
         lsn: Lsn,
     ) {
+        let before = std::mem::replace(counted, now);
+        if now == before {
+            return;
+        }
         if now.keys == 0 {
             // The LSN is raised before the count changes. So a reader that sees 0 also sees the LSN.
             self.emptied_lsn.fetch_max(lsn.0, Ordering::Relaxed);
@@ -126,6 +143,8 @@ pub(super) struct KeyCounts {
 }
 
 impl KeyCounts {
+    pub(super) const NONE: Self = Self { keys: 0, volatile: 0, with_volatile_fields: 0 };
+
     pub(super) fn of(keys: &Keyspace) -> Self {
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         Self {

@@ -23,6 +23,8 @@ mod recent_changes;
 mod slot;
 /// Finds expired keys and fields.
 pub mod expiry;
+/// Keeps commands out of all slots at once.
+mod lanes;
 /// All slots of a node.
 mod all_slots;
 /// Moves keys to newly allocated memory.

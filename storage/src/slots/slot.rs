@@ -247,18 +247,19 @@ impl Slot {
     /// image that is being loaded, do not count.
     pub(super) fn recount_keys(&mut self, id: SlotId, totals: &Totals) {
         let (are_counted, lsn) = (!self.is_loading && !self.is_hidden(), self.newest_lsn);
+        let counts_of = |it: &Database| if are_counted { KeyCounts::of(&it.keys) } else { KeyCounts::NONE };
         let recount = |database: DatabaseId, part: &mut Database| {
-            let now = if are_counted { KeyCounts::of(&part.keys) } else { KeyCounts::default() };
-            if now != part.counted {
-                totals.recount(id, database, std::mem::replace(&mut part.counted, now), now, lsn);
-            }
+            totals.recount(id, database, counts_of(part), &mut part.counted, lsn);
         };
+        let Some(others) = self.others.as_mut().filter(|_| self.lone_note_bytes == 0 || !are_counted) else {
+            return recount(DatabaseId::ZERO, &mut self.first);
+        };
+        let changed = others.values().chain([&self.first]).filter(|part| counts_of(part) != part.counted);
+        let _together = totals.change_together(changed.count());
         recount(DatabaseId::ZERO, &mut self.first);
-        if let Some(others) = self.others.as_mut().filter(|_| self.lone_note_bytes == 0 || !are_counted) {
-            others.iter_mut().for_each(|(database, other)| recount(*database, other));
-            self.free_empty_databases();
-            self.lone_note_bytes = self.lone_note().filter(|_| are_counted).unwrap_or(0);
-        }
+        others.iter_mut().for_each(|(database, other)| recount(*database, other));
+        self.free_empty_databases();
+        self.lone_note_bytes = self.lone_note().filter(|_| are_counted).unwrap_or(0);
     }
 
     /// See [`Self::lone_note_bytes`].

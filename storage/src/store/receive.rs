@@ -143,7 +143,7 @@ impl Store {
             }
             // The log has verified these records.
             let lsn = at.advance(offset as u64);
-            match self.slots.apply_command(&records[offset..], lsn, timeout)? {
+            match self.slots.apply_group(&records[offset..], lsn, timeout)? {
                 Some(length) => offset += length,
                 None => break,
             }

@@ -2,12 +2,14 @@
 
 use holdfast_harness::cluster::{ClusterUnderTest, slot_of};
 use holdfast_harness::ports::free_port;
+use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_harness::router::Router;
 use holdfast_harness::{mixed_keys, sample_data, web};
 use holdfast_storage::standby::format::Step;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 use super::support::*;
+use crate::atomicity;
 use crate::tool::{assert_has, tool};
 
 const LIBRARY: &str = "#!lua name=shop\nredis.register_function{function_name='one', callback=function() return 1 end, flags={'no-writes'}}";
@@ -244,4 +246,14 @@ fn a_batch_is_whole_and_in_order_and_comes_from_one_service() {
         assert_eq!(standby.say("EXISTS k"), value);
     }
     assert_has(&second.say("HF.IMPORT BEGIN run there"), &["is a standby"]);
+}
+
+#[test]
+fn no_client_of_a_standby_or_of_its_replicas_sees_a_state_that_never_was() {
+    let (source, from) = lone_node("atomic-source", &[]);
+    let standby = ReplicaSet::formed(SUITE, "atomic-standby", &atomicity::WORKERS);
+    let to = standby.nodes[0].address().to_string();
+    let service = Service::follow(&from, &to, &[]);
+    service.wait_until_caught_up(&to);
+    atomicity::check(source.address(), &[standby.nodes[0].address(), standby.nodes[1].address()]);
 }

@@ -1,5 +1,6 @@
 //! Commands that work on all slots: KEYS SCAN RANDOMKEY DBSIZE FLUSHALL FLUSHDB SWAPDB. FLUSHALL, FLUSHDB and
-//! SWAPDB lock all slots at once. Outside a transaction, the others lock each slot only while they read it.
+//! SWAPDB lock all slots at once. The others lock each slot only while they read it, and keep other commands
+//! out where that would show a state that never was. Only SCAN, which promises less, does not.
 
 use std::ops::Range;
 
@@ -93,6 +94,9 @@ pub fn keys(context: &mut DataContext<'_, '_>) -> CommandResult {
     let start = reply.begin_aggregate();
     let mut found = 0;
     let slots = slots_of(Some(pattern));
+    if slots.len() > 1 {
+        data.exclude_others();
+    }
     for slot in slots_with_keys(data, slots) {
         data.visit(slot, |keyspace| {
             keyspace.for_each(|key, _, expiry_ms| {
@@ -116,11 +120,15 @@ const RANDOM_KEY_TRIES: usize = 10;
 pub fn randomkey(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { data, reply, rng, .. } = context;
     let now_ms = data.now_ms();
-    let key_in = |slot, rng: &mut fastrand::Rng| {
+    let key_in = |data: &LockedSlots<'_>, slot, rng: &mut fastrand::Rng| {
         data.visit(slot, |keyspace| keyspace.random_key(rng, now_ms).map(Box::<[u8]>::from))
     };
-    let drawn = (0..RANDOM_KEY_TRIES).find_map(|_| key_in(data.slot_of_random_key(rng)?, rng));
-    let found = drawn.or_else(|| slots_with_keys(data, 0..SLOT_COUNT).find_map(|slot| key_in(slot, rng)));
+    let drawn = (0..RANDOM_KEY_TRIES).find_map(|_| key_in(data, data.slot_of_random_key(rng)?, rng));
+    let found = drawn.or_else(|| {
+        // The only key may be moving from slot to slot.
+        data.exclude_others();
+        slots_with_keys(data, 0..SLOT_COUNT).find_map(|slot| key_in(data, slot, rng))
+    });
     reply.bulk_or_null(found.as_deref());
     Ok(())
 }

@@ -296,6 +296,7 @@ impl LockedSlots<'_> {
         // for an LSN that is never reached.
         let (first_lsn, newest_lsn) =
             appended.as_ref().map_or((Lsn::ZERO, Lsn(u64::MAX)), |added| (added.start, added.end));
+        let together = self.slots.totals.change_together(held.len());
         for (held, records) in held.iter_mut().zip(records).filter(|(_, records)| !records.is_empty()) {
             held.slot.newest_lsn = newest_lsn;
             held.slot.note_record_from(first_lsn);
@@ -305,6 +306,7 @@ impl LockedSlots<'_> {
             records.clear();
             self.slots.update_totals(held.id, &mut held.slot);
         }
+        drop(together);
         self.has_changes = false;
         self.scratch.uncommitted = Uncommitted::default();
         self.slots.observer().inspect(|observer| observer.changes_reported());

@@ -1,14 +1,15 @@
-//! The list of a command's locked slots. A slot keeps its position in the list until the command ends.
+//! The locks that a command holds, and the list of its slots. A slot keeps its position in the list until the command ends.
 
 use std::cell::Cell;
 use std::ops::{Index, IndexMut};
 use std::time::Duration;
 
 use holdfast_ids::SlotId;
-use parking_lot::MutexGuard;
+use parking_lot::{MutexGuard, RwLockReadGuard, RwLockWriteGuard};
 use smallvec::SmallVec;
 
 use crate::slots::all_slots::Slots;
+use crate::slots::lanes::{ClosedLanes, Lane};
 use crate::slots::slot::Slot;
 
 thread_local! {
@@ -38,21 +39,87 @@ impl<'a> Held<'a> {
     }
 
     #[inline]
-    fn lock_unless(slots: &'a Slots, id: SlotId, gives_up: &dyn Fn() -> bool) -> Option<Self> {
+    fn lock_unless(slots: &'a Slots, id: SlotId, patience: &Patience<'_>) -> Option<Self> {
         let lock = &slots.slots[id.index()];
-        Some(Self { id, slot: lock.try_lock().or_else(|| wait(|time| lock.try_lock_for(time), gives_up))? })
+        Some(Self { id, slot: lock.try_lock().or_else(|| patience.wait(|time| lock.try_lock_for(time)))? })
+    }
+
+    /// Locks the only slot of a command, and enters its lane.
+    #[inline]
+    pub(super) fn lock_in_lane(
+        slots: &'a Slots,
+        id: SlotId,
+        lane: Lane,
+        patience: &Patience<'_>,
+    ) -> Option<(Self, RwLockReadGuard<'a, ()>)> {
+        let held = Self::lock_unless(slots, id, patience)?;
+        if let Some(entered) = slots.lanes.get(lane).try_read() {
+            return Some((held, entered));
+        }
+        drop(held);
+        Self::lock_when_lane_opens(slots, id, lane, patience)
+    }
+
+    /// Never waits for one of the two locks while it has the other: the command that closes the lanes may
+    /// hold the slot, or need it.
+    #[cold]
+    fn lock_when_lane_opens(
+        slots: &'a Slots,
+        id: SlotId,
+        lane: Lane,
+        patience: &Patience<'_>,
+    ) -> Option<(Self, RwLockReadGuard<'a, ()>)> {
+        let lane = slots.lanes.get(lane);
+        loop {
+            let entered = patience.wait(|time| lane.try_read_for(time))?;
+            if let Some(slot) = slots.slots[id.index()].try_lock() {
+                return Some((Self { id, slot }, entered));
+            }
+            drop(entered);
+            let held = Self::lock_unless(slots, id, patience)?;
+            if let Some(entered) = lane.try_read() {
+                return Some((held, entered));
+            }
+        }
     }
 }
 
-/// Repeats `lock_within` until it gets the lock, or `gives_up` says yes.
-#[cold]
-pub(super) fn wait<G>(lock_within: impl Fn(Duration) -> Option<G>, gives_up: &dyn Fn() -> bool) -> Option<G> {
-    // Far longer than a command takes, because each attempt begins at the end of the lock's queue.
-    const ATTEMPT: Duration = Duration::from_millis(100);
-    loop {
-        match lock_within(ATTEMPT) {
-            None if !gives_up() => {}
-            guard => return guard,
+/// Held by a command that locks several slots. Commands lock their slots in ascending order, so that two of
+/// them cannot block each other. A script locks slots in any order while it runs, so no other command may
+/// hold one slot and wait for another meanwhile.
+pub(super) enum MultiSlotLock<'a> {
+    /// The command holds no slot.
+    None,
+    /// The command holds one slot, and needs only its [lane](crate::slots::lanes).
+    InLane(#[allow(dead_code, reason = "held")] RwLockReadGuard<'a, ()>),
+    Shared(#[allow(dead_code, reason = "held")] RwLockReadGuard<'a, ()>),
+    Exclusive(#[allow(dead_code, reason = "held")] RwLockWriteGuard<'a, ()>),
+    /// See [`super::LockedSlots::exclude_others`].
+    Alone(#[allow(dead_code, reason = "held")] Box<(ClosedLanes<'a>, RwLockWriteGuard<'a, ()>)>),
+}
+
+/// How long a lock is waited for: in attempts of this length, until `gives_up` says yes after one.
+pub(super) struct Patience<'p> {
+    pub(super) attempt: Duration,
+    pub(super) gives_up: &'p dyn Fn() -> bool,
+}
+
+impl<'p> Patience<'p> {
+    /// The patience of a command.
+    #[inline]
+    pub(super) fn until(gives_up: &'p dyn Fn() -> bool) -> Self {
+        // Far longer than a command takes, because each attempt begins at the end of the lock's queue.
+        Self { attempt: Duration::from_millis(100), gives_up }
+    }
+
+    /// Repeats `lock_within` until it gets the lock.
+    #[cold]
+    pub(super) fn wait<G>(&self, lock_within: impl Fn(Duration) -> Option<G>) -> Option<G> {
+        loop {
+            match lock_within(self.attempt) {
+                None if !(self.gives_up)() => {}
+                guard => return guard,
+            }
         }
     }
 }
@@ -63,16 +130,17 @@ pub(in crate::slots) struct HeldSlots<'a>(SmallVec<[Held<'a>; 1]>);
 
 impl<'a> HeldSlots<'a> {
     #[inline]
-    pub(super) fn lock_unless(slots: &'a Slots, ids: &[SlotId], gives_up: &dyn Fn() -> bool) -> Option<Self> {
-        match *ids {
-            [id] => Some(Self(SmallVec::from_buf([Held::lock_unless(slots, id, gives_up)?]))),
-            _ => Self::lock_several(slots, ids, gives_up),
-        }
+    pub(super) fn of(held: Held<'a>) -> Self {
+        Self(SmallVec::from_buf([held]))
     }
 
-    #[cold]
-    fn lock_several(slots: &'a Slots, ids: &[SlotId], gives_up: &dyn Fn() -> bool) -> Option<Self> {
-        ids.iter().map(|&id| Held::lock_unless(slots, id, gives_up)).collect::<Option<_>>().map(Self)
+    #[inline(never)]
+    pub(super) fn lock_unless(slots: &'a Slots, ids: &[SlotId], patience: &Patience<'_>) -> Option<Self> {
+        let mut held = SmallVec::with_capacity(ids.len());
+        for &id in ids {
+            held.push(Held::lock_unless(slots, id, patience)?);
+        }
+        Some(Self(held))
     }
 
     pub(super) fn push(&mut self, held: Held<'a>) {
@@ -149,6 +217,32 @@ mod tests {
         let drawn = std::collections::BTreeSet::from_iter((0..50).map(|_| data.slot_of_random_key(&mut rng)));
         assert_eq!(Vec::from_iter(drawn), [Some(ids[5000]), Some(ids[10_000])]);
         data.commit().unwrap();
+    }
+
+    #[test]
+    fn a_script_that_excludes_others_gets_a_slot_for_which_another_command_waits() {
+        let temp = tempfile::tempdir().unwrap();
+        let (store, mut scratch) = (open(temp.path()), Scratch::default());
+        let [first, wanted] = [1, 2].map(|number| SlotId::new(number).unwrap());
+        let mut script = store.lock_for_script(&[first], 1, &mut scratch);
+        assert!(store.slots().are_unlocked(&[wanted], false));
+        script.exclude_others();
+        assert!(!store.slots().are_unlocked(&[wanted], false));
+        let (waits, has_waited) = std::sync::mpsc::channel();
+        std::thread::scope(|scope| {
+            let store = &store;
+            let other = scope.spawn(move || {
+                let (gives_up, mut scratch) = (|| waits.send(()).is_err(), Scratch::default());
+                let data =
+                    store.slots().lock_unless(&[wanted], false, 1, store.log(), &mut scratch, &gives_up);
+                data.map(|data| data.key_count())
+            });
+            has_waited.recv().expect("the other command is kept out");
+            assert!(script.hold(wanted));
+            script.mutate_in(wanted, &Mutation::SetInteger { key: b"key".as_slice().into(), value: 1 });
+            script.commit().unwrap();
+            assert_eq!(other.join().unwrap(), Some(1));
+        });
     }
 
     #[test]

@@ -2,23 +2,27 @@
 
 /// The list of a command's locked slots.
 mod held;
+/// How a command gets its locks.
+mod locking;
 /// Whether the log's disk has space for a change.
 mod room;
 /// How a command changes its slots.
 mod changes;
 /// Changes of whole values.
 mod whole_values;
+/// The locks under which a replica applies a group of records.
+mod replicated;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use holdfast_ids::{DatabaseId, Lsn, SLOT_COUNT, SlotId};
-use parking_lot::{MappedMutexGuard, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::MappedMutexGuard;
 
 use super::all_slots::Slots;
 use super::copy::CopyNumber;
+use super::lanes::Lane;
 use super::lookups::Lookups;
 use super::notes;
 use super::observer::KeyEventListener;
@@ -32,7 +36,7 @@ use crate::keyspace::{ExpiredFields, Keyspace};
 use crate::log::{AckLevel, Log};
 use crate::types::ValueRef;
 pub use held::held_slots_walked;
-use held::{Held, HeldSlots, wait};
+use held::{Held, HeldSlots, MultiSlotLock};
 
 /// Number of slots for which a worker keeps the records' memory from one command to the next. Each may keep
 /// some ten kilobytes.
@@ -54,6 +58,7 @@ pub struct Scratch {
     safe_lsn: Lsn,
     /// Keys may be changed although the node is an import target.
     is_of_import: bool,
+    lane: Lane,
 }
 
 impl Scratch {
@@ -111,16 +116,6 @@ pub struct LockedSlots<'a> {
 // Up to this size the struct is moved without a call of `memcpy`.
 const _: () = assert!(size_of::<LockedSlots<'static>>() <= 128);
 
-/// Held by a command that locks several slots. Commands lock their slots in ascending order, so that two of
-/// them cannot block each other. A script locks slots in any order while it runs, so no other command may
-/// hold one slot and wait for another meanwhile.
-enum MultiSlotLock<'a> {
-    /// The command holds at most one slot.
-    None,
-    Shared(#[allow(dead_code, reason = "held")] RwLockReadGuard<'a, ()>),
-    Exclusive(#[allow(dead_code, reason = "held")] RwLockWriteGuard<'a, ()>),
-}
-
 /// How much a slot holds.
 #[derive(Clone, Copy, Debug)]
 pub struct SlotSize {
@@ -139,101 +134,6 @@ pub enum NotHeld {
     /// another shard: a command normally waits for that by being run again, but this one has already changed
     /// something.
     Busy,
-}
-
-impl Slots {
-    /// Whether [`Self::lock`], or [`Self::lock_for_script`], would get all these slots without waiting, as of
-    /// now.
-    pub fn are_unlocked(&self, ids: &[SlotId], for_script: bool) -> bool {
-        let is_multi_slot_lock_free = match for_script {
-            true => self.multi_slot_lock.try_write().is_some(),
-            false => ids.len() < 2 || self.multi_slot_lock.try_read().is_some(),
-        };
-        is_multi_slot_lock_free && ids.iter().all(|id| self.slots[id.index()].try_lock().is_some())
-    }
-
-    /// Locks the slots `ids` for one command that runs at wall-clock time `now_ms`. `ids` must be ascending,
-    /// without duplicates.
-    pub fn lock<'a>(
-        &'a self,
-        ids: &[SlotId],
-        now_ms: u64,
-        log: &'a Log,
-        scratch: &'a mut Scratch,
-    ) -> LockedSlots<'a> {
-        self.lock_unless(ids, false, now_ms, log, scratch, &|| false).expect("it never gives up")
-    }
-
-    /// As [`Self::lock`], or as [`Self::lock_for_script`] with `for_script`. While it waits for a lock, it
-    /// asks `gives_up` ten times a second. If that says yes, it returns `None` and holds nothing.
-    pub fn lock_unless<'a>(
-        &'a self,
-        ids: &[SlotId],
-        for_script: bool,
-        now_ms: u64,
-        log: &'a Log,
-        scratch: &'a mut Scratch,
-        gives_up: &dyn Fn() -> bool,
-    ) -> Option<LockedSlots<'a>> {
-        debug_assert!(
-            ids.is_sorted_by(|a, b| a < b),
-            "slots are locked in order, or two commands could block each other"
-        );
-        let multi_slot_lock = if for_script {
-            MultiSlotLock::Exclusive(wait(|time| self.multi_slot_lock.try_write_for(time), gives_up)?)
-        } else if ids.len() > 1 {
-            MultiSlotLock::Shared(wait(|time| self.multi_slot_lock.try_read_for(time), gives_up)?)
-        } else {
-            MultiSlotLock::None
-        };
-        scratch.make_room(ids.len());
-        let held = HeldSlots::lock_unless(self, ids, gives_up)?;
-        // Read under the locks, because [`Slots::close_to_commands`] waits for these locks.
-        let makes_commands_wait =
-            |held: &Held<'_>| held.slot.migration_phase.makes_commands_wait(ids.len() == 1);
-        let may_change = self.are_open_to_commands() && !held.iter().any(makes_commands_wait);
-        Some(LockedSlots {
-            slots: self,
-            log,
-            held,
-            scratch,
-            now_ms,
-            database: DatabaseId::ZERO,
-            visited_lsn: Cell::default(),
-            lookups: Cell::default(),
-            may_change,
-            refused: None,
-            may_refuse: false,
-            has_changes: false,
-            listener: None,
-            multi_slot_lock,
-        })
-    }
-
-    /// Locks a slot for the migration code, which may change the slot while it migrates.
-    pub(crate) fn lock_moving<'a>(
-        &'a self,
-        id: SlotId,
-        now_ms: u64,
-        log: &'a Log,
-        scratch: &'a mut Scratch,
-    ) -> LockedSlots<'a> {
-        let mut set = self.lock(&[id], now_ms, log, scratch);
-        set.allow_changes_while_moving();
-        set
-    }
-
-    /// As [`Self::lock`], for a script, which may lock more slots while it runs ([`LockedSlots::hold`]).
-    /// Meanwhile no other command holds more than one slot.
-    pub fn lock_for_script<'a>(
-        &'a self,
-        ids: &[SlotId],
-        now_ms: u64,
-        log: &'a Log,
-        scratch: &'a mut Scratch,
-    ) -> LockedSlots<'a> {
-        self.lock_unless(ids, true, now_ms, log, scratch, &|| false).expect("it never gives up")
-    }
 }
 
 impl<'a> LockedSlots<'a> {
@@ -428,7 +328,7 @@ impl LockedSlots<'_> {
     /// Number of the database's keys in all slots, including what this command has changed so far.
     pub fn key_count(&self) -> u64 {
         let added = self.added_keys().map_or(0, |added| added.count);
-        self.slots.counts_of(self.database).0.saturating_add_signed(added)
+        self.slots.with_settled_counts(|| self.slots.counts_of(self.database).0).saturating_add_signed(added)
     }
 
     /// The first slot from the number `from` on that may have keys in the database. The reply then shows that
@@ -475,66 +375,6 @@ impl LockedSlots<'_> {
             Some(position) => self.held[position].slot.digest(),
             None => self.visit_unheld(id, Slot::digest),
         }
-    }
-
-    /// Locks one more slot. Returns `false` when another command may be waiting for one that this command
-    /// holds; see [`Self::hold_if`].
-    pub fn hold(&mut self, id: SlotId) -> bool {
-        self.hold_if(id, || true).is_ok()
-    }
-
-    /// Locks one more slot, if this node serves it. `is_served` is called with the slot locked, so its answer
-    /// cannot change afterwards.
-    ///
-    /// # Errors
-    /// The reason why the slot was not locked. The command keeps its other slots.
-    pub fn hold_if(&mut self, id: SlotId, is_served: impl FnOnce() -> bool) -> Result<(), NotHeld> {
-        if self.holds(id) {
-            return Ok(());
-        }
-        if !self.held.is_empty() && !self.lock_multi_slot_lock() {
-            return Err(NotHeld::Busy);
-        }
-        let added = Held::lock(self.slots, id);
-        if !is_served() {
-            return Err(NotHeld::NotServed);
-        }
-        let makes_commands_wait = added.slot.migration_phase.makes_commands_wait(true);
-        if makes_commands_wait && self.has_changes {
-            return Err(NotHeld::Busy);
-        }
-        // A first slot is in order by itself. So a script with one undeclared slot allocates nothing.
-        if !self.held.is_empty() {
-            self.scratch.later_slots.insert(id, self.held.len());
-        }
-        self.held.push(added);
-        self.scratch.make_room(self.held.len());
-        if !self.may_hold_any() {
-            // This is the command's first slot. A call of [`Slots::close_to_commands`] before this lock did
-            // not wait for this command, so read the flag again.
-            self.may_change = self.slots.are_open_to_commands();
-        }
-        self.may_change &= !makes_commands_wait;
-        Ok(())
-    }
-
-    /// Whether the command may lock slots in any order: it has begun as a script
-    /// ([`Slots::lock_for_script`]), or has since locked an additional slot.
-    pub fn may_hold_any(&self) -> bool {
-        matches!(self.multi_slot_lock, MultiSlotLock::Exclusive(_))
-    }
-
-    /// Takes `multi_slot_lock` exclusively (see [`Self::may_hold_any`]) while the command holds slots. Gives
-    /// up after a short timeout, because the command that has the lock may be waiting for one of these slots.
-    fn lock_multi_slot_lock(&mut self) -> bool {
-        const TIMEOUT: Duration = Duration::from_millis(100);
-        if !self.may_hold_any() {
-            // The command's own shared lock would block this.
-            self.multi_slot_lock = MultiSlotLock::None;
-            let Some(lock) = self.slots.multi_slot_lock.try_write_for(TIMEOUT) else { return false };
-            self.multi_slot_lock = MultiSlotLock::Exclusive(lock);
-        }
-        true
     }
 
     /// The LSN for which a reply that shows the held slots has to wait, when the command has changed nothing.

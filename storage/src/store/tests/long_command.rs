@@ -99,7 +99,7 @@ fn forget_watermarks(segment: &Path) {
 }
 
 #[test]
-fn a_replica_shows_a_commands_changes_in_a_slot_all_or_nothing() {
+fn a_replica_applies_no_part_of_a_group_while_a_reader_has_one_of_its_slots_or_excludes_others() {
     let temp = tempfile::tempdir().unwrap();
     let store = open(temp.path());
     copy_three_times(&store);
@@ -108,12 +108,21 @@ fn a_replica_shows_a_commands_changes_in_a_slot_all_or_nothing() {
         at = store.log().read_records(at, RECORD_SIZE, &mut bytes).unwrap();
     }
     let slots = Slots::default();
-    let (mut at, mut locked) = (0, 0);
-    while at < bytes.len() {
-        at += slots.apply_command(&bytes[at..], Lsn(at as u64), Duration::MAX).unwrap().unwrap();
-        locked += 1;
+    let apply = |at: usize| slots.apply_group(&bytes[at..], Lsn(at as u64), Duration::ZERO).unwrap();
+    let mut scratch = Scratch::default();
+    let mut apply_while_others_are_excluded = |at| {
+        let mut reader = slots.lock(&[], 1, store.log(), &mut scratch);
+        reader.exclude_others();
+        apply(at)
+    };
+    assert_eq!(apply_while_others_are_excluded(0), None);
+    let at = apply(0).expect("the set is applied");
+    assert_eq!(apply_while_others_are_excluded(at), None);
+    for key in ["{to}", "other"] {
+        assert_eq!(slots.with(SlotId::from_key(key.as_bytes()), |_| apply(at)), None, "{key}");
+        assert_eq!(slots.key_count(), 1, "{key}");
     }
-    assert_eq!(locked, 3, "a set, then a transaction in two slots");
+    assert_eq!(apply(at), Some(bytes.len() - at));
     let digest = |slots: &Slots, id| slots.with(id, |slot| slot.digest());
     assert!(SlotId::all().all(|id| digest(&slots, id) == store.slot_digest(id)));
 }

@@ -1,0 +1,67 @@
+//! Applies a master's records on a replica. It takes the locks that the master's command had, so readers see
+//! a group of records all at once.
+
+use std::time::Duration;
+
+use holdfast_ids::{Lsn, SlotId};
+use smallvec::SmallVec;
+
+use super::held::{Held, HeldSlots, Patience};
+use crate::log::format::view_checked_record;
+use crate::log::{MORE_FOLLOWS, RecordKind, RecordView};
+use crate::slots::lanes::Lane;
+use crate::slots::{ReplayError, Slots};
+
+/// The records of the group with which `bytes` begin, at `lsn`.
+fn group_at(bytes: &[u8], lsn: Lsn) -> impl Iterator<Item = RecordView<'_>> {
+    let mut next = Some((bytes, lsn));
+    std::iter::from_fn(move || {
+        let (bytes, lsn) = next.take()?;
+        let record = view_checked_record(bytes, lsn);
+        let rest = &bytes[record.bytes.len()..];
+        next = (record.header.flags & MORE_FOLLOWS != 0 && !rest.is_empty()).then(|| (rest, record.end()));
+        Some(record)
+    })
+}
+
+impl Slots {
+    /// Applies the first group of `records`, which begin at `lsn` and must have been verified. Returns the
+    /// number of bytes applied; `None` when a command keeps a lock for longer than `timeout`. Nothing is
+    /// applied then.
+    ///
+    /// # Errors
+    /// As [`Self::apply_record`].
+    pub(crate) fn apply_group(
+        &self,
+        records: &[u8],
+        lsn: Lsn,
+        timeout: Duration,
+    ) -> Result<Option<usize>, ReplayError> {
+        let patience = Patience { attempt: timeout, gives_up: &|| true };
+        let (mut ids, mut length) = (SmallVec::<[SlotId; 16]>::new(), 0);
+        for record in group_at(records, lsn) {
+            length += record.bytes.len();
+            ids.extend((record.header.kind == RecordKind::Mutations).then_some(record.header.slot));
+        }
+        ids.sort_unstable();
+        ids.dedup();
+        let locked = match ids[..] {
+            [] => return Ok(Some(length)),
+            [id] => Held::lock_in_lane(self, id, Lane::REPLICATION, &patience)
+                .map(|(held, lane)| (lane, HeldSlots::of(held))),
+            _ => (self.multi_slot_lock.try_read_for(timeout))
+                .and_then(|shared| Some((shared, HeldSlots::lock_unless(self, &ids, &patience)?))),
+        };
+        let Some((_shared, mut held)) = locked else { return Ok(None) };
+        let mut mutations = group_at(records, lsn).filter(|it| it.header.kind == RecordKind::Mutations);
+        let applied = mutations.try_for_each(|record| {
+            let position = held.search(held.len(), record.header.slot).expect("the group's slots are held");
+            held[position].slot.apply_record(&record, self.observer()).map(drop)
+        });
+        let together = self.totals.change_together(held.len());
+        held.iter_mut().for_each(|held| self.update_totals(held.id, &mut held.slot));
+        drop(together);
+        self.observer().inspect(|observer| observer.changes_reported());
+        applied.map(|()| Some(length))
+    }
+}
