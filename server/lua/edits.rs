@@ -30,7 +30,11 @@ const fn edit(file: &'static str, anchor: &'static str, change: Change) -> Edit 
 /// All edits, grouped by purpose.
 #[rustfmt::skip]
 pub const EDITS: &[Edit] = &[
+    edit("lua.h", "#include \"luaconf.h\"", After(CALLBACKS)),
     edit("lauxlib.h", "#include \"lua.h\"", After(FOR_LIBRARIES)),
+
+    // Redis does not limit Lua's memory.
+    edit("lmem.c", "luaD_throw(L, LUA_ERRMEM);", Replace("{ holdfast_note_own_limit(); luaD_throw(L, LUA_ERRMEM); }")),
 
     // Clamp arguments to the range of `int`. Stock Lua keeps the low 32 bits, which makes 2^31 negative.
     // Every library function that takes an `int` uses these two macros.
@@ -47,15 +51,22 @@ pub const EDITS: &[Edit] = &[
     // `string.rep` refuses a result that is too large up front, and does not repeat an empty string.
     edit("lstrlib.c", "while (n-- > 0)", Before(r#"
         if (l == 0 || n < 0) n = 0;
-        if ((double)l * n > 5e8) return luaL_error(L, "resulting string too large");
+        if ((double)l * n > 5e8) return holdfast_refuse(L, "resulting string too large");
         holdfast_count_steps(L, l * n);"#)),
 
     // A sparse table with 30 elements can have the length 2^29, and `table.insert` and `table.remove` then
     // shift that many elements, so their loops count steps. Inserting at an index far below 1 would be as
     // slow, and is refused.
-    edit("ltablib.c", "if (pos > e)", Before(r#"luaL_argcheck(L, pos >= -1000000, 2, "position out of bounds");"#)),
+    edit("ltablib.c", "if (pos > e)", Before(r#"
+        if (pos < -1000000) holdfast_refuse(L, "bad argument #2 to 'insert' (position out of bounds)");"#)),
     edit("ltablib.c", "i > pos; i--) {", After("holdfast_count_steps(L, 1);")),
     edit("ltablib.c", "pos<e; pos++) {", After("holdfast_count_steps(L, 1);")),
+
+    // One comparison of two long texts can take seconds. In a table whose keys collide, so can a few hundred
+    // steps from one key to the next.
+    edit("ltablib.c", "lua_lessthan(L, a, b)", Replace(
+        "(holdfast_count_steps(L, 1 + (lua_type(L, a) == LUA_TSTRING ? lua_objlen(L, a) : 0)), lua_lessthan(L, a, b))")),
+    edit("ltablib.c", "if (lua_type(L, -1) == LUA_TNUMBER)", Before("holdfast_count_steps(L, 64);")),
 
     // There are patterns for which a search takes years. Each loop of the matcher counts its steps.
     edit("lstrlib.c", "  init:", After("holdfast_count_steps(ms->L, 1);")),
@@ -118,15 +129,69 @@ pub const EDITS: &[Edit] = &[
             clock_gettime(CLOCK_THREAD_CPUTIME_ID, &now);
             double seconds = now.tv_sec + now.tv_nsec / 1e9;
             if (ls->deadline_seconds == 0) ls->deadline_seconds = seconds + 1;
-            if (seconds > ls->deadline_seconds)
+            if (seconds > ls->deadline_seconds) {
+                holdfast_note_own_limit();
                 luaX_lexerror(ls, "the text takes more than a second to compile", 0);
+            }
         }"#)),
 
-    // Hash all characters of a string, not only 31 of them. Otherwise thousands of long strings collide, such
-    // as JSON texts that differ in one number, and each new one is compared with all others: a script that
-    // read 100,000 of them did not end within half a minute.
-    edit("lstring.c", "(l>>5)+1", Replace("1")),
+    // Lua compares each new string with all that have its hash, and anybody can choose strings that collide.
+    // So strings are found by a secret hash. Tables need a fixed one, because it decides the order of
+    // `pairs`. That one is computed when a string is first used as a key.
+    edit("lobject.h", "lu_byte reserved;", After("lu_byte has_table_hash; unsigned int table_hash;")),
+    edit("lstring.c", "ts->tsv.reserved = 0;", After("ts->tsv.has_table_hash = 0;")),
+    edit("lstring.c", "cast(unsigned int, l)", Replace("holdfast_secret_hash(str, l)")),
+    edit("lstring.c", "(l>>5)+1", Replace("l + 1")),
+    edit("ltable.c", "#define hashpow2(t,n)", Before(TABLE_HASH)),
+    edit("ltable.c", "(str)->tsv.hash", Replace("holdfast_table_hash(str)")),
+
+    // A table that grows inserts all its keys again, which cannot be interrupted. Keys can be chosen so that
+    // they collide only at the new size, and that would take hours.
+    edit("ltable.c", "static void resize (", Before(CHECK_COLLISIONS)),
+    edit("ltable.c", "Node *nold = t->node;", Before("if (nhsize > 1 << 15) holdfast_check_collisions(L, t, nhsize);")),
 ];
+
+/// The functions of `src/callbacks.rs`.
+const CALLBACKS: &str = "
+unsigned int holdfast_secret_hash(const char *bytes, size_t length);
+void holdfast_note_own_limit(void);
+";
+
+/// Lua's hash function, over all bytes and not only 31 of them. Otherwise thousands of long keys collide,
+/// such as JSON texts that differ in one number.
+const TABLE_HASH: &str = "
+static __attribute__((noinline)) unsigned int holdfast_set_table_hash(TString *text) {
+    const unsigned char *first = (const unsigned char *)getstr(text), *byte = first + text->tsv.len;
+    unsigned int hash = text->tsv.len;
+    while (byte > first) hash ^= (hash << 5) + (hash >> 2) + *--byte;
+    text->tsv.has_table_hash = 1;
+    return text->tsv.table_hash = hash;
+}
+
+static inline unsigned int holdfast_table_hash(TString *text) {
+    return text->tsv.has_table_hash ? text->tsv.table_hash : holdfast_set_table_hash(text);
+}
+";
+
+/// Raises an error, before the table is changed, if a resize for `keys` keys could take more than 2^30 steps.
+const CHECK_COLLISIONS: &str = r#"
+static void holdfast_check_collisions(lua_State *L, const Table *table, int keys) {
+    Table resized = *table;
+    resized.lsizenode = ceillog2(keys);
+    unsigned int *chains = luaM_newvector(L, sizenode(&resized), unsigned int), longest = 0;
+    memset(chains, 0, sizenode(&resized) * sizeof *chains);
+    for (Node *node = table->node; node < table->node + sizenode(table); node++) {
+        if (ttisnil(gval(node))) continue;
+        unsigned int length = ++chains[mainposition(&resized, key2tval(node)) - resized.node];
+        if (length > longest) longest = length;
+    }
+    luaM_freearray(L, chains, sizenode(&resized), unsigned int);
+    if ((double)longest * keys > 1 << 30) {
+        holdfast_note_own_limit();
+        luaG_runerror(L, "too many keys of a table have the same hash, a limit of holdfast");
+    }
+}
+"#;
 
 /// The functions that the edits of Lua's libraries call.
 const FOR_LIBRARIES: &str = r#"
@@ -145,6 +210,9 @@ static inline int holdfast_nearest_int(lua_Number number) {
 #define holdfast_optional_int(L, index, usual) holdfast_nearest_int(luaL_optnumber(L, index, usual))
 
 LUALIB_API int (luaL_error) (lua_State *, const char *, ...);
+
+/* Raises an error that Redis would not raise. */
+#define holdfast_refuse(L, text) (holdfast_note_own_limit(), luaL_error(L, text))
 
 /* Not inlined, so that the loops of the matcher stay small. */
 static __attribute__((noinline, unused)) void holdfast_check_end(lua_State *L) {
@@ -166,7 +234,7 @@ static inline void holdfast_count_steps(lua_State *L, size_t steps) {
 }
 
 static inline void holdfast_check_pattern(lua_State *L, const char *pattern) {
-    if (strnlen(pattern, 2001) > 2000) luaL_error(L, "malformed pattern (too complex)");
+    if (strnlen(pattern, 2001) > 2000) holdfast_refuse(L, "malformed pattern (too complex)");
 }
 
 static inline int holdfast_resume(lua_State *L, lua_State *coroutine, int arguments) {

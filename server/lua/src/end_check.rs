@@ -9,6 +9,9 @@ use mlua::Error;
 
 use crate::scripts::RunningScript;
 
+/// Number of values after which a function that converts them checks whether the script must end.
+pub const STEPS_PER_CHECK: usize = 1024;
+
 thread_local! {
     static RUNNING: RefCell<Option<Arc<RunningScript>>> = const { RefCell::new(None) };
 }

@@ -1,5 +1,7 @@
 //! Converts errors from Lua or Rust for the script that catches them, or for its client.
 
+use std::cell::Cell;
+
 use holdfast_protocol::command_table::errors::CommandError;
 use mlua::{Error, Lua, Table, Value};
 
@@ -13,19 +15,19 @@ pub const FUNCTION: &str = "@user_function";
 /// Text that a Lua library includes in its error when it refuses input that Redis would have accepted.
 pub const OWN_LIMIT: &str = "a limit of holdfast";
 
-/// Whether an error in a script comes from a limit of Lua that Redis does not have. Lua's errors are only
-/// texts, and some of these are raised by its C code (`server/lua/edits.rs`).
-pub fn is_own_limit(error: &str) -> bool {
-    const LIMITS: [&str; 7] = [
-        OWN_LIMIT,
-        "not enough memory",
-        "more than 512 MB",
-        "resulting string too large",
-        "malformed pattern (too complex)",
-        "(position out of bounds)",
-        "more than a second to compile",
-    ];
-    LIMITS.iter().any(|limit| error.contains(limit))
+thread_local! {
+    static HAS_MET_OWN_LIMIT: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Notes that the error which this thread's script gets next comes from a limit that Redis does not have. Its
+/// text cannot tell that, because a script may quote anything that its users have typed.
+pub fn note_own_limit() {
+    HAS_MET_OWN_LIMIT.set(true);
+}
+
+/// Whether [`note_own_limit`] was called on this thread since the last call of this function.
+pub fn take_own_limit() -> bool {
+    HAS_MET_OWN_LIMIT.take()
 }
 
 /// Checks whether a script may continue after catching `error`. A script that has written is aborted if it
@@ -34,12 +36,12 @@ pub fn is_own_limit(error: &str) -> bool {
 /// # Errors
 /// As [`end_check::check`].
 pub fn check_caught(error: &Value) -> mlua::Result<()> {
-    let text = match error {
-        Value::String(text) => Some(text.to_string_lossy()),
-        Value::Error(error) => Some(message(error)),
-        _ => None,
-    };
-    if let Some(text) = text.filter(|text| is_own_limit(text)) {
+    if take_own_limit() {
+        let text = match error {
+            Value::String(text) => text.to_string_lossy(),
+            Value::Error(error) => message(error),
+            _ => OWN_LIMIT.to_owned(),
+        };
         end_check::abort_if_written(format!("ERR {}", text.trim_start_matches("ERR ")));
     }
     end_check::check()

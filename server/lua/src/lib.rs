@@ -20,9 +20,11 @@ pub mod numbers;
 pub mod end_check;
 /// The errors that a script and its client get.
 pub mod errors;
+/// The functions that our edits of Lua call.
+mod callbacks;
 /// Ends scripts whose single steps take long.
 pub mod interrupt;
-/// Strings on Lua's stack.
+/// Strings and errors on Lua's stack.
 pub mod lua_stack;
 /// Coroutines, which can be interrupted.
 pub mod coroutines;

@@ -1,4 +1,4 @@
-//! Strings on the stack of Lua's C interface.
+//! Strings and errors on the stack of Lua's C interface.
 
 #![expect(unsafe_code, reason = "the safe way takes much longer; `lua_calls.rs` has figures")]
 
@@ -25,5 +25,27 @@ pub unsafe fn string_at<'s>(state: *mut lua_State, index: c_int) -> &'s [u8] {
     unsafe {
         let bytes = ffi::lua_tolstring(state, index, &raw mut length);
         std::slice::from_raw_parts(bytes.cast::<u8>(), length)
+    }
+}
+
+/// Raises an error if the script must end.
+///
+/// # Safety
+/// `state` is the running one. The error skips the caller's destructors.
+#[cold]
+pub unsafe fn raise_if_ended(state: *mut lua_State) {
+    // Lua is called only to raise the error. A call can collect garbage, which would remove entries from a
+    // weak table between two walks through it.
+    if crate::end_check::check().is_ok() {
+        return;
+    }
+    // SAFETY: room for one value is made first, and the stack is left as it was.
+    unsafe {
+        ffi::luaL_checkstack(state, 1, c"the script must end".as_ptr());
+        push_string(state, crate::CHECK_END.as_bytes());
+        match ffi::lua_rawget(state, ffi::LUA_REGISTRYINDEX) {
+            ffi::LUA_TFUNCTION => ffi::lua_call(state, 0, 0),
+            _ => ffi::lua_pop(state, 1),
+        }
     }
 }

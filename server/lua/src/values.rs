@@ -5,6 +5,8 @@ use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::{Protocol, ReplyWriter};
 use mlua::{Table, Value};
 
+use crate::end_check::STEPS_PER_CHECK;
+use crate::errors::note_own_limit;
 use crate::scripts::RunningScript;
 
 /// Deepest nesting of tables in a reply.
@@ -19,6 +21,14 @@ struct Limits<'r> {
     /// The position in the output beyond which the reply is too long: [`BYTES_MAX`] after its start.
     end: usize,
     running: &'r RunningScript,
+}
+
+impl Limits<'_> {
+    /// Checks now and then whether the script must end. `written` counts a table's entries from 0.
+    fn check_end(self, written: usize) -> Result<(), Failure> {
+        let why = written.is_multiple_of(STEPS_PER_CHECK).then(|| self.running.must_end());
+        why.flatten().map_or(Ok(()), |why| Err(Failure::MustEnd(why)))
+    }
 }
 
 /// Writes the value that a script returned. `protocol` is what the script chose with `redis.setresp`.
@@ -41,7 +51,10 @@ pub fn reply(
     let end = reply.position() + BYTES_MAX;
     write(value, Limits { protocol, end, running }, reply, 0).map_err(|error| match error {
         Failure::MustEnd(why) => CommandError::Text(why.into()),
-        Failure::TooLong => CommandError::Text("ERR the script's reply takes more than 512 MB".into()),
+        Failure::TooLong => {
+            note_own_limit();
+            CommandError::Text("ERR the script's reply takes more than 512 MB".into())
+        }
         Failure::TooDeep => CommandError::Text("ERR reached lua stack limit".into()),
         Failure::Lua(error) => CommandError::Text(format!("ERR {error}").into()),
     })
@@ -95,9 +108,7 @@ fn write_table(
     reply: &mut ReplyWriter<'_>,
     depth: usize,
 ) -> Result<(), Failure> {
-    if let Some(why) = limits.running.must_end() {
-        return Err(Failure::MustEnd(why));
-    }
+    limits.check_end(0)?;
     if let Value::String(text) = table.raw_get("err")? {
         reply.error(&one_line(&text.as_bytes()));
         return Ok(());
@@ -137,6 +148,7 @@ fn write_table(
             write(&key, limits, reply, depth + 1)?;
             write(&value, limits, reply, depth + 1)?;
             pairs += 1;
+            limits.check_end(pairs)?;
         }
         reply.end_map(start, pairs);
         return Ok(());
@@ -147,6 +159,7 @@ fn write_table(
         for pair in set.pairs::<Value, Value>() {
             write(&pair?.0, limits, reply, depth + 1)?;
             length += 1;
+            limits.check_end(length)?;
         }
         reply.end_set(start, length);
         return Ok(());
@@ -160,6 +173,7 @@ fn write_table(
         }
         write(&element, limits, reply, depth + 1)?;
         length += 1;
+        limits.check_end(length)?;
     }
     reply.end_array(start, length);
     Ok(())

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use holdfast_commands::context::{CommandResult, DataContext};
-use holdfast_lua::errors::is_own_limit;
+use holdfast_lua::errors::take_own_limit;
 use holdfast_lua::function_libraries::ScriptFlags;
 use holdfast_lua::scripts::{CodeKind, TimeLimit};
 use holdfast_protocol::command_table::errors::CommandError;
@@ -47,6 +47,8 @@ pub fn run_limited(
         // For compatibility, a script without flags may use several slots.
         use_several_slots: flags.is_none_or(|flags| flags.allow_cross_slot_keys),
     };
+    // Other work with Lua on this thread may have met a limit.
+    take_own_limit();
     let result = work(RedisCalls::new(node, session, context, &config, &running, may));
     // A SELECT, a READONLY or a READWRITE in the script ends with the script.
     session.set_readonly(readonly);
@@ -64,7 +66,7 @@ pub fn run_limited(
             let text = error.filter(|error| error.starts_with(why)).unwrap_or_else(|| why.to_owned());
             return Err(CommandError::Aborted(text.into()));
         }
-        (None, Some(error)) if is_own_limit(&error) => return Err(CommandError::Aborted(error.into())),
+        (None, Some(error)) if take_own_limit() => return Err(CommandError::Aborted(error.into())),
         (None, _) => {}
     }
     if result.is_ok() {

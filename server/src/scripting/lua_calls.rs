@@ -23,7 +23,8 @@ use std::ffi::c_int;
 use std::ops::Range;
 use std::ptr;
 
-use holdfast_lua::lua_stack::{push_string, string_at};
+use holdfast_lua::end_check::STEPS_PER_CHECK;
+use holdfast_lua::lua_stack::{push_string, raise_if_ended, string_at};
 use holdfast_lua::{interrupt, numbers, values};
 use mlua::ffi::{self, lua_State};
 use mlua::{Function, Lua, Table, Value};
@@ -273,9 +274,7 @@ fn call_with_args(state: *mut lua_State, calls: &mut RedisCalls<'_, '_, '_>) -> 
             }
             if bytes > ARGUMENT_BYTES_MAX {
                 let text = "ERR the arguments of a script's command take more than 512 MB";
-                if calls.running.has_written() {
-                    calls.running.abort(text.to_owned());
-                }
+                calls.abort_if_changed(text);
                 return calls.refuse(text);
             }
         }
@@ -331,6 +330,11 @@ unsafe fn push_reply(state: *mut lua_State, reply: &mut EncodedReply<'_>) {
     let number = || holdfast_storage::number::parse_i64(line).unwrap_or(-1);
     // SAFETY: room on the stack is made first, and only slices and numbers are alive here.
     unsafe {
+        let check_end = |index: i64| {
+            if (index as usize).is_multiple_of(STEPS_PER_CHECK) {
+                raise_if_ended(state);
+            }
+        };
         ffi::luaL_checkstack(state, 8, c"the reply is nested too deeply".as_ptr());
         match kind {
             b'+' => push_field(state, b"ok", |state| push_string(state, line)),
@@ -368,7 +372,9 @@ unsafe fn push_reply(state: *mut lua_State, reply: &mut EncodedReply<'_>) {
                 // Do not preallocate, to match Redis: the order in which `pairs` returns the entries depends
                 // on how the table has grown.
                 ffi::lua_createtable(state, 0, 0);
-                for _ in 0..number() {
+                for index in 1..=number() {
+                    // With keys that collide, this loop is quadratic.
+                    check_end(index);
                     push_reply(state, reply);
                     match kind {
                         b'%' => push_reply(state, reply),
@@ -380,6 +386,7 @@ unsafe fn push_reply(state: *mut lua_State, reply: &mut EncodedReply<'_>) {
             _ => {
                 ffi::lua_createtable(state, number() as c_int, 0);
                 for index in 1..=number() {
+                    check_end(index);
                     push_reply(state, reply);
                     ffi::lua_rawseti(state, -2, index);
                 }

@@ -54,7 +54,7 @@ function tables.concat(list, ...)
     return concat(list, ...)
 end
 
--- These call a function, or compare texts, as often as the list is long. A script is interrupted only while Lua's own code runs, so there
+-- These call a function as often as the list is long. A script is interrupted only while Lua's own code runs, so there
 -- has to be some in each of these steps, in case it takes long.
 local function interruptible(run)
     return host.is_in_c(run) and function(...)
@@ -67,19 +67,8 @@ for _, name in pairs({ "foreach", "foreachi" }) do
         return run(list, interruptible(work))
     end
 end
-local function is_less(one, other)
-    return one < other
-end
 local sort = tables.sort
 function tables.sort(list, order)
-    local length = type(list) == "table" and #list or 0
-    if length > 1e4 then
-        host.check_end()
-    end
-    -- Numbers are compared fast. But there are orders of 100,000 numbers for which sorting takes a minute.
-    if order == nil and (length > 1e4 or length > 50 and type(rawget(list, 1)) == "string") then
-        order = is_less
-    end
     return sort(list, interruptible(order))
 end
 
@@ -121,7 +110,11 @@ function base.loadstring(text, name)
     if type(text) ~= "string" or sub(text, 1, 1) == "\27" then
         return nil, "only the text of a chunk can be loaded"
     end
-    return loadstring(text, name)
+    local chunk, problem = loadstring(text, name)
+    if chunk then
+        return chunk
+    end
+    return nil, host.error_for_script(problem)
 end
 function base.load(reader, name)
     local pieces = {}

@@ -115,8 +115,8 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         if error == CommandError::SlotClosed {
             return self.refuse(&text);
         }
-        if error.aborts_group() && (self.follows_changes || running.has_written()) {
-            running.abort(text.clone());
+        if error.aborts_group() {
+            self.abort_if_changed(&text);
         }
         stats.count_error(&text);
         if let Some(id) = args.first().and_then(|name| CommandId::lookup(name)) {
@@ -128,6 +128,14 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         false
     }
 
+    /// Ends the script at a limit that Redis does not have, if it or its transaction has changed something.
+    /// Otherwise the script gets an ordinary error.
+    pub fn abort_if_changed(&self, why: &str) {
+        if self.follows_changes || self.running.has_written() {
+            self.running.abort(why.to_owned());
+        }
+    }
+
     /// `redis.acl_check_cmd`: whether the client's user may run the command.
     ///
     /// # Errors
@@ -135,7 +143,9 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
     pub fn is_allowed(&self, args: Arguments<'_>) -> Result<bool, &'static str> {
         // Limit the size of the arguments, because the ACL check cannot be interrupted.
         if args.iter().map(|word| word.len()).sum::<usize>() > WRITTEN_BYTES_MAX {
-            return Err("ERR the arguments of a script's command take more than 512 MB");
+            let text = "ERR the arguments of a script's command take more than 512 MB";
+            self.abort_if_changed(text);
+            return Err(text);
         }
         let name = args.first().ok_or("ERR Please specify at least one argument for this redis lib call")?;
         let id = CommandId::lookup(name).ok_or("ERR Invalid command passed to redis.acl_check_cmd()")?;
@@ -263,7 +273,9 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             return Err(CommandError::Loading);
         }
         if self.node.is_sharded() {
-            if handler.locks_all_in_transaction() && !visits_no_slot(spec, args) {
+            let looks_at_all =
+                handler.locks_all_in_transaction() || matches!(handler, Handler::SlotBySlot(_));
+            if looks_at_all && !visits_no_slot(spec, args) {
                 let text = "ERR This command looks at all slots, which a script in a cluster cannot";
                 return Err(CommandError::OwnLimit(text.into()));
             }

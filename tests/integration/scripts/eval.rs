@@ -229,6 +229,7 @@ fn no_script_stops_the_node() {
          for i = 1, 1e5 do all[i] = t end cmsgpack.pack(all)",
         "local s = string.rep('a', 5e7) local other = s .. 'b' while true do local x = s < other end",
         "local s = string.rep('a', 5e7) local t = {} for i = 1, 1e5 do t[i] = s end table.sort(t)",
+        "local s = string.rep('\\0', 5e7) local t = {} for i = 1, 50 do t[i] = s end table.sort(t)",
         "local s = string.rep('0', 5e7) local t = {} for i = 1, 1e5 do t[i] = s end table.sort(t, string.byte)",
         "local s = string.rep('0', 5e7) local t = {} for i = 1, 1e5 do t[i] = s end table.foreachi(t, string.byte)",
         "local t = {} for i = 1, 1e6 do t[i] = 1 end return string.gsub(('a'):rep(1e6), '.', setmetatable(t, {__index = table.maxn}))",
@@ -382,4 +383,39 @@ fn a_script_in_a_cluster_accesses_keys_of_its_node_and_its_changes_survive_a_fai
     assert_eq!(client.call(&["EVAL", count, "1", &format!("{key}2")]).integer(), 2);
     assert_eq!(client.call(&["GET", &near]).text(), "x");
     assert!(client.call(&["EVALSHA", &"0".repeat(40), "1", &key]).is_error_code("NOSCRIPT"));
+}
+
+/// 2^`pairs` strings to which Lua's tables give the same hash. That hash takes the bytes from last to first.
+/// So wherever two pairs of bytes lead to the same state, a string may have either.
+fn colliding_strings(pairs: u32) -> Vec<Vec<u8>> {
+    let step = |hash: u32, byte: u8| hash ^ (hash << 5).wrapping_add(hash >> 2).wrapping_add(byte.into());
+    let (mut hash, mut strings) = (2 * pairs, vec![Vec::new()]);
+    for _ in 0..pairs {
+        let mut seen = std::collections::HashMap::new();
+        let same = (0..=u16::MAX).map(u16::to_le_bytes).find_map(|pair| {
+            let next = step(step(hash, pair[1]), pair[0]);
+            Some((next, [seen.insert(next, pair)?, pair]))
+        });
+        let (next, both) = same.expect("two pairs collide");
+        hash = next;
+        strings = strings.iter().flat_map(|end| both.map(|pair| [&pair[..], end].concat())).collect();
+    }
+    strings
+}
+
+#[test]
+fn members_that_were_chosen_to_collide_are_read_by_a_script_or_end_only_the_script() {
+    let node = Node::temporary(SUITE.binary, &["--busy-reply-threshold", "1000"]);
+    let (mut client, members) = (node.client(), colliding_strings(18));
+    client.call(&[&[b"SADD".to_vec(), b"tags".to_vec()], &members[..]].concat());
+    let mut eval = |script: &str| client.call(&["EVAL", &format!("{script} return redis.call('ping')"), "0"]);
+    assert!(eval("redis.call('smembers', 'tags')").is_pong());
+    // As keys of a table they do collide. To the end, each of these would take minutes.
+    for script in [
+        "redis.setresp(3) redis.call('smembers', 'tags')",
+        "cmsgpack.unpack(struct.pack('>BI4', 0xdf, 2^17) .. cmsgpack.pack(redis.call('smembers', 'tags')):sub(6))",
+    ] {
+        let reply = eval(script).to_string();
+        assert!(reply.contains("busy-reply-threshold"), "{script}: {reply}");
+    }
 }

@@ -17,14 +17,14 @@ use std::rc::Rc;
 use mlua::ffi::{self, lua_State};
 use mlua::{LightUserData, Lua};
 
-use crate::lua_stack::{push_string, string_at};
-use crate::{end_check, interrupt};
+use crate::end_check::STEPS_PER_CHECK;
+use crate::errors::{OWN_LIMIT, note_own_limit};
+use crate::interrupt;
+use crate::lua_stack::{push_string, raise_if_ended, string_at};
 
 /// Largest output that a library produces from one value, in bytes. The text for a table that contains itself
 /// several times would never end.
 pub const BYTES_MAX: usize = 512 << 20;
-/// Number of values after which a function checks whether the script must end.
-const STEPS_PER_CHECK: u32 = 1024;
 
 thread_local! {
     static BUFFER: UnsafeCell<Vec<u8>> = const { UnsafeCell::new(Vec::new()) };
@@ -39,6 +39,12 @@ pub type Outcome<T = ()> = Result<T, Failure>;
 /// Fails with this text.
 pub fn fail<T>(text: impl Into<String>) -> Outcome<T> {
     Err(Failure(text.into()))
+}
+
+/// Fails at a limit that Redis does not have.
+pub fn fail_at_own_limit<T>(text: &str) -> Outcome<T> {
+    note_own_limit();
+    fail(format!("{text}, {OWN_LIMIT}"))
 }
 
 /// A value that stays on Lua's stack during `'s`.
@@ -86,7 +92,7 @@ pub struct Call<'c> {
     state: *mut lua_State,
     arguments: c_int,
     pushed: c_int,
-    steps: Cell<u32>,
+    steps: Cell<usize>,
     lifetime: PhantomData<&'c ()>,
 }
 
@@ -233,20 +239,8 @@ impl<'c> Call<'c> {
 
     #[cold]
     fn check_end(&self) {
-        // Lua is called only to raise the error. A call can collect garbage, which would remove entries from
-        // a weak table between two walks through it.
-        if end_check::check().is_ok() {
-            return;
-        }
-        self.make_room(1);
-        // SAFETY: there is room for one value, and the stack is left as it was.
-        unsafe {
-            push_string(self.state, crate::CHECK_END.as_bytes());
-            match ffi::lua_rawget(self.state, ffi::LUA_REGISTRYINDEX) {
-                ffi::LUA_TFUNCTION => ffi::lua_call(self.state, 0, 0),
-                _ => ffi::lua_pop(self.state, 1),
-            }
-        }
+        // SAFETY: the state is the running one, and a library function owns nothing that needs dropping.
+        unsafe { raise_if_ended(self.state) }
     }
 
     /// Calls `visit` with each key of a table and its value, until it breaks.

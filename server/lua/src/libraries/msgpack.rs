@@ -4,8 +4,7 @@ use std::ops::ControlFlow;
 
 use mlua::Lua;
 
-use super::call::{BYTES_MAX, Call, Failure, Outcome, Table, Value, add_function, fail};
-use crate::errors::OWN_LIMIT;
+use super::call::{BYTES_MAX, Call, Failure, Outcome, Table, Value, add_function, fail, fail_at_own_limit};
 
 /// Deepest nesting of tables. Tables nested deeper are packed as nil.
 const DEPTH_MAX: usize = 16;
@@ -82,7 +81,7 @@ fn length(count: usize, short: (u8, usize), forms: [u8; 3], out: &mut Vec<u8>) {
 
 fn pack(call: &Call<'_>, value: Value<'_>, out: &mut Vec<u8>, depth: usize) -> Outcome {
     if out.len() > BYTES_MAX {
-        return fail("more than 512 MB cannot be packed");
+        return fail_at_own_limit("more than 512 MB cannot be packed");
     }
     match value {
         Value::Boolean(truth) => out.push(0xc2 + u8::from(truth)),
@@ -179,7 +178,7 @@ impl<'b> Reader<'b> {
 
     fn push_value(&mut self, call: &mut Call<'_>, depth: usize) -> Outcome {
         if depth > 128 {
-            return fail(format!("the input is nested more than 128 deep, {OWN_LIMIT}"));
+            return fail_at_own_limit("the input is nested more than 128 deep");
         }
         let kind = self.number(1)? as u8;
         let value = match kind {

@@ -2,7 +2,7 @@
 
 use mlua::{Lua, Table};
 
-use super::call::{BYTES_MAX, Call, Failure, Outcome, Value, add_function, fail};
+use super::call::{BYTES_MAX, Call, Failure, Outcome, Value, add_function, fail, fail_at_own_limit};
 
 /// Largest size of an integer that a format may name, in bytes.
 const SIZE_MAX: usize = 32;
@@ -154,7 +154,7 @@ fn pack(call: &mut Call<'_>, out: &mut Vec<u8>) -> Outcome {
     let (mut items, mut argument) = (Items::new(call.text(1)), 1);
     while let Some(item) = items.next(call)? {
         if out.len() > BYTES_MAX {
-            return fail("more than 512 MB cannot be packed");
+            return fail_at_own_limit("more than 512 MB cannot be packed");
         }
         out.resize(out.len() + items.padding(&item, out.len()), 0);
         argument += usize::from(item.kind != ItemType::Padding);

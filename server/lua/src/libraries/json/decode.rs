@@ -1,8 +1,7 @@
 //! `cjson.decode`. As in lua-cjson, strings are bytes and need not be UTF-8.
 
 use super::settings::Settings;
-use crate::errors::OWN_LIMIT;
-use crate::libraries::call::{Call, Outcome, Value, fail};
+use crate::libraries::call::{Call, Outcome, Value, fail, fail_at_own_limit};
 
 /// Deepest nesting of lists and objects, whatever limit a script sets. Each open level takes up to two places
 /// on Lua's stack, which is limited.
@@ -267,7 +266,7 @@ impl Reader<'_> {
             return Ok(());
         }
         let text = format!("Found too many nested data structures ({depth}) at character {}", self.position);
-        fail(if is_allowed { format!("{text}, {OWN_LIMIT}") } else { text })
+        if is_allowed { fail_at_own_limit(&text) } else { fail(text) }
     }
 }
 

@@ -4,8 +4,7 @@ use std::io::Write;
 use std::ops::ControlFlow;
 
 use super::settings::{Invalid, Settings};
-use crate::errors::OWN_LIMIT;
-use crate::libraries::call::{BYTES_MAX, Call, Outcome, Table, Value, fail};
+use crate::libraries::call::{BYTES_MAX, Call, Outcome, Table, Value, fail, fail_at_own_limit};
 use crate::numbers::write_general;
 
 /// Deepest nesting of tables, whatever limit a script sets, because each level takes some of the worker's
@@ -34,7 +33,11 @@ struct Writer<'s, 'c> {
 impl Writer<'_, '_> {
     /// Called for each value, and for each piece of a string.
     fn check_length(&self) -> Outcome {
-        if self.out.len() > BYTES_MAX { fail("Cannot serialise: more than 512 MB") } else { Ok(()) }
+        if self.out.len() > BYTES_MAX {
+            fail_at_own_limit("Cannot serialise: more than 512 MB")
+        } else {
+            Ok(())
+        }
     }
 
     fn value(&mut self, value: Value<'_>, depth: i64) -> Outcome {
@@ -92,7 +95,7 @@ impl Writer<'_, '_> {
             return fail(format!("Cannot serialise, excessive nesting ({depth})"));
         }
         if depth > DEPTH_MAX {
-            return fail(format!("Cannot serialise, excessive nesting ({depth}), {OWN_LIMIT}"));
+            return fail_at_own_limit(&format!("Cannot serialise, excessive nesting ({depth})"));
         }
         // Each element is followed by a comma, and the closing bracket replaces the last one.
         let (call, length) = (self.call, self.length(table)?);
