@@ -54,8 +54,12 @@ pub fn endpoint(address: &NodeAddress, preferred: EndpointType) -> &str {
 /// Whether a master goes on answering reads although the cluster is down. That is safe only if the cause is
 /// that other slots are unassigned or have failed.
 pub fn reads_go_on(down: DownReason, config: &Config) -> bool {
-    config.cluster_allow_reads_when_down
-        && matches!(down, DownReason::SlotUnassigned | DownReason::SlotFailed)
+    config.cluster_allow_reads_when_down && is_down_for_other_slots(down)
+}
+
+/// Whether this reason says nothing against this node's own role.
+pub fn is_down_for_other_slots(down: DownReason) -> bool {
+    matches!(down, DownReason::SlotUnassigned | DownReason::SlotFailed)
 }
 
 /// Checks whether this node serves `slot` for this request. It does whenever [`Routes::serves`] says so.

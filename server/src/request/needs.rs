@@ -5,6 +5,7 @@ use holdfast_ids::SlotId;
 use holdfast_lua::scripts::ScriptCommand;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_protocol::command_table::{CommandId, Flag};
+use holdfast_replication::Handle;
 use holdfast_storage::log::LogHealth;
 use smallvec::SmallVec;
 
@@ -28,6 +29,8 @@ pub(super) enum Reads {
     OnlyWatches,
     /// No declared keys. A script may still access keys.
     Nothing,
+    /// What the shard has apart from any key: its functions, or in a replica set the number of keys.
+    Shard,
     /// Any slot: which keys exist (KEYS, SCAN), or whether a watched key has changed.
     AnySlot,
     /// The keys that it declares.
@@ -95,11 +98,12 @@ impl Needs {
         }
         self.reads = match call.handler {
             handler if handler.uses_declared_keys() => self.reads,
-            Handler::Script(command) if command.runs() => self.reads,
+            Handler::Script(command) if command.runs() && self.reads == Reads::Keys => self.reads,
             _ if self.visits_slots => Reads::AnySlot,
+            _ if reads_shard(node, call) => Reads::Shard,
             _ => Reads::Nothing,
         };
-        self.check_may_list_keys(node)
+        self.check_read_without_keys(node)
     }
 
     /// The needs of a WATCH whose keys were routed to this node.
@@ -128,6 +132,7 @@ impl Needs {
                 needs.routed = routed;
             }
             needs.add(node, call);
+            needs.locks_more |= call.surveys_keys();
             // A shard channel is routed like a key, but has no data. A replica serves it without READONLY.
             let found = if call.spec.has(Flag::Pubsub) { &mut channel_slots } else { &mut all };
             found.extend(ids.iter().copied());
@@ -140,9 +145,12 @@ impl Needs {
         needs.reads = match () {
             () if !all.is_empty() => Reads::Keys,
             () if needs.visits_slots || !session.watching.keys.is_empty() => Reads::AnySlot,
+            // FUNCTION LOAD commits by itself, so its transaction must not be tried again.
+            () if calls.iter().any(|call| call.spec.has(Flag::Write)) => Reads::Nothing,
+            () if calls.iter().any(|call| reads_shard(node, call)) => Reads::Shard,
             () => Reads::Nothing,
         };
-        needs.check_may_list_keys(node)?;
+        needs.check_read_without_keys(node)?;
         ids.clear();
         if calls.iter().any(|call| call.handler.locks_all_in_transaction()) {
             ids.extend(SlotId::all());
@@ -169,10 +177,13 @@ impl Needs {
                 || matches!(handler, Handler::Script(_)) && node.scripts.may_use_several_slots(args));
     }
 
-    /// Refuses KEYS and SCAN on a master while the cluster is down, because another node may have replaced
-    /// it. A request with declared keys was checked by its route.
-    fn check_may_list_keys(self, node: &Node) -> Result<(), Stop> {
-        if let (Reads::AnySlot, Some(set)) = (self.reads, node.replica_set()) {
+    /// Refuses a read without keys on a master while the cluster is down, because another node may have
+    /// replaced it. A request with declared keys was checked by its route.
+    fn check_read_without_keys(self, node: &Node) -> Result<(), Stop> {
+        if !matches!(self.reads, Reads::Shard | Reads::AnySlot) {
+            return Ok(());
+        }
+        if let Some(set) = node.replica_set() {
             let routes = &set.view().routes;
             return match route::on_own_port(routes) {
                 _ if route::served_epoch(routes).is_some() || node.is_replica() => Ok(()),
@@ -182,19 +193,30 @@ impl Needs {
                 _ => Err(Stop::TryAgain),
             };
         }
-        let is_down = || {
-            let down = node.cluster.as_ref().and_then(|cluster| cluster.view().routes.down);
-            down.is_some_and(|down| !route::reads_go_on(down, &node.config.snapshot()))
-        };
-        if self.reads == Reads::AnySlot
-            && !node.is_replica()
-            && is_down()
-            && !sabotage::is_on(Switch::LeaseIgnored)
-        {
+        let down = node.cluster.as_ref().and_then(|cluster| cluster.view().routes.down);
+        let is_down = down.is_some_and(|down| match self.reads {
+            Reads::Shard => !route::is_down_for_other_slots(down),
+            _ => !route::reads_go_on(down, &node.config.snapshot()),
+        });
+        if is_down && !node.is_replica() && !sabotage::is_on(Switch::LeaseIgnored) {
             return Err(CommandError::ClusterDown.into());
         }
         Ok(())
     }
+}
+
+/// See [`Reads::Shard`]. A node that is the master of no slots cannot have been replaced. In a sharded
+/// cluster DBSIZE is left out, because `redis-cli --cluster` asks it of masters that are cut off, too.
+fn reads_shard(node: &Node, call: &Call<'_>) -> bool {
+    let reads = match call.handler {
+        Handler::Script(ScriptCommand::Call { .. }) => true,
+        Handler::Script(ScriptCommand::Functions) => {
+            matches!(call.spec.name, "function|list" | "function|dump")
+        }
+        _ => call.id == CommandId::Dbsize && !node.is_sharded(),
+    };
+    let has_slots = |cluster: &Handle| cluster.view().myself().is_some_and(|me| !me.slots.is_empty());
+    reads && node.cluster.as_ref().is_some_and(has_slots)
 }
 
 /// Checks whether a transaction may contain this command now, and finds its slots. A script that declares

@@ -314,7 +314,64 @@ fn a_script_that_has_written_outlasts_the_busy_threshold() {
 }
 
 #[test]
+fn a_scripts_own_error_keeps_its_writes_whatever_it_quotes() {
+    let test = TestNode::standalone();
+    let (mut client, mut attempts) = (test.client(), 0);
+    for words in
+        ["not enough memory", "a limit of holdfast", "more than 512 MB", "resulting string too large"]
+    {
+        for then in [
+            "return redis.error_reply(typed)",
+            "error(typed)",
+            "pcall(error, typed)",
+            "coroutine.wrap(error)(typed)",
+        ] {
+            // A real limit that was caught before the first write does not count either.
+            let script = format!(
+                "pcall(string.rep, 'x', 1e10) local typed = '{words}' redis.call('incr', 'n') {then}"
+            );
+            let reply = client.call(&eval(&script, "0"));
+            attempts += 1;
+            assert_eq!(client.call("GET n"), attempts.to_string(), "{script}: {reply}");
+        }
+    }
+}
+
+#[test]
+fn a_master_without_a_lease_answers_no_read_that_names_no_key() {
+    let cluster = TestNode::cluster();
+    let (mut client, mut queues) = (cluster.client(), cluster.client());
+    client.call("FUNCTION LOAD #!lua\tname=l\nredis.register_function('f',function()return(1)end)");
+    let reads = [
+        "FCALL f 0",
+        "FCALL_RO missing 0",
+        "FUNCTION LIST",
+        "FUNCTION DUMP",
+        "KEYS *",
+        "EVAL_RO return(redis.call('dbsize')) 0",
+    ];
+    for read in reads {
+        assert!(matches!(client.request(read), Outcome::Done), "{read}");
+    }
+    assert_eq!(["MULTI", "FUNCTION LIST"].map(|command| queues.call(command)), ["OK", "QUEUED"]);
+    cluster.end_lease();
+    assert!(matches!(queues.request("EXEC"), Outcome::RetryAfter(_)));
+    // The slots are closed while the role changes.
+    for _ in ["open", "closed"] {
+        for read in reads {
+            assert!(matches!(client.request(read), Outcome::RetryAfter(_)), "{read}");
+        }
+        assert_eq!(client.call("EVAL_RO return(1) 0"), "1");
+        cluster.node.store.slots().close_to_commands();
+    }
+}
+
+#[test]
 fn a_script_that_a_limit_of_ours_ends_leaves_nothing_also_in_a_transaction() {
+    // Lua adds the halves of a number, and divides by the table's size less one. So these keys collide only
+    // when the table grows to 2^17.
+    const COLLIDING_NUMBERS: &str = "local t = {} for n = 1, 70000 do local high = 2^30 + n
+        t[struct.unpack('<d', struct.pack('<I4I4', (n % 32768 * (2^17 - 1) - high) % 2^32, high))] = 1 end";
     let limits = ["--lua-time-limit", "1", "--script-rollback-threshold", "200", "--maxmemory", "64mb"];
     let cluster = TestNode::cluster_with(&limits);
     let mut client = cluster.client();
@@ -340,7 +397,9 @@ fn a_script_that_a_limit_of_ours_ends_leaves_nothing_also_in_a_transaction() {
         ("cjson.decode_max_depth(5000) cjson.decode(('['):rep(2000))", "limit of holdfast"),
         ("cmsgpack.unpack(string.char(0x91):rep(300))", "limit of holdfast"),
         ("redis.pcall('migrate', 'localhost', 1, 'a', 0, 1) return 1", "not allowed from script"),
-        ("local text = string.rep('x', 1e6):rep(400) return #(text .. text)", "not enough memory"),
+        ("local text = 'x' while true do text = text .. text end", "not enough memory"),
+        ("loadstring('return ' .. ('a and '):rep(1e6) .. 'a') return 1", "more than a second to compile"),
+        (&format!("{COLLIDING_NUMBERS} return 1"), "the same hash"),
     ] {
         if why == "OOM" {
             client.call("CONFIG SET script-rollback-threshold 600000");

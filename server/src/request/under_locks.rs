@@ -106,7 +106,7 @@ pub(super) fn run_under_locks(
     {
         return Err(CommandError::Loading.into());
     }
-    check_lease(node, &data, needs.reads, turn)?;
+    check_lease(node, session, &data, needs.reads, turn)?;
     // From here on nothing is tried again. So a client that has found nothing to take can be queued now.
     let blocked = match (&next, call.handler) {
         (Ok(Next::Blocked), Handler::Blocking(command)) => {
@@ -222,7 +222,7 @@ fn check_role(node: &Node, session: &Session, data: &LockedSlots<'_>, needs: Nee
     let is_served = match needs.reads {
         _ if session.info.is_of_service_port && !sabotage::is_on(Switch::ServiceReadsOnReplica) => false,
         Reads::OnlyWatches | Reads::Nothing => true,
-        Reads::AnySlot => node.is_replica(),
+        Reads::Shard | Reads::AnySlot => node.is_replica(),
         Reads::Keys => node.is_replica() && (session.readonly || node.replicas_answer(session)),
     };
     // If the node is open to commands, only a moving slot can be the reason to wait.
@@ -237,20 +237,32 @@ fn check_role(node: &Node, session: &Session, data: &LockedSlots<'_>, needs: Nee
 fn has_read(data: &LockedSlots<'_>, reads: Reads) -> bool {
     match reads {
         Reads::OnlyWatches => false,
-        Reads::Nothing => data.ids().next().is_some(),
-        Reads::AnySlot | Reads::Keys => true,
+        Reads::Nothing => data.holds_any(),
+        Reads::Shard | Reads::AnySlot | Reads::Keys => true,
     }
 }
 
 /// Retries a read on a master whose lease ended before the read did, because another master may have
 /// acknowledged newer data. The read is refused if the lease does not come back. A write needs no lease,
-/// because it is not acknowledged once its epoch is over.
+/// because it is not acknowledged once its epoch is over. A message on `service-port` needs one: its
+/// subscribers have gone to the new master.
 #[inline]
-fn check_lease(node: &Node, data: &LockedSlots<'_>, reads: Reads, turn: &mut Turn) -> Result<(), Stop> {
+fn check_lease(
+    node: &Node,
+    session: &Session,
+    data: &LockedSlots<'_>,
+    reads: Reads,
+    turn: &mut Turn,
+) -> Result<(), Stop> {
     let Some(cluster) = &node.cluster else { return Ok(()) };
-    // If commands may not change the slots, this node reads as a replica and needs no lease.
-    let reads_as_master = has_read(data, reads) && data.may_change() && !data.has_changes();
-    let is_stale = reads_as_master && !cluster.had_lease_at(turn.clock.read());
+    let needs_lease =
+        has_read(data, reads) || session.info.is_of_service_port && !session.published.is_empty();
+    let is_stale = match data.may_change() {
+        _ if !needs_lease || data.has_changes() => false,
+        true => !cluster.had_lease_at(turn.clock.read()),
+        // A replica needs no lease. But `check_role` could not know that a script without keys would read.
+        false => reads == Reads::Nothing && !node.is_replica(),
+    };
     if is_stale && !sabotage::is_on(Switch::LeaseIgnored) { Err(Stop::TryAgain) } else { Ok(()) }
 }
 
