@@ -58,15 +58,17 @@ pub fn check(node: &Node, session: &Session, subject: &Subject<'_>, place: Place
 }
 
 /// Whether a request waits, instead of being refused because this node cannot rely on its users. A pause of
-/// almost the node timeout ends the lease on the users, and the voters' next pongs renew it.
+/// almost the node timeout ends the lease on the users, and the voters' next pongs renew it. A node that has
+/// just started gets its first lease on them a moment after it says that it serves.
 #[cold]
 pub fn waits_for_users(node: &Node, session: &Session, subject: &Subject<'_>) -> bool {
     let Some(cluster) = &node.cluster else { return false };
     let view = cluster.view();
     let timeout_ms = view.registry.durations.node_timeout_ms(node.config.snapshot().cluster_node_timeout);
     let lately_ns = platform::monotonic_ns().saturating_sub(timeout_ms / 2 * 1_000_000);
+    let has_just_started = platform::wall_clock_ms().abs_diff(node.started_at_ms) < timeout_ms;
     view.cluster_is_up()
-        && cluster.knew_users_at(lately_ns)
+        && (has_just_started || cluster.knew_users_at(lately_ns))
         && session.login.is_authenticated
         && !may_run_in_doubt(node, session, subject)
 }
