@@ -3,7 +3,7 @@
 
 #![expect(unsafe_code, reason = "it links C libraries, and makes a mistake on purpose")]
 
-use std::ffi::c_void;
+use std::ffi::{c_char, c_int, c_void};
 use std::process::ExitCode;
 
 #[cfg(has_sanitizer)]
@@ -13,14 +13,14 @@ unsafe extern "C" {}
 
 unsafe extern "C" {
     fn luaL_newstate() -> *mut c_void;
-    fn lua_pushlstring(state: *mut c_void, bytes: *const u8, length: usize);
+    fn luaL_loadbuffer(state: *mut c_void, bytes: *const u8, length: usize, name: *const c_char) -> c_int;
 }
 
 fn main() -> ExitCode {
     if std::env::args().nth(1).is_some_and(|word| word == "read-past-a-block") {
-        let block = Box::new([0; 16]);
+        let block = Box::new([b' '; 16]);
         // SAFETY: none; a test checks that the sanitizer ends the process here.
-        unsafe { lua_pushlstring(luaL_newstate(), block.as_ptr(), block.len() + 1) };
+        unsafe { luaL_loadbuffer(luaL_newstate(), block.as_ptr(), block.len() + 1, c"spaces".as_ptr()) };
         return ExitCode::SUCCESS;
     }
     holdfast_harness::process::die_with_test();

@@ -23,8 +23,8 @@ fn the_sanitizer_sees_when_lua_reads_past_a_block_of_the_rust_allocator() {
     }
     let output = Command::new(PROGRAM[0]).args(&PROGRAM[1..]).arg("read-past-a-block").output();
     let report = String::from_utf8_lossy(&output.expect("the program starts").stderr).into_owned();
-    // Lua hashes a string byte by byte, so a read of size 1 proves that its code is instrumented. Otherwise
-    // the sanitizer would see only the `memcpy` of the whole string.
+    // Lua reads a text byte by byte, so a read of size 1 proves that its code is instrumented. Otherwise the
+    // sanitizer would see only calls such as `memcpy`.
     assert!(report.contains("heap-buffer-overflow") && report.contains("READ of size 1 "), "{report}");
 }
 
