@@ -39,7 +39,7 @@ pub const ALL: [Sabotage; 54] = [
     broken(Switch::FsyncSkipped, ScriptedScenario::AllWithoutPower, 6, Finding::DoesNotStart),
     broken(Switch::BootIdIgnored, ScriptedScenario::QuickPowerCut, 6, Finding::Acknowledged),
     broken(Switch::TornTailKept, ScriptedScenario::QuickPowerCut, 12, Finding::DoesNotStart),
-    broken(Switch::MetadataNotFlushed, ScriptedScenario::PowerCutAfterMigration, 6, Finding::Panic),
+    broken(Switch::MetadataNotFlushed, ScriptedScenario::PowerCutAfterMigration, 24, Finding::Panic),
     broken(Switch::FenceIgnored, ScriptedScenario::TakeOver, 12, Finding::TwoMasters),
     broken(
         Switch::TruncatedBelowImages,
