@@ -291,8 +291,13 @@ fn the_last_copy_of_slots_is_not_removed_by_a_command_and_a_lost_node_that_is_ba
         (witness, &["CLUSTER", "FORGET", &replica_id]),
         (witness, &["CLUSTER", "DELSLOTS", &slot]),
     ] {
-        let reply = cluster.ask(node, args);
-        assert!(reply.is_error_code("ERR"), "{args:?}: {reply}");
+        // The killed master may have led the metadata group. A proposal during that election has no outcome.
+        cluster.wait_until("an outcome", TIMEOUT, || {
+            let reply = cluster.ask(node, args);
+            let is_unknown = reply.flat().starts_with("CLUSTERDOWN The outcome is not known");
+            assert!(is_unknown || reply.is_error_code("ERR"), "{args:?}: {reply}");
+            is_unknown.then(|| reply.flat())
+        });
     }
     cluster.wait_until("the replica to lead", TIMEOUT, || {
         let value = cluster.ask(replica, &["GET", &key]).flat();
