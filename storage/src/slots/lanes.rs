@@ -2,8 +2,8 @@
 //! its answer depends on the slots that have no keys, too.
 //!
 //! It is a reader-writer lock in parts, so that workers share no cache line (Linux's "big reader lock"). A
-//! command with one slot holds one part, its *lane*, as a reader. Commands with more slots need none, because
-//! whoever closes the lanes has the multi-slot lock.
+//! command with one slot holds one part, its *lane*, as a reader. A command with more slots needs no lane.
+//! The multi-slot lock keeps it out, because the command that closes the lanes holds that lock, too.
 //!
 //! A lane is entered *after* the slot is locked, and never waited for with a slot held. So a script that
 //! holds slots can close the lanes, and can lock any slot afterwards.
