@@ -352,7 +352,11 @@ impl Slots {
         migration_phase: MigrationPhase,
         timeout: Duration,
     ) -> bool {
-        let Some(mut slot) = self.slots[id.index()].try_lock_for(timeout) else { return false };
+        let lock = &self.slots[id.index()];
+        // `try_lock_for` yields the processor before it looks at the clock. On a busy machine that is a wait
+        // of many milliseconds.
+        let slot = if timeout.is_zero() { lock.try_lock() } else { lock.try_lock_for(timeout) };
+        let Some(mut slot) = slot else { return false };
         let before = std::mem::replace(&mut slot.migration_phase, migration_phase);
         self.update_totals(id, &mut slot);
         drop(slot);
