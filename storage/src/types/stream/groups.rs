@@ -52,8 +52,8 @@ impl Delivered {
 pub struct Consumer {
     name: Box<[u8]>,
     /// When the consumer last asked for entries (`seen_ms`) and last got some (`active_ms`). These times only
-    /// tell an operator which consumers are alive. They are not part of the state, and replicas do not follow
-    /// them.
+    /// tell an operator which consumers are alive. They are not part of the state. A replay derives them from
+    /// the deliveries, and so misses the requests that have found nothing.
     seen_ms: AtomicU64,
     pub(super) active_ms: AtomicU64,
     pending: RankTree<StreamId>,
@@ -278,7 +278,8 @@ impl Group {
     /// Makes the entry pending for this consumer, and no longer for another.
     pub(super) fn deliver(&mut self, id: StreamId, number: u32, at_ms: u64, count: u32) {
         let delivered = Delivered { id, at_ms, count, consumer: number };
-        match self.delivered(id) {
+        let known = self.delivered(id);
+        match known {
             Some(known) => {
                 self.pending.replace_last_where(|known| known.id <= id, delivered);
                 self.unlist(known);
@@ -289,6 +290,10 @@ impl Group {
         self.order_of(delivered).insert(place, |known| *known < place);
         if let Some(Some(consumer)) = self.consumers.get_mut(number as usize) {
             consumer.pending.insert(id, |known| *known < id);
+            consumer.seen_ms.fetch_max(at_ms, Ordering::Relaxed);
+            if known.is_none_or(|known| known.consumer != number) {
+                consumer.active_ms.fetch_max(at_ms, Ordering::Relaxed);
+            }
         }
     }
 
@@ -325,6 +330,16 @@ mod tests {
 
     fn id(ms: u64) -> StreamId {
         StreamId { ms, seq: 0 }
+    }
+
+    #[test]
+    fn deliveries_alone_show_that_a_consumer_is_alive() {
+        let mut group = Group::default();
+        let (number, _) = group.get_or_add_consumer(b"a", 5);
+        group.deliver(id(1), number, 70, 1);
+        group.deliver(id(1), number, 90, 2);
+        let consumer = group.consumer(b"a").unwrap();
+        assert_eq!((consumer.active_ms(), consumer.seen_ms()), (70, 90), "reading it again is no activity");
     }
 
     fn ids(consumer: &Consumer) -> Vec<u64> {
