@@ -313,6 +313,14 @@ tests:
       - expr: group by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 45s
         exp_samples: [{labels: '{alertname="HoldfastUncleanFailover"}', value: 1}]
+  - name: a fork that nobody has confirmed
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_log_forked{job="holdfast", instance="a"}', values: 1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastHistoryForked"}', value: 1}]
   - name: a loss of long ago
     interval: 5s
     input_series:

@@ -195,6 +195,12 @@ groups:
         annotations:
           summary: "Shard {{ $labels.shard }} of {{ $labels.job }} may have lost acknowledged writes"
           runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastuncleanfailover
+      - alert: HoldfastHistoryForked
+        expr: holdfast_log_forked == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The history of {{ $labels.job }} has forked: acknowledged writes may be only in the quarantine of {{ $labels.instance }}"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfasthistoryforked
       - alert: HoldfastWritesQuarantined
         expr: |
           (

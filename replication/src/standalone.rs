@@ -11,20 +11,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use holdfast_ids::{CommitLimit, Epoch};
+use holdfast_ids::{CommitLimit, Epoch, Lsn, TokenBase};
 use holdfast_net::platform;
+use holdfast_storage::data_dir::EarlierStarts;
 use holdfast_storage::log::AppendError;
 use holdfast_storage::store::Store;
 use parking_lot::Mutex;
 
 use crate::stream::member::ShardMember;
-use crate::stream::role::{ROLE_AGAIN_MS, RoleError, begin_to_lead};
-
-/// A member's directory that was detached from its cluster uses epochs from this one upward. All other
-/// directories use lower epochs.
-pub(crate) const FIRST_DETACHED_EPOCH: Epoch = Epoch(1 << 32);
-/// A node with psync replicas skips a random number of epochs at each start, fewer than this.
-const LEAP_MAX: u32 = 1 << 11;
+use crate::stream::role::{ROLE_AGAIN_MS, RoleError, begin_to_lead, random_identity};
 
 /// The role of a lone node.
 pub struct Standalone {
@@ -41,8 +36,7 @@ impl Standalone {
     /// # Errors
     /// When the data cannot be loaded, or the log has failed.
     pub fn start(store: Arc<Store>) -> Result<Arc<Self>, RoleError> {
-        let is_of_a_member =
-            store.directory().identity().in_group && store.log().epoch() < FIRST_DETACHED_EPOCH;
+        let is_of_a_member = store.directory().identity().in_group && !store.log().epoch().is_detached();
         store.slots().close_to_commands();
         let member = ShardMember::new(store, 0, u64::MAX);
         let this = Arc::new(Self { member, is_read_only: AtomicBool::new(false), beginning: Mutex::new(()) });
@@ -87,29 +81,27 @@ impl Standalone {
     pub fn detach(&self) -> Result<(), RoleError> {
         let _beginning = self.beginning.lock();
         match self.is_read_only() {
-            true => self.lead(detached_epoch(self.member.store.log().epoch(), chance()?)),
+            true => self.lead(self.member.store.log().epoch().begin(1, random_identity()?).detached()),
             false => Ok(()),
         }
     }
 
-    /// The log keeps its epoch, unless others may have seen records that it now lacks: clients before a power
-    /// cut, or a psync replica if this directory is a restored backup.
+    /// Each start begins an epoch, because the directory may be one of several copies. It gets a new number
+    /// only if clients may have seen records that a power cut has taken.
     fn epoch_at_start(&self) -> io::Result<Epoch> {
-        let store = &self.member.store;
-        let (last, is_followed) = (store.log().epoch(), store.slots().has_psync_replica_notes());
-        Ok(match () {
-            () if self.member.is_trusted() && !is_followed => last,
-            () if last >= FIRST_DETACHED_EPOCH => detached_epoch(last, chance()?),
-            // Skip ahead: if this is a restored backup, the original node may have used the next epoch
-            // already, and sent its records to a psync replica.
-            () if is_followed => Epoch(last.next().0 + u64::from(chance()? % LEAP_MAX)),
-            () => last.next(),
+        let end = self.member.store.log().end();
+        let is_new = self.member.store.directory().identity().earlier == EarlierStarts::default();
+        Ok(match self.member.is_trusted() {
+            true if is_new && end.lsn == Lsn::ZERO => end.epoch,
+            true => end.epoch.branch(random_identity()?),
+            false => end.epoch.begin(1, random_identity()?),
         })
     }
 
     fn lead(&self, epoch: Epoch) -> Result<(), RoleError> {
         let store = &self.member.store;
-        begin_to_lead(&self.member, store.node_id(), store.shard_id(), epoch)?;
+        let tokens = TokenBase::of(epoch).at(platform::wall_clock_ms());
+        begin_to_lead(&self.member, store.node_id(), store.shard_id(), |_| epoch, tokens)?;
         store.log().positions().set_commit_limit(CommitLimit::default());
         store.slots().open_to_commands();
         self.is_read_only.store(false, Ordering::Release);
@@ -128,19 +120,6 @@ impl Standalone {
     }
 }
 
-fn chance() -> io::Result<u32> {
-    let mut bytes = [0; 4];
-    platform::random::fill(&mut bytes)?;
-    Ok(u32::from_le_bytes(bytes))
-}
-
-/// The epoch after `last` of a detached directory. The upper 32 bits are a counter. The lower 32 are random,
-/// because two members of one shard may be detached at the same LSN.
-fn detached_epoch(last: Epoch, chance: u32) -> Epoch {
-    let counted = if last >= FIRST_DETACHED_EPOCH { last.0 >> 32 } else { last.0 };
-    Epoch(((counted + 1) << 32) | u64::from(chance))
-}
-
 #[cfg(test)]
 mod tests {
     use holdfast_storage::store::StoreConfig;
@@ -152,16 +131,28 @@ mod tests {
     }
 
     #[test]
-    fn a_lone_node_begins_the_next_epoch_only_if_its_log_may_have_lost_its_end() {
+    fn each_start_begins_an_epoch_which_has_a_new_number_if_the_log_may_have_lost_its_end() {
         let directory = tempfile::tempdir().unwrap();
         let store = open(&directory);
-        for (is_cut, epoch) in [(false, 0), (true, 1), (false, 1), (true, 2)] {
-            if is_cut {
-                store.directory().mark_log_incomplete().unwrap();
-            }
+        let start = || {
             assert!(!Standalone::start(store.clone()).unwrap().is_read_only());
-            assert_eq!(store.log().epoch(), Epoch(epoch));
-        }
+            store.log().epoch()
+        };
+        assert_eq!(start(), Epoch::ZERO, "a new directory has no copy");
+        store.log().start_epoch(Epoch(1).begin(0, 5), store.node_id(), 1).unwrap();
+        let (first, second) = (start(), start());
+        assert!(first < second && second.number() == Epoch(1));
+        store.directory().mark_log_incomplete().unwrap();
+        assert_eq!(start().number(), Epoch(2));
+    }
+
+    #[test]
+    fn the_second_start_of_an_empty_directory_begins_an_epoch() {
+        let directory = tempfile::tempdir().unwrap();
+        drop(open(&directory));
+        let store = open(&directory);
+        Standalone::start(store.clone()).unwrap();
+        assert!(store.log().epoch().identity().is_some());
     }
 
     #[test]
@@ -175,9 +166,9 @@ mod tests {
         node.detach().unwrap();
         node.detach().unwrap();
         assert!(!node.is_read_only() && store.slots().are_open_to_commands());
-        assert_eq!(store.log().epoch().0 >> 32, 8);
+        assert_eq!(store.log().epoch().number(), Epoch(8));
         store.directory().mark_log_incomplete().unwrap();
         assert!(!Standalone::start(store.clone()).unwrap().is_read_only());
-        assert_eq!(store.log().epoch().0 >> 32, 9);
+        assert!(store.log().epoch().is_detached() && store.log().epoch().number() == Epoch(9));
     }
 }

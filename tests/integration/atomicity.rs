@@ -11,6 +11,7 @@ use holdfast_harness::client::{Client, Reply, encode};
 use holdfast_harness::cluster::Suite;
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
+use holdfast_storage::platform::sabotage::Switch;
 use holdfast_test_support::wait::wait_until;
 
 const SUITE: Suite = crate::suite("atomicity");
@@ -32,7 +33,7 @@ const COUNT_BY_SCAN: &str = "EVAL local~found,at=0,'0'~repeat~local~page=redis.c
                              at,found=page[1],found+#page[2]~until~at=='0'~return~found 0";
 
 /// Each is in the database with its index.
-const INVARIANTS: [Invariant; 5] = [
+const INVARIANTS: [Invariant; 6] = [
     // Money moves between accounts.
     Invariant {
         first: "MSET a 100 b 0 c 0; RPUSH accounts a b c",
@@ -81,18 +82,25 @@ const INVARIANTS: [Invariant; 5] = [
             ("EVAL return~redis.call('dbsize')-redis.call('exists','a')-redis.call('exists','b') 0", 0),
         ],
     },
+    // A library is there exactly when a key is not. Its entry in the list has nine texts.
+    Invariant {
+        first: "SET a 9",
+        cycle: "MULTI; DEL a; FUNCTION LOAD #!lua~name=l\nredis.register_function('f',function()~end); EXEC; \
+                MULTI; SET a 9; FUNCTION DELETE l; EXEC",
+        reads: &[("MULTI; FUNCTION LIST; GET a; EXEC", 9)],
+    },
     // Keys move between this database and the next.
     Invariant {
         first: "MSET a x b x",
-        cycle: "MOVE a 5; SELECT 5; MOVE a 4; SELECT 4",
+        cycle: "MOVE a 6; SELECT 6; MOVE a 5; SELECT 5",
         reads: &[
-            ("MULTI; DBSIZE; SELECT 5; DBSIZE; SELECT 4; EXEC", 4),
+            ("MULTI; DBSIZE; SELECT 6; DBSIZE; SELECT 5; EXEC", 4),
             (
-                "EVAL local~here=redis.call('dbsize')~redis.call('select',5)~return~here+redis.call('dbsize') 0",
+                "EVAL local~here=redis.call('dbsize')~redis.call('select',6)~return~here+redis.call('dbsize') 0",
                 2,
             ),
             (
-                "EVAL local~all=0~for~keys~in~redis.call('info','keyspace'):gmatch('db[45]:keys=(%d+)')~do~all=all+keys~end~return~all 0",
+                "EVAL local~all=0~for~keys~in~redis.call('info','keyspace'):gmatch('db[56]:keys=(%d+)')~do~all=all+keys~end~return~all 0",
                 2,
             ),
         ],
@@ -130,6 +138,11 @@ fn connect(address: SocketAddr, database: usize) -> Client {
 /// # Panics
 /// When a reader has seen a state that breaks an invariant.
 pub fn check(master: SocketAddr, readers: &[SocketAddr]) {
+    let broken = broken_invariants(master, readers);
+    assert!(broken.is_empty(), "{broken:#?}");
+}
+
+fn broken_invariants(master: SocketAddr, readers: &[SocketAddr]) -> BTreeSet<String> {
     for (database, invariant) in INVARIANTS.iter().enumerate() {
         pipeline(&mut connect(master, database), invariant.first);
     }
@@ -168,7 +181,29 @@ pub fn check(master: SocketAddr, readers: &[SocketAddr]) {
             broken.extend(results.into_iter().flat_map(|result| result.expect("the reader got its replies")));
         });
     }
-    assert!(broken.is_empty(), "{broken:#?}");
+    broken
+}
+
+/// Whether the readers of `address` notice a broken rule. They need luck, so they look several times.
+fn is_noticed(master: SocketAddr, address: SocketAddr) -> bool {
+    (0..50).any(|_| {
+        pipeline(&mut connect(master, 0), "FLUSHALL; WAIT 2 1000");
+        !broken_invariants(master, &[address; 2]).is_empty()
+    })
+}
+
+#[test]
+#[cfg_attr(not(debug_assertions), ignore = "a release build has no sabotage")]
+fn the_readers_notice_a_replica_that_applies_groups_in_parts_and_walks_that_others_interrupt() {
+    let mut set = ReplicaSet::stopped(SUITE, "sabotage", 3, &WORKERS);
+    for (node, switch) in set.nodes.iter_mut().zip([Switch::WalksInterrupted, Switch::GroupsAppliedInParts]) {
+        node.set_environment("HOLDFAST_SABOTAGE", &(switch as u8).to_string());
+    }
+    set.restart_all();
+    set.form();
+    for node in &set.nodes[..2] {
+        assert!(is_noticed(set.nodes[0].address(), node.address()), "{}", node.address());
+    }
 }
 
 #[test]
@@ -182,4 +217,11 @@ fn no_client_of_any_member_of_a_replica_set_sees_a_state_that_never_was() {
     let set = ReplicaSet::formed(SUITE, "members", &WORKERS);
     check(set.service_address(0), &[set.service_address(0), set.nodes[1].address(), set.nodes[2].address()]);
     set.assert_no_errors_logged();
+}
+
+#[test]
+fn a_script_can_flush_a_slot_of_a_replica_set() {
+    let set = ReplicaSet::formed(SUITE, "flushslot", &[]);
+    let script = "EVAL redis.call('cluster','flushslot',redis.call('cluster','keyslot','a')) 0";
+    assert_eq!(pipeline(&mut set.client(0), &format!("MSET a 1 b 1; {script}; EXISTS a b")).integer(), 1);
 }

@@ -5,5 +5,8 @@ static ALLOCATOR: holdfast_storage::Allocator = holdfast_storage::Allocator;
 
 fn main() -> std::process::ExitCode {
     holdfast_harness::process::die_with_test();
+    if let Some(number) = std::env::var("HOLDFAST_SABOTAGE").ok().and_then(|text| text.parse().ok()) {
+        holdfast_storage::platform::sabotage::set_in_process(number);
+    }
     holdfast_tools::main()
 }

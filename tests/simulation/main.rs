@@ -23,6 +23,8 @@ use holdfast_test_support::long_run::setting;
 
 const RANDOM_FAULTS: &str = "random-faults";
 const REPLICA_SET_FAULTS: &str = "replica-set-faults";
+const VOCABULARY: &str = "SetVocabulary-all-rules-kept";
+const FORKS: &str = "SetFork-all-rules-kept";
 /// The first seed of an ordinary run, and its number of seeds.
 const FIRST_SEED: u64 = 1;
 const SEEDS: u64 = 40;
@@ -112,6 +114,16 @@ fn random_faults_lose_no_acknowledged_write() {
 #[test]
 fn a_replica_set_is_one_strictly_serializable_redis_under_faults() {
     run_seeds_of(REPLICA_SET_FAULTS, "a_replica_set", REPLICA_SET_SEEDS, Coverage::missing_in_replica_sets);
+}
+
+#[test]
+fn the_whole_vocabulary_is_answered_as_by_a_lone_node_under_faults() {
+    run_seeds_of(VOCABULARY, "the_whole_vocabulary", REPLICA_SET_SEEDS, |_| Vec::new());
+}
+
+#[test]
+fn a_fork_of_the_history_is_noticed_and_repeats_no_token() {
+    run_seeds_of(FORKS, "a_fork", REPLICA_SET_SEEDS, |_| Vec::new());
 }
 
 /// Runs the seeds that the environment asks for. Otherwise runs the `usual` number, and more while something

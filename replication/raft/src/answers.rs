@@ -5,6 +5,7 @@ use std::sync::Arc;
 use holdfast_cluster::registry::NEWEST_RULES;
 use holdfast_net::links::connect::BusConnection;
 use holdfast_net::platform;
+use holdfast_net::platform::sabotage::{self, Switch};
 use holdfast_net::wire::body;
 use holdfast_net::wire::frame::FrameError;
 use openraft::raft::AppendEntriesResponse;
@@ -45,10 +46,16 @@ pub async fn serve(run: impl Fn() -> Option<Arc<Run>>, connection: BusConnection
 }
 
 async fn answer(run: Option<Arc<Run>>, request: Request) -> Answer {
-    match run {
-        Some(run) if run.cluster == request.cluster => answer_in(&run, request.question).await,
-        _ => Answer::OtherCluster,
+    let Some(run) = run.filter(|run| run.cluster == request.cluster) else { return Answer::OtherCluster };
+    let forks = &run.clients.forks;
+    // A new leader's first entry changes no registry, so the lineages may still agree.
+    let replaces_committed =
+        || matches!(&request.question, Question::Append(append) if run.store.is_contradicted_by(append));
+    if (forks.has_forked(&request.side) || replaces_committed()) && !sabotage::is_on(Switch::ForksIgnored) {
+        forks.on_fork(&request.side);
+        return Answer::Forked(forks.own_side());
     }
+    answer_in(&run, request.question).await
 }
 
 async fn answer_in(run: &Run, question: Question) -> Answer {

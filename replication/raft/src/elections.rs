@@ -169,7 +169,10 @@ pub async fn follow(
         // It would stand as soon as it has stored its successor's vote, the successor would do the same, and
         // so on.
         raft.runtime_config().elect(leads && may_lead && !leader_watch.disk.is_slow());
-        if leader_watch.may_have_leader(&now, settings) {
+        let may_have_leader = leader_watch.may_have_leader(&now, settings);
+        // After a start a leader is only assumed.
+        clients.forks.set_has_leader(may_have_leader && (leads || leader_watch.last.lock().id.is_some()));
+        if may_have_leader {
             candidate_ms = CANDIDATE_MS;
         }
         let votes = now.membership_config.membership().voter_ids().any(|id| id == now.id);

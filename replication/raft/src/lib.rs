@@ -16,10 +16,12 @@ mod error;
 pub mod settings;
 /// Which entries each member has.
 mod member_progress;
-/// Sends requests to other members.
-mod network;
 /// Publishes the group's decisions on this node.
 pub mod publisher;
+/// Keeps the two sides of a fork apart.
+mod forks;
+/// Sends requests to other members.
+mod network;
 /// What Raft reports of its own state.
 mod raft_state;
 /// Decides when this node stands for election.

@@ -19,6 +19,7 @@ use openraft::raft::{
 };
 
 use super::disk_time::DiskTime;
+use super::forks::Forks;
 use super::member_progress::MemberProgress;
 use super::settings::{LONG_REQUEST_MS, Settings};
 use crate::messages::{Answer, Question, RaftMember, Request, TypeConfig, raft_id};
@@ -44,7 +45,7 @@ pub enum RequestError {
     /// No answer in time. The request may have arrived.
     #[error("no answer in time")]
     Slow,
-    /// The asked node is not in this cluster, or no longer. It did not process the request.
+    /// The asked node is not in this cluster, or on the other side of a fork. It did not process the request.
     #[error("it belongs to another cluster")]
     OtherCluster,
     /// The answer belongs to another request, or says that the request failed.
@@ -91,7 +92,8 @@ impl MemberClient {
         // Taken out, so that a connection that fails, or whose request is dropped because time is up, is not
         // used again.
         let mut connection = self.take_connection().await?;
-        let request = body::encode(&Request { cluster: self.common.cluster, question })?;
+        let side = self.common.forks.own_side();
+        let request = body::encode(&Request { cluster: self.common.cluster, question, side })?;
         let talk = async {
             connection.writer.send(&request).await?;
             connection.reader.next().await?.ok_or(RequestError::Ended)
@@ -103,6 +105,10 @@ impl MemberClient {
         match answer {
             Answer::Failed(why) => Err(RequestError::Refused(why)),
             Answer::OtherCluster => Err(RequestError::OtherCluster),
+            Answer::Forked(side) => {
+                self.common.forks.on_fork(&side);
+                Err(RequestError::OtherCluster)
+            }
             answer => Ok(answer),
         }
     }
@@ -197,6 +203,8 @@ pub struct MemberClients {
     pub disk: DiskTime,
     /// Which entries the members have.
     pub progress: MemberProgress,
+    /// This node's side of a fork.
+    pub forks: Forks,
 }
 
 impl MemberClients {

@@ -23,6 +23,8 @@ pub struct GroupState {
     pub voting: Arc<BTreeSet<NodeId>>,
     /// This node's Raft has stopped by itself, for example because its log cannot be written.
     pub has_stopped: bool,
+    /// The group has gone on without decisions that this node has applied. The node has to join it anew.
+    pub has_lost_fork: bool,
 }
 
 /// The group's decisions according to one source: Raft or registry sync.
@@ -39,6 +41,7 @@ struct Sources {
     raft: Decided,
     synced: Decided,
     has_stopped: bool,
+    has_lost_fork: bool,
     /// Raft's registries before the entry with this index are not published.
     skips_until: Option<u64>,
 }
@@ -52,7 +55,7 @@ impl Sources {
 
     fn newest(&self, me: NodeId) -> Decided {
         let mut newest = if self.uses_sync(me) { self.synced.clone() } else { self.raft.clone() };
-        newest.state.has_stopped = self.has_stopped;
+        (newest.state.has_stopped, newest.state.has_lost_fork) = (self.has_stopped, self.has_lost_fork);
         newest
     }
 }
@@ -118,6 +121,11 @@ impl Publisher {
         });
     }
 
+    /// Publishes [`GroupState::has_lost_fork`].
+    pub fn set_lost_fork(&self) {
+        self.change(|sources| sources.has_lost_fork = true);
+    }
+
     /// Publishes Raft's current voters.
     pub fn set_voting(&self, voters: BTreeSet<NodeId>) {
         self.change(|sources| {
@@ -172,7 +180,8 @@ impl Publisher {
             let is_new = has_new_registry
                 || group_state.leader != now.leader
                 || group_state.voting != now.voting
-                || group_state.has_stopped != now.has_stopped;
+                || group_state.has_stopped != now.has_stopped
+                || group_state.has_lost_fork != now.has_lost_fork;
             *group_state = now;
             is_new
         });

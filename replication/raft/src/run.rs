@@ -19,6 +19,7 @@ use tokio::task::JoinSet;
 
 use super::elections::{self, LeaderWatch};
 use super::error::GroupError;
+use super::forks::Forks;
 use super::log_store::LogStore;
 use super::member_progress::MemberProgress;
 use super::network::MemberClients;
@@ -64,6 +65,8 @@ pub struct Run {
     /// Registry sync: serves nodes outside the group, and syncs this node while it is outside.
     pub sync_client: SyncClient,
     publisher: Publisher,
+    /// The random number with which this run stamps changes while it leads.
+    stamp: u64,
     queue: WriteQueue,
     /// When gossip last came from each node.
     heard_ms: Mutex<BTreeMap<NodeId, u64>>,
@@ -85,6 +88,8 @@ impl Run {
         settings: Settings,
     ) -> Result<Self, GroupError> {
         let me = raft_id(identity.node);
+        let mut stamp = [0; 8];
+        platform::random::fill(&mut stamp)?;
         membership::take_back_own_removal(&mut store.clone(), me).await.map_err(GroupError::raft)?;
         let publisher = Publisher::begin(identity.node, group_state, book.clone());
         let state_machine = StateMachine::new(store.clone(), publisher.clone()).map_err(GroupError::raft)?;
@@ -98,6 +103,7 @@ impl Run {
             settings,
             disk: disk.clone(),
             progress: progress.clone(),
+            forks: Forks::new(publisher.clone()),
         };
         let sync_client = SyncClient::begin(publisher.clone(), &store, &clients);
         let raft = Raft::new(me, Arc::new(config), clients.clone(), store.clone(), state_machine)
@@ -133,6 +139,7 @@ impl Run {
             store,
             sync_client,
             publisher,
+            stamp: u64::from_le_bytes(stamp),
             queue: WriteQueue::default(),
             heard_ms: Mutex::default(),
             _tasks: tasks,
@@ -259,7 +266,8 @@ impl Run {
         }
         let _turn = self.queue.wait_for_turn(self.store.disk()).await;
         let vote_before = self.raft.metrics().borrow().vote;
-        match self.raft.client_write(change).await {
+        let (leader, clock_ms, change) = (self.stamp, platform::wall_clock_ms(), Box::new(change.0));
+        match self.raft.client_write(LoggedChange(Change::Stamped { leader, clock_ms, change })).await {
             Ok(done) => {
                 place.set_committed(done.log_id.index);
                 WriteOutcome::Done(done.data, done.log_id.index)

@@ -60,6 +60,10 @@ impl StateMachine {
 /// current shard configs into a `MoveSlots`, so that a stale request looks like a new one.
 fn with_present_shard_configs(change: Change, registry: &Registry) -> Change {
     match change {
+        Change::Stamped { leader, clock_ms, change } => {
+            let change = Box::new(with_present_shard_configs(*change, registry));
+            Change::Stamped { leader, clock_ms, change }
+        }
         Change::MoveSlots { slots, from, source, to, target }
             if sabotage::is_on(Switch::ShardConfigsNotCompared) =>
         {

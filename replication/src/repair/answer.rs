@@ -73,7 +73,7 @@ pub fn answer(
     if from >= same {
         // Only a master of a later epoch can declare the records void, because it has everything that was
         // acknowledged under older epochs. A replica may just be lagging.
-        return match leads.filter(|epoch| common.is_some() && *epoch > description.span.end.epoch) {
+        return match leads.filter(|epoch| common.is_some() && *epoch > description.span.end.epoch.number()) {
             Some(epoch) => Ok(vec![Message::OtherHistory { epoch: epoch.0, same: same.0 }]),
             None => Err(AnswerError::Diverged { same, from }),
         };
@@ -84,7 +84,7 @@ pub fn answer(
         // the asking node acknowledged, if it leads in a later epoch or its log goes at least as far. So the
         // asking node need not wait for the records.
         let has_everything =
-            |epoch: &Epoch| *epoch > description.span.end.epoch || same >= description.span.end.lsn;
+            |epoch: &Epoch| *epoch > description.span.end.epoch.number() || same >= description.span.end.lsn;
         return match leads.filter(has_everything) {
             Some(epoch) if matches!(error, ReadError::TooOld { .. }) => {
                 Ok(vec![Message::OtherHistory { epoch: epoch.0, same: from.0 }])

@@ -10,7 +10,7 @@ use holdfast_ids::{Epoch, LogPoint, Lsn, ShardId};
 use holdfast_net::platform::LongMutex;
 use holdfast_net::platform::sabotage::{self, Switch};
 use holdfast_storage::log::LogHealth;
-use holdfast_storage::store::Store;
+use holdfast_storage::store::{Store, StoreError};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -50,7 +50,7 @@ impl ShardMember {
     /// Creates the member at startup. Its fence is the epoch of its log. If one write or sync takes longer
     /// than `disk_timeout_ms`, this node reports that its log cannot be written.
     pub fn new(store: Arc<Store>, now_ms: u64, disk_timeout_ms: u64) -> Arc<Self> {
-        let fence = Mutex::new((store.shard_id(), store.log().epoch()));
+        let fence = Mutex::new((store.shard_id(), store.log().epoch().number()));
         Arc::new(Self {
             store,
             working: LongMutex::default(),
@@ -95,6 +95,24 @@ impl ShardMember {
         Ok(work(&self.store))
     }
 
+    /// Notes a fork if this log has an epoch whose number has another identity in the master's `history`.
+    /// Call it before the log is cut to fit the master's. Waits for the disk.
+    ///
+    /// # Errors
+    /// When the note cannot be written.
+    pub fn look_for_fork(&self, history: &[(u64, u64)]) -> Result<(), StoreError> {
+        let is_lost = |(own, start): &(Epoch, Lsn)| {
+            // The master may have forgotten older epochs.
+            history.first().is_some_and(|first| first.1 <= start.0)
+                && history.iter().all(|theirs| theirs.0 != own.0)
+                && history.iter().any(|theirs| Epoch(theirs.0).number() == own.number())
+        };
+        if self.store.log().epoch_history().iter().any(is_lost) {
+            self.store.directory().note_fork()?;
+        }
+        Ok(())
+    }
+
     /// Whether the log is sure to have everything that this node ever acknowledged. A log that was discarded
     /// for a full copy is not trusted, however much of it has been copied again.
     pub fn is_trusted(&self) -> bool {
@@ -134,7 +152,11 @@ impl ShardMember {
             fence,
             // After the log was thrown away, the LSN at which the new one begins does not show how much data
             // this node has.
-            written: if self.store.has_abandoned_log() { LogPoint::default() } else { self.written() },
+            written: if self.store.has_abandoned_log() {
+                LogPoint::default()
+            } else {
+                self.written().numbered()
+            },
             durable_lsn: log.positions().durable_lsn(),
             applied_lsn: self.store.applied_lsn(),
             whole: self.store.is_complete(),

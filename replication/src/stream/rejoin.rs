@@ -25,7 +25,10 @@ pub enum Rejoin {
 /// A master whose end (epoch, LSN) is below the replica's is never followed. A node that was rightly promoted
 /// has begun a newer epoch in its log, so its end is ahead, however long the replica's log is.
 pub fn rejoin(master: &LogSpan, replica: &LogSpan) -> Rejoin {
-    if replica.end > master.end {
+    // Two epochs with one number come from a fork. The master's side has won, however short its log is.
+    let is_fork =
+        replica.end.epoch != master.end.epoch && replica.end.epoch.number() == master.end.epoch.number();
+    if replica.end > master.end && !is_fork {
         return Rejoin::MasterBehind;
     }
     let Some(at) = common_point(master, replica) else { return Rejoin::FullCopy };
@@ -102,6 +105,15 @@ mod tests {
         let master = span(&[(7, 500), (8, 600)], 300, 900);
         assert_eq!(rejoin(&master, &span(&[], 0, 400)), Rejoin::FullCopy);
         assert_eq!(rejoin(&master, &span(&[(7, 500)], 300, 550)), Rejoin::Continue(Lsn(550)));
+    }
+
+    #[test]
+    fn an_epoch_with_another_identity_is_not_the_same_epoch() {
+        let side = |identity, end| span(&[(1, 0), (Epoch(2).begin(0, identity).0, 500)], 0, end);
+        for (master, replica) in [(side(7, 900), side(8, 600)), (side(8, 900), side(7, 600))] {
+            assert_eq!(rejoin(&master, &replica), Rejoin::TruncateTo(Lsn(500)));
+            assert_eq!(rejoin(&replica, &master), Rejoin::TruncateTo(Lsn(500)));
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use holdfast_cluster::interface::actions::Role;
-use holdfast_ids::{Epoch, LogPoint, Lsn, NodeId, ShardId};
+use holdfast_ids::{Epoch, LogPoint, Lsn, NodeId, ShardId, TokenBase};
 use holdfast_net::platform;
 use holdfast_net::platform::sabotage::{self, Switch};
 use holdfast_storage::log::{AppendError, FsyncPolicy};
@@ -28,6 +28,8 @@ pub enum RoleAction {
         /// The election's epoch.
         epoch: Epoch,
     },
+    /// Neither lead nor follow until the next role: the cluster does not know this start yet.
+    StepDown,
     /// Take this role.
     Role {
         /// Its shard.
@@ -36,6 +38,8 @@ pub enum RoleAction {
         epoch: Epoch,
         /// Its role.
         role: Role,
+        /// The base of a master's fencing tokens.
+        tokens: TokenBase,
     },
     /// Hold all writes for a handover.
     Pause {
@@ -120,7 +124,7 @@ pub struct RoleKeeper {
     hold_writes: HoldWrites,
     receiver: Option<LogReceiver>,
     /// The role that could not be taken because the log cannot be written. It is tried again.
-    pending_role: Option<(ShardId, Epoch, Role)>,
+    pending_role: Option<(ShardId, Epoch, Role, TokenBase)>,
     /// The epoch of the last handover for which writes were paused, and where the log ended then. The new
     /// master has all of that log.
     last_handover: Option<(Epoch, LogPoint)>,
@@ -180,23 +184,28 @@ impl RoleKeeper {
     /// The next action. If the last role could not be taken and no other action arrives, that role is
     /// retried.
     async fn next_action(&self, actions: &mut mpsc::UnboundedReceiver<RoleAction>) -> Option<RoleAction> {
-        let Some((shard, epoch, role)) = self.pending_role else { return actions.recv().await };
-        let again = RoleAction::Role { shard, epoch, role };
+        let Some((shard, epoch, role, tokens)) = self.pending_role else { return actions.recv().await };
+        let again = RoleAction::Role { shard, epoch, role, tokens };
         platform::within_ms(ROLE_AGAIN_MS, actions.recv()).await.unwrap_or(Some(again))
     }
 
     async fn carry_out(&mut self, action: RoleAction) -> Result<(), RoleError> {
         match action {
             RoleAction::Fence { shard, epoch } => self.fence(shard, epoch).await,
-            RoleAction::Role { shard, epoch, role: Role::Master } => {
-                let result = self.lead(shard, epoch).await;
+            RoleAction::Role { shard, epoch, role: Role::Master, tokens } => {
+                let result = self.lead(shard, epoch, tokens).await;
                 // Retry here: the cluster already counts this node as master and does not repeat the action.
                 let is_full = matches!(result, Err(RoleError::Append(AppendError::NoSpace)));
-                self.pending_role = is_full.then_some((shard, epoch, Role::Master));
+                self.pending_role = is_full.then_some((shard, epoch, Role::Master, tokens));
                 result
             }
-            RoleAction::Role { shard, epoch, role: Role::Replica { master } } => {
+            RoleAction::Role { shard, epoch, role: Role::Replica { master }, .. } => {
                 self.follow(FollowTarget { master, shard, epoch }).await
+            }
+            RoleAction::StepDown => {
+                self.pending_role = None;
+                self.leave_role().await;
+                Ok(())
             }
             RoleAction::Pause { epoch } => self.pause(epoch).await,
             RoleAction::Resume => {
@@ -282,7 +291,7 @@ impl RoleKeeper {
             return Ok(());
         }
         // An election is under way, so this node must not try again to lead.
-        self.pending_role = self.pending_role.filter(|(_, _, role)| *role != Role::Master);
+        self.pending_role = self.pending_role.filter(|(_, _, role, _)| *role != Role::Master);
         let is_ignored = sabotage::is_on(Switch::FenceIgnored);
         if !is_ignored {
             self.replicas.set_role(ReplicationRole::Undecided);
@@ -322,10 +331,13 @@ impl RoleKeeper {
         });
     }
 
-    async fn lead(&mut self, shard: ShardId, epoch: Epoch) -> Result<(), RoleError> {
+    async fn lead(&mut self, shard: ShardId, epoch: Epoch, tokens: TokenBase) -> Result<(), RoleError> {
         self.leave_role().await;
         let me = self.context.me.identity().node;
-        self.run_blocking(move |member| begin_to_lead(member, me, shard, epoch)).await?;
+        let begun = epoch.begin(0, random_identity()?);
+        // The log has this number already if a full disk has interrupted an earlier attempt.
+        let in_log = move |last: Epoch| if last.number() < epoch { begun } else { last };
+        self.run_blocking(move |member| begin_to_lead(member, me, shard, in_log, tokens)).await?;
         self.context.member.set_stream(true, 0);
         self.context.status.set_master_link(None);
         self.replicas.set_role(ReplicationRole::Master(me));
@@ -337,7 +349,8 @@ impl RoleKeeper {
 
     async fn follow(&mut self, target: FollowTarget) -> Result<(), RoleError> {
         self.leave_role().await;
-        self.pending_role = Some((target.shard, target.epoch, Role::Replica { master: target.master }));
+        let role = Role::Replica { master: target.master };
+        self.pending_role = Some((target.shard, target.epoch, role, TokenBase::default()));
         let log = self.context.member.store.log().clone();
         if self.last_handover.take() != Some((target.epoch, log.end())) {
             // The new master's log may lack records of this one. Replies that wait for them are never sent.
@@ -378,7 +391,7 @@ impl RoleKeeper {
             .await?;
         self.replicas.count_as_acknowledged(end.lsn);
         self.last_handover = Some((epoch, end));
-        self.done.send(RoleDone::Paused { epoch, end }).ok();
+        self.done.send(RoleDone::Paused { epoch, end: end.numbered() }).ok();
         Ok(())
     }
 
@@ -399,13 +412,21 @@ impl RoleKeeper {
     }
 }
 
-/// Makes data and log ready for this node to lead `shard` in `epoch`. The slots must be closed. May wait for
-/// the disk.
+/// The identity of a new epoch ([`Epoch::identity`]).
+pub(crate) fn random_identity() -> std::io::Result<u32> {
+    let mut bytes = [0; 4];
+    platform::random::fill(&mut bytes)?;
+    Ok(u32::from_le_bytes(bytes))
+}
+
+/// Makes data and log ready for this node to lead `shard`. `epoch_after` gets the log's epoch, and returns
+/// the one in which to go on. The slots must be closed. May wait for the disk.
 pub(crate) fn begin_to_lead(
     member: &ShardMember,
     me: NodeId,
     shard: ShardId,
-    epoch: Epoch,
+    epoch_after: impl FnOnce(Epoch) -> Epoch,
+    tokens: TokenBase,
 ) -> Result<(), RoleError> {
     let store = &member.store;
     if store.shard_id() != shard {
@@ -426,13 +447,15 @@ pub(crate) fn begin_to_lead(
     } else if !store.is_complete() {
         store.mark_complete()?;
     }
-    member.raise_fence(shard, epoch);
+    let epoch = epoch_after(store.log().epoch());
+    member.raise_fence(shard, epoch.number());
     // Apply only after raising the fence: work for the old master may outlive its connection.
     store.apply_all()?;
     member.write_appended()?;
     if store.log().epoch() < epoch {
         store.log().start_epoch(epoch, me, platform::wall_clock_ms())?;
     }
+    store.log().set_token_base(tokens);
     member.set_trusted();
     Ok(())
 }

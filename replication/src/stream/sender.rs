@@ -182,6 +182,8 @@ impl Sender {
         };
         let mastership = (*self.mastership.borrow())
             .filter(|mastership| mastership.shard.0 == *shard)
+            // The node may not have stepped down yet.
+            .filter(|_| !self.member.store.directory().identity().outdated)
             .ok_or(SendError::NotMaster)?;
         if mastership.epoch < Epoch(fence) {
             let (mine, theirs) = (mastership.epoch, fence);
@@ -372,7 +374,8 @@ impl Stream<'_> {
             Rejoin::TruncateTo(from) => {
                 tracing::info!(replica = %peer, from_lsn = from.0, their_end = theirs.end.lsn.0, "a replica follows after it has truncated its log");
                 let connection = self.sender.replicas.begin_truncating(peer, from);
-                self.send(writer, &Message::CutTo { epoch: epoch.0, lsn: from.0 }).await?;
+                let history = mine.history.iter().map(|(epoch, lsn)| (epoch.0, lsn.0)).collect();
+                self.send(writer, &Message::CutTo { epoch: epoch.0, lsn: from.0, history }).await?;
                 Ok((connection, StartPoint::Log(from)))
             }
             Rejoin::FullCopy => {

@@ -364,10 +364,13 @@ fn log(node: &Node, text: &mut String) {
     let view = node.cluster.as_ref().map(|cluster| cluster.view());
     let own_report = view.and_then(|view| view.node(view.routes.me)?.liveness.positions);
     let is_outdated = own_report.is_some_and(|report| report.outdated);
+    let fork_note = node.store.directory().fork_note();
     fields!(text,
         "log_health": health.name(),
         "log_failure": if let LogHealth::Poisoned(reason) = &health { reason.as_str() } else { "" },
         "log_may_lack_writes": u8::from(!node.store.directory().is_log_complete() || node.store.is_damaged() || is_outdated),
+        "log_forked": u8::from(fork_note.is_some()),
+        "log_fork_note": fork_note.unwrap_or_default().display(),
         "log_epoch": log.epoch(),
         "log_first_lsn": log.first_lsn(),
         "log_written_lsn": positions.written_lsn(),

@@ -128,6 +128,7 @@ fn publish_to(context: &mut NodeContext<'_, '_, '_>, is_sharded: bool) -> Comman
     let published = Published { channel: channel.to_vec(), message: message.to_vec(), is_sharded };
     if context.node.cluster.is_some() || context.node.channels.count(channel, is_sharded) > 0 {
         context.session.published.push(Publication { published, only_here: false });
+        context.call.data.report_published();
     }
     Ok(Next::Reply)
 }

@@ -120,6 +120,8 @@ pub struct NodeStats {
     pub last_fsync_us: u64,
     /// The folders in which it has quarantined data; empty for none.
     pub quarantine: String,
+    /// The file that says that it has lost a fork of the cluster's history; empty for none.
+    pub fork_note: String,
     /// How long its fsyncs take if they are slow, milliseconds; else 0.
     pub slow_fsync_ms: u64,
     /// Its archive.

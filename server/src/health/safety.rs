@@ -61,6 +61,7 @@ pub fn problems(nodes: &[Node], now_s: u64) -> Vec<Problem> {
     let of_nodes = dead.into_iter().chain(living).flat_map(|node| {
         let found = [
             state(node, nodes),
+            fork(node),
             vote(node),
             keys_without_slots(node),
             service_port(node),
@@ -178,6 +179,14 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
         () => "nothing if it was just started; else its log says why",
     };
     Some((node.state.clone(), remedy.to_owned()))
+}
+
+fn fork(node: &Node) -> Found {
+    let note = node.stats.as_ref().map(|stats| &stats.fork_note).filter(|note| !note.is_empty())?;
+    let what = "the cluster's history has forked: acknowledged writes may be only in this node's quarantine";
+    let remedy =
+        format!("read the quarantine (docs/operations.md#the-history-has-forked), then delete {note}");
+    Some((what.to_owned(), remedy))
 }
 
 fn vote(node: &Node) -> Found {

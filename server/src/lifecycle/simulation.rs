@@ -42,7 +42,7 @@ thread_local! {
     pub static REPAIRS: RefCell<BTreeSet<NodeId>> = RefCell::default();
 }
 
-/// Runs a node in cluster mode on the current simulated host until it is asked to stop. `arguments` are those
+/// Runs a node on the current simulated host until it is asked to stop. `arguments` are those
 /// of the command line. `opened` gets the node's data before any client does.
 ///
 /// This must run in a [`tokio::task::LocalSet`]. Dropping that set kills the node at once and releases its
@@ -75,17 +75,19 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
     let listeners = listener::bind(&snapshot.bind, snapshot.port, 0, "port")?;
     let parts = BusParts::new(Users::from_files(&config)?, &store);
     let (sender, accepted) = mpsc::unbounded_channel();
-    let bus = start::bus_config(
-        &snapshot,
-        crate::cluster::bus_settings::bus_secrets(&config, &parts.users),
-        Default::default(),
-    )?;
-    let callbacks = start::server_callbacks(&parts, &config, vec![sender.clone()], Arc::default());
-    let cluster = holdfast_replication::bus::start_task(bus, store.clone(), callbacks)
-        .await
-        .map_err(|error| error.to_string())?;
+    let (mut cluster, mut standalone) = (None, None);
+    if snapshot.cluster_enabled {
+        let secrets = crate::cluster::bus_settings::bus_secrets(&config, &parts.users);
+        let bus = start::bus_config(&snapshot, secrets, Default::default())?;
+        let callbacks = start::server_callbacks(&parts, &config, vec![sender.clone()], Arc::default());
+        let started = holdfast_replication::bus::start_task(bus, store.clone(), callbacks).await;
+        cluster = Some(started.map_err(|error| error.to_string())?);
+    } else {
+        let started = holdfast_replication::Standalone::start(store.clone());
+        standalone = Some(started.map_err(|error| error.to_string())?);
+    }
     let (checkpoint_wanted, checkpoints) = mpsc::unbounded_channel();
-    let node = Node::new(store, config, Some(cluster), None, parts, 1, checkpoint_wanted);
+    let node = Node::new(store, config, cluster, standalone, parts, 1, checkpoint_wanted);
     tokio::task::spawn_local(run_worker(node.clone(), accepted));
     tokio::task::spawn_local(housekeeping::expire_keys(node.clone()));
     for listener in listeners {

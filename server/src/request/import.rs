@@ -362,7 +362,7 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
             let (reply, databases) = (ReplyWriter::new(&mut replies, protocol), node.databases);
             let mut inner =
                 DataContext { arguments: args, data: context.data, reply, rng: context.rng, databases };
-            scripting::functions::manage(node, None, &mut inner)?;
+            scripting::functions::manage_for_source(node, &mut inner)?;
             replies.clear();
         }
     }

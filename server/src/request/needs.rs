@@ -85,7 +85,6 @@ impl Needs {
     fn add_what_few_need(&mut self, node: &Node, call: &Call<'_>, ids: &mut Vec<SlotId>) -> Result<(), Stop> {
         self.add(node, call);
         match call.handler {
-            Handler::Script(ScriptCommand::Functions) => scripting::functions::refresh(node),
             Handler::AllSlots(_) => {
                 ids.clear();
                 ids.extend(SlotId::all());
@@ -145,8 +144,6 @@ impl Needs {
         needs.reads = match () {
             () if !all.is_empty() => Reads::Keys,
             () if needs.visits_slots || !session.watching.keys.is_empty() => Reads::AnySlot,
-            // FUNCTION LOAD commits by itself, so its transaction must not be tried again.
-            () if calls.iter().any(|call| call.spec.has(Flag::Write)) => Reads::Nothing,
             () if calls.iter().any(|call| reads_shard(node, call)) => Reads::Shard,
             () => Reads::Nothing,
         };
@@ -167,9 +164,12 @@ impl Needs {
     /// Adds what a command needs besides its slots. A function is compiled now, while no slot is held.
     fn add(&mut self, node: &Node, call: &Call<'_>) {
         let Call { spec, handler, args, .. } = *call;
-        if let Handler::Script(ScriptCommand::Call { .. }) = handler {
-            scripting::functions::prepare(node, args);
+        match handler {
+            Handler::Script(ScriptCommand::Call { .. }) => scripting::functions::prepare(node, args),
+            Handler::Script(ScriptCommand::Functions) => scripting::functions::refresh(node),
+            _ => {}
         }
+        self.locks_more |= scripting::changes_libraries(call);
         self.writes |= spec.has(Flag::Write) || handler.runs_writing_script() && !node.is_replica();
         self.visits_slots |= matches!(handler, Handler::SlotBySlot(_)) || call.id == CommandId::Clusterscan;
         self.locks_more |= handler.may_lock_more_slots(args)
@@ -206,14 +206,19 @@ impl Needs {
 }
 
 /// See [`Reads::Shard`]. A node that is the master of no slots cannot have been replaced. In a sharded
-/// cluster DBSIZE is left out, because `redis-cli --cluster` asks it of masters that are cut off, too.
+/// cluster the counts of keys are left out, because `redis-cli --cluster` asks them of masters that are cut
+/// off, too.
 fn reads_shard(node: &Node, call: &Call<'_>) -> bool {
     let reads = match call.handler {
         Handler::Script(ScriptCommand::Call { .. }) => true,
         Handler::Script(ScriptCommand::Functions) => {
-            matches!(call.spec.name, "function|list" | "function|dump")
+            // A change that is refused shows the libraries, too.
+            !matches!(call.spec.name, "function|kill" | "function|stats" | "function|help")
         }
-        _ => call.id == CommandId::Dbsize && !node.is_sharded(),
+        _ => {
+            matches!(call.spec.name, "dbsize" | "cluster|countkeysinslot" | "cluster|getkeysinslot")
+                && !node.is_sharded()
+        }
     };
     let has_slots = |cluster: &Handle| cluster.view().myself().is_some_and(|me| !me.slots.is_empty());
     reads && node.cluster.as_ref().is_some_and(has_slots)

@@ -215,7 +215,12 @@ fn exec_queue(
             return Ok(Next::Reply);
         }
         context.data.select(session.database());
-        run_each(node, session, request.queued, context, turn)
+        if request.needs.locks_more && request.queued.iter().any(crate::scripting::changes_libraries) {
+            session.transaction_libraries = Some(node.libraries.now());
+        }
+        let next = run_each(node, session, request.queued, context, turn);
+        session.transaction_libraries = None;
+        next
     })
 }
 

@@ -237,6 +237,7 @@ fn check_role(node: &Node, session: &Session, data: &LockedSlots<'_>, needs: Nee
 fn has_read(data: &LockedSlots<'_>, reads: Reads) -> bool {
     match reads {
         Reads::OnlyWatches => false,
+        Reads::Nothing | Reads::Shard if sabotage::is_on(Switch::KeylessReadsUnleased) => false,
         Reads::Nothing => data.holds_any(),
         Reads::Shard | Reads::AnySlot | Reads::Keys => true,
     }
@@ -271,7 +272,7 @@ fn check_lease(
 #[inline]
 fn publish(node: &Node, session: &mut Session, output: &mut Output, events: Option<&Recorder>, lsn: Lsn) {
     if let Some(events) = events {
-        session.published.extend(events.take());
+        session.published = events.take_with(std::mem::take(&mut session.published));
     }
     session.shown_lsn = session.shown_lsn.max(lsn);
     if !session.published.is_empty() {
@@ -331,7 +332,7 @@ fn witness_execution(node: &Node, session: &Session, lsn: Lsn, as_master: bool) 
     probe::command_executed(|| probe::ExecutedCommand {
         client: session.info.id,
         shard: node.store.shard_id(),
-        epoch: node.store.log().epoch(),
+        epoch: node.store.log().epoch().number(),
         lsn,
         as_master,
     });

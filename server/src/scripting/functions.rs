@@ -88,6 +88,17 @@ fn read(node: &Node, code: Arc<[u8]>, slot: SlotId) -> CommandResult<Library> {
     Ok(Library { functions: functions.collect(), sha: Sha::of(&code), code, slot })
 }
 
+/// The libraries as a request sees them: with the changes of its transaction.
+fn seen_by(node: &Node, session: &Session) -> Arc<LibrarySet> {
+    session.transaction_libraries.clone().unwrap_or_else(|| node.libraries.now())
+}
+
+/// Has the request run again if the libraries have changed since they were read. They cannot be read now,
+/// because it holds slots.
+fn check_current(node: &Node, loaded: &LibrarySet) -> CommandResult {
+    if node.store.slots().system_version() == loaded.version { Ok(()) } else { Err(CommandError::SlotClosed) }
+}
+
 /// Makes the reply wait until the records of the `loaded` libraries are committed.
 fn show(node: &Node, data: &LockedSlots<'_>, loaded: &LibrarySet) {
     // The log may have been replaced by a shorter one since the libraries were read.
@@ -102,7 +113,8 @@ pub fn call(
     read_only: bool,
 ) -> CommandResult {
     let request = context.arguments;
-    let loaded = node.libraries.now();
+    let loaded = seen_by(node, session);
+    check_current(node, &loaded)?;
     show(node, context.data, &loaded);
     let function = std::str::from_utf8(request[1]).ok().and_then(|name| loaded.function(name));
     let (function, library) = function.ok_or(text("ERR Function not found"))?;
@@ -115,76 +127,84 @@ pub fn call(
     })
 }
 
-/// FUNCTION LOAD, DELETE, FLUSH, LIST, STATS, DUMP, RESTORE, KILL, HELP. The log names the client of
-/// `session` as the writer.
-pub fn manage(
-    node: &Arc<Node>,
-    mut session: Option<&mut Session>,
-    context: &mut DataContext<'_, '_>,
-) -> CommandResult {
+/// FUNCTION LOAD, DELETE, FLUSH, LIST, STATS, DUMP, RESTORE, KILL, HELP. Changes are committed with the
+/// request's others.
+pub fn manage(node: &Node, session: &mut Session, context: &mut DataContext<'_, '_>) -> CommandResult {
+    let loaded = seen_by(node, session);
+    // KILL and STATS have to answer whatever goes on, unless they are part of a transaction.
+    if context.data.holds_any() || !["KILL", "STATS"].iter().any(|name| is(context.arguments[1], name)) {
+        check_current(node, &loaded)?;
+    }
+    let Some(changes) = plan(node, &loaded, context)? else { return Ok(()) };
+    if context.data.is_import_target() {
+        return Err(CommandError::ReadOnly);
+    }
+    changes.apply(node, context.data)?;
+    if let Some(seen) = &mut session.transaction_libraries {
+        *seen = Arc::new(changes.result());
+    }
+    Ok(())
+}
+
+/// As [`manage`], for an import or a standby. Changes are committed at once. The caller must not hold a slot.
+pub fn manage_for_source(node: &Node, context: &mut DataContext<'_, '_>) -> CommandResult {
+    let start = context.reply.position();
     loop {
-        match try_to_manage(node, session.as_deref_mut(), context) {
-            // The libraries have changed since they were read.
-            Err(Refusal::Stale) => refresh(node),
-            Err(Refusal::Final(error)) => return Err(error),
-            Ok(()) => return Ok(()),
+        refresh(node);
+        let (loaded, mut scratch) = (node.libraries.now(), Scratch::default());
+        let Some(changes) = plan(node, &loaded, context)? else { return Ok(()) };
+        let (slots, log) = (node.store.slots(), node.store.log());
+        let mut held = slots.lock_for_script(&[], platform::wall_clock_ms(), log, &mut scratch);
+        match changes.apply(node, &mut held) {
+            Err(_) if !held.may_change() => return Err(CommandError::ReadOnly),
+            Err(_) => context.reply.truncate_to(start),
+            Ok(()) => {
+                context.data.note_shown_lsn(held.commit().map_err(|error| CommandError::misconf(&error))?);
+                return Ok(());
+            }
         }
     }
 }
 
-enum Refusal {
-    Stale,
-    Final(CommandError),
-}
-
-impl From<CommandError> for Refusal {
-    fn from(error: CommandError) -> Self {
-        Self::Final(error)
-    }
-}
-
-fn try_to_manage(
-    node: &Arc<Node>,
-    session: Option<&mut Session>,
+/// Checks a subcommand and writes its reply. Returns the changes that it asks for.
+fn plan<'l>(
+    node: &Node,
+    loaded: &'l LibrarySet,
     context: &mut DataContext<'_, '_>,
-) -> Result<(), Refusal> {
+) -> CommandResult<Option<Changes<'l>>> {
     let DataContext { arguments, data, reply, .. } = context;
-    let loaded = node.libraries.now();
-    show(node, data, &loaded);
+    let mut libraries = Changes::new(loaded);
+    show(node, data, loaded);
     match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
         (b"load", [options @ .., code]) => {
             if let Some(option) = options.iter().find(|option| !is(option, "REPLACE")) {
                 let option = String::from_utf8_lossy(option);
-                return Err(CommandError::Text(format!("ERR Unknown option given: {option}").into()).into());
+                return Err(CommandError::Text(format!("ERR Unknown option given: {option}").into()));
             }
             let replaces = !options.is_empty();
             let name = library_name(code)?;
-            let mut libraries = Changes::new(&loaded);
             libraries.add(node, &name, code, replaces)?;
-            libraries.apply(node, session, data)?;
             reply.bulk(name.as_bytes());
+            return Ok(Some(libraries));
         }
         (b"delete", [name]) => {
             let name = String::from_utf8_lossy(name);
-            let mut libraries = Changes::new(&loaded);
             libraries.remove(&name).ok_or(text("ERR Library not found"))?;
-            libraries.apply(node, session, data)?;
             reply.ok();
+            return Ok(Some(libraries));
         }
         (b"flush", how @ ([] | [_])) => {
             if !how.iter().all(|how| is(how, "ASYNC") || is(how, "SYNC")) {
-                return Err(text("ERR FUNCTION FLUSH only supports SYNC|ASYNC option").into());
+                return Err(text("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
             }
-            let mut libraries = Changes::new(&loaded);
             libraries.remove_all();
-            libraries.apply(node, session, data)?;
             reply.ok();
+            return Ok(Some(libraries));
         }
-        (b"list", _) => list(reply, arguments, &loaded)?,
-        (b"stats", []) => stats(node, reply, &loaded),
+        (b"list", _) => list(reply, arguments, loaded)?,
+        (b"stats", []) => stats(node, reply, loaded),
         (b"dump", []) => reply.bulk(&encode_dump(loaded.libraries.values().map(|library| &*library.code))),
         (b"restore", [payload, how @ ..]) if how.len() < 2 => {
-            let mut libraries = Changes::new(&loaded);
             let replaces = match how {
                 [] => false,
                 [how] if is(how, "APPEND") => false,
@@ -196,30 +216,27 @@ fn try_to_manage(
                 _ => {
                     return Err(text(
                         "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
-                    )
-                    .into());
+                    ));
                 }
             };
             for code in decode_dump(payload).ok_or(text("ERR DUMP payload version or checksum are wrong"))? {
                 let name = library_name(code)?;
                 if !replaces && libraries.left().any(|(known, _)| *known == name) {
-                    return Err(
-                        CommandError::Text(format!("ERR Library {name} already exists").into()).into()
-                    );
+                    return Err(CommandError::Text(format!("ERR Library {name} already exists").into()));
                 }
                 libraries.add(node, &name, code, replaces)?;
             }
-            libraries.apply(node, session, data)?;
             reply.ok();
+            return Ok(Some(libraries));
         }
         (b"kill", []) => {
             node.scripts.kill(KillTarget::Functions).map_err(text)?;
             reply.ok();
         }
         (b"help", []) => help::reply(reply, arguments),
-        _ => return Err(CommandError::subcommand_syntax(arguments).into()),
+        _ => return Err(CommandError::subcommand_syntax(arguments)),
     }
-    Ok(())
+    Ok(None)
 }
 
 /// A change of the libraries that is not written yet. The whole request is checked before anything is
@@ -277,52 +294,36 @@ impl<'l> Changes<'l> {
         Ok(())
     }
 
-    /// Writes the changes as one group of the log.
-    fn apply(
-        self,
-        node: &Node,
-        session: Option<&mut Session>,
-        data: &LockedSlots<'_>,
-    ) -> Result<(), Refusal> {
-        if data.holds_any() {
-            return Err(CommandError::NotInTransaction.into());
-        }
+    /// Makes the changes in `data`, which may lock any slot.
+    ///
+    /// # Errors
+    /// [`CommandError::SlotClosed`] if the request has to run again. Nothing is changed then.
+    fn apply(&self, node: &Node, data: &mut LockedSlots<'_>) -> CommandResult {
         let old = self.removed.iter().filter_map(|name| Some((name, self.loaded.libraries.get(name)?.slot)));
-        let old: Vec<_> = old.collect();
-        let mut slots: Vec<SlotId> = old.iter().map(|(_, slot)| *slot).collect();
-        slots.extend(self.new.iter().map(|(_, library)| library.slot));
-        // Every change of libraries locks this slot, so that only one runs at a time.
-        slots.push(library_slot(node));
-        slots.sort_unstable();
-        slots.dedup();
-        if slots.len() > 1 && data.may_hold_any() {
-            // Locking several slots needs the multi-slot lock, which this transaction already holds for a
-            // script.
-            return Err(CommandError::NotInTransaction.into());
+        let mut slots = old.clone().map(|(_, slot)| slot).chain(self.new.iter().map(|(_, new)| new.slot));
+        if !slots.all(|slot| data.hold(slot)) || !data.may_change() {
+            return Err(CommandError::SlotClosed);
         }
-        let mut scratch = Scratch::default();
-        let mut held = node.store.lock(&slots, platform::wall_clock_ms(), &mut scratch);
-        // Without a session, an import or a standby makes the change.
-        if !held.may_change() || session.is_some() && held.is_import_target() {
-            return Err(CommandError::ReadOnly.into());
-        }
-        if node.store.slots().system_version() != self.loaded.version {
-            return Err(Refusal::Stale);
-        }
-        held.select(DatabaseId::SYSTEM);
+        // No other change of libraries runs now: each has the multi-slot lock to itself.
+        check_current(node, self.loaded)?;
+        let selected = data.database();
+        data.select(DatabaseId::SYSTEM);
         for (name, slot) in old {
             let reason = DeleteReason::Command;
-            held.mutate_in(slot, &Mutation::Delete { key: name.as_bytes().into(), reason });
+            data.mutate_in(slot, &Mutation::Delete { key: name.as_bytes().into(), reason });
         }
         for (name, library) in &self.new {
             let (key, value) = (name.as_bytes().into(), library.to_bytes().into());
-            held.mutate_in(library.slot, &Mutation::SetString { key, value, expiry: Expiry::Clear });
+            data.mutate_in(library.slot, &Mutation::SetString { key, value, expiry: Expiry::Clear });
         }
-        if let Some(session) = session.filter(|_| held.has_changes()) {
-            node.writer_numbers.sign(&mut held, &session.info, &mut session.writer);
-        }
-        data.note_shown_lsn(held.commit().map_err(|error| CommandError::misconf(&error))?);
+        data.select(selected);
         Ok(())
+    }
+
+    /// The libraries after the changes.
+    fn result(&self) -> LibrarySet {
+        let libraries = self.left().map(|(name, library)| (name.clone(), library.clone())).collect();
+        LibrarySet { libraries, ..*self.loaded }
     }
 }
 

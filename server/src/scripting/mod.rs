@@ -24,6 +24,7 @@ use std::sync::Arc;
 use holdfast_commands::context::{CommandResult, DataContext};
 use holdfast_lua::function_libraries::ScriptFlags;
 use holdfast_lua::scripts::{ScriptCommand, Sha};
+use holdfast_protocol::command_table::Flag;
 use holdfast_protocol::resp::Arguments;
 
 use crate::call::Call;
@@ -45,7 +46,7 @@ pub fn command(
         ScriptCommand::Run { by_sha, read_only } => eval::run(node, session, context, by_sha, read_only),
         ScriptCommand::Manage => eval::manage(node, context),
         ScriptCommand::Call { read_only } => functions::call(node, session, context, read_only),
-        ScriptCommand::Functions => functions::manage(node, Some(session), context),
+        ScriptCommand::Functions => functions::manage(node, session, context),
     }
 }
 
@@ -60,6 +61,11 @@ pub fn may_write(node: &Node, command: ScriptCommand, request: Arguments<'_>) ->
 pub fn says_that_it_writes(node: &Node, call: &Call<'_>) -> bool {
     let Handler::Script(command) = call.handler else { return false };
     flags_of(node, *command, call.args).is_some_and(|flags| !flags.no_writes)
+}
+
+/// Whether a request is FUNCTION LOAD, DELETE, FLUSH or RESTORE.
+pub fn changes_libraries(call: &Call<'_>) -> bool {
+    matches!(call.handler, Handler::Script(ScriptCommand::Functions)) && call.spec.has(Flag::Write)
 }
 
 /// The flags of the script or function that a request runs; `None`: it has none, or is not known.

@@ -282,7 +282,9 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             let slot = route::single_slot(slots).map_err(|_| not_here())?;
             return slot.map_or(Ok(()), |slot| self.hold_in_cluster(slot, spec));
         }
-        let all = matches!(handler, Handler::AllSlots(_)).then(SlotId::all);
+        // CLUSTER FLUSHSLOT changes a slot that is not that of a key.
+        let changes_any = matches!(handler, Handler::NodeSlotBySlot(_)) && spec.has(Flag::Write);
+        let all = (matches!(handler, Handler::AllSlots(_)) || changes_any).then(SlotId::all);
         for slot in all.into_iter().flatten().chain(slots) {
             assert!(self.data.hold(slot), "outside a cluster a script can lock any slot");
         }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use holdfast_ids::{DatabaseId, SLOT_COUNT, ShardId, SlotId};
+use holdfast_ids::{DatabaseId, SLOT_COUNT, ShardId, SlotId, TokenBase};
 use holdfast_storage::checkpoint::image_format::{ChunkHeader, ImageDecoder, ImageError};
 use holdfast_storage::log::{RecordKind, RecordView};
 use holdfast_storage::migration::changes_keys;
@@ -148,8 +148,10 @@ pub fn restore(
 ) -> Result<Restored> {
     let (mut restored, mut claims) = (Restored::default(), BTreeMap::new());
     for cut in cuts {
+        // Masters that the archive does not know of have begun before now.
+        let base = TokenBase::of(cut.newest_epoch).at(holdfast_storage::platform::clock::wall_clock_ms());
         for (slot, traced) in slots.iter().copied().zip(replay(objects, cut, slots, None, advance)?) {
-            restored.next_token = restored.next_token.max(traced.data.next_token(cut.newest_epoch));
+            restored.next_token = restored.next_token.max(traced.data.next_token(base));
             traced.data.keyspace(DatabaseId::SYSTEM).for_each(|key, value, _| {
                 if let ValueRef::String(text) = value
                     && !is_note(key)

@@ -13,6 +13,8 @@ mod slot;
 mod position;
 /// Ids of nodes, shards and clusters; zones, incarnations and boots.
 mod identity;
+/// The part of a fencing token that all slots of a master share.
+mod token_base;
 /// One name for each reason why something is not healthy.
 mod cause;
 
@@ -21,3 +23,4 @@ pub use database::{DATABASE_COUNT_MAX, DatabaseId};
 pub use identity::{BootId, ClusterId, Incarnation, NodeId, ParseIdError, ShardId, Zone};
 pub use position::{CommitLimit, Epoch, LogPoint, Lsn, SlotSequence};
 pub use slot::{SLOT_COUNT, SlotId, SlotRange, hash_tag};
+pub use token_base::TokenBase;

@@ -4,6 +4,9 @@ use core::fmt;
 
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident) => {
+        number! { $(#[$doc])* $name, shown as core::convert::identity }
+    };
+    ($(#[$doc:meta])* $name:ident, shown as $shown:path) => {
         $(#[$doc])*
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
         pub struct $name(pub u64);
@@ -20,7 +23,7 @@ macro_rules! number {
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                self.0.fmt(f)
+                $shown(*self).0.fmt(f)
             }
         }
 
@@ -59,7 +62,55 @@ number! {
 
 number! {
     /// A shard's configuration epoch. It grows with every change of master.
-    Epoch
+    ///
+    /// The metadata group gives out plain numbers. A log's epochs also have a random *identity*: the
+    /// number is in bits 32 to 61, the identity in the lower 32. A number can be used twice after a disk has
+    /// gone back in time, so only the identity makes "the same epoch" mean "the same records". Compare a
+    /// log's epoch with the group's by [`Epoch::number`].
+    Epoch, shown as Epoch::number
+}
+
+impl Epoch {
+    /// Marks the epochs of a member's directory that an operator has detached from its cluster.
+    const DETACHED: u64 = 1 << 62;
+
+    /// The epoch without its identity.
+    pub const fn number(self) -> Self {
+        if self.0 >> 32 == 0 { self } else { Self((self.0 & !Self::DETACHED) >> 32) }
+    }
+
+    /// The epoch's identity; `None` for a plain number.
+    pub const fn identity(self) -> Option<u32> {
+        if self.0 >> 32 == 0 { None } else { Some(self.0 as u32) }
+    }
+
+    /// The log's epoch whose number is `steps` higher, with this identity. Number zero has no identity: it
+    /// begins without a record.
+    pub const fn begin(self, steps: u64, identity: u32) -> Self {
+        match self.number().0 + steps {
+            0 => Self::ZERO,
+            number => Self(self.0 & Self::DETACHED | number << 32 | identity as u64),
+        }
+    }
+
+    /// A later epoch of a log with a new identity, and hardly ever a new number. For the starts of a node
+    /// that numbers its epochs itself: each number uses up 2^32 fencing tokens.
+    pub const fn branch(self, random: u32) -> Self {
+        match self.identity() {
+            Some(_) => Self(self.0 + 1 + (random >> 10) as u64),
+            None => self.begin(1, random),
+        }
+    }
+
+    /// This epoch of a log, marked as one that no cluster has given.
+    pub const fn detached(self) -> Self {
+        Self(self.0 | Self::DETACHED)
+    }
+
+    /// See [`Self::detached`].
+    pub const fn is_detached(self) -> bool {
+        self.0 & Self::DETACHED != 0
+    }
 }
 
 /// The end of a log, together with the epoch of its last record. Ordered by epoch first: a longer log of an
@@ -70,6 +121,13 @@ pub struct LogPoint {
     pub epoch: Epoch,
     /// End of the log: the position of the next record.
     pub lsn: Lsn,
+}
+
+impl LogPoint {
+    /// The point as the metadata group counts it: without the epoch's identity.
+    pub const fn numbered(self) -> Self {
+        Self { epoch: self.epoch.number(), lsn: self.lsn }
+    }
 }
 
 impl fmt::Display for LogPoint {

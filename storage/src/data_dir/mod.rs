@@ -8,6 +8,7 @@
 //! state/       node_state/mod.rs (sled): where the images are; rebuilt from images/ when it is stale or broken
 //! metadata/    the metadata group's Raft log
 //! set-aside/   quarantined data, moved here instead of deleted: truncated log tails, broken states
+//! FORKED       only after a fork of the cluster's history, until an operator deletes it: see `note_fork`
 //! ```
 //!
 //! Every start takes a higher incarnation before it does anything else.
@@ -54,6 +55,12 @@ const IMAGES: &str = "images";
 const STATE: &str = "state";
 const METADATA: &str = "metadata";
 const QUARANTINE: &str = "set-aside";
+const FORK_FILE: &str = "FORKED";
+const FORK_TEXT: &str = "\
+The history of this node's cluster has forked, and this node was on the side that lost.
+Acknowledged writes may be only in wal/set-aside and set-aside, which are kept whole while this file exists.
+Read them with `holdfast wal dump`. Then delete this file: that ends the alert.
+";
 
 /// An open data directory. The lock is held until this is dropped.
 #[derive(Debug)]
@@ -297,6 +304,43 @@ impl DataDir {
             identity.outdated = !identity.incomplete;
             identity.boot = BootId::default();
         })
+    }
+
+    /// Notes durably that this node has acted on decisions that its cluster has lost. The note stays until an
+    /// operator deletes it.
+    ///
+    /// # Errors
+    /// When the note cannot be written.
+    pub fn note_fork(&self) -> Result<(), DataDirError> {
+        let path = self.root.join(FORK_FILE);
+        tracing::error!(
+            "THE CLUSTER'S HISTORY HAS FORKED: a voter's disk has gone back in time, and the cluster has gone on without what this node knows. This node joins it again. Acknowledged writes may be only in its quarantine: see {}",
+            path.display()
+        );
+        let write = || {
+            let file = files::open_read_write(&path)?;
+            file.write_all_at(FORK_TEXT.as_bytes(), 0)?;
+            file.sync_all()?;
+            files::sync_directory(&self.root)
+        };
+        write().map_err(io_error("write", &path))
+    }
+
+    /// Takes a new incarnation, durably, as a restart does.
+    ///
+    /// # Errors
+    /// When the header cannot be written.
+    pub fn begin_start(&self) -> Result<(), DataDirError> {
+        let next = later_start(self.identity().incarnation)?;
+        self.change(|identity| {
+            identity.earlier = identity.earlier.with(identity.incarnation);
+            identity.incarnation = next;
+        })
+    }
+
+    /// The path of the note of [`Self::note_fork`], if that note is there or may be.
+    pub fn fork_note(&self) -> Option<PathBuf> {
+        Some(self.root.join(FORK_FILE)).filter(|path| files::exists(path).unwrap_or(true))
     }
 
     /// Clears the `outdated` flag, and so accepts the loss of any writes that the data lack. To be called

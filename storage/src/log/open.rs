@@ -195,6 +195,7 @@ impl Log {
             seal_buffers: Mutex::new(SealBuffers::allocate()),
             positions: Positions::default(),
             epoch: AtomicU64::new(epoch.0),
+            token_base: Mutex::default(),
             health: AtomicU8::new(GOOD),
             wanted_free_bytes: AtomicU64::new(0),
             failure: Mutex::default(),

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
-use holdfast_ids::{BootId, Epoch, LogPoint, Lsn, ShardId};
+use holdfast_ids::{BootId, Epoch, LogPoint, Lsn, ShardId, TokenBase};
 use parking_lot::Mutex;
 
 use super::format::{CHUNK_SIZE_MAX, EpochHistory, SealBuffers};
@@ -85,6 +85,8 @@ pub struct Log {
     pub(super) seal_buffers: Mutex<SealBuffers>,
     pub(super) positions: Positions,
     pub(super) epoch: AtomicU64,
+    /// The base of fencing tokens, and the epoch in which it holds.
+    pub(super) token_base: Mutex<(Epoch, TokenBase)>,
     pub(super) health: AtomicU8,
     /// See [`Log::refuse_until_free`].
     pub(super) wanted_free_bytes: AtomicU64,
@@ -123,6 +125,25 @@ impl Log {
     /// The epoch that new records carry.
     pub fn epoch(&self) -> Epoch {
         Epoch(self.epoch.load(Ordering::Acquire))
+    }
+
+    /// The base of fencing tokens in the log's epoch. Where this node does not lead, its clock is old.
+    pub fn token_base(&self) -> TokenBase {
+        let ((given_in, base), epoch) = (*self.token_base.lock(), self.epoch());
+        let known = if given_in == epoch { base } else { TokenBase::of(epoch) };
+        known.at(base.clock_ms)
+    }
+
+    /// Sets the base of fencing tokens for the rest of the log's epoch.
+    pub fn set_token_base(&self, base: TokenBase) {
+        let mut known = self.token_base.lock();
+        *known = (self.epoch(), base.at(known.1.clock_ms));
+    }
+
+    /// Moves the clock of the base forward. Every later master must begin with this time or a later one.
+    pub fn advance_token_clock(&self, clock_ms: u64) {
+        let base = &mut self.token_base.lock().1;
+        *base = base.at(clock_ms);
     }
 
     /// Size of a record in bytes beyond which a command's changes continue in another record.

@@ -404,8 +404,8 @@ impl OutgoingSlots {
 
     /// For each slot, a number above all fencing tokens that were given for it until now.
     pub fn tokens(&self, store: &Store) -> Vec<(SlotId, i64)> {
-        let epoch = store.log().epoch();
-        self.slots.iter().map(|&id| (id, store.slots().with(id, |slot| slot.next_token(epoch)))).collect()
+        let base = store.log().token_base();
+        self.slots.iter().map(|&id| (id, store.slots().with(id, |slot| slot.next_token(base)))).collect()
     }
 
     /// Ends the migration. Call this when its result is known and requests are routed accordingly. Calls

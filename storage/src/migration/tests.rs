@@ -421,3 +421,15 @@ fn a_slot_does_not_come_in_over_keys_that_no_migration_has_left() {
         to.slots().with(slot(), |slot| slot.holds_keys() && slot.migration_phase() == MigrationPhase::None)
     );
 }
+
+#[test]
+fn tokens_that_a_slot_brings_along_do_not_count_the_time_twice() {
+    let (directory, now_ms) = (tempfile::tempdir().unwrap(), 1_800_000_000_000);
+    let (store, mut scratch) = (open(directory.path()), Scratch::default());
+    let given = holdfast_ids::TokenBase::default().at(now_ms).value();
+    let mut set = store.lock(&[slot()], now_ms, &mut scratch);
+    set.raise_tokens(slot(), given);
+    set.commit().unwrap();
+    store.log().advance_token_clock(now_ms);
+    assert!((given + 1..given + 5).contains(&token(&store)));
+}

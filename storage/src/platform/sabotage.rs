@@ -1,6 +1,7 @@
 //! Sabotage: switches that each break one safety rule, to prove that the simulation's checkers notice.
-//! Without the feature `simulation`, [`is_on`] is the constant `false`, and the compiler removes all code
-//! that depends on a switch.
+//! In a release build [`is_on`] is the constant `false`, and the compiler removes all code that depends on a
+//! switch. Rules that only real threads can show are broken with `set_in_process`, which only the tests' own
+//! program calls.
 //!
 //! To add a switch: add a variant here that says which rule it breaks; put `if sabotage::is_on(Switch::X)` at
 //! the one place that enforces the rule; add a test that sets the switch and expects a check to fail within a
@@ -8,6 +9,8 @@
 //! are off again when the simulated world ends.
 //!
 //! [`is_on`]: crate::platform::sabotage::is_on
+
+use std::sync::atomic::{AtomicU8, Ordering};
 
 /// A rule that can be broken; each variant describes the faulty behaviour.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -132,12 +135,31 @@ pub enum Switch {
     SilentLinkKept,
     /// The registry does not record that a member is a witness, so it can be made a replica.
     WitnessUnmarked,
+    /// The gates of a connection keep their indexes when its buffer is emptied.
+    GatesOutliveBuffer,
+    /// A request that reads without declared keys needs no lease.
+    KeylessReadsUnleased,
+    /// The two sides of a fork of the metadata group's log talk to each other.
+    ForksIgnored,
+    /// A replica applies a group record by record.
+    GroupsAppliedInParts,
+    /// Other commands run while one walks a database.
+    WalksInterrupted,
 }
 
 /// Whether the rule is broken on this thread.
 #[cfg(not(feature = "simulation"))]
-pub const fn is_on(_: Switch) -> bool {
-    false
+#[inline(always)]
+pub fn is_on(switch: Switch) -> bool {
+    cfg!(debug_assertions) && IN_PROCESS.load(Ordering::Relaxed) == switch as u8
+}
+
+/// The number of the switch that is on in this process, if it is one.
+static IN_PROCESS: AtomicU8 = AtomicU8::new(u8::MAX);
+
+/// Breaks the rule with this number (`Switch::X as u8`) on all threads. It has no effect in a release build.
+pub fn set_in_process(number: u8) {
+    IN_PROCESS.store(number, Ordering::Relaxed);
 }
 
 #[cfg(feature = "simulation")]

@@ -9,10 +9,10 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::counts::{DatabaseCounts, Totals};
 use super::expiry::NextExpiries;
-use super::lanes::Lanes;
 use super::notes::{IMPORT_NOTE, PSYNC_NOTE};
 use super::observer::ChangeObserver;
 use super::slot::{MigrationPhase, ReplayError, Slot};
+use super::stripes::Stripes;
 use super::watch::WatchFlag;
 use crate::log::{RecordKind, RecordView};
 use crate::mutation::peek_key;
@@ -51,7 +51,7 @@ pub struct Slots {
     is_observed: AtomicBool,
     /// Held by commands that lock several slots; see [`super::set`].
     pub(super) multi_slot_lock: RwLock<()>,
-    pub(super) lanes: Box<Lanes>,
+    pub(super) stripes: Box<Stripes>,
 }
 
 impl Default for Slots {
@@ -73,7 +73,7 @@ impl Default for Slots {
             observer: OnceLock::new(),
             is_observed: AtomicBool::new(false),
             multi_slot_lock: RwLock::new(()),
-            lanes: Box::default(),
+            stripes: Box::default(),
         }
     }
 }

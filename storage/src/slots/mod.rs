@@ -24,7 +24,7 @@ mod slot;
 /// Finds expired keys and fields.
 pub mod expiry;
 /// Keeps commands out of all slots at once.
-mod lanes;
+mod stripes;
 /// All slots of a node.
 mod all_slots;
 /// Moves keys to newly allocated memory.

@@ -8,6 +8,7 @@
 //!           "whole " shard      all of its data but the latest writes have come from that shard; they are deleted if it stays there
 //! :ordered  shard               a client was told that the slot will migrate to that shard: a queued migration
 //! :tokens   integer, as text    added to this shard's own numbers, so that fencing tokens exceed those of earlier shards
+//!           integer " " ms      the same, and the highest `TokenBase::clock_ms` with which the slot has given a token
 //! :arrival  integer, as text    only in the log, with "whole": the slot's next fencing token at that shard
 //! :filling  text                only in slot 0: the node is the target of an import from this source; no slot migrates
 //!           TAB sentence        the same, for a standby or its source: why the node takes no writes
@@ -15,10 +16,10 @@
 //!
 //! [`DatabaseId::SYSTEM`]: holdfast_ids::DatabaseId::SYSTEM
 
-use holdfast_ids::{Epoch, ShardId, SlotSequence};
+use holdfast_ids::{ShardId, SlotSequence, TokenBase};
 
 use crate::keyspace::Keyspace;
-use crate::number::parse_i64;
+use crate::mutation::{Expiry, Mutation};
 use crate::platform::sabotage::{self, Switch};
 use crate::types::ValueRef;
 
@@ -92,47 +93,50 @@ pub fn is_note(key: &[u8]) -> bool {
     key.starts_with(b":")
 }
 
-/// The fencing token for the slot's next record in this epoch. `notes` are the slot's keys in
-/// [`holdfast_ids::DatabaseId::SYSTEM`].
-pub(crate) fn next_token(notes: &Keyspace, newest: SlotSequence, epoch: Epoch) -> i64 {
-    own_number(newest.next(), epoch).saturating_add(token_offset(notes))
+/// The value of the note [`TOKENS`].
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) struct TokenNote {
+    offset: i64,
+    /// Kept here because a lone node has no other memory of it, and its clock may be set back.
+    clock_ms: u64,
 }
 
-/// The value that [`TOKENS`] needs so that the next token exceeds `given`; `None` when the next token already
-/// does.
-pub(crate) fn tokens_above(notes: &Keyspace, newest: SlotSequence, epoch: Epoch, given: i64) -> Option<i64> {
-    let next = next_token(notes, newest, epoch);
-    (next <= given).then(|| token_offset(notes).saturating_add(given - next).saturating_add(1))
-}
+impl TokenNote {
+    /// Reads the note among `notes`, the slot's keys in [`holdfast_ids::DatabaseId::SYSTEM`].
+    pub(crate) fn of(notes: &Keyspace) -> Self {
+        let Some(ValueRef::String(text)) = notes.peek(TOKENS, 0) else { return Self::default() };
+        let mut digits = itoa::Buffer::new();
+        let text = std::str::from_utf8(text.bytes(&mut digits)).unwrap_or_default();
+        let (offset, clock_ms) = text.split_once(' ').unwrap_or((text, "0"));
+        Self { offset: offset.parse().unwrap_or(0), clock_ms: clock_ms.parse().unwrap_or(0) }
+    }
 
-/// The epoch in the upper bits, the record's sequence in the lower 32.
-fn own_number(sequence: SlotSequence, epoch: Epoch) -> i64 {
-    /// Exceeds the number of a slot's records that a failover can lose, so tokens of a new epoch are always
-    /// greater.
-    const LOST_MAX: i64 = 1 << 32;
-    // A directory that was detached from its cluster counts its epochs in the upper 32 bits.
-    let epoch = match epoch.0 {
-        epoch @ ..=0xffff_ffff => epoch,
-        epoch => epoch >> 32,
-    };
-    let epoch = if sabotage::is_on(Switch::TokensUnsafe) { 0 } else { epoch };
-    (epoch as i64).saturating_mul(LOST_MAX).saturating_add_unsigned(sequence.0)
-}
+    /// The fencing token for the record after `newest`.
+    pub(crate) fn next_token(self, newest: SlotSequence, base: TokenBase) -> i64 {
+        let base = if sabotage::is_on(Switch::TokensUnsafe) { 0 } else { base.at(self.clock_ms).value() };
+        base.saturating_add_unsigned(newest.next().0).saturating_add(self.offset)
+    }
 
-fn token_offset(notes: &Keyspace) -> i64 {
-    match notes.peek(TOKENS, 0) {
-        Some(ValueRef::String(text)) => parse_i64(text.bytes(&mut itoa::Buffer::new())).unwrap_or(0),
-        _ => 0,
+    /// The note with which all further tokens exceed `given`, whatever a clock shows later.
+    pub(crate) fn above(self, newest: SlotSequence, base: TokenBase, given: i64) -> Self {
+        let missing = given.saturating_sub(self.next_token(newest, base)).saturating_add(1).max(0);
+        Self { offset: self.offset.saturating_add(missing), clock_ms: self.clock_ms.max(base.clock_ms) }
+    }
+
+    /// The mutation that stores the note.
+    pub(crate) fn mutation(self) -> Mutation<'static> {
+        let value = format!("{} {}", self.offset, self.clock_ms).into_bytes().into();
+        Mutation::SetString { key: TOKENS.into(), value, expiry: Expiry::Clear }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use holdfast_ids::Epoch;
     use holdfast_test_support::samples;
 
     use super::*;
     use crate::apply::apply;
-    use crate::mutation::{Expiry, Mutation};
 
     #[test]
     fn notes_have_the_texts_of_the_samples() {
@@ -154,15 +158,29 @@ mod tests {
 
     #[test]
     fn tokens_grow_when_a_slot_comes_to_a_shard_of_an_older_epoch() {
-        let mut notes = Keyspace::default();
-        let given = next_token(&notes, SlotSequence(900), Epoch(7));
-        assert!(next_token(&notes, SlotSequence(3), Epoch(2)) < given);
-        let value = tokens_above(&notes, SlotSequence(3), Epoch(2), given).unwrap();
-        apply(&mut notes, &Mutation::SetInteger { key: TOKENS.into(), value }).unwrap();
-        let next = next_token(&notes, SlotSequence(3), Epoch(2));
+        let (note, base) = (TokenNote::default(), |epoch| TokenBase::of(Epoch(epoch)));
+        let given = note.next_token(SlotSequence(900), base(7));
+        assert!(note.next_token(SlotSequence(3), base(2)) < given);
+        let note = stored(note.above(SlotSequence(3), base(2), given));
+        let next = note.next_token(SlotSequence(3), base(2));
         assert!(next > given);
-        assert_eq!(tokens_above(&notes, SlotSequence(3), Epoch(2), given), None);
-        assert!(next_token(&notes, SlotSequence(4), Epoch(2)) > next, "each record has a larger token");
-        assert!(next_token(&notes, SlotSequence(0), Epoch(3)) > next, "each new master gives larger tokens");
+        assert_eq!(note.above(SlotSequence(3), base(2), given), note);
+        assert!(note.next_token(SlotSequence(4), base(2)) > next, "each record has a larger token");
+        assert!(note.next_token(SlotSequence(0), base(3)) > next, "a loss of writes lowers no token");
+    }
+
+    #[test]
+    fn tokens_grow_with_the_clock_and_do_not_fall_with_it() {
+        let at = |day: u64| TokenBase::default().at(1_800_000_000_000 + day * 86_400_000);
+        let note = stored(TokenNote::default().above(SlotSequence(900), at(5), 0));
+        let given = note.next_token(SlotSequence(900), at(5));
+        assert!(note.next_token(SlotSequence(901), at(1)) > given);
+        assert!(TokenNote::default().next_token(SlotSequence(1), at(6)) > given, "of an older directory");
+    }
+
+    fn stored(note: TokenNote) -> TokenNote {
+        let mut notes = Keyspace::default();
+        apply(&mut notes, &note.mutation()).unwrap();
+        TokenNote::of(&notes)
     }
 }

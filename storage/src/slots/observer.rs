@@ -28,4 +28,7 @@ pub trait KeyEventListener {
 
     /// A command looked up a key that does not exist.
     fn missed(&self, database: DatabaseId, key: &[u8]);
+
+    /// The command has published a message, which belongs between the events before and after it.
+    fn published(&self) {}
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
-use holdfast_ids::{DatabaseId, Epoch, Lsn, SlotId, SlotSequence};
+use holdfast_ids::{DatabaseId, Lsn, SlotId, SlotSequence, TokenBase};
 
 use super::copy::{CopyNumber, EmitOfSlot, SlotCopies, Stepped};
 use super::counts::{KeyCounts, Totals};
@@ -495,9 +495,9 @@ impl Slot {
         taken
     }
 
-    /// The fencing token for the slot's next record in this epoch.
-    pub fn next_token(&self, epoch: Epoch) -> i64 {
-        notes::next_token(self.keyspace(DatabaseId::SYSTEM), self.sequence, epoch)
+    /// The fencing token for the slot's next record.
+    pub fn next_token(&self, base: TokenBase) -> i64 {
+        notes::TokenNote::of(self.keyspace(DatabaseId::SYSTEM)).next_token(self.sequence, base)
     }
 
     /// See [`super::Slots::apply_record`].

@@ -119,8 +119,9 @@ impl Store {
         first_lsn: Lsn,
         history: EpochHistory,
     ) -> Result<(), StoreError> {
-        // Keep all of an outdated directory: it may hold the only copy of its newest writes.
-        let keeps_all = self.directory.identity().outdated;
+        // Keep all of an outdated or forked directory: it may hold the only copy of its newest writes.
+        let is_forked = self.directory.fork_note().is_some() && self.is_complete();
+        let keeps_all = self.directory.identity().outdated || is_forked;
         self.start_over(node, shard, first_lsn, history, keeps_all)
     }
 

@@ -3,14 +3,14 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use holdfast_ids::{DatabaseId, SLOT_COUNT, SlotId, SlotSequence};
+use holdfast_ids::{DatabaseId, SLOT_COUNT, SlotId, SlotSequence, TokenBase};
 
 use super::error::StoreError;
 use super::state::{Store, StoreConfig};
 use crate::log::AppendError;
 use crate::mutation::{Expiry, Mutation};
 use crate::platform::clock;
-use crate::slots::notes::TOKENS;
+use crate::slots::notes::TokenNote;
 use crate::slots::records::{SlotRecords, Stamp};
 use crate::slots::writers::WriterNumber;
 use crate::types::{ValueRef, value_format};
@@ -74,7 +74,8 @@ impl NewDirectory {
     /// # Errors
     /// When the log cannot be written.
     pub fn raise_tokens(&mut self, value: i64) -> Result<(), AppendError> {
-        let note = Mutation::SetInteger { key: TOKENS.into(), value };
+        let base = TokenBase::default().at(clock::wall_clock_ms());
+        let note = TokenNote::default().above(SlotSequence::ZERO, base, value).mutation();
         SlotId::all().try_for_each(|slot| self.push(slot, DatabaseId::SYSTEM, &note))
     }
 

@@ -277,6 +277,9 @@ impl Store {
 
     /// Limits the disk space of the data quarantined by truncations, full copies and repairs of segments.
     pub(super) fn limit_quarantine(&self) {
+        if self.directory.fork_note().is_some() {
+            return;
+        }
         let folder = self.log.directory().join(QUARANTINE);
         if let Err(error) =
             quarantine_limit::keep_within(&folder, "", self.retain_bytes.load(Ordering::Relaxed))

@@ -1,6 +1,7 @@
 //! Commands on a running node. Most replies are compared with those of redis-server.
 
 mod blocking;
+mod conversations;
 mod databases;
 mod differential;
 mod info;

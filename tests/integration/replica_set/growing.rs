@@ -48,7 +48,7 @@ fn a_lone_node_grows_with_all_that_it_has_and_can_then_be_killed() {
     assert_eq!(client.say("ACL SETUSER app on >secret ~* +@all"), "OK");
     (0..3).for_each(|_| cut_power(&mut lone));
     let old_token = token(&mut lone.client(), "{lock}old");
-    assert_eq!(old_token >> 32, 3, "the node has begun epochs of its own");
+    assert_eq!(lone.client().info::<u64>("log_epoch"), 3, "the node has begun epochs of its own");
     assert!(lone.terminate().success());
 
     let check = |mut client: Client| {

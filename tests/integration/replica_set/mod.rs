@@ -8,6 +8,7 @@ mod growing;
 mod one_redis;
 mod handovers;
 mod failures;
+mod forks;
 mod failover_command;
 mod sentinel;
 mod sentinel_strangers;

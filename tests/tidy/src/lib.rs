@@ -30,6 +30,8 @@ mod formats;
 mod documents;
 /// Module docs, reasons for lint exceptions, safety comments, and sizes of files.
 mod habits;
+/// Commands that random tests do not send.
+mod vocabulary;
 
 use std::sync::LazyLock;
 
@@ -130,4 +132,9 @@ fn comments_are_no_wider_than_the_code() {
 #[test]
 fn no_file_is_too_long() {
     expect_none(&habits::long_files(&FILES));
+}
+
+#[test]
+fn every_command_is_sent_by_the_random_conversations_or_excused() {
+    expect_none(&vocabulary::unsent_commands(&FILES));
 }

@@ -18,8 +18,12 @@ pub(super) fn ls(directory: &Path, past_damage: bool, out: &mut dyn Write) -> Re
         .iter()
         .map(|segment| {
             let (first, end) = (segment.header.first_lsn, segment.end_lsn);
-            let epoch =
-                found.history.iter().rev().find(|(_, start)| *start < end).map_or(0, |(epoch, _)| epoch.0);
+            let epoch = found
+                .history
+                .iter()
+                .rev()
+                .find(|(_, start)| *start < end)
+                .map_or(0, |(epoch, _)| epoch.number().0);
             vec![
                 plain(segment.path.file_name().unwrap_or_default().to_string_lossy().into_owned()),
                 plain(first.to_string()),
@@ -35,7 +39,8 @@ pub(super) fn ls(directory: &Path, past_damage: bool, out: &mut dyn Write) -> Re
     let head = ["segment", "first lsn", "end lsn", "size", "records", "epoch", "state", "durable watermark"];
     write!(out, "{}", table(Painter::for_stdout(), &head, &rows))?;
     for (epoch, start) in &found.history {
-        writeln!(out, "epoch {epoch} begins at LSN {start}")?;
+        let identity = epoch.identity().map(|identity| format!(", with identity {identity:08x}"));
+        writeln!(out, "epoch {epoch} begins at LSN {start}{}", identity.unwrap_or_default())?;
     }
     if let Some(torn) = &found.torn {
         writeln!(

@@ -343,6 +343,11 @@ impl Cluster {
         &self.myself
     }
 
+    /// The registry on which the last outputs rest.
+    pub fn registry(&self) -> &Registry {
+        &self.registry
+    }
+
     /// The newest snapshot.
     pub fn view(&self) -> &Arc<View> {
         &self.view

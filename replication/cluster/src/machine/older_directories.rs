@@ -88,6 +88,29 @@ impl Cluster {
         waited_ms < COMPARE_LOGS_MS + self.node_timeout_ms()
     }
 
+    /// Whether this node can take its role in its shard's epoch. If not, this proposes a later one.
+    ///
+    /// A node that comes from the losing side of a fork may know later epochs than the registry. And a master
+    /// must begin an epoch at each start, because its directory may be one of several copies. For a master
+    /// with replicas the record of its start has usually done that.
+    pub(super) fn has_unused_epoch(&mut self, now_ms: u64, out: &mut Outputs) -> bool {
+        let Some(((shard, shard_config), mine)) = self.registry.shard_of(self.me).zip(self.positions) else {
+            return true;
+        };
+        let begins_to_lead = self.reported_role.is_none()
+            && self.registry.serves_slots(self.me)
+            && !shard_config.is_electing();
+        let above = match mine.written.epoch {
+            _ if mine.shard != shard => return true,
+            _ if mine.fence > shard_config.fence() => mine.fence,
+            epoch if epoch > shard_config.epoch => epoch,
+            epoch if epoch == shard_config.epoch && begins_to_lead && mine.written.lsn.0 > 0 => epoch,
+            _ => return true,
+        };
+        self.propose(now_ms, Change::SkipEpochs { shard, above }, out);
+        false
+    }
+
     /// Whether this restarted master's log is at least as long as the voters remember, and as those of the
     /// other in-sync members. It is shorter only if the directory was replaced by an older one; then this
     /// proposes an election. Members that do not answer are waited for only briefly.

@@ -24,7 +24,9 @@ impl Cluster {
         // be wrong.
         let is_known = registry.version == self.registry.version
             && (Arc::ptr_eq(&registry, &self.registry) || registry == self.registry);
-        let is_old = registry.version < self.registry.version || is_known;
+        // After a fork the group's registry replaces this node's, even if fewer changes have made it.
+        let is_old =
+            registry.version < self.registry.version && !registry.has_forked_from(&self.registry) || is_known;
         if same_cluster && is_old && self.registry.is_founded() {
             return;
         }
@@ -154,6 +156,7 @@ impl Cluster {
         // missing.
         let is_electing = matches!(shard_config.pending, Some(Pending::Election { .. }));
         let may_begin = self.start_is_recorded()
+            && self.has_unused_epoch(now_ms, out)
             && (role != Role::Master || !is_electing && self.has_newest_log(now_ms, out));
         if may_begin && self.reported_role != Some(now) {
             self.reported_role = Some(now);

@@ -1,6 +1,7 @@
 //! The changes that can be proposed to the metadata group, their outcomes, and the reasons for a refusal.
 //! Data only; the rules are in `registry` and `shard_config`.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
@@ -324,6 +325,22 @@ pub enum Change {
         node: NodeId,
         /// Its shard's epoch from now on.
         epoch: Epoch,
+    },
+    /// Gives a shard an epoch above one that a member has used already.
+    SkipEpochs {
+        /// The shard.
+        shard: ShardId,
+        /// The member's epoch.
+        above: Epoch,
+    },
+    /// A change as the leader writes it to the group's log. Nobody proposes this.
+    Stamped {
+        /// The leader's random number ([`super::lineage`]).
+        leader: u64,
+        /// The leader's clock, in ms since 1970.
+        clock_ms: u64,
+        /// The change.
+        change: Box<Change>,
     },
     /// CLUSTER BUMPEPOCH: gives the node's shard a new epoch, unless it has the highest one already.
     BumpEpoch {

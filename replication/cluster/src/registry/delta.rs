@@ -156,6 +156,8 @@ impl RegistryHistory {
             durations,
             learners,
             users,
+            lineage,
+            token_base,
         } = &*self.newest;
         let (owned, freed_slots) = all_slots.part(slots);
         let changed = Registry {
@@ -177,6 +179,8 @@ impl RegistryHistory {
                 former_lease_ms: durations.former_lease_ms,
             },
             learners: learners.clone(),
+            lineage: lineage.clone(),
+            token_base: *token_base,
             users: match steps().any(|step| step.changes_users) {
                 true => users.clone(),
                 false => StoredUsers { version: users.version, ..StoredUsers::default() },

@@ -8,6 +8,8 @@ pub(crate) mod start_claim;
 pub mod durations;
 /// The cluster's users, as the registry holds them.
 pub mod stored_users;
+/// Which leaders have made a registry.
+pub mod lineage;
 /// The changes that can be proposed to the metadata group, their outcomes and refusals.
 pub mod change;
 /// A shard's epoch, master, replicas and in-sync set, changed by compare-and-set.
@@ -32,10 +34,12 @@ pub mod recover;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use holdfast_ids::{ClusterId, Epoch, NodeId, ShardId};
+use holdfast_ids::{ClusterId, Epoch, NodeId, ShardId, TokenBase};
 
+use crate::in_sync::WriteAck;
 use change::{Change, Expected, NodeRecord, Outcome, Refusal};
 use durations::ClusterDurations;
+use lineage::Lineage;
 use shard_config::ShardConfig;
 use slot_table::SlotTable;
 use stored_users::StoredUsers;
@@ -88,6 +92,10 @@ pub struct Registry {
     pub learners: Option<BTreeSet<NodeId>>,
     /// The users and their permissions.
     pub users: StoredUsers,
+    /// The leaders that have made this registry.
+    pub lineage: Lineage,
+    /// The base of the fencing tokens of a master that begins to lead now.
+    pub token_base: TokenBase,
 }
 
 /// A shard, and its shard config as a proposer has seen it.
@@ -149,11 +157,49 @@ impl Registry {
 
     /// Applies one committed change. A refused change leaves the registry as it was.
     pub fn apply(&mut self, change: &Change) -> Outcome {
+        let (change, stamp) = match change {
+            Change::Stamped { leader, clock_ms, change } => (&**change, Some((*leader, *clock_ms))),
+            change => (change, None),
+        };
+        let (epoch, is_lossy) = (self.current_epoch, self.may_lose_writes(change));
         let outcome = self.try_apply(change).unwrap_or_else(Outcome::Refused);
         if matches!(outcome, Outcome::Done | Outcome::Joined { .. } | Outcome::Epoch(_)) {
             self.version += 1;
+            if is_lossy.unwrap_or(self.current_epoch != epoch) {
+                self.token_base.epoch = self.current_epoch;
+            }
+            if let Some((leader, clock_ms)) = stamp {
+                self.lineage.note(self.version, leader);
+                self.token_base = self.token_base.at(clock_ms);
+            }
         }
         outcome
+    }
+
+    /// Whether a master may lack fencing tokens that were given before this change; `None`: only if the
+    /// change begins an epoch. Epochs that lose nothing must not count, or after a fork the side with fewer
+    /// of them would give lower tokens.
+    fn may_lose_writes(&self, change: &Change) -> Option<bool> {
+        match change {
+            Change::PromoteUnclean { .. } => Some(true),
+            // A node that joins with slots brings the tokens of its own cluster.
+            Change::AddNode { claims, .. } => Some(!claims.is_empty()),
+            Change::Promote { shard, .. } => self.shards.get(shard).map(|shard_config| {
+                shard_config.is_electing() && shard_config.write_ack == WriteAck::Local
+                    || shard_config.loss_is_accepted()
+            }),
+            Change::UpdateNode { .. }
+            | Change::BeginElection { .. }
+            | Change::BeginHandover { .. }
+            | Change::BumpEpoch { .. }
+            | Change::SkipEpochs { .. } => Some(false),
+            _ => None,
+        }
+    }
+
+    /// Whether neither of two registries of one cluster is an earlier state of the other.
+    pub fn has_forked_from(&self, other: &Self) -> bool {
+        self.lineage.has_forked(self.version, &other.lineage, other.version)
     }
 
     fn try_apply(&mut self, change: &Change) -> Result<Outcome, Refusal> {
@@ -232,6 +278,17 @@ impl Registry {
             Change::ReportDurations { node, durations } => self.report_durations(*node, *durations),
             Change::SetConfigEpoch { node, epoch } => self.set_config_epoch(*node, *epoch),
             Change::BumpEpoch { node } => self.bump_epoch(*node),
+            Change::SkipEpochs { shard, above } => {
+                let epoch = self.current_epoch.max(*above).next();
+                let shard_config = self.shards.get_mut(shard).ok_or(Refusal::UnknownShard(*shard))?;
+                if !shard_config.skip_epochs(*above, epoch) {
+                    return Ok(Outcome::Unchanged);
+                }
+                self.current_epoch = epoch;
+                Ok(Outcome::Epoch(epoch))
+            }
+            // A leader stamps a change only once.
+            Change::Stamped { .. } => Ok(Outcome::Unchanged),
             Change::BeginRules { rules } => self.begin_rules(*rules),
             Change::SetUsers(change) => {
                 self.users.apply(change).then_some(Outcome::Done).ok_or(Refusal::UsersChanged)

@@ -178,7 +178,7 @@ impl ShardConfig {
 
     /// Records that `node` has started again. Returns whether it is the master and goes on at `epoch`; this
     /// cancels a handover under way. Otherwise the epoch stays: the winner of an election gets a new epoch
-    /// anyway, and in a shard of one member no other log can differ.
+    /// anyway, and a shard's only member asks for one if it needs it (`Change::SkipEpochs`).
     pub fn begin_epoch_after_restart(&mut self, node: NodeId, epoch: Epoch) -> bool {
         debug_assert!(epoch > self.epoch);
         if self.master != node || self.replicas.is_empty() || self.is_electing() {
@@ -186,6 +186,18 @@ impl ShardConfig {
         }
         self.epoch = epoch;
         self.pending = None;
+        self.begin_generation();
+        true
+    }
+
+    /// Goes on at `epoch`, with the same master or the same election, unless the shard is past `above`
+    /// already or a handover is under way. Returns whether it does.
+    pub fn skip_epochs(&mut self, above: Epoch, epoch: Epoch) -> bool {
+        match &mut self.pending {
+            None if self.epoch <= above => self.epoch = epoch,
+            Some(Pending::Election { epoch: reserved, .. }) if *reserved <= above => *reserved = epoch,
+            _ => return false,
+        }
         self.begin_generation();
         true
     }

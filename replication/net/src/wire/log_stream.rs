@@ -61,6 +61,8 @@ pub enum Message<'a> {
         epoch: u64,
         /// LSN at which the replica truncates its log.
         lsn: u64,
+        /// The master's epochs: (epoch, LSN of the first record), ascending.
+        history: Vec<(u64, u64)>,
     },
     /// A full copy begins: images of all slots, then the log.
     CopyBegins {
@@ -245,7 +247,7 @@ mod tests {
                 data_port: 7000,
             },
             Message::Chunk { epoch: 4, at: 900, committed_lsn: 880, bytes: vec![0, 255, 3].into() },
-            Message::CutTo { epoch: 4, lsn: 500 },
+            Message::CutTo { epoch: 4, lsn: 500, history: vec![(1, 0)] },
             Message::CopyBegins { epoch: 4, start_lsn: 9, history: vec![(1, 0)], resume_slot: 16383 },
             Message::Image { epoch: 4, bytes: vec![1; 300] },
             Message::CopyEnds { epoch: 4 },

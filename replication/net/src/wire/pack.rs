@@ -135,6 +135,16 @@ impl<T: Pack> Pack for Option<T> {
     }
 }
 
+impl<T: Pack> Pack for Box<T> {
+    fn pack<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        T::pack(self, to)
+    }
+
+    fn unpack<'de, D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        T::unpack(from).map(Self::new)
+    }
+}
+
 impl<T: Pack> Pack for Vec<T> {
     fn pack<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         to.collect_seq(self.iter().map(Writing))

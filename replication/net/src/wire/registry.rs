@@ -12,11 +12,12 @@ use holdfast_cluster::RegistryDelta;
 use holdfast_cluster::in_sync::WriteAck;
 use holdfast_cluster::registry::change::{Change, Expected, NodeAddress, NodeRecord};
 use holdfast_cluster::registry::durations::{ClusterDurations, Durations};
+use holdfast_cluster::registry::lineage::Lineage;
 use holdfast_cluster::registry::shard_config::{Pending, ShardConfig};
 use holdfast_cluster::registry::slot_table::SlotTable;
 use holdfast_cluster::registry::stored_users::{StoredUsers, UserRules, UsersChange};
 use holdfast_cluster::registry::{NEWEST_RULES, Registry};
-use holdfast_ids::{ClusterId, Epoch, Incarnation, NodeId, ShardId, SlotRange, Zone};
+use holdfast_ids::{ClusterId, Epoch, Incarnation, NodeId, ShardId, SlotRange, TokenBase, Zone};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -234,6 +235,18 @@ enum ChangeDef {
         expected: Expected,
     },
     SetUsers(#[serde(with = "super::pack")] UsersChange),
+    SkipEpochs {
+        #[serde(with = "super::pack")]
+        shard: ShardId,
+        #[serde(with = "super::pack")]
+        above: Epoch,
+    },
+    Stamped {
+        leader: u64,
+        clock_ms: u64,
+        #[serde(with = "super::pack")]
+        change: Box<Change>,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -355,6 +368,22 @@ struct RegistryDef {
     learners: Option<BTreeSet<NodeId>>,
     #[serde(with = "super::pack")]
     users: StoredUsers,
+    #[serde(with = "super::pack", default)]
+    lineage: Lineage,
+    #[serde(with = "super::pack", default)]
+    token_base: TokenBase,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Lineage")]
+struct LineageDef(Vec<(u64, u64)>);
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "TokenBase")]
+struct TokenBaseDef {
+    #[serde(with = "super::pack")]
+    epoch: Epoch,
+    clock_ms: u64,
 }
 
 pack_as! {
@@ -366,6 +395,8 @@ pack_as! {
     Durations => DurationsDef,
     ClusterDurations => ClusterDurationsDef,
     ShardConfig => ShardConfigDef,
+    Lineage => LineageDef,
+    TokenBase => TokenBaseDef,
     Registry => RegistryDef,
 }
 

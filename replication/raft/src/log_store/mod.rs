@@ -24,7 +24,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use holdfast_cluster::{NodeRecord, Registry, RegistryDelta};
+use holdfast_cluster::{Change, NodeRecord, Registry, RegistryDelta};
 use holdfast_ids::{BootId, ClusterId, Epoch, Lsn, ShardId, SlotId, SlotSequence};
 use holdfast_net::platform;
 use holdfast_net::wire::body::{self, BodyError};
@@ -42,7 +42,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::disk_time::DiskTime;
-use crate::messages::{LoggedChange, PackedRegistry, RaftMember, TypeConfig};
+use crate::messages::{PackedRegistry, RaftMember, TypeConfig};
 
 type Entry = openraft::Entry<TypeConfig>;
 
@@ -159,10 +159,8 @@ impl State {
             Record::Begin(group) => *self = Self { group: Some(group), ..Self::default() },
             Record::Vote(vote) => self.vote = Some(vote),
             Record::Entry(entry) => {
-                self.is_founded |= matches!(
-                    &entry.payload,
-                    EntryPayload::Normal(LoggedChange(holdfast_cluster::Change::Found { .. }))
-                );
+                self.is_founded |= matches!(&entry.payload,
+                    EntryPayload::Normal(change) if matches!(change.unstamped(), Change::Found { .. }));
                 self.entries.insert(entry.log_id.index, entry);
             }
             Record::Truncate(from) => drop(self.entries.split_off(&from)),
@@ -686,5 +684,6 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 }
 
+mod forks;
 #[cfg(test)]
 mod tests;

@@ -6,6 +6,7 @@ use openraft::CommittedLeaderId;
 use openraft::storage::RaftLogStorageExt;
 
 use super::*;
+use crate::messages::LoggedChange;
 
 fn log_id(term: u64, index: u64) -> LogId<u64> {
     LogId::new(CommittedLeaderId::new(term, 1), index)
@@ -263,4 +264,22 @@ fn seed(n: u8) -> (NodeId, NodeRecord) {
         no_failover: false,
     };
     (record.id, record)
+}
+
+#[tokio::test]
+async fn only_a_current_leader_that_replaces_a_committed_entry_shows_a_fork() {
+    let temp = tempfile::tempdir().unwrap();
+    let mut store = open(temp.path());
+    store.begin(GROUP).await.unwrap();
+    store.save_vote(&Vote::new(3, 7)).await.unwrap();
+    store.blocking_append((0..10).map(|index| entry(1, index))).await.unwrap();
+    store.save_committed(Some(log_id(1, 4))).await.unwrap();
+    let is_fork = |term, entry| {
+        let (vote, entries) = (Vote::new_committed(term, 7), vec![entry]);
+        let append =
+            openraft::raft::AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit: None };
+        store.is_contradicted_by(&append)
+    };
+    assert!(is_fork(3, entry(3, 4)));
+    assert!(!is_fork(3, entry(3, 5)) && !is_fork(3, entry(1, 4)) && !is_fork(2, entry(2, 4)));
 }

@@ -10,6 +10,7 @@ pub(crate) mod sync;
 
 use std::io::Cursor;
 
+use holdfast_cluster::registry::lineage::Lineage;
 use holdfast_cluster::{Change, Outcome, Registry};
 use holdfast_ids::{ClusterId, Epoch, NodeId, SlotRange};
 use openraft::raft::{
@@ -65,6 +66,16 @@ impl RaftMember {
 /// A change as the group's log holds it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LoggedChange(#[serde(with = "holdfast_net::wire::pack")] pub Change);
+
+impl LoggedChange {
+    /// The change without its stamp.
+    pub fn unstamped(&self) -> &Change {
+        match &self.0 {
+            Change::Stamped { change, .. } => change,
+            change => change,
+        }
+    }
+}
 
 /// The outcome of a change, as the node that asked for it receives it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -156,6 +167,20 @@ pub struct Request {
     pub cluster: ClusterId,
     /// The question.
     pub question: Question,
+    /// The asking node's side.
+    pub side: Side,
+}
+
+/// What tells on which side of a fork a node is, and which side wins.
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+pub struct Side {
+    /// The version of its registry.
+    pub version: u64,
+    /// The lineage of its registry.
+    #[serde(with = "holdfast_net::wire::pack")]
+    pub lineage: Lineage,
+    /// It leads with a majority, or has heard from a leader lately.
+    pub has_leader: bool,
 }
 
 /// The answer to a [`Question`].
@@ -192,6 +217,8 @@ pub enum Answer {
     /// registry from its leader. A node that is behind still gets news.
     #[serde(rename = "NotFed")]
     NoSync,
+    /// The asked node is on this other side of a fork. It did not process the request.
+    Forked(Side),
 }
 
 #[cfg(test)]

@@ -84,6 +84,8 @@ fn one_of_each() -> Vec<Change> {
         Change::MoveSlots { slots, from: shard, source: expected, to: ShardId([2; 20]), target: expected },
         Change::SetLearners { from: None, to: Some(BTreeSet::from([id(1), id(3)])) },
         Change::LeaveCluster { node: id(1), shard, expected },
+        Change::SkipEpochs { shard, above: Epoch(5) },
+        Change::Stamped { leader: 77, clock_ms: 5, change: Box::new(Change::BumpEpoch { node: id(1) }) },
         Change::SetUsers(UsersChange {
             based_on: 3,
             users: BTreeMap::from([("app".into(), Some("on ~app:* +get".into())), ("gone".into(), None)]),
@@ -141,7 +143,9 @@ fn requests_and_answers_have_the_bytes_of_the_samples() {
         Question::NewestRules,
         Question::WasForgotten { node: id(2), version: 9 },
     ];
-    let request = |question: &Question| Request { cluster: ClusterId([9; 20]), question: question.clone() };
+    let side = Side { version: 9, lineage: Lineage(vec![(1, 77), (5, 78)]), has_leader: true };
+    let (cluster, forked) = (ClusterId([9; 20]), Answer::Forked(side.clone()));
+    let request = |question: &Question| Request { cluster, question: question.clone(), side: side.clone() };
     let mut written = samples::of_each(&questions, |question| encode(&request(question)).unwrap());
     let outcomes = [
         LoggedOutcome::Done,
@@ -163,6 +167,7 @@ fn requests_and_answers_have_the_bytes_of_the_samples() {
         Answer::Failed("why".to_owned()),
         Answer::NewestRules(4),
         Answer::WasForgotten(true),
+        forked,
     ];
     answers.extend(outcomes.map(|outcome| Answer::Proposed { outcome, index: 4 }));
     for (name, bytes) in samples::of_each(&answers, |answer| encode(answer).unwrap()) {
@@ -209,7 +214,8 @@ fn full_registry() -> Registry {
     let users = registry.users.change_to(&BTreeMap::from([("app".into(), "on ~app:* +get".into())]));
     assert_eq!(registry.apply(&Change::SetUsers(users)), Outcome::Done);
     let to = Some(BTreeSet::from([id(3)]));
-    assert_eq!(registry.apply(&Change::SetLearners { from: None, to }), Outcome::Done);
+    let (clock_ms, change) = (1_800_000_000_000, Box::new(Change::SetLearners { from: None, to }));
+    assert_eq!(registry.apply(&Change::Stamped { leader: 77, clock_ms, change }), Outcome::Done);
     registry
 }
 

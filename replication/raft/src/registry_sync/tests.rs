@@ -144,7 +144,7 @@ impl World {
             registry: self.past[&self.registry.version].clone(),
             leader: Some(id(self.leader)),
             voting: Arc::new(self.registry.voters.clone()),
-            has_stopped: false,
+            ..GroupState::default()
         };
         let entry = LogId::new(CommittedLeaderId::new(1, 1), self.registry.version);
         Decided { state, entry: Some(entry) }

@@ -260,6 +260,7 @@ async fn requests_of_another_clusters_member_are_refused() {
         let book = AddressBook::default();
         book.learn([&one.record()]);
         let (settings, progress) = (Settings::new(NODE_TIMEOUT_MS), MemberProgress::default());
+        let publisher = crate::publisher::Publisher::begin(id(2), Default::default(), book.clone());
         let clients = MemberClients {
             identity: identity(2),
             book,
@@ -267,6 +268,7 @@ async fn requests_of_another_clusters_member_are_refused() {
             settings,
             disk: Default::default(),
             progress,
+            forks: crate::forks::Forks::new(publisher),
         };
         async move {
             clients.client_for(&RaftMember::new(id(1))).ask(Question::MayStand, Duration::from_secs(5)).await

@@ -156,8 +156,12 @@ impl Node {
     async fn join(&self, other: &Node) {
         self.group.join(identity(self.home.number), CLUSTER, &[]).await.unwrap();
         let change = Change::AddNode { node: self.record(), epoch: Epoch::ZERO, claims: Vec::new() };
-        let outcome = other.group.propose(change).await.unwrap();
-        assert!(matches!(outcome, Outcome::Joined { .. }), "{outcome:?}");
+        // On a busy machine an election may leave the outcome open. The second proposal then finds it done.
+        let outcome = match other.group.propose(change.clone()).await {
+            Err(ProposalError::OutcomeUnknown(_)) => other.group.propose(change).await,
+            outcome => outcome,
+        };
+        assert!(matches!(outcome, Ok(Outcome::Joined { .. })), "{outcome:?}");
         wait_until("the joined node has the registry", async || {
             self.registry().nodes.contains_key(&self.id())
         })

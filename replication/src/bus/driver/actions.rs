@@ -26,7 +26,10 @@ impl Driver {
             tracing::info!("{action}");
         }
         match action {
-            Action::Role { shard, epoch, role } => self.pass_on(RoleAction::Role { shard, epoch, role }),
+            Action::Role { shard, epoch, role } => {
+                let tokens = self.cluster.registry().token_base;
+                self.pass_on(RoleAction::Role { shard, epoch, role, tokens });
+            }
             Action::Fence { shard, epoch } => self.pass_on(RoleAction::Fence { shard, epoch }),
             Action::PauseWrites { epoch, .. } => self.pass_on(RoleAction::Pause { epoch }),
             Action::ResumeWrites { .. } => self.pass_on(RoleAction::Resume),

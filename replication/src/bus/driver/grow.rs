@@ -39,7 +39,7 @@ pub(super) async fn found_with_data(
     let cluster = ClusterId(if takes_slots { store.shard_id().0 } else { random()? });
     found_cluster(group, me, store, myself, cluster).await?;
     // Begin a new epoch: a power cut may have lost records of the last one that a client has seen.
-    let epoch = store.log().epoch().next();
+    let epoch = store.log().epoch().number().next();
     group.propose(Change::SetConfigEpoch { node, epoch }).await.map_err(StartError::NotGrown)?;
     if takes_slots {
         let slots = SlotRange::fold(SlotId::all());

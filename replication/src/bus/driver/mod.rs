@@ -188,6 +188,10 @@ impl Driver {
             let refused_members = self.links.refused_nodes(|node| registry.nodes.contains_key(&node));
             self.status.set_links(self.links.list(), refused_members);
             self.remember_logs();
+            if self.group_state.borrow().has_lost_fork {
+                // The last attempt has failed.
+                self.on_lost_fork().await;
+            }
             self.stream.replicas.refresh();
         }
     }
@@ -299,7 +303,11 @@ impl Driver {
     }
 
     async fn on_group_state(&mut self) {
-        let GroupState { registry, leader, voting, .. } = self.group_state.borrow_and_update().clone();
+        let GroupState { registry, leader, voting, has_lost_fork, .. } =
+            self.group_state.borrow_and_update().clone();
+        if has_lost_fork {
+            return self.on_lost_fork().await;
+        }
         self.status.set_voting(voting.clone());
         // A node that joins a cluster knows nothing until the new cluster sends it the registry.
         if registry.is_founded() {
@@ -329,6 +337,9 @@ impl Driver {
         if let Some((_, shard_config)) = registry.shard_of(me) {
             if shard_config.master != me {
                 self.stream.replicas.lose_mastership();
+            } else if shard_config.pending.is_none() {
+                // All masters keep the same time, so a slot that moves brings no difference of clocks along.
+                self.store.log().advance_token_clock(registry.token_base.clock_ms);
             }
             let others = shard_config.members().filter(|member| *member != me).collect();
             self.stream.replicas.set_members(others, shard_config);

@@ -27,7 +27,6 @@ use crate::handle::{ClusterPart, Handle};
 use crate::migration::MigrationContext;
 use crate::pubsub::{Dialer, PubSub};
 use crate::requests::Requests;
-use crate::standalone;
 use crate::status::Status;
 use crate::stream::shard_stream::{ShardStream, StreamConfig};
 
@@ -43,7 +42,7 @@ impl Driver {
         callbacks: ServerCallbacks,
     ) -> Result<(Self, Handle), StartError> {
         let ServerCallbacks { hold_writes, deliver, accept_server, follow_users } = callbacks;
-        if store.log().epoch() >= standalone::FIRST_DETACHED_EPOCH {
+        if store.log().epoch().is_detached() {
             return Err(StartError::DetachedDirectory);
         }
         if config.announced.address.is_witness() && store.slots().key_count() > 0 {

@@ -1,5 +1,6 @@
 //! Reacts when other members reject this process: because another process runs with the same node id, or
-//! because its data directory is an old snapshot ([`holdfast_cluster::KnownStart`]).
+//! because its data directory is an old snapshot ([`holdfast_cluster::KnownStart`]), or because it is on the
+//! losing side of a fork.
 
 use holdfast_cluster::Verdict;
 use holdfast_cluster::interface::{Input, OwnRecord};
@@ -10,6 +11,8 @@ use holdfast_net::platform;
 use holdfast_net::wire::frame::FrameKind;
 use holdfast_net::wire::hello::HelloError;
 use holdfast_net::wire::start_book::own_start;
+use holdfast_storage::data_dir::DataDirError;
+use holdfast_storage::store::Store;
 
 use super::Driver;
 use super::membership::ended;
@@ -108,6 +111,8 @@ impl Driver {
                 self.links.keep_only(|_| false);
                 self.feed(Input::IsCopy).await;
             }
+            // A majority has recorded this start, so that member is on the losing side of a fork.
+            Verdict::Outdated { .. } if self.is_backed_by_others() => {}
             Verdict::Outdated { recorded } => {
                 tracing::warn!(
                     "this directory is older than its node's last start: it may lack acknowledged writes. This node leads nothing before it has \
@@ -120,20 +125,47 @@ impl Driver {
         }
     }
 
+    /// Whether this start is recorded in a group that has other voters and a leader.
+    fn is_backed_by_others(&self) -> bool {
+        let (registry, me) = (self.group_state.borrow().registry.clone(), self.me.identity());
+        let is_recorded =
+            registry.nodes.get(&me.node).is_some_and(|it| it.incarnation == me.start.incarnation);
+        is_recorded && registry.voters.len() > 1 && self.group.has_leader()
+    }
+
     /// Continues as the successor of the `recorded` start. The local data are treated as damaged. The
     /// metadata group's local state is discarded, because its votes may be outdated too.
     async fn follow_later_start(&mut self, recorded: Incarnation) -> Result<(), StartError> {
-        let Some(cluster) = self.group.cluster() else { return Ok(()) };
-        // If this process has been master until now, the fence ends that.
-        let (shard, epoch) = (self.store.shard_id(), self.stream.member.fence());
-        self.stream.actions.send(RoleAction::Fence { shard, epoch }).map_err(|_| ended())?;
         if self.store.is_complete() {
             let claim = own_start(&self.store.directory().identity());
             self.starts_of_data = [claim.follows, vec![claim.incarnation]].concat();
         }
+        self.join_as_new_start(move |store| store.follow_later_start(recorded)).await
+    }
+
+    /// Gives up the decisions that the metadata group has lost. The data stay: whether they fit the shard's
+    /// shows when this node has its role again, and what does not fit is quarantined then.
+    pub(super) async fn on_lost_fork(&mut self) {
+        let begin =
+            |store: &Store| store.directory().note_fork().and_then(|()| store.directory().begin_start());
+        if let Err(error) = self.join_as_new_start(begin).await {
+            tracing::error!(%error, "this node cannot join its cluster again after the fork; it tries again");
+        }
+    }
+
+    /// Ends this node's role, lets `begin_start` store a new incarnation, and joins the metadata group
+    /// without any state of it.
+    async fn join_as_new_start(
+        &mut self,
+        begin_start: impl FnOnce(&Store) -> Result<(), DataDirError> + Send + 'static,
+    ) -> Result<(), StartError> {
+        let Some(cluster) = self.group.cluster() else { return Ok(()) };
+        // If this process has been master until now, replicas must not cut their logs to fit its own.
+        self.stream.actions.send(RoleAction::StepDown).map_err(|_| ended())?;
+        let (shard, epoch) = (self.store.shard_id(), self.stream.member.fence());
+        self.stream.actions.send(RoleAction::Fence { shard, epoch }).map_err(|_| ended())?;
         let store = self.store.clone();
-        let followed = platform::spawn_blocking(move || store.follow_later_start(recorded)).await;
-        followed.map_err(std::io::Error::other)??;
+        platform::spawn_blocking(move || begin_start(&store)).await.map_err(std::io::Error::other)??;
         let claim = own_start(&self.store.directory().identity());
         self.me.set_start(claim.clone());
         self.is_start_noted = false;

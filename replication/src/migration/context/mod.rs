@@ -230,7 +230,7 @@ impl MigrationContext {
             registry.shards.get(&shard).map_or(Epoch::ZERO, |shard_config| shard_config.unclean_epoch);
         if unclean_epoch > Epoch::ZERO {
             let lost = LackingSlots::among(store, &registry.moved_in(shard)).not_received;
-            if unclean_epoch == store.log().epoch() && !lost.is_empty() {
+            if unclean_epoch == store.log().epoch().number() && !lost.is_empty() {
                 tracing::warn!(
                     slots = SlotRange::list(lost),
                     "these slots have moved to this shard while this node was out of sync: the keys that they had are lost"

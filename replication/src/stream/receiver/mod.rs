@@ -473,6 +473,12 @@ impl FollowTask {
             // the peer might have been following this node, and both would end up without data.
             self.start_over().await?;
         }
+        if let Message::CutTo { history, .. } | Message::CopyBegins { history, .. } = &message
+            && !self.has_other_data()
+        {
+            let (member, history) = (self.context.member.clone(), history.clone());
+            platform::spawn_blocking(move || member.look_for_fork(&history)).await??;
+        }
         let needs_images = self.context.member.store.is_damaged();
         match message {
             Message::Heartbeat { .. } | Message::Chunk { .. } | Message::CutTo { .. } if needs_images => {
@@ -589,7 +595,7 @@ impl FollowTask {
                 tracing::warn!(
                     cut_lsn = lsn.0,
                     end_lsn = end.lsn.0,
-                    end_epoch = end.epoch.0,
+                    end_epoch = %end.epoch,
                     kept = %kept.display(),
                     "this node's log differs from the shard's log: its tail was quarantined"
                 );

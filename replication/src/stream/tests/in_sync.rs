@@ -338,7 +338,15 @@ async fn what_a_replica_still_receives_while_it_becomes_master_is_applied_before
         })
     });
     begins.recv().unwrap();
-    replica.actions.send(RoleAction::Role { shard: SHARD, epoch: Epoch(3), role: Role::Master }).unwrap();
+    replica
+        .actions
+        .send(RoleAction::Role {
+            shard: SHARD,
+            epoch: Epoch(3),
+            role: Role::Master,
+            tokens: Default::default(),
+        })
+        .unwrap();
     // By then the receiver has stopped, and raising the fence waits for that thread.
     platform::sleep_ms(200).await;
     let mut scratch = Scratch::default();
@@ -361,7 +369,15 @@ async fn a_replica_that_could_not_apply_a_record_leads_with_all_of_its_log() {
     // The slot of the second key loses its data, so that the record does not fit.
     let lose = |slot: &mut Slot| slot.begin_load(SlotSequence::ZERO, Lsn::ZERO);
     replica.store.slots().with(SlotId::from_key(b"key2"), lose);
-    replica.actions.send(RoleAction::Role { shard: SHARD, epoch: Epoch(2), role: Role::Master }).unwrap();
+    replica
+        .actions
+        .send(RoleAction::Role {
+            shard: SHARD,
+            epoch: Epoch(2),
+            role: Role::Master,
+            tokens: Default::default(),
+        })
+        .unwrap();
     let is_following = || replica.member.positions(platform::now_ms()).stream_down_ms == 0;
     wait_until("it has stopped following", || !is_following()).await;
     drop(read);

@@ -141,14 +141,26 @@ impl Node {
     }
 
     async fn leads(&mut self, epoch: u64) {
-        self.run_action(RoleAction::Role { shard: SHARD, epoch: Epoch(epoch), role: Role::Master }).await;
+        self.run_action(RoleAction::Role {
+            shard: SHARD,
+            epoch: Epoch(epoch),
+            role: Role::Master,
+            tokens: Default::default(),
+        })
+        .await;
     }
 
     async fn follows(&mut self, master: &Node, epoch: u64) {
         self.book.learn([&master.record, &self.record]);
         master.book.learn([&master.record, &self.record]);
         let role = Role::Replica { master: master.id };
-        self.run_action(RoleAction::Role { shard: SHARD, epoch: Epoch(epoch), role }).await;
+        self.run_action(RoleAction::Role {
+            shard: SHARD,
+            epoch: Epoch(epoch),
+            role,
+            tokens: Default::default(),
+        })
+        .await;
     }
 
     fn set(&self, key: &str, value: &str) {
@@ -212,7 +224,7 @@ async fn a_replica_gets_earlier_and_later_writes() {
     replica.catches_up_with(&master).await;
     master.fill(100..300);
     replica.catches_up_with(&master).await;
-    assert_eq!(replica.store.log().epoch(), Epoch(1));
+    assert_eq!(replica.store.log().epoch().number(), Epoch(1));
 }
 
 /// Opens a port that forwards to the node. The node's answers come back at a megabyte a second.
@@ -445,11 +457,29 @@ async fn a_replica_does_not_follow_a_master_that_has_less_data() {
     replica.leads(1).await;
     replica.fill(0..10);
     let digest = replica.store.digest();
+    // The master has the beginning of the replica's epoch, and none of its writes.
+    master.leads(0).await;
+    master.store.log().start_epoch(replica.store.log().epoch(), replica.id, 1).unwrap();
     master.leads(1).await;
     replica.follows(&master, 1).await;
     platform::sleep_ms(500).await;
     assert_eq!(replica.store.digest(), digest, "data were thrown away for a master that has less");
     assert_ne!(replica.link(), Some(LinkState::Streaming));
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_replica_notes_a_fork_and_quarantines_its_side_when_an_epoch_was_used_twice() {
+    let (mut master, mut replica) = (node(1, 1 << 30).await, node(2, 1 << 30).await);
+    for (member, keys) in [(&mut replica, 0..10), (&mut master, 20..25)] {
+        member.leads(1).await;
+        member.fill(keys);
+    }
+    replica.follows(&master, 1).await;
+    wait_until("the replica has the master's data", || replica.store.digest() == master.store.digest()).await;
+    assert!(
+        replica.store.directory().fork_note().is_some() && master.store.directory().fork_note().is_none()
+    );
+    assert_eq!(replica.store.quarantine_count().unwrap(), 1);
 }
 
 #[tokio::test(flavor = "current_thread")]

@@ -44,14 +44,17 @@ pub fn transfer(
     };
     let element = element.expect("a list is never empty").to_vec();
     reply.bulk(&element);
-    if source == destination && (list.len() == 1 || from == to) {
-        // The element stays where it is. Popping a list's only element would delete the key, and its expiry
-        // time with it.
-        return Ok(true);
-    }
-    data.mutate_all(&[
+    let changes = [
         Mutation::ListPop { key: source.into(), end: from, count: 1 },
         Mutation::ListPush { key: destination.into(), end: to, values: SmallList::one(element.into()) },
-    ]);
+    ];
+    if source == destination && (list.len() == 1 || from == to) {
+        // The element stays where it is. Popping a list's only element would delete the key, and its expiry
+        // time with it. In Redis this counts as a write for WATCH and for key events.
+        data.disturb_watchers(source);
+        changes.iter().for_each(|change| data.report_needless(change));
+    } else {
+        data.mutate_all(&changes);
+    }
     Ok(true)
 }

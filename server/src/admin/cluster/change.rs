@@ -54,7 +54,8 @@ pub fn change(
             propose(handle, Change::FlushSlots { node: me })
         }
         (b"set-config-epoch", [epoch]) => match integer(epoch) {
-            Ok(epoch) if epoch >= 0 => {
+            // A higher one would put fencing tokens above 2^53.
+            Ok(epoch @ 0..=0x10_0000) => {
                 propose(handle, Change::SetConfigEpoch { node: me, epoch: Epoch(epoch as u64) })
             }
             _ => return Err(CommandError::Text("ERR Invalid config epoch specified".into())),

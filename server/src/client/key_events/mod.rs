@@ -26,6 +26,9 @@ struct Event {
     key: Box<[u8]>,
 }
 
+/// The class of an [`Event`] that only marks the place of a published message.
+const PUBLISHED: char = '\0';
+
 /// Records the events of one request.
 #[derive(Default)]
 pub struct Recorder {
@@ -70,11 +73,21 @@ impl Recorder {
 
     /// The messages about everything that has happened since the last call.
     pub fn take(&self) -> Vec<Publication> {
+        self.take_with(Vec::new())
+    }
+
+    /// As [`Self::take`], with the messages that the request has `published`, each in its place.
+    pub fn take_with(&self, published: Vec<Publication>) -> Vec<Publication> {
+        let mut published = published.into_iter();
         let state = &mut *self.state.borrow_mut();
         state.earlier = 0;
         let events = std::mem::take(&mut state.events);
         let mut publications = Vec::with_capacity(events.len());
-        for Event { name, database, key, .. } in events {
+        for Event { class, name, database, key } in events {
+            if class == PUBLISHED {
+                publications.extend(published.next());
+                continue;
+            }
             let database = database.0;
             let mut publish = |channel: Vec<u8>, message: &[u8]| {
                 let published = Published { channel, message: message.to_vec(), is_sharded: false };
@@ -87,6 +100,7 @@ impl Recorder {
                 publish(format!("__keyevent@{database}__:{name}").into_bytes(), &key);
             }
         }
+        publications.extend(published);
         publications
     }
 
@@ -134,6 +148,11 @@ impl KeyEventListener for Recorder {
         } else {
             self.note_change(state, database, mutation, is_new, exists);
         }
+    }
+
+    fn published(&self) {
+        let place = Event { class: PUBLISHED, name: "", database: DatabaseId::ZERO, key: Box::default() };
+        self.state.borrow_mut().events.push(place);
     }
 
     fn missed(&self, database: DatabaseId, key: &[u8]) {

@@ -204,6 +204,8 @@ pub struct Session {
     pub retry_deadline_ms: Option<u64>,
     /// What TIME has answered in the present script or transaction, µs.
     pub frozen_time_us: Option<u64>,
+    /// While a transaction runs that changes function libraries: the libraries with its changes so far.
+    pub transaction_libraries: Option<Arc<holdfast_lua::function_libraries::LibrarySet>>,
     /// The last migration state that it has set (CLUSTER SETSLOT).
     pub last_state_change: Option<StateChange>,
     /// Its subscriptions.
@@ -251,6 +253,7 @@ impl Session {
             queue_position: None,
             retry_deadline_ms: None,
             frozen_time_us: None,
+            transaction_libraries: None,
             last_state_change: None,
             subscriptions: Subscriptions::default(),
             tracking_mode: None,

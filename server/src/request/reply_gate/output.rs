@@ -12,6 +12,8 @@ use holdfast_ids::Lsn;
 use crate::client::clients::ClientInfo;
 use crate::client::key_event_queue::Publication;
 use crate::client::stream::ToClient;
+use crate::platform::probe::SocketProbe;
+use crate::platform::sabotage::{self, Switch};
 
 /// A place in a connection's output, as the number of bytes before it since the connection began. Unlike an
 /// index into the buffer, it stays right when sent bytes are freed.
@@ -64,6 +66,7 @@ pub struct Output {
     pub awaits_own_message: bool,
     /// Memory of the published messages that are still held back, bytes.
     pub unpublished_bytes: usize,
+    probe: SocketProbe,
 }
 
 impl Output {
@@ -79,6 +82,7 @@ impl Output {
     /// Holds back what was appended to `bytes` since the last call, until the log has reached `lsn`.
     #[inline]
     pub fn gate(&mut self, lsn: Lsn) {
+        self.probe.reply_written(self.pending(), lsn);
         let end = self.end();
         match self.gates.back_mut() {
             // Merge with the previous gate if that gate waits for the same or a later LSN, because replies
@@ -106,6 +110,7 @@ impl Output {
         self.bytes.truncate(start);
         let end = self.end();
         assert!(self.open <= end, "a reply was taken back after it was released");
+        self.probe.truncated(self.pending());
         self.gates.iter_mut().rev().take_while(|gate| gate.0 > end).for_each(|gate| gate.0 = end);
     }
 
@@ -192,6 +197,7 @@ impl Output {
                 }
             }
         }
+        self.probe.bytes_sent(self.sent.bytes_since(before));
         self.free_sent();
         self.sent.bytes_since(before)
     }
@@ -202,6 +208,9 @@ impl Output {
         let sent_bytes = self.sent.bytes_since(self.freed);
         if sent_bytes == self.bytes.len() {
             self.bytes.clear();
+            if sabotage::is_on(Switch::GatesOutliveBuffer) {
+                self.gates.iter_mut().for_each(|gate| gate.0 = gate.0.after(sent_bytes));
+            }
         } else if sent_bytes > self.bytes.len() / 2 {
             self.bytes.drain(..sent_bytes);
             self.bytes.shrink_to(2 * self.bytes.len());

@@ -218,7 +218,7 @@ fn make_images(node: &Node, slots: &[SlotId], send: &dyn Fn(Copied) -> bool) {
         // Under the slot's lock: a closed slot may belong to another shard already.
         let look = |slot: &mut Slot| {
             (slot.migration_phase() == MigrationPhase::None && owns(node, id)).then(|| {
-                (slot.next_token(store.log().epoch()), (!slot.holds_keys()).then(|| slot.newest_lsn().0))
+                (slot.next_token(store.log().token_base()), (!slot.holds_keys()).then(|| slot.newest_lsn().0))
             })
         };
         let Some((token, empty_at_lsn)) = store.slots().with(id, look) else { continue };

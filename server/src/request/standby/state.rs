@@ -85,11 +85,13 @@ pub fn look(node: &Node, request: &mut LockedSlots<'_>, is_full: bool) -> Comman
 /// Looks at all slots, which `with` locks or holds.
 pub fn survey(node: &Node, own: &SlotList, with: impl Fn(SlotId, &mut dyn FnMut(&Slot))) -> Survey {
     let (mut survey, mut own) = (Survey::default(), own.slots().peekable());
+    // A successor's base will have the time at which it begins.
+    let base = node.store.log().token_base().at(crate::platform::wall_clock_ms());
     for id in SlotId::all() {
         let is_own = own.next_if_eq(&id).is_some();
         with(id, &mut |slot| {
             survey.is_moving |= MigrationNote::of(slot.keyspace(DatabaseId::SYSTEM)).is_some();
-            survey.tokens = survey.tokens.max(slot.next_token(node.store.log().epoch()));
+            survey.tokens = survey.tokens.max(slot.next_token(base));
             let of_clients =
                 slot.databases().filter(|(database, _)| is_own && *database != DatabaseId::SYSTEM);
             survey.keys += of_clients.map(|(_, keys)| keys.len() as u64).sum::<u64>();

@@ -212,7 +212,6 @@ pub fn functions(
     dump: &[u8],
 ) -> CommandResult {
     as_next_batch(node, session, context.data, (number, &[SlotId::default()]), |_| Ok(()))?;
-    scripting::functions::refresh(node);
     let mut ignored = Vec::new();
     let mut inner = DataContext {
         arguments: &[b"FUNCTION", b"RESTORE", dump, b"FLUSH"],
@@ -221,7 +220,7 @@ pub fn functions(
         rng: context.rng,
         databases: node.databases,
     };
-    match scripting::functions::manage(node, None, &mut inner) {
+    match scripting::functions::manage_for_source(node, &mut inner) {
         Err(error @ CommandError::Text(_)) => return Err(text(format!("LIBRARIES {error}"))),
         done => done?,
     }

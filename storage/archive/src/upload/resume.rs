@@ -237,7 +237,11 @@ fn relation(log: &Log, objects: &dyn Objects, timeline: &Timeline, is_lone: bool
     // A lone node must not cut off the timeline's end: the node that wrote that end is not fenced, and may
     // still be running.
     let lacks_end = at < timeline.end();
-    if !is_same_epoch || at > log.positions().written_lsn() || lacks_end && (is_lone || chunk.is_none()) {
+    // After a fork that end may hold acknowledged writes.
+    let is_fork = history.iter().all(|(own, _)| *own != newest)
+        && history.iter().any(|(own, _)| own.number() == newest.number());
+    let keeps_end = is_lone || is_fork || chunk.is_none();
+    if !is_same_epoch || at > log.positions().written_lsn() || lacks_end && keeps_end {
         return Ok(Relation::Diverges);
     }
     let is_same = if at < log.first_lsn() { Relation::Precedes } else { Relation::Continues(at) };

@@ -62,6 +62,11 @@ pub trait World {
         let _ = (client, reached);
     }
 
+    /// A byte that depends on the log up to `lsn` has left the running node for a client.
+    fn reply_left(&self, lsn: Lsn) {
+        let _ = lsn;
+    }
+
     /// The running node sends a frame of this many bytes to another one.
     fn frame_sent(&self, bytes: usize) {
         let _ = bytes;

@@ -255,7 +255,7 @@ impl Salvage {
         let (wal, identity) = (directory.wal(), directory.identity());
         // Without a cluster the node begins epochs by itself. The next one has to be above those that the
         // lost records may have had, or fencing tokens would be repeated.
-        let above = Epoch(epoch.0 + EPOCHS_LEFT_OUT);
+        let above = epoch.begin(EPOCHS_LEFT_OUT, 0);
         let history = if identity.in_group { Vec::new() } else { vec![(above, Lsn(beginning.0 - 1))] };
         let header = SegmentHeader { shard: identity.shard, first_lsn: *beginning, history };
         let kept = start_over(&wal, &header, directory.boot(), &directory.quarantine_dir())

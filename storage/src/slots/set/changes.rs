@@ -13,7 +13,7 @@ use crate::keyspace::Keyspace;
 use crate::log::{AppendError, Log, LogHealth};
 use crate::mutation::Mutation;
 use crate::platform::sabotage::{self, Switch};
-use crate::slots::notes::{TOKENS, tokens_above};
+use crate::slots::notes::TokenNote;
 use crate::slots::observer::KeyEventListener;
 use crate::slots::records::{SlotRecords, Stamp};
 use crate::slots::slot::{MigrationPhase, Slot};
@@ -146,7 +146,7 @@ impl LockedSlots<'_> {
         }
         let held = &mut self.held[position];
         self.scratch.uncommitted.before_change(&held.slot);
-        let applied = match self.listener {
+        let applied = match self.listener.filter(|_| self.database != DatabaseId::SYSTEM) {
             None => held.slot.apply_by(self.database, mutation, change)?,
             Some(listener) => apply_and_notify(&mut held.slot, self.database, mutation, change, listener)?,
         };
@@ -222,15 +222,37 @@ impl LockedSlots<'_> {
         }
     }
 
+    /// A fencing token greater than any that a master of any shard has issued for the slot of `key`
+    /// ([`holdfast_ids::TokenBase`]). It counts the slot's next record, which the caller has to write. That
+    /// record has to be durable before a client sees the number.
+    pub fn fencing_token(&mut self, key: &[u8]) -> i64 {
+        let position = self.position_of_key(key);
+        self.raise_tokens(self.held[position].id, 0);
+        self.held[position].slot.next_token(self.log.token_base())
+    }
+
     /// Makes the next fencing tokens of a held slot greater than `given`, unless they already are.
     pub fn raise_tokens(&mut self, id: SlotId, given: i64) {
         let position = self.position(id).expect("a command touches only the slots it holds");
-        let sequence = self.held[position].slot.sequence;
-        if let Some(value) = tokens_above(self.notes(id), sequence, self.log.epoch(), given) {
+        let (note, sequence) = (TokenNote::of(self.notes(id)), self.held[position].slot.sequence);
+        // The time that has passed must not go into the note's offset, or a later base would count it again.
+        let base = self.log.token_base().at(if given > 0 { self.now_ms } else { 0 });
+        let raised = note.above(sequence, base, given);
+        if raised != note {
             let selected = std::mem::replace(&mut self.database, DatabaseId::SYSTEM);
-            self.mutate_at(position, &Mutation::SetInteger { key: TOKENS.into(), value });
+            self.mutate_at(position, &raised.mutation());
             self.database = selected;
         }
+    }
+
+    /// Tells the listener of a mutation that is not applied, because it would change nothing.
+    pub fn report_needless(&self, mutation: &Mutation<'_>) {
+        self.listener.inspect(|listener| listener.changed(self.database, mutation, false, true));
+    }
+
+    /// Tells the listener that the command has published a message.
+    pub fn report_published(&self) {
+        self.listener.inspect(|listener| listener.published());
     }
 
     /// Drops the command's records, after `restore` has given the changed slots their old contents.

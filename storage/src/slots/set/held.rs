@@ -9,8 +9,8 @@ use parking_lot::{MutexGuard, RwLockReadGuard, RwLockWriteGuard};
 use smallvec::SmallVec;
 
 use crate::slots::all_slots::Slots;
-use crate::slots::lanes::{ClosedLanes, Lane};
 use crate::slots::slot::Slot;
+use crate::slots::stripes::{ClosedStripes, Stripe};
 
 thread_local! {
     static WALKED: Cell<usize> = const { Cell::new(0) };
@@ -39,45 +39,45 @@ impl<'a> Held<'a> {
     }
 
     #[inline]
-    fn lock_unless(slots: &'a Slots, id: SlotId, patience: &Patience<'_>) -> Option<Self> {
+    fn lock_unless(slots: &'a Slots, id: SlotId, policy: &WaitPolicy<'_>) -> Option<Self> {
         let lock = &slots.slots[id.index()];
-        Some(Self { id, slot: lock.try_lock().or_else(|| patience.wait(|time| lock.try_lock_for(time)))? })
+        Some(Self { id, slot: lock.try_lock().or_else(|| policy.wait(|time| lock.try_lock_for(time)))? })
     }
 
-    /// Locks the only slot of a command, and enters its lane.
+    /// Locks the only slot of a command, and enters its stripe.
     #[inline]
-    pub(super) fn lock_in_lane(
+    pub(super) fn lock_in_stripe(
         slots: &'a Slots,
         id: SlotId,
-        lane: Lane,
-        patience: &Patience<'_>,
+        stripe: Stripe,
+        policy: &WaitPolicy<'_>,
     ) -> Option<(Self, RwLockReadGuard<'a, ()>)> {
-        let held = Self::lock_unless(slots, id, patience)?;
-        if let Some(entered) = slots.lanes.get(lane).try_read() {
+        let held = Self::lock_unless(slots, id, policy)?;
+        if let Some(entered) = slots.stripes.get(stripe).try_read() {
             return Some((held, entered));
         }
         drop(held);
-        Self::lock_when_lane_opens(slots, id, lane, patience)
+        Self::lock_when_stripe_opens(slots, id, stripe, policy)
     }
 
-    /// Never waits for one of the two locks while it has the other: the command that closes the lanes may
+    /// Never waits for one of the two locks while it has the other: the command that closes the stripes may
     /// hold the slot, or need it.
     #[cold]
-    fn lock_when_lane_opens(
+    fn lock_when_stripe_opens(
         slots: &'a Slots,
         id: SlotId,
-        lane: Lane,
-        patience: &Patience<'_>,
+        stripe: Stripe,
+        policy: &WaitPolicy<'_>,
     ) -> Option<(Self, RwLockReadGuard<'a, ()>)> {
-        let lane = slots.lanes.get(lane);
+        let stripe = slots.stripes.get(stripe);
         loop {
-            let entered = patience.wait(|time| lane.try_read_for(time))?;
+            let entered = policy.wait(|time| stripe.try_read_for(time))?;
             if let Some(slot) = slots.slots[id.index()].try_lock() {
                 return Some((Self { id, slot }, entered));
             }
             drop(entered);
-            let held = Self::lock_unless(slots, id, patience)?;
-            if let Some(entered) = lane.try_read() {
+            let held = Self::lock_unless(slots, id, policy)?;
+            if let Some(entered) = stripe.try_read() {
                 return Some((held, entered));
             }
         }
@@ -90,22 +90,22 @@ impl<'a> Held<'a> {
 pub(super) enum MultiSlotLock<'a> {
     /// The command holds no slot.
     None,
-    /// The command holds one slot, and needs only its [lane](crate::slots::lanes).
-    InLane(#[allow(dead_code, reason = "held")] RwLockReadGuard<'a, ()>),
+    /// The command holds one slot, and needs only its [stripe](crate::slots::stripes).
+    InStripe(#[allow(dead_code, reason = "held")] RwLockReadGuard<'a, ()>),
     Shared(#[allow(dead_code, reason = "held")] RwLockReadGuard<'a, ()>),
     Exclusive(#[allow(dead_code, reason = "held")] RwLockWriteGuard<'a, ()>),
     /// See [`super::LockedSlots::exclude_others`].
-    Alone(#[allow(dead_code, reason = "held")] Box<(ClosedLanes<'a>, RwLockWriteGuard<'a, ()>)>),
+    Alone(#[allow(dead_code, reason = "held")] Box<(ClosedStripes<'a>, RwLockWriteGuard<'a, ()>)>),
 }
 
 /// How long a lock is waited for: in attempts of this length, until `gives_up` says yes after one.
-pub(super) struct Patience<'p> {
+pub(super) struct WaitPolicy<'p> {
     pub(super) attempt: Duration,
     pub(super) gives_up: &'p dyn Fn() -> bool,
 }
 
-impl<'p> Patience<'p> {
-    /// The patience of a command.
+impl<'p> WaitPolicy<'p> {
+    /// The policy of a command.
     #[inline]
     pub(super) fn until(gives_up: &'p dyn Fn() -> bool) -> Self {
         // Far longer than a command takes, because each attempt begins at the end of the lock's queue.
@@ -135,10 +135,10 @@ impl<'a> HeldSlots<'a> {
     }
 
     #[inline(never)]
-    pub(super) fn lock_unless(slots: &'a Slots, ids: &[SlotId], patience: &Patience<'_>) -> Option<Self> {
+    pub(super) fn lock_unless(slots: &'a Slots, ids: &[SlotId], policy: &WaitPolicy<'_>) -> Option<Self> {
         let mut held = SmallVec::with_capacity(ids.len());
         for &id in ids {
-            held.push(Held::lock_unless(slots, id, patience)?);
+            held.push(Held::lock_unless(slots, id, policy)?);
         }
         Some(Self(held))
     }

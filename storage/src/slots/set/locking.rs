@@ -1,13 +1,14 @@
-//! How a command gets its locks: the multi-slot lock if it needs that, then its slots, then its lane.
+//! How a command gets its locks: the multi-slot lock if it needs that, then its slots, then its stripe.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use holdfast_ids::{DatabaseId, SlotId};
 
-use super::held::{Held, HeldSlots, MultiSlotLock, Patience};
+use super::held::{Held, HeldSlots, MultiSlotLock, WaitPolicy};
 use super::{LockedSlots, NotHeld, Scratch};
 use crate::log::Log;
+use crate::platform::sabotage::{self, Switch};
 use crate::slots::all_slots::Slots;
 
 impl Slots {
@@ -19,7 +20,7 @@ impl Slots {
             false => ids.len() < 2 || self.multi_slot_lock.try_read().is_some(),
         };
         is_multi_slot_lock_free
-            && (ids.is_empty() || self.lanes.are_open())
+            && (ids.is_empty() || self.stripes.are_open())
             && ids.iter().all(|id| self.slots[id.index()].try_lock().is_some())
     }
 
@@ -50,20 +51,20 @@ impl Slots {
             ids.is_sorted_by(|a, b| a < b),
             "slots are locked in order, or two commands could block each other"
         );
-        let (patience, multi) = (&Patience::until(gives_up), &self.multi_slot_lock);
+        let (policy, multi) = (&WaitPolicy::until(gives_up), &self.multi_slot_lock);
         scratch.make_room(ids.len());
         let (multi_slot_lock, held) = match (ids, for_script) {
             (&[id], false) => {
-                let (held, entered) = Held::lock_in_lane(self, id, scratch.lane, patience)?;
-                (MultiSlotLock::InLane(entered), HeldSlots::of(held))
+                let (held, entered) = Held::lock_in_stripe(self, id, scratch.stripe, policy)?;
+                (MultiSlotLock::InStripe(entered), HeldSlots::of(held))
             }
             _ => {
                 let lock = match (ids, for_script) {
-                    (_, true) => MultiSlotLock::Exclusive(patience.wait(|time| multi.try_write_for(time))?),
+                    (_, true) => MultiSlotLock::Exclusive(policy.wait(|time| multi.try_write_for(time))?),
                     ([], false) => MultiSlotLock::None,
-                    (_, false) => MultiSlotLock::Shared(patience.wait(|time| multi.try_read_for(time))?),
+                    (_, false) => MultiSlotLock::Shared(policy.wait(|time| multi.try_read_for(time))?),
                 };
-                (lock, HeldSlots::lock_unless(self, ids, patience)?)
+                (lock, HeldSlots::lock_unless(self, ids, policy)?)
             }
         };
         // Read under the locks, because [`Slots::close_to_commands`] waits for these locks.
@@ -134,13 +135,13 @@ impl LockedSlots<'_> {
             return Err(NotHeld::Busy);
         }
         let added = match self.multi_slot_lock {
-            MultiSlotLock::None | MultiSlotLock::InLane(_) => {
-                // A slot that was not served has left its lane behind.
+            MultiSlotLock::None | MultiSlotLock::InStripe(_) => {
+                // A slot that was not served has left its stripe behind.
                 self.multi_slot_lock = MultiSlotLock::None;
                 let locked =
-                    Held::lock_in_lane(self.slots, id, self.scratch.lane, &Patience::until(&|| false));
+                    Held::lock_in_stripe(self.slots, id, self.scratch.stripe, &WaitPolicy::until(&|| false));
                 let (added, entered) = locked.expect("it never gives up");
-                self.multi_slot_lock = MultiSlotLock::InLane(entered);
+                self.multi_slot_lock = MultiSlotLock::InStripe(entered);
                 added
             }
             _ => Held::lock(self.slots, id),
@@ -179,7 +180,7 @@ impl LockedSlots<'_> {
     /// Does nothing for a command that holds slots but may not lock more ([`Self::may_hold_any`]): another
     /// one may be waiting for these slots.
     pub fn exclude_others(&mut self) {
-        if !self.held.is_empty() && !self.may_hold_any() {
+        if !self.held.is_empty() && !self.may_hold_any() || sabotage::is_on(Switch::WalksInterrupted) {
             return;
         }
         let exclusive = match std::mem::replace(&mut self.multi_slot_lock, MultiSlotLock::None) {
@@ -193,7 +194,7 @@ impl LockedSlots<'_> {
                 self.slots.multi_slot_lock.write()
             }
         };
-        self.multi_slot_lock = MultiSlotLock::Alone(Box::new((self.slots.lanes.close(), exclusive)));
+        self.multi_slot_lock = MultiSlotLock::Alone(Box::new((self.slots.stripes.close(), exclusive)));
     }
 
     /// Whether the command holds a slot, or has excluded others from all. It has read data then, and its
@@ -209,8 +210,9 @@ impl LockedSlots<'_> {
         const TIMEOUT: Duration = Duration::from_millis(100);
         if !self.may_hold_any() {
             if let MultiSlotLock::Shared(_) = self.multi_slot_lock {
-                // The command's own shared lock would block this. While it has that, the lanes are open.
-                self.multi_slot_lock = MultiSlotLock::InLane(self.slots.lanes.get(self.scratch.lane).read());
+                // The command's own shared lock would block this. While it has that, the stripes are open.
+                self.multi_slot_lock =
+                    MultiSlotLock::InStripe(self.slots.stripes.get(self.scratch.stripe).read());
             }
             let Some(lock) = self.slots.multi_slot_lock.try_write_for(TIMEOUT) else { return false };
             self.multi_slot_lock = MultiSlotLock::Exclusive(lock);

@@ -22,13 +22,13 @@ use parking_lot::MappedMutexGuard;
 
 use super::all_slots::Slots;
 use super::copy::CopyNumber;
-use super::lanes::Lane;
 use super::lookups::Lookups;
 use super::notes;
 use super::observer::KeyEventListener;
 use super::recent_changes::RecentChanges;
 use super::records::SlotRecords;
 use super::slot::{MigrationPhase, Slot};
+use super::stripes::Stripe;
 pub use super::uncommitted::Refusal;
 use super::uncommitted::{AddedKeys, Uncommitted};
 use super::watch::Watchers;
@@ -58,7 +58,7 @@ pub struct Scratch {
     safe_lsn: Lsn,
     /// Keys may be changed although the node is an import target.
     is_of_import: bool,
-    lane: Lane,
+    stripe: Stripe,
 }
 
 impl Scratch {
@@ -431,14 +431,6 @@ impl LockedSlots<'_> {
     /// nothing.
     pub fn reply_point(&self) -> crate::log::ReplyPoint {
         crate::log::ReplyPoint { lsn: self.newest_lsn(), era: self.era() }
-    }
-
-    /// A fencing token greater than any that a master of any shard has issued for the slot of `key`. It
-    /// consists of the epoch and the number of the slot's next record, which the caller has to write. A
-    /// restart does not always begin a new epoch, so that record has to be durable before a client sees the
-    /// number.
-    pub fn fencing_token(&self, key: &[u8]) -> i64 {
-        self.held[self.position_of_key(key)].slot.next_token(self.log.epoch())
     }
 
     /// A held slot.

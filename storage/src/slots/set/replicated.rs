@@ -6,10 +6,11 @@ use std::time::Duration;
 use holdfast_ids::{Lsn, SlotId};
 use smallvec::SmallVec;
 
-use super::held::{Held, HeldSlots, Patience};
+use super::held::{Held, HeldSlots, WaitPolicy};
 use crate::log::format::view_checked_record;
 use crate::log::{MORE_FOLLOWS, RecordKind, RecordView};
-use crate::slots::lanes::Lane;
+use crate::platform::sabotage::{self, Switch};
+use crate::slots::stripes::Stripe;
 use crate::slots::{ReplayError, Slots};
 
 /// The records of the group with which `bytes` begin, at `lsn`.
@@ -37,7 +38,11 @@ impl Slots {
         lsn: Lsn,
         timeout: Duration,
     ) -> Result<Option<usize>, ReplayError> {
-        let patience = Patience { attempt: timeout, gives_up: &|| true };
+        if sabotage::is_on(Switch::GroupsAppliedInParts) {
+            let apply = |record: RecordView<'_>| self.apply_record(&record).map(|_| record.bytes.len());
+            return group_at(records, lsn).map(apply).sum::<Result<_, _>>().map(Some);
+        }
+        let policy = WaitPolicy { attempt: timeout, gives_up: &|| true };
         let (mut ids, mut length) = (SmallVec::<[SlotId; 16]>::new(), 0);
         for record in group_at(records, lsn) {
             length += record.bytes.len();
@@ -47,10 +52,10 @@ impl Slots {
         ids.dedup();
         let locked = match ids[..] {
             [] => return Ok(Some(length)),
-            [id] => Held::lock_in_lane(self, id, Lane::REPLICATION, &patience)
-                .map(|(held, lane)| (lane, HeldSlots::of(held))),
+            [id] => Held::lock_in_stripe(self, id, Stripe::REPLICATION, &policy)
+                .map(|(held, stripe)| (stripe, HeldSlots::of(held))),
             _ => (self.multi_slot_lock.try_read_for(timeout))
-                .and_then(|shared| Some((shared, HeldSlots::lock_unless(self, &ids, &patience)?))),
+                .and_then(|shared| Some((shared, HeldSlots::lock_unless(self, &ids, &policy)?))),
         };
         let Some((_shared, mut held)) = locked else { return Ok(None) };
         let mut mutations = group_at(records, lsn).filter(|it| it.header.kind == RecordKind::Mutations);

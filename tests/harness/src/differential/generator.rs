@@ -11,7 +11,7 @@ use crate::peers::Peer;
 
 /// Commands that involve several types or databases, and commands that the tests of single handlers cannot
 /// try, such as BLPOP.
-const MIXED: &[&str] = &[
+pub(super) const MIXED: &[&str] = &[
     "RENAME k k",
     "RENAMENX k k",
     "COPY k k [DB 0|1|2] [REPLACE]",
@@ -42,7 +42,7 @@ const MIXED: &[&str] = &[
     "FLUSHALL",
 ];
 
-const TYPES: [&[&str]; 16] = [
+pub(super) const TYPES: [&[&str]; 16] = [
     templates::STRINGS,
     templates::BITS,
     templates::SKETCHES,
@@ -62,7 +62,7 @@ const TYPES: [&[&str]; 16] = [
 ];
 /// Most sequences use only this many entries at the start of [`TYPES`]. The later entries include large
 /// collections, which take longer.
-const SMALL_TYPES: usize = 10;
+pub(super) const SMALL_TYPES: usize = 10;
 
 /// The steps of one run.
 #[derive(Clone, Debug)]
@@ -120,7 +120,7 @@ fn takes_value(name: &[u8]) -> bool {
 }
 
 /// Whether this is one of the blocking commands in [`MIXED`].
-fn blocks(args: &Args) -> bool {
+pub(super) fn blocks(args: &Args) -> bool {
     let name = args[0].to_ascii_lowercase();
     let has_option = args.iter().any(|word| word.eq_ignore_ascii_case(b"block"));
     has_option || [b"bl", b"br", b"bz"].iter().any(|prefix| name.starts_with(*prefix))

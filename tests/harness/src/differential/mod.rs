@@ -10,6 +10,8 @@ pub mod step;
 pub mod generator;
 /// Whether two replies are equivalent.
 mod same;
+/// One connection's whole vocabulary, in pipelines.
+pub mod conversation;
 /// A connection to any of the servers.
 mod connection;
 /// A node and its peers, which get the same commands.

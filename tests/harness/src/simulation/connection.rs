@@ -37,7 +37,7 @@ impl Connection {
         let timeout = self.timeout;
         tokio::time::timeout(timeout, async {
             self.stream.write_all(&request).await?;
-            self.read().await
+            self.read().await.map(Reply::from)
         })
         .await?
     }
@@ -56,13 +56,21 @@ impl Connection {
     /// When the connection fails, or no message comes in time (`TimedOut`). After `TimedOut` the connection
     /// can still be used.
     pub async fn read_within(&mut self, timeout: Duration) -> io::Result<Reply> {
+        self.read_frame_within(timeout).await.map(Reply::from)
+    }
+
+    /// As [`Self::read_within`], with the message's exact type.
+    ///
+    /// # Errors
+    /// As [`Self::read_within`].
+    pub async fn read_frame_within(&mut self, timeout: Duration) -> io::Result<Frame> {
         tokio::time::timeout(timeout, self.read()).await?
     }
 
-    async fn read(&mut self) -> io::Result<Reply> {
+    async fn read(&mut self) -> io::Result<Frame> {
         loop {
             let mut rest = &self.received[..];
-            match Frame::read(&mut rest).map(Reply::from) {
+            match Frame::read(&mut rest) {
                 // The reply is not complete yet.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
                 reply => {

@@ -60,6 +60,16 @@ pub enum Finding {
     Subscriber,
     /// A witness has keys.
     WitnessHasData,
+    /// A byte of a reply has left a node before the LSN that it depends on was committed.
+    EarlyByte,
+    /// A replica set has answered otherwise than a lone node, or has other data after the same requests.
+    UnlikeLoneNode,
+    /// What a client can read has changed in a restart, a failover or a rollback.
+    Forgotten,
+    /// A request without declared keys has shown older data than were acknowledged before it was sent.
+    StaleRead,
+    /// A fork of the cluster's history went unnoticed, or the cluster has not recovered from it.
+    Fork,
 }
 
 impl Finding {
@@ -92,6 +102,11 @@ impl Finding {
             Self::Session => "a session has changed",
             Self::Subscriber => "messages of a subscriber",
             Self::WitnessHasData => "a witness has data",
+            Self::EarlyByte => "a byte has left before its LSN was committed",
+            Self::UnlikeLoneNode => "unlike a lone node",
+            Self::Forgotten => "what a client reads has changed",
+            Self::StaleRead => "a read without keys is stale",
+            Self::Fork => "a fork of the history",
         }
     }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use holdfast_storage::store::Store;
 use tokio::task::LocalSet;
 
-use super::running_node::CurrentNode;
+use super::running_node::{CurrentNode, set_store, store_of};
 use super::trace::note;
 
 /// The clients' port of every node.
@@ -41,8 +41,6 @@ pub struct NodeHost {
     waker: RefCell<Option<Waker>>,
     /// Whether it was started, and has neither ended nor been killed.
     up: Cell<bool>,
-    /// Its data while it runs.
-    store: RefCell<Weak<Store>>,
     /// Why it last ended by itself, or did not start.
     ended: RefCell<Option<String>>,
 }
@@ -60,7 +58,6 @@ impl NodeHost {
             starved_until: Cell::new(None),
             waker: RefCell::new(None),
             up: Cell::new(false),
-            store: RefCell::default(),
             ended: RefCell::default(),
         })
     }
@@ -95,7 +92,7 @@ impl NodeHost {
 
     /// Its data; `None` before they are loaded, and after the node has ended.
     pub fn store(&self) -> Option<Arc<Store>> {
-        self.store.borrow().upgrade()
+        store_of(self.index)
     }
 
     /// Why it ended by itself, or did not start; `None` while it runs.
@@ -128,7 +125,7 @@ impl NodeHost {
     pub fn set_down(&self) {
         self.up.set(false);
         self.paused.set(false);
-        *self.store.borrow_mut() = Weak::new();
+        set_store(self.index, Weak::new());
     }
 
     fn arguments(&self) -> Vec<String> {
@@ -164,7 +161,7 @@ impl NodeHost {
         let node = self.clone();
         let run = async move {
             let arguments = node.arguments();
-            let opened = |store: &Arc<Store>| *node.store.borrow_mut() = Arc::downgrade(store);
+            let opened = |store: &Arc<Store>| set_store(node.index, Arc::downgrade(store));
             tasks.run_until(holdfast_server::lifecycle::simulation::run_node(&arguments, opened)).await
         };
         let index = self.index;

@@ -180,6 +180,7 @@ impl Simulation {
         self.network.lose_packets(&self.sim, &mut self.rng);
         self.starve_nodes();
         self.sim.step().expect("hosts tell of their end by themselves");
+        self.world.take_early_byte().inspect(|finding| panic!("{finding}"));
         assert!(!has_panicked(), "something panicked in the simulation");
         if self.elapsed().as_millis().is_multiple_of(COMPARED_MS) {
             let watched = std::mem::take(&mut self.watched);

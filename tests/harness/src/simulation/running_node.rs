@@ -1,9 +1,24 @@
 //! The node whose code is running on this thread.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use holdfast_storage::store::Store;
 
 thread_local! {
     static RUNNING: Cell<Option<usize>> = const { Cell::new(None) };
+    static STORES: RefCell<BTreeMap<usize, Weak<Store>>> = RefCell::default();
+}
+
+/// Notes the data of a node; those of a node that is down are `Weak::new()`.
+pub fn set_store(node: usize, store: Weak<Store>) {
+    STORES.with_borrow_mut(|stores| stores.insert(node, store));
+}
+
+/// A node's data; `None` before they are loaded, and after the node has ended.
+pub fn store_of(node: usize) -> Option<Arc<Store>> {
+    STORES.with_borrow(|stores| stores.get(&node)?.upgrade())
 }
 
 /// The node whose code is running on this thread.

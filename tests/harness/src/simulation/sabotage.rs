@@ -26,8 +26,8 @@ const fn broken(switch: Switch, scripted: ScriptedScenario, seeds: u64, finding:
 
 /// All rules whose breaking shows in runs of whole nodes. [`Switch::SequenceCheckSkipped`] shows only in the
 /// simulation of storage, and [`Switch::DeltaLeftOut`] only in `replication/raft/tests/simulated_sync.rs`:
-/// this cluster is too small for it.
-pub const ALL: [Sabotage; 54] = [
+/// this cluster is too small for it. Those that need real threads are in `tests/integration/atomicity.rs`.
+pub const ALL: [Sabotage; 57] = [
     broken(Switch::AckBeforeReplica, ScriptedScenario::IsolatedMaster, 3, Finding::Acknowledged),
     broken(Switch::ShrinkBeforeCommit, ScriptedScenario::IsolatedMaster, 6, Finding::Acknowledged),
     broken(Switch::LeaseIgnored, ScriptedScenario::IsolatedMaster, 24, Finding::TwoMasters),
@@ -39,7 +39,7 @@ pub const ALL: [Sabotage; 54] = [
     broken(Switch::FsyncSkipped, ScriptedScenario::AllWithoutPower, 6, Finding::DoesNotStart),
     broken(Switch::BootIdIgnored, ScriptedScenario::QuickPowerCut, 6, Finding::Acknowledged),
     broken(Switch::TornTailKept, ScriptedScenario::QuickPowerCut, 12, Finding::DoesNotStart),
-    broken(Switch::MetadataNotFlushed, ScriptedScenario::PowerCutAfterMigration, 24, Finding::Panic),
+    broken(Switch::MetadataNotFlushed, ScriptedScenario::PowerCutAfterMigration, 24, Finding::Acknowledged),
     broken(Switch::FenceIgnored, ScriptedScenario::TakeOver, 12, Finding::TwoMasters),
     broken(
         Switch::TruncatedBelowImages,
@@ -50,7 +50,7 @@ pub const ALL: [Sabotage; 54] = [
     broken(Switch::EarlierEpochsForgotten, ScriptedScenario::Laggard, 6, Finding::Acknowledged),
     broken(Switch::IncompleteCopyTrusted, ScriptedScenario::LeftAloneWithoutData, 12, Finding::Acknowledged),
     broken(Switch::IncarnationIgnored, ScriptedScenario::CopyBesideMaster, 3, Finding::CopyTakesPart),
-    broken(Switch::BlockedClientsNotGated, ScriptedScenario::IsolatedApplications, 24, Finding::Jobs),
+    broken(Switch::BlockedClientsNotGated, ScriptedScenario::IsolatedApplications, 64, Finding::Jobs),
     broken(Switch::BlockedClientsNotGated, ScriptedScenario::IsolatedApplications, 24, Finding::Events),
     broken(Switch::TokensUnsafe, ScriptedScenario::IsolatedApplications, 12, Finding::Tokens),
     broken(Switch::MessagesNotGated, ScriptedScenario::IsolatedApplications, 12, Finding::Messages),
@@ -97,4 +97,7 @@ pub const ALL: [Sabotage; 54] = [
     broken(Switch::ArrivalsNotAwaited, ScriptedScenario::SetHandovers, 6, Finding::Subscriber),
     broken(Switch::SilentLinkKept, ScriptedScenario::SetInterruptedLinks, 3, Finding::WritesHang),
     broken(Switch::WitnessUnmarked, ScriptedScenario::SetHandoversWithWitness, 2, Finding::WitnessHasData),
+    broken(Switch::GatesOutliveBuffer, ScriptedScenario::SetVocabulary, 6, Finding::Panic),
+    broken(Switch::KeylessReadsUnleased, ScriptedScenario::SetFailovers, 12, Finding::StaleRead),
+    broken(Switch::ForksIgnored, ScriptedScenario::SetFork, 6, Finding::Fork),
 ];

@@ -11,7 +11,8 @@ use holdfast_ids::Lsn;
 use holdfast_storage::platform::probe::ExecutedCommand;
 use holdfast_storage::platform::simulation::{Task, World};
 
-use super::running_node::current_node;
+use super::findings::Finding;
+use super::running_node::{current_node, store_of};
 use super::trace::Trace;
 use crate::history::Served;
 
@@ -49,6 +50,10 @@ pub struct SimulatedWorld {
     /// Nodes whose workers hang.
     hung: RefCell<BTreeSet<usize>>,
     blocked_count: Cell<u64>,
+    /// The highest LSN that was committed at each node's process. The present value falls to zero while the
+    /// node changes its role, and bytes that were released before may still leave then.
+    committed: RefCell<BTreeMap<usize, Lsn>>,
+    early_byte: RefCell<Option<String>>,
 }
 
 impl SimulatedWorld {
@@ -62,7 +67,18 @@ impl SimulatedWorld {
         let clocks = RefCell::new((0..nodes).map(|_| clock()).collect());
         let (held, served) = (RefCell::default(), RefCell::default());
         let (slow, hung, blocked_count) = (RefCell::default(), RefCell::default(), Cell::default());
-        Rc::new(Self { trace, rng: RefCell::new(rng), clocks, held, served, slow, hung, blocked_count })
+        let (rng, committed, early_byte) = (RefCell::new(rng), RefCell::default(), RefCell::default());
+        Rc::new(Self { trace, rng, clocks, held, served, slow, hung, blocked_count, committed, early_byte })
+    }
+
+    /// Describes a byte that has left a node too early, if one has.
+    pub fn take_early_byte(&self) -> Option<String> {
+        self.early_byte.take()
+    }
+
+    fn committed_at(&self, node: usize) -> Lsn {
+        let now = store_of(node).map_or(Lsn::ZERO, |store| store.log().positions().committed_lsn());
+        *self.committed.borrow_mut().entry(node).and_modify(|known| *known = now.max(*known)).or_insert(now)
     }
 
     /// Lets a node's wall clock jump.
@@ -97,6 +113,7 @@ impl SimulatedWorld {
     /// A node's process has ended: forgets the replies that it had not sent, and that it hung.
     pub fn end_process(&self, node: usize) {
         self.set_workers_hang(node, false);
+        self.committed.borrow_mut().remove(&node);
         self.held.borrow_mut().retain(|(of, _), _| *of != node);
     }
 
@@ -170,8 +187,19 @@ impl World for SimulatedWorld {
         held.entry((node, what.client)).or_default().push_back((what, self.now_us()));
     }
 
+    fn reply_left(&self, lsn: Lsn) {
+        let Some((node, committed)) = current_node().map(|node| (node, self.committed_at(node))) else {
+            return;
+        };
+        if lsn > committed {
+            let what = format!("{}: n{node} sent one of LSN {lsn}, at {committed}", Finding::EarlyByte);
+            self.early_byte.replace(Some(what));
+        }
+    }
+
     fn replies_released(&self, client: u64, reached: Lsn) {
         let Some(node) = current_node() else { return };
+        self.committed_at(node);
         let mut held = self.held.borrow_mut();
         let Some(replies) = held.get_mut(&(node, client)) else { return };
         while let Some((what, at)) = replies.pop_front_if(|(what, _)| what.lsn <= reached) {

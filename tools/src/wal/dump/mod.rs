@@ -126,7 +126,7 @@ fn print_record(
             "kind": format!("{:?}", header.kind),
             "more_follows": header.flags & MORE_FOLLOWS != 0,
             "slot": header.slot.number(),
-            "epoch": header.epoch.0,
+            "epoch": header.epoch.number().0,
             "sequence": header.sequence.0,
             "time_ms": header.wall_clock_ms,
             "mutations": mutations,

@@ -8,5 +8,13 @@ mod transactions;
 mod jobs;
 /// Publishers and subscribers.
 mod messages;
+/// Readers that name no key.
+mod keyless;
 /// Whole runs: with random faults, and directed ones.
 mod runs;
+/// All that a client can read.
+mod contents;
+/// The whole vocabulary under faults, compared with a lone node.
+mod vocabulary;
+/// A voter's disk goes back in time.
+mod forks;

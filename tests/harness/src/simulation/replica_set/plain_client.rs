@@ -181,6 +181,16 @@ impl PlainClient {
         }
     }
 
+    /// Reads the next reply, if one comes within `time`.
+    pub(super) async fn read_within(&mut self, time: Duration) -> Result<Option<Reply>, Closed> {
+        match self.connection.as_mut().ok_or(Closed)?.read_within(time).await {
+            Ok(Reply::Error(text)) => Err(self.on_error(&text)),
+            Ok(reply) => Ok(Some(reply)),
+            Err(error) if error.kind() == std::io::ErrorKind::TimedOut => Ok(None),
+            Err(error) => Err(self.on_closed(&error)),
+        }
+    }
+
     /// Judges an error reply.
     pub(super) fn on_error(&self, text: &str) -> Closed {
         if self.all.trouble == Trouble::Faults && DISK_ERRORS.iter().any(|code| text.contains(code)) {

@@ -19,6 +19,7 @@ use super::super::run::Simulation;
 use super::super::scenario::Report;
 use super::super::trace::note;
 use super::jobs::{self, Jobs};
+use super::keyless::{self, Versions};
 use super::messages::{CHANNELS, Messages};
 use super::plain_client::{Clients, PlainClient, Trouble};
 use super::transactions::{DATABASES, KEYS, Transactions, Writer, list_name};
@@ -42,6 +43,7 @@ struct PlainLoad {
     transactions: Rc<Transactions>,
     jobs: Rc<Jobs>,
     messages: Rc<Messages>,
+    versions: Rc<Versions>,
 }
 
 impl PlainLoad {
@@ -85,6 +87,11 @@ impl Simulation {
         scripted: ScriptedScenario,
     ) -> Result<String, String> {
         self.begin();
+        match scripted {
+            ScriptedScenario::SetVocabulary => return self.converse_under_faults(),
+            ScriptedScenario::SetFork => return self.fork_history(),
+            _ => {}
+        }
         let trouble = match scripted {
             ScriptedScenario::SetHandovers | ScriptedScenario::SetHandoversWithWitness => Trouble::Handovers,
             ScriptedScenario::SetUpgrade => Trouble::Stops,
@@ -102,7 +109,7 @@ impl Simulation {
             Trouble::Handovers => (0..HANDOVERS).try_for_each(|_| self.hand_over_to_a_replica())?,
             Trouble::Stops => (0..self.nodes.len()).try_for_each(|node| self.stop_and_start(node))?,
             Trouble::Faults if scripted == ScriptedScenario::SetInterruptedLinks => self.interrupt_links()?,
-            Trouble::Faults => self.lose_master_twice()?,
+            Trouble::Faults => self.lose_masters()?,
         }
         self.check_available()?;
         self.check_every_member_leads_to_the_master()?;
@@ -111,13 +118,13 @@ impl Simulation {
     }
 
     /// The master, and the other members that have data.
-    fn master_and_replicas(&mut self) -> Result<(usize, Vec<usize>), String> {
+    pub(super) fn master_and_replicas(&mut self) -> Result<(usize, Vec<usize>), String> {
         let (master, mut replicas) = self.shards().pop().ok_or("no member reports a master")?;
         replicas.retain(|node| !self.layout.is_witness(*node));
         Ok((master, replicas))
     }
 
-    fn hand_over_to_a_replica(&mut self) -> Result<(), String> {
+    pub(super) fn hand_over_to_a_replica(&mut self) -> Result<(), String> {
         let (_, replicas) = self.master_and_replicas()?;
         let successor = self.rng.choice(replicas).ok_or("the master has no replica")?;
         note(format_args!("SCENARIO handover to n{successor}"));
@@ -150,9 +157,11 @@ impl Simulation {
         Ok(())
     }
 
-    /// Cuts the master off from the other members while clients reach it. Then kills its successor.
-    fn lose_master_twice(&mut self) -> Result<(), String> {
-        let faults: [fn(usize) -> Fault; 2] = [Fault::IsolateFromNodes, |node| Fault::Kill(vec![node])];
+    /// Cuts the master off from the other members while clients reach it. Then pauses its successor, and
+    /// kills the next one.
+    fn lose_masters(&mut self) -> Result<(), String> {
+        let faults: [fn(usize) -> Fault; 3] =
+            [Fault::IsolateFromNodes, Fault::Pause, |node| Fault::Kill(vec![node])];
         for fault in faults {
             let fault = fault(self.master_and_replicas()?.0);
             self.set_fault(&fault, true);
@@ -164,7 +173,7 @@ impl Simulation {
         Ok(())
     }
 
-    fn service_addresses(&self) -> Vec<SocketAddr> {
+    pub(super) fn service_addresses(&self) -> Vec<SocketAddr> {
         self.addresses().into_iter().map(|address| SocketAddr::new(address.ip(), SERVICE_PORT)).collect()
     }
 
@@ -179,8 +188,8 @@ impl Simulation {
             running: Cell::new(0),
             findings: RefCell::default(),
         });
-        let load =
-            PlainLoad { clients, transactions: Rc::default(), jobs: Rc::default(), messages: Rc::default() };
+        let (transactions, jobs, messages, versions) = Default::default();
+        let load = PlainLoad { clients, transactions, jobs, messages, versions };
         self.watched = KEYS.iter().map(|key| SlotId::from_key(key.as_bytes())).collect();
         let (mut rng, members) = (self.rng.fork(), self.nodes.len());
         let first = rng.usize(..members);
@@ -197,6 +206,10 @@ impl Simulation {
             );
             self.start_client(number, load.jobs.clone().work(client("idle", number, jobs::DATABASE), true));
             self.start_client(number, load.messages.clone().listen(client("subscriber", number, 0)));
+            self.start_client(
+                number,
+                load.versions.clone().read(client("reader", number, keyless::DATABASE)),
+            );
         }
         // These clients connect and disconnect all the time, also in the middle of a handover.
         let writer = client("brief-writer", first, 0).brief();
@@ -209,6 +222,7 @@ impl Simulation {
             let publisher = client("publisher", first + channel, 0);
             self.start_client(channel, load.messages.clone().publish(publisher, channel));
         }
+        self.start_client(1, load.versions.clone().write(client("versions", first + 1, 0)));
         self.start_client(0, load.jobs.clone().produce(client("producer", first, jobs::DATABASE)));
         load
     }
@@ -276,6 +290,7 @@ impl Simulation {
             ),
             ("jobs-handed-out", load.jobs.judge(&job_lists, trouble)),
             ("messages-heard", load.messages.judge(trouble)),
+            ("keyless-reads", Ok(load.versions.checked.get())),
         ];
         let mut failures = Vec::new();
         for (name, verdict) in verdicts {

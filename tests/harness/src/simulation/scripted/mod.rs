@@ -124,16 +124,20 @@ pub enum ScriptedScenario {
     SetHandoversWithWitness,
     /// The members of a replica set shut down cleanly and start again, one after the other.
     SetUpgrade,
-    /// The master of a replica set with a witness is cut off from the other members. Later its successor is
-    /// killed.
+    /// The master of a replica set with a witness is cut off from the other members. Later its successors are
+    /// paused and killed.
     SetFailovers,
     /// The master of a replica set is cut off from the other members for a moment, which is too short for a
     /// failover. Connections that lost data stay silent afterwards, and neither end gets an error.
     SetInterruptedLinks,
+    /// Random faults of a replica set, whose only client has the whole vocabulary.
+    SetVocabulary,
+    /// The witness of a replica set comes back from a snapshot, and elects the replica that was away.
+    SetFork,
 }
 
 /// All scenarios.
-pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 41] = [
+pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 43] = [
     ScriptedScenario::IsolatedMaster,
     ScriptedScenario::PatientClients,
     ScriptedScenario::LoneMaster,
@@ -175,6 +179,8 @@ pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 41] = [
     ScriptedScenario::SetUpgrade,
     ScriptedScenario::SetFailovers,
     ScriptedScenario::SetInterruptedLinks,
+    ScriptedScenario::SetVocabulary,
+    ScriptedScenario::SetFork,
 ];
 
 impl ScriptedScenario {
@@ -185,8 +191,10 @@ impl ScriptedScenario {
             | Self::ReplicaDiesWhileJoining
             | Self::LeftAloneWithoutData
             | Self::HandOverOfThree => Layout::Triples,
-            Self::SetHandovers | Self::SetUpgrade | Self::SetInterruptedLinks => Layout::ThreeCopies,
-            Self::SetHandoversWithWitness | Self::SetFailovers => Layout::TwoCopiesAndWitness,
+            Self::SetHandovers | Self::SetUpgrade | Self::SetInterruptedLinks | Self::SetVocabulary => {
+                Layout::ThreeCopies
+            }
+            Self::SetHandoversWithWitness | Self::SetFailovers | Self::SetFork => Layout::TwoCopiesAndWitness,
             _ => Layout::Pairs,
         }
     }
@@ -306,7 +314,9 @@ impl Simulation {
             | ScriptedScenario::SetHandoversWithWitness
             | ScriptedScenario::SetUpgrade
             | ScriptedScenario::SetFailovers
-            | ScriptedScenario::SetInterruptedLinks => {
+            | ScriptedScenario::SetInterruptedLinks
+            | ScriptedScenario::SetVocabulary
+            | ScriptedScenario::SetFork => {
                 unreachable!("a replica set has played it")
             }
             ScriptedScenario::ArchivedLoss => {

@@ -1,0 +1,57 @@
+//! Keeps the two sides of a fork of the group's log apart, and decides which side has lost.
+//!
+//! openraft takes a log whose committed entries differ from its own for a bug, and panics. So no request of
+//! the other side reaches it. The side with a leader wins, because a majority stands behind that leader. A
+//! node of the other side reports [`crate::GroupState::has_lost_fork`], and its driver joins the group anew.
+//! [`holdfast_cluster::registry::lineage`] says how forks come about.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::publisher::Publisher;
+use crate::messages::Side;
+
+/// Compares this node's side with that of others.
+#[derive(Clone)]
+pub struct Forks {
+    publisher: Publisher,
+    has_leader: Arc<AtomicBool>,
+    /// A fork between two sides with leaders has been logged.
+    is_split: Arc<AtomicBool>,
+}
+
+impl Forks {
+    /// For the run of Raft that `publisher` publishes.
+    pub fn new(publisher: Publisher) -> Self {
+        Self { publisher, has_leader: Arc::default(), is_split: Arc::default() }
+    }
+
+    /// Notes whether this node leads with a majority, or has heard from a leader lately.
+    pub fn set_has_leader(&self, has_leader: bool) {
+        self.has_leader.store(has_leader, Ordering::Relaxed);
+    }
+
+    /// This node's side.
+    pub fn own_side(&self) -> Side {
+        let registry = self.publisher.newest().state.registry;
+        let has_leader = self.has_leader.load(Ordering::Relaxed);
+        Side { version: registry.version, lineage: registry.lineage.clone(), has_leader }
+    }
+
+    /// Whether the registry of `other` has forked from this node's.
+    pub fn has_forked(&self, other: &Side) -> bool {
+        let registry = self.publisher.newest().state.registry;
+        registry.lineage.has_forked(registry.version, &other.lineage, other.version)
+    }
+
+    /// Draws the consequence of a fork between this node and `other`.
+    pub fn on_fork(&self, other: &Side) {
+        match (other.has_leader, self.has_leader.load(Ordering::Relaxed)) {
+            (true, false) => self.publisher.set_lost_fork(),
+            (true, true) if !self.is_split.swap(true, Ordering::Relaxed) => tracing::warn!(
+                "the cluster's history has forked, and both sides seem to have a metadata leader. If that lasts, stop all nodes of one side, and start them one at a time"
+            ),
+            _ => {}
+        }
+    }
+}

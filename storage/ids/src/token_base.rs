@@ -1,0 +1,62 @@
+//! The part of a fencing token that all slots of a master share.
+//!
+//! A token is the sum of this base and the sequence of the slot's next record. The sequence makes tokens grow
+//! while no write is lost. The base makes them grow past lost writes: by an epoch where the loss is known,
+//! and by the clock where it is not, as after a disk has gone back in time.
+
+use crate::Epoch;
+
+/// More than the records of one slot that a failover can lose.
+const PER_EPOCH: i64 = 1 << 32;
+/// More than the records that one slot gets in a millisecond, on average over an epoch.
+const PER_MS: u64 = 1000;
+/// The beginning of 2026, in ms since 1970.
+const ORIGIN_MS: u64 = 1_767_225_600_000;
+/// A time after 2096 is taken for a wrong clock. This keeps tokens below 2^53, where JavaScript and Lua count
+/// exactly.
+const LAST_MS: u64 = ORIGIN_MS + (1 << 51) / PER_MS;
+
+/// What a master adds to its fencing tokens. Neither field may fall from one master to the next.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct TokenBase {
+    /// The number of the last epoch that may have begun without some acknowledged writes, or a later one.
+    pub epoch: Epoch,
+    /// The highest plausible time that a clock has shown, in ms since 1970.
+    pub clock_ms: u64,
+}
+
+impl TokenBase {
+    /// The base of a log that counts each of its epochs. It is at least the base of any master of that epoch,
+    /// but for the clock.
+    pub const fn of(epoch: Epoch) -> Self {
+        Self { epoch: epoch.number(), clock_ms: 0 }
+    }
+
+    /// The base after a clock has shown `clock_ms`. An earlier or implausible time changes nothing.
+    #[must_use]
+    pub fn at(self, clock_ms: u64) -> Self {
+        let is_later = clock_ms > self.clock_ms && (ORIGIN_MS..=LAST_MS).contains(&clock_ms);
+        if is_later { Self { clock_ms, ..self } } else { self }
+    }
+
+    /// The number that is added.
+    pub fn value(self) -> i64 {
+        let of_clock = (self.clock_ms.clamp(ORIGIN_MS, LAST_MS) - ORIGIN_MS) * PER_MS;
+        (self.epoch.0 as i64).saturating_mul(PER_EPOCH).saturating_add_unsigned(of_clock)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_clock_lowers_the_base_or_raises_it_too_far() {
+        let base = TokenBase::of(Epoch(1 << 20).begin(0, u32::MAX)).at(ORIGIN_MS + 5);
+        assert_eq!(base.value(), (1 << 52) + 5000);
+        for wrong in [0, ORIGIN_MS + 4, LAST_MS + 1, u64::MAX] {
+            assert_eq!(base.at(wrong), base);
+        }
+        assert!(base.at(LAST_MS).value() < 1 << 53);
+    }
+}

@@ -1,0 +1,61 @@
+//! A lock that keeps commands out of *all* slots, without the cost of locking 16384 of them. KEYS needs it:
+//! its answer depends on the slots that have no keys, too.
+//!
+//! It is a reader-writer lock in parts, so that workers share no cache line (Linux's "big reader lock"). A
+//! command with one slot holds one part, its *stripe*, as a reader. A command with more slots needs no
+//! stripe. The multi-slot lock keeps it out, because the command that closes the stripes holds that lock,
+//! too.
+//!
+//! A stripe is entered *after* the slot is locked, and never waited for with a slot held. So a script that
+//! holds slots can close the stripes, and can lock any slot afterwards.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use parking_lot::{RwLock, RwLockWriteGuard};
+
+/// More than most nodes have workers. Threads that share a stripe only slow each other down a little.
+const STRIPES: usize = 32;
+
+/// The number of a stripe. Each new one is the next in turn.
+#[derive(Clone, Copy)]
+pub(super) struct Stripe(usize);
+
+impl Stripe {
+    /// The stripe in which a replica applies its master's records.
+    pub(super) const REPLICATION: Self = Self(0);
+}
+
+impl Default for Stripe {
+    fn default() -> Self {
+        static MADE: AtomicUsize = AtomicUsize::new(0);
+        Self(1 + MADE.fetch_add(1, Ordering::Relaxed) % (STRIPES - 1))
+    }
+}
+
+#[derive(Default)]
+#[repr(align(64))]
+struct StripeLock(RwLock<()>);
+
+/// All stripes of a node.
+#[derive(Default)]
+pub(super) struct Stripes([StripeLock; STRIPES]);
+
+/// The stripes stay closed until this is dropped.
+pub(super) type ClosedStripes<'a> = [RwLockWriteGuard<'a, ()>; STRIPES];
+
+impl Stripes {
+    #[inline]
+    pub(super) fn get(&self, stripe: Stripe) -> &RwLock<()> {
+        &self.0[stripe.0 % STRIPES].0
+    }
+
+    /// Waits for the commands that are in a stripe. The caller must have the multi-slot lock exclusively.
+    pub(super) fn close(&self) -> ClosedStripes<'_> {
+        self.0.each_ref().map(|stripe| stripe.0.write())
+    }
+
+    /// Whether no command is closing the stripes, or has closed them.
+    pub(super) fn are_open(&self) -> bool {
+        !self.0[0].0.is_locked_exclusive()
+    }
+}
