@@ -36,7 +36,7 @@ const EXCUSED: [(&str, &str); 7] = [
 pub fn unsent_commands(files: &Files) -> Vec<Finding> {
     let is_sent = |name: &str| {
         let begins_request = |text: &str, at: usize| {
-            ["\"", "; ", "{"].iter().any(|before| text[..at].ends_with(before))
+            ["\"", "; ", "; \\\n     ", "{"].iter().any(|before| text[..at].ends_with(before))
                 && text[at + name.len()..].starts_with([' ', '"', ';'])
         };
         TEMPLATES
