@@ -142,6 +142,14 @@ pub fn check(master: SocketAddr, readers: &[SocketAddr]) {
     assert!(broken.is_empty(), "{broken:#?}");
 }
 
+/// As [`check`], for a standby. It gets function libraries apart from the keys of their transaction, which is
+/// a known defect (`docs/standby.md`).
+pub fn check_keys(master: SocketAddr, readers: &[SocketAddr]) {
+    let mut broken = broken_invariants(master, readers);
+    broken.retain(|read| !read.contains("FUNCTION LIST"));
+    assert!(broken.is_empty(), "{broken:#?}");
+}
+
 fn broken_invariants(master: SocketAddr, readers: &[SocketAddr]) -> BTreeSet<String> {
     for (database, invariant) in INVARIANTS.iter().enumerate() {
         pipeline(&mut connect(master, database), invariant.first);

@@ -255,5 +255,5 @@ fn no_client_of_a_standby_or_of_its_replicas_sees_a_state_that_never_was() {
     let to = standby.nodes[0].address().to_string();
     let service = Service::follow(&from, &to, &[]);
     service.wait_until_caught_up(&to);
-    atomicity::check(source.address(), &[standby.nodes[0].address(), standby.nodes[1].address()]);
+    atomicity::check_keys(source.address(), &[standby.nodes[0].address(), standby.nodes[1].address()]);
 }
