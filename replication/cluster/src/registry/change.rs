@@ -333,7 +333,7 @@ pub enum Change {
         /// The member's epoch.
         above: Epoch,
     },
-    /// A change as the leader writes it to the group's log. Nobody proposes this.
+    /// The leader wraps each proposed change in this before it writes the change to the group's log.
     Stamped {
         /// The leader's random number ([`super::lineage`]).
         leader: u64,

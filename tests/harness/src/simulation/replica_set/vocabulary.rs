@@ -36,7 +36,7 @@ const LATE_REQUESTS: Duration = Duration::from_secs(2);
 const LONE_REQUEST: Duration = Duration::from_millis(150);
 const EVENTS: [&str; 2] = ["notify-keyspace-events", "EA"];
 
-/// What a client has sent, and what it has got for each phrase that was answered in full.
+/// A client's phrases, and the replies to those that the server has answered in full.
 #[derive(Default)]
 struct Transcript {
     phrases: RefCell<Vec<Phrase>>,
