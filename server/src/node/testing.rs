@@ -15,6 +15,7 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 
 use crate::acl::Users;
+use crate::client::clients::ClientInfo;
 use crate::client::session::Session;
 use crate::config::{Invocation, SharedConfig};
 use crate::lifecycle::start;
@@ -134,7 +135,21 @@ impl TestNode {
     /// A client.
     pub fn client(&self) -> TestClient {
         let address = (Ipv4Addr::LOCALHOST, 1).into();
-        let info = self.node.clients.connect(address, address, platform::wall_clock_ms());
+        self.client_with(self.node.clients.connect(address, address, platform::wall_clock_ms()))
+    }
+
+    /// A client that has connected to `service-port`.
+    pub fn client_of_service_port(&self) -> TestClient {
+        let address = (Ipv4Addr::LOCALHOST, 1).into();
+        self.client_with(self.node.clients.connect_to_service(
+            None,
+            address,
+            address,
+            platform::wall_clock_ms(),
+        ))
+    }
+
+    fn client_with(&self, info: Arc<ClientInfo>) -> TestClient {
         TestClient {
             session: Session::new(info, self.node.new_login()),
             scratch: RunScratch::new(&self.node),

@@ -337,3 +337,66 @@ fn witness_execution(node: &Node, session: &Session, lsn: Lsn, as_master: bool) 
         as_master,
     });
 }
+
+#[cfg(all(test, not(feature = "simulation")))]
+mod tests {
+    use super::*;
+    use crate::cluster::route::served_epoch;
+    use crate::node::testing::TestNode;
+
+    #[test]
+    fn a_message_waits_for_all_that_its_client_was_shown_and_the_client_for_its_own_message() {
+        let node = TestNode::standalone();
+        let mut client = node.client();
+        ["HELLO 3", "SUBSCRIBE own", "SET k 1"].iter().for_each(|command| drop(client.request(command)));
+        let mut other = node.client();
+        other.request("SUBSCRIBE other");
+        let written = client.output.first_held_lsn().unwrap();
+        for (command, is_own) in [("PUBLISH other m", false), ("PUBLISH own m", true)] {
+            client.request(command);
+            assert!(client.output.published.iter().map(|(lsn, _)| *lsn).eq([written]), "{command}");
+            assert_eq!(client.output.awaits_own_message, is_own);
+        }
+    }
+
+    #[test]
+    fn a_lock_is_answered_only_from_the_disk_and_a_reply_above_the_limit_not_at_all() {
+        let node = TestNode::open(&["--port", "0", "--client-output-buffer-limit", "normal 100 0 0"]);
+        let mut client = node.client();
+        assert!(matches!(client.request("HF.LOCK lock me PX 1000"), Outcome::Later(_)));
+        client.call("SETRANGE k 200 x");
+        client.request("GET k");
+        assert!(client.output.is_broken);
+    }
+
+    #[test]
+    fn a_master_without_a_lease_answers_a_write_but_no_message_of_service_port() {
+        let cluster = TestNode::cluster_with(&["--replica-set", "main"]);
+        let (mut direct, mut served) = (cluster.client(), cluster.client_of_service_port());
+        served
+            .session
+            .info
+            .session_epoch
+            .set(served_epoch(&cluster.node.replication().unwrap().view().routes));
+        cluster.end_lease();
+        assert!(matches!(direct.request("SET k 1"), Outcome::Done), "its reply waits for the replicas");
+        assert!(matches!(direct.request("PUBLISH channel m"), Outcome::Done));
+        assert!(matches!(served.request("ECHO text"), Outcome::Done));
+        assert!(matches!(served.request("PUBLISH channel m"), Outcome::RetryAfter(_)));
+        cluster.node.store.slots().close_to_commands();
+        assert!(matches!(direct.request("ECHO text"), Outcome::Done));
+        assert!(
+            matches!(served.request("ECHO text"), Outcome::RetryAfter(_)),
+            "a replica serves nothing there"
+        );
+    }
+
+    #[test]
+    fn while_its_role_changes_a_master_serves_no_key_even_to_a_readonly_client() {
+        let cluster = TestNode::cluster();
+        let mut client = cluster.client();
+        client.call("READONLY");
+        cluster.node.store.slots().close_to_commands();
+        assert!(matches!(client.request("GET k"), Outcome::RetryAfter(_)));
+    }
+}

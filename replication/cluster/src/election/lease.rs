@@ -273,3 +273,91 @@ impl Lease {
         detector.now_ms.saturating_sub(lapsed_ms) >= detector.lease_ms()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{cluster, node_id, shard_id};
+
+    /// Node 1 is a master and one of the voters 1 to 5.
+    fn detector(registry: &Registry, now_ms: u64) -> Detector<'_> {
+        Detector { me: node_id(1), registry, now_ms, timeout_ms: 1000 }
+    }
+
+    /// Node 1's table, after these nodes have granted a lease at 5000 and shown its own registry's version.
+    fn table(registry: &Registry, heard: &[u8]) -> NodeTable {
+        let mut table = NodeTable::default();
+        table.follow(registry, node_id(1), 0);
+        for sender in heard.iter().copied().map(node_id) {
+            let header = Header { sender, registry_version: registry.version, ..Header::default() };
+            table.record_message(&header, 5000);
+            table.get_mut(sender).unwrap().lease_since_ms = Some(5000);
+        }
+        table
+    }
+
+    fn set(nodes: &[u8]) -> BTreeSet<NodeId> {
+        nodes.iter().copied().map(node_id).collect()
+    }
+
+    #[test]
+    fn a_member_has_a_lease_from_a_majority_and_keeps_it_when_the_voters_change() {
+        let mut registry = cluster(3, 1);
+        let (two, three) = (table(&registry, &[2]), table(&registry, &[2, 3]));
+        let (mut lease, now) = (Lease::default(), detector(&registry, 5100));
+        let until_ms = 5000 + now.lease_ms();
+        assert_eq!([&two, &three].map(|table| lease.until_ms(&now, table)), [0, until_ms]);
+        lease.carry(&now, &three);
+        assert_eq!(lease.until_ms(&now, &two), until_ms);
+        registry.nodes.remove(&node_id(1));
+        assert_eq!(Lease::default().until_ms(&detector(&registry, 5100), &three), 0, "it was removed");
+    }
+
+    #[test]
+    fn no_lease_is_granted_to_a_node_with_older_voters_or_another_idea_of_its_role() {
+        let registry = cluster(3, 1);
+        let (epoch, registry_version) = (registry.shards[&shard_id(1)].epoch, registry.voters_version);
+        let master =
+            || Header { sender: node_id(1), is_master: true, epoch, registry_version, ..Header::default() };
+        assert!(may_grant(&registry, &master()));
+        assert!(!may_grant(&registry, &Header { registry_version: registry_version - 1, ..master() }));
+        assert!(!may_grant(&registry, &Header { sender: node_id(4), ..master() }));
+    }
+
+    #[test]
+    fn a_lease_has_expired_when_a_majority_has_withheld_it_for_longer_than_any_lease_lasts() {
+        let (registry, mut withheld) = (cluster(3, 1), WithheldLeases::default());
+        let (now, shard, epoch) = (detector(&registry, 9000), shard_id(1), Epoch(50));
+        let mut note = |voter, idle_ms| {
+            withheld.note(shard, epoch, node_id(voter), idle_ms, 9000);
+            withheld.expires_at_ms(&now, shard, epoch)
+        };
+        let after = |granted_ms| Some(granted_ms + now.lease_expired_after_ms() + 1);
+        assert_eq!(
+            [note(2, 100), note(3, 300), note(4, 400), note(5, 200)],
+            [None, None, after(8900), after(8800)]
+        );
+        withheld.keep_only(&registry);
+        assert_eq!(withheld.expires_at_ms(&now, shard, epoch), None, "the registry has no such election");
+    }
+
+    #[test]
+    fn former_voters_retire_when_most_know_their_successors_and_their_leases_have_expired() {
+        let mut registry = cluster(3, 1);
+        (registry.former_voters, registry.voters_confirmed) = (set(&[1, 2, 3, 6]), false);
+        let (voters_version, voters) = (registry.voters_version, registry.voters.clone());
+        let mut change = VoterChange::default();
+        let mut step = |registry: &Registry, now_ms, heard: &[u8], voting| {
+            change.next_step(&detector(registry, now_ms), &table(registry, heard), voting)
+        };
+        assert_eq!(step(&registry, 0, &[4], &voters), None);
+        assert_eq!(step(&registry, 0, &[2, 4], &voters), None, "half of them are no majority");
+        assert_eq!(step(&registry, 0, &[2, 3], &voters), Some(Change::ConfirmVoters { voters_version }));
+        registry.voters_confirmed = true;
+        let last_ms = 100 + detector(&registry, 0).lease_expired_after_ms();
+        assert_eq!([100, last_ms].map(|now_ms| step(&registry, now_ms, &[], &voters)), [None, None]);
+        assert_eq!(step(&registry, last_ms + 1, &[], &registry.former_voters), None, "Raft has not followed");
+        let retire = Change::RetireFormerVoters { voters_version };
+        assert_eq!(step(&registry, last_ms + 1, &[], &voters), Some(retire));
+    }
+}

@@ -249,6 +249,15 @@ mod tests {
     }
 
     #[test]
+    fn a_replica_that_stays_outside_does_not_hold_up_one_that_is_added() {
+        let mut keeper = keeper(&[1]);
+        let replicas = [replica(2, 0, true), ReplicaState { acked_lsn: Lsn(1), ..replica(3, 0, false) }];
+        keeper.begin_epoch(Lsn(80));
+        let grow = keeper.plan(&replicas, 1000).unwrap();
+        assert!(keeper.may_ask(&grow, &replicas, Lsn(81)));
+    }
+
+    #[test]
     fn under_constant_load_writes_wait_for_a_replica_and_then_it_is_added() {
         let mut keeper = keeper(&[1]);
         let mut replicas = [replica(2, 900, true)];

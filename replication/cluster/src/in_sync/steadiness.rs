@@ -65,3 +65,51 @@ impl Drops {
         ReplicaState { node, lag_ms: if is_gone { u64::MAX } else { replica.owes_ms }, is_steady, acked_lsn }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::node_id;
+
+    fn steady() -> ReplicaFacts {
+        ReplicaFacts {
+            node: node_id(2),
+            is_leaving: false,
+            away_ms: None,
+            streaming_ms: Some(STEADY_MS),
+            owes_ms: 5,
+            last_ack_took_ms: Some(750),
+            may_be_promoted: true,
+            acked_lsn: Lsn(80),
+        }
+    }
+
+    #[test]
+    fn a_replica_is_steady_when_it_streams_answers_in_time_and_could_win_an_election() {
+        let is_steady = |facts| Drops::default().judge(&facts, 1000, 3000).is_steady;
+        assert!(is_steady(steady()));
+        assert!(!is_steady(ReplicaFacts { streaming_ms: Some(STEADY_MS - 1), ..steady() }));
+        assert!(!is_steady(ReplicaFacts { last_ack_took_ms: Some(751), ..steady() }));
+        assert!(!is_steady(ReplicaFacts { may_be_promoted: false, ..steady() }));
+    }
+
+    #[test]
+    fn a_replica_that_has_left_or_is_away_for_long_lags_although_it_owes_nothing() {
+        let lag_ms = |facts| Drops::default().judge(&facts, 1000, 3000).lag_ms;
+        assert_eq!(lag_ms(ReplicaFacts { away_ms: Some(3000), ..steady() }), 5);
+        assert_eq!(lag_ms(ReplicaFacts { away_ms: Some(3001), ..steady() }), u64::MAX);
+        assert_eq!(lag_ms(ReplicaFacts { is_leaving: true, ..steady() }), u64::MAX);
+    }
+
+    #[test]
+    fn a_replica_that_is_dropped_again_and_again_has_to_stream_longer_each_time() {
+        let mut drops = Drops::default();
+        let mut needed_ms = |now_ms| {
+            drops.note(node_id(2), now_ms);
+            let facts = |ms| ReplicaFacts { streaming_ms: Some(ms), ..steady() };
+            (0..10_000).find(|ms| drops.judge(&facts(*ms), 1000, 3000).is_steady).unwrap()
+        };
+        assert_eq!([0, 1, 2, 3, 4, 5, 6].map(&mut needed_ms), [300, 300, 600, 1200, 2400, 4800, 4800]);
+        assert_eq!(needed_ms(6 + DROPS_MS), 300);
+    }
+}

@@ -60,3 +60,69 @@ impl Cluster {
         self.in_sync_set.proposal = Some(self.start_work(Work::Propose(change), out));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use holdfast_ids::Incarnation;
+
+    use super::*;
+    use crate::testing::{cluster, node_id, record, shard_id};
+    use crate::{OwnRecord, Settings};
+
+    /// The core of node `n` in a shard whose master is 1 and whose replica 2 is in sync. Node 1 has a lease
+    /// whenever it is the only voter.
+    fn core(n: u8) -> Cluster {
+        let (mut registry, own) = (cluster(1, 1), record(n, "a"));
+        registry.voters = [node_id(1)].into();
+        registry.shards.get_mut(&shard_id(1)).unwrap().in_sync.insert(node_id(2));
+        let (address, zone, follows) = (own.address, own.zone, [].into());
+        let own = OwnRecord { address, zone, incarnation: Incarnation(1), no_failover: false, follows };
+        Cluster::new(node_id(n), own, Settings::default(), Arc::new(registry), 1)
+    }
+
+    fn plans(core: &mut Cluster, now_ms: u64) -> bool {
+        let mut out = Outputs::default();
+        core.keep_in_sync_set(now_ms, &mut out);
+        !out.actions.is_empty()
+    }
+
+    /// Whether the master proposes to drop its silent replica, by a plan that `edit` has changed.
+    fn drops(core: &mut Cluster, now_ms: u64, edit: fn(&mut InSyncChange)) -> bool {
+        let (shard_config, mut out) = (&core.registry.shards[&shard_id(1)], Outputs::default());
+        let mut plan = InSyncChange {
+            write_ack: None,
+            from: shard_config.in_sync.clone(),
+            to: [node_id(1)].into(),
+            generation: shard_config.generation,
+            why_dropped: [(node_id(2), OutOfSyncReason::Silent)].into(),
+        };
+        edit(&mut plan);
+        core.on_in_sync_plan(now_ms, plan, &mut out);
+        !out.actions.is_empty()
+    }
+
+    #[test]
+    fn only_a_master_proposes_and_only_one_current_change_at_a_time() {
+        assert!(!plans(&mut core(2), 9000));
+        let master = &mut core(1);
+        assert!(plans(master, 9000));
+        assert!(!drops(master, 9000, |plan| plan.generation += 1));
+        assert!(!drops(master, 9000, |plan| _ = plan.from.insert(node_id(3))));
+        assert!(drops(master, 9000, |_| {}));
+        assert!(!plans(master, 9000) && !drops(master, 9000, |_| {}));
+    }
+
+    #[test]
+    fn a_master_drops_a_silent_replica_only_when_it_has_had_its_lease_for_a_while() {
+        let master = &mut core(1);
+        let steady_ms = master.settings.replica_lag_max_ms.min(STEADY_LEASE_MS);
+        Arc::make_mut(&mut master.registry).voters = [node_id(2)].into();
+        plans(master, 9000);
+        assert!(!drops(master, 20_000, |_| {}), "it has no lease");
+        Arc::make_mut(&mut master.registry).voters = [node_id(1)].into();
+        assert!(!drops(master, 9000 + steady_ms - 1, |_| {}));
+        assert!(drops(master, 9000 + steady_ms, |_| {}));
+    }
+}

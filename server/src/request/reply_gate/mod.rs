@@ -335,31 +335,4 @@ impl ReplyGate {
 }
 
 #[cfg(all(test, not(feature = "simulation")))]
-mod tests {
-    use super::*;
-    use crate::client::clients::Clients;
-    use crate::node::testing::block_on;
-    use crate::platform::{self, ClientStream};
-
-    #[test]
-    fn the_reply_to_a_client_that_was_blocked_is_sent_first() {
-        block_on(async {
-            let listener = platform::bind("127.0.0.1", 0, 8).unwrap();
-            let port = listener.local_addr().unwrap().port();
-            let (gate, clients) = (ReplyGate::new(BatchSender::unavailable()), Clients::default());
-            let mut outlets = Vec::new();
-            for _ in 0..3 {
-                let stream = platform::connect("127.0.0.1", port).await.unwrap();
-                let (_, stream) = platform::split(ClientStream::Plain(stream));
-                let (stream, info) = (crate::client::stream::ToClient::Socket(stream), clients.unlisted());
-                outlets.push(Rc::new(Outlet { stream, info, output: RefCell::default() }));
-            }
-            gate.submit(&outlets[0]);
-            gate.submit(&outlets[1]);
-            gate.submit_first(&outlets[2]);
-            let submitted = gate.submitted.borrow();
-            assert!(Rc::ptr_eq(&submitted[0], &outlets[2]));
-            assert_eq!(submitted.len(), 3);
-        });
-    }
-}
+mod tests;

@@ -382,6 +382,52 @@ mod tests {
     }
 
     #[test]
+    fn replies_share_a_gate_only_if_they_would_be_released_together() {
+        let mut output = Output::default();
+        output.begin_turn(Lsn(5));
+        for lsn in [3, 2, 5, 6, 8] {
+            output.bytes.push(0);
+            output.gate(Lsn(lsn));
+        }
+        output.bytes.push(0);
+        output.gate_in_order();
+        assert!(output.gates.iter().map(|(end, lsn)| (end.0, lsn.0)).eq([(2, 3), (3, 5), (6, 8)]));
+    }
+
+    #[test]
+    fn a_write_is_repeated_after_an_interruption_and_any_other_error_breaks_the_output() {
+        use io::ErrorKind::{BrokenPipe, Interrupted};
+        for (kind, is_broken) in [(Interrupted, false), (BrokenPipe, true)] {
+            let (mut output, mut error) = (Output { bytes: vec![0], ..Output::default() }, Some(kind));
+            output.gate_in_order();
+            output.open_up_to(Lsn::ZERO);
+            output.send(0, |_| error.take().map_or(Ok(1), |kind| Err(kind.into())));
+            assert_eq!((output.is_broken, output.pending()), (is_broken, is_broken.into()));
+        }
+    }
+
+    #[test]
+    fn the_buffer_of_a_slow_reader_shrinks_when_most_of_it_is_sent() {
+        let mut output = Output { bytes: vec![0; 100], ..Output::default() };
+        output.gate_in_order();
+        output.open_up_to(Lsn::ZERO);
+        let mut length_after = |sent| {
+            output.send(sent, |_| Err(io::ErrorKind::WouldBlock.into()));
+            output.bytes.len()
+        };
+        assert_eq!([length_after(50), length_after(1)], [100, 49]);
+    }
+
+    #[test]
+    fn a_reply_that_has_reached_its_limit_is_not_sent() {
+        let mut output = Output { bytes: vec![0; 9], ..Output::default() };
+        output.break_if_incomplete(10);
+        assert!(!output.is_broken);
+        output.break_if_incomplete(9);
+        assert!(output.is_broken);
+    }
+
+    #[test]
     fn a_broken_output_keeps_its_held_replies_when_other_records_reach_their_lsn() {
         let mut output = Output::default();
         output.bytes.extend(b"+OK\r\n");

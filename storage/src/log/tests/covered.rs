@@ -240,3 +240,19 @@ fn a_start_that_was_interrupted_while_it_gave_up_a_part_is_completed_by_the_next
     drop(open_covered(copy.path(), covered).unwrap());
     assert!(!copy.path().join(new).exists());
 }
+
+/// A client's record may have the same length as the record that begins an epoch.
+#[test]
+fn damage_of_the_length_of_an_epochs_first_record_begins_no_epoch_that_is_known() {
+    let directory = tempfile::tempdir().unwrap();
+    let (log, ..) = open(directory.path()).unwrap();
+    log.start_epoch(Epoch(2), NodeId([2; 20]), 1).unwrap();
+    let short = append(&log, 5, b"first");
+    let covered =
+        append(&log, 5, &[7; super::super::recovery::EPOCH_START_SIZE as usize - RECORD_HEADER_SIZE]);
+    append(&log, 5, b"last");
+    log.sync().unwrap();
+    drop(log);
+    flip(directory.path(), short);
+    assert_eq!(open_covered(directory.path(), covered).unwrap().0.epoch_history(), [(Epoch(2), Lsn::ZERO)]);
+}

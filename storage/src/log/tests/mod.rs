@@ -2,6 +2,7 @@
 
 mod covered;
 mod durable_watermark;
+mod endings;
 mod rotation;
 mod failures;
 mod write_out;

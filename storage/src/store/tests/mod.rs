@@ -249,7 +249,7 @@ fn a_log_that_ends_below_what_images_hold_is_refused() {
     let store = open(temp.path());
     set(&store, "key", "old");
     store.log().sync().unwrap();
-    let segment = std::fs::read_dir(store.log().directory()).unwrap().next().unwrap().unwrap().path();
+    let segment = crate::log::tests::newest_segment(store.log().directory());
     let old = std::fs::read(&segment).unwrap();
     set(&store, "key", "new");
     store.checkpoint().unwrap();

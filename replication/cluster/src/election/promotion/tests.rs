@@ -353,3 +353,26 @@ fn a_winner_that_will_be_alone_in_sync_needs_its_whole_log_on_disk() {
     assert_eq!(unclean(unsynced(3, 10)), Decision::Wait);
     assert_eq!(unclean(answered(3, 10)), Decision::PromoteUnclean(node_id(3)));
 }
+
+#[test]
+fn a_master_that_wins_alone_needs_its_log_on_disk_except_under_write_ack_local() {
+    let members = [with(answered(1, 20), |p| p.durable_lsn = Lsn(0)), dead(2), dead(3), dead(4)];
+    let mut shard_config = shard_config();
+    assert_eq!(election(&shard_config).decide(&rules(), &members), Decision::Promote(node_id(1)));
+    shard_config.write_ack = WriteAck::InSync;
+    assert_eq!(election(&shard_config).decide(&rules(), &members), Decision::Wait);
+    shard_config.in_sync.insert(node_id(2));
+    assert_eq!(election(&shard_config).decide(&rules(), &members), Decision::Promote(node_id(1)));
+}
+
+#[test]
+fn a_forced_candidate_whose_log_may_lack_its_end_wins_only_under_write_ack_local() {
+    let members = [dead(1), with(answered(2, 10), |p| p.trusted = false)];
+    let mut shard_config = shard_config();
+    shard_config.in_sync.insert(node_id(2));
+    for (write_ack, wins) in [(WriteAck::Local, true), (WriteAck::InSync, false)] {
+        shard_config.write_ack = write_ack;
+        let forced = Election { candidate: Some(node_id(2)), ..election(&shard_config) };
+        assert_eq!(forced.decide(&rules(), &members) == Decision::Promote(node_id(2)), wins);
+    }
+}
