@@ -25,7 +25,7 @@ use crate::scripting;
 /// Which data a request reads.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reads {
-    /// WATCH, which locks slots but reads no data. So it needs no lease; EXEC does.
+    /// WATCH and SSUBSCRIBE, which lock slots but read no data. So they need no lease; EXEC does.
     OnlyWatches,
     /// No declared keys. A script may still access keys.
     Nothing,
@@ -98,6 +98,8 @@ impl Needs {
         self.reads = match call.handler {
             handler if handler.uses_declared_keys() => self.reads,
             Handler::Script(command) if command.runs() && self.reads == Reads::Keys => self.reads,
+            // A subscription stays when its request is tried again, and would get messages before its reply.
+            _ if matches!(call.id, CommandId::Ssubscribe | CommandId::Sunsubscribe) => Reads::OnlyWatches,
             _ if self.visits_slots => Reads::AnySlot,
             _ if reads_shard(node, call) => Reads::Shard,
             _ => Reads::Nothing,

@@ -373,16 +373,17 @@ mod tests {
     fn a_master_without_a_lease_answers_a_write_but_no_message_of_service_port() {
         let cluster = TestNode::cluster_with(&["--replica-set", "main"]);
         let (mut direct, mut served) = (cluster.client(), cluster.client_of_service_port());
-        served
-            .session
-            .info
-            .session_epoch
-            .set(served_epoch(&cluster.node.replication().unwrap().view().routes));
+        let epoch = served_epoch(&cluster.node.replication().unwrap().view().routes).unwrap();
+        cluster.node.service.arrivals.open(epoch);
         cluster.end_lease();
         assert!(matches!(direct.request("SET k 1"), Outcome::Done), "its reply waits for the replicas");
         assert!(matches!(direct.request("PUBLISH channel m"), Outcome::Done));
         assert!(matches!(served.request("ECHO text"), Outcome::Done));
         assert!(matches!(served.request("PUBLISH channel m"), Outcome::RetryAfter(_)));
+        assert!(
+            matches!(cluster.client().request("SSUBSCRIBE channel"), Outcome::Done),
+            "it cannot be undone"
+        );
         cluster.node.store.slots().close_to_commands();
         assert!(matches!(direct.request("ECHO text"), Outcome::Done));
         assert!(
