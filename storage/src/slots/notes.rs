@@ -26,7 +26,7 @@ use crate::types::ValueRef;
 /// Key of the note that the slot is migrating between two shards.
 pub const MOVING: &[u8] = b":moving";
 /// Key of the note for a queued migration of the slot.
-pub(crate) const QUEUED: &[u8] = b":ordered";
+pub const QUEUED: &[u8] = b":ordered";
 /// Key of the number that is added to the slot's fencing tokens.
 pub(crate) const TOKENS: &[u8] = b":tokens";
 /// Key that is set and deleted in one record, from which a standby learns the order of a slot's migrations.

@@ -3,7 +3,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use holdfast_ids::{SLOT_COUNT, SlotId};
+use holdfast_ids::{DatabaseId, SLOT_COUNT, SlotId};
+use holdfast_storage::QUEUED;
 use holdfast_storage::slots::MigrationPhase;
 
 use super::applications::LOCK_MS;
@@ -158,8 +159,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// Waits until no slot is moving. A migration that slow disks have delayed would change the digests
-    /// during their comparison.
+    /// Waits until no slot is moving or queued to move. A migration that slow disks have delayed would change
+    /// the digests during their comparison.
     fn wait_for_migrations(&mut self) -> Result<(), String> {
         for _ in 0..120 {
             let mut is_moving = false;
@@ -167,6 +168,7 @@ impl Simulation {
                 for id in SlotId::all() {
                     store.slots().with_if_unlocked(id, |slot| {
                         is_moving |= slot.migration_phase() != MigrationPhase::None
+                            || slot.keyspace(DatabaseId::SYSTEM).contains(QUEUED, 0)
                     });
                 }
             }

@@ -122,10 +122,15 @@ impl Simulation {
     pub fn write_all(&mut self, keys: impl Iterator<Item = String>, within: Duration) -> bool {
         // A write may wait for four syncs: one in progress and its own, both at the master and at a replica.
         let timeout = TIMEOUT + 4 * (self.conditions.sync + self.conditions.round_trip);
+        // No member of a replica set redirects, so a client that tries them at random could spend all its
+        // time at one that never answers.
+        let is_asked = |node: &usize| !(self.layout.is_replica_set() && self.world.has_hung_workers(*node));
+        let addresses =
+            Vec::from_iter((0..self.nodes.len()).filter(is_asked).map(|node| self.nodes[node].address()));
         let mut clients = Vec::new();
         for key in keys {
             let rng = fastrand::Rng::with_seed(self.rng.u64(..));
-            clients.push((Caller::new(self.addresses(), timeout, rng), Arc::from(key)));
+            clients.push((Caller::new(addresses.clone(), timeout, rng), Arc::from(key)));
         }
         let written = self.run_as_operator(within, async move {
             let mut writes = JoinSet::new();

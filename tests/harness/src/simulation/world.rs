@@ -95,6 +95,11 @@ impl SimulatedWorld {
         };
     }
 
+    /// Whether the workers of this node hang.
+    pub fn has_hung_workers(&self, node: usize) -> bool {
+        self.hung.borrow().contains(&node)
+    }
+
     /// Lets the workers of a node hang, or go on.
     pub fn set_workers_hang(&self, node: usize, hang: bool) {
         let mut hung = self.hung.borrow_mut();
@@ -173,7 +178,7 @@ impl World for SimulatedWorld {
     }
 
     fn workers_hang(&self) -> bool {
-        current_node().is_some_and(|node| self.hung.borrow().contains(&node))
+        current_node().is_some_and(|node| self.has_hung_workers(node))
     }
 
     fn note_blocked(&self) {
