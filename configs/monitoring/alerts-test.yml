@@ -423,6 +423,14 @@ tests:
       - expr: group by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 45s
         exp_samples: [{labels: '{alertname="HoldfastStandbyBacklogNearlyFull"}', value: 1}]
+  - name: a source that is not fenced
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_standby_source_unfenced{job="holdfast", instance="a"}', values: 1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastTwoWritableClusters"}', value: 1}]
   - name: a fenced source
     interval: 5s
     input_series:

@@ -280,6 +280,13 @@ groups:
         annotations:
           summary: "The standby of {{ $labels.instance }} will soon need a new copy, or does"
           runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfaststandbybacklognearlyfull
+      - alert: HoldfastTwoWritableClusters
+        expr: holdfast_standby_source_unfenced > 0
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} was promoted, and its old source may still take writes"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfasttwowritableclusters
       - alert: HoldfastFenced
         expr: holdfast_standby_role{role=~"switching|fenced"} > 0
         for: 15s

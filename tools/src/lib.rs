@@ -6,12 +6,12 @@
 
 /// Makes new files private to their owner.
 mod permissions;
+/// Text for terminals: tables, colours, values as redis-cli prints them.
+mod print;
 /// Credentials and TLS options for connections to nodes.
 mod login;
 /// Connections to nodes over their data ports.
 pub mod nodes;
-/// Text for terminals: tables, colours, values as redis-cli prints them.
-mod print;
 /// A progress bar for reading a log.
 mod progress;
 /// Notes Ctrl-C and SIGTERM.
@@ -75,7 +75,7 @@ enum Verb {
     Import(Box<import::ImportArguments>),
     /// Keep a second cluster up to date in another region, and let it take over
     Standby(Box<standby::StandbyArguments>),
-    /// Bring back keys as they were at a past moment, from the archive or a backup
+    /// Bring back keys as they were at a past moment, from the archive or a backup; or from a quarantine
     Restore(Box<restore::RestoreArguments>),
     /// Bring back exactly what a flush or one writer has deleted; `holdfast wal diff` prints the command
     Undo(Box<restore::UndoArguments>),

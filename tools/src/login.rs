@@ -10,6 +10,8 @@ use redis::{ClientTlsConfig, ConnectionInfo, IntoConnectionInfo as _, RedisConne
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
+use crate::print::shell_word;
+
 /// The options of every command that talks to nodes. They are named as those of `redis-cli`.
 #[derive(Args, Clone, Default, Debug)]
 pub struct Login {
@@ -71,6 +73,17 @@ impl From<SourceLogin> for Login {
 }
 
 impl Login {
+    /// These options for a command that is printed, each after a space and with `prefix` before its name. The
+    /// password is left out, because such a line is passed around.
+    pub fn options(&self, prefix: &str) -> String {
+        let Self { user, tls, cacert, cert, key, password: _ } = self;
+        let [cacert, cert, key] = [cacert, cert, key].map(|file| Some(file.as_ref()?.display().to_string()));
+        let with_values = [("user", user.clone()), ("cacert", cacert), ("cert", cert), ("key", key)]
+            .into_iter()
+            .filter_map(|(name, value)| Some(format!(" --{prefix}{name} {}", shell_word(&value?))));
+        tls.then(|| format!(" --{prefix}tls")).into_iter().chain(with_values).collect()
+    }
+
     /// The command that logs in, if one is needed.
     pub fn auth_command(&self) -> Option<Vec<&str>> {
         match (self.user.as_deref(), self.password.as_deref()) {

@@ -13,15 +13,28 @@ pub fn print_line(line: impl std::fmt::Display) {
 
 /// Asks the operator to type yes, unless `--yes` was given.
 pub fn confirm(yes: bool, input: &mut dyn BufRead, out: &mut dyn Write) -> Result<()> {
+    confirm_by("yes", yes, input, out)
+}
+
+/// As [`confirm`], with another answer: for a question that must not be answered from habit.
+pub fn confirm_by(answer: &str, yes: bool, input: &mut dyn BufRead, out: &mut dyn Write) -> Result<()> {
     if yes {
         return Ok(());
     }
-    write!(out, "\nType yes to go on: ")?;
+    write!(out, "\nType {answer} to go on: ")?;
     out.flush()?;
     let mut line = String::new();
     input.read_line(&mut line).context("cannot read the answer")?;
-    ensure!(line.trim() == "yes", "nothing was changed");
+    ensure!(line.trim() == answer, "nothing was changed");
     Ok(())
+}
+
+/// A text as one word for a shell.
+pub fn shell_word(text: &str) -> String {
+    match text.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.,:/=@%+*".contains(letter)) {
+        true => text.to_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
 }
 
 /// Formats a number with separators: `18,204,113`.

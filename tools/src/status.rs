@@ -148,7 +148,7 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
     text.extend(standby::summary(&cluster.nodes).map(|standby| format!("standby  {standby}\n")));
     for (node, stats) in stats(&cluster.nodes).filter(|(_, stats)| !stats.quarantine.is_empty()) {
         text += &format!(
-            "kept     {}  quarantined in {}: may hold deleted values\n",
+            "kept     {}  quarantined in {}: may hold deleted values. holdfast restore --quarantine brings keys back\n",
             node.address, stats.quarantine
         );
     }

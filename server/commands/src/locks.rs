@@ -2,6 +2,9 @@
 //! hash with the fields `owner` and `token` that expires. So every client can read it, and it is logged and
 //! replicated, and survives a failover, like any other key.
 
+use std::ops::RangeInclusive;
+
+use holdfast_ids::SlotId;
 use holdfast_protocol::command_table::arguments::{integer, is};
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_storage::mutation::{DeleteReason, Mutation, SmallList};
@@ -32,6 +35,27 @@ pub fn is_lock(value: ValueRef<'_>, expiry_ms: Option<u64>) -> bool {
         && hash.len() == 2
         && hash.contains(OWNER)
         && hash.get(TOKEN).and_then(parse_i64).is_some()
+}
+
+/// Gives each lock in the slot a new token, if its token is among `old`. Owner and expiry stay. For a node
+/// that has lost writes, in which any of its locks may have changed hands.
+pub fn renew_tokens(data: &mut LockedSlots<'_>, slot: SlotId, old: RangeInclusive<i64>) {
+    let mut found = Vec::new();
+    for (database, keys) in data.slot(slot).databases().filter(|(_, keys)| keys.volatile_len() > 0) {
+        keys.for_each(|name, value, expiry_ms| {
+            if let (true, ValueRef::Hash(hash)) = (is_lock(value, expiry_ms), value)
+                && hash.get(TOKEN).and_then(parse_i64).is_some_and(|token| old.contains(&token))
+            {
+                found.push((database, name.to_vec()));
+            }
+        });
+    }
+    for (database, name) in found.into_iter().filter(|(database, _)| database.is_selectable()) {
+        data.select(database);
+        let token = data.fencing_token(&name).to_string().into_bytes();
+        let pairs = SmallList::one((TOKEN.into(), token.into()));
+        data.mutate_in(slot, &Mutation::HashSet { key: name.into(), pairs });
+    }
 }
 
 /// Whether the lock at `name` is held with `token`.

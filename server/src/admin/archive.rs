@@ -26,6 +26,10 @@ pub fn archive(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             context.node.archive.repairs.fetch_add(1, Relaxed);
             position(context);
         }
+        [word] if is(word, "BACKUP") && context.node.standby_notes().is_partial_copy() => {
+            let text = "ERR This standby's copy is not complete: holdfast standby status says more";
+            return Err(CommandError::Text(text.into()));
+        }
         [word] if is(word, "BACKUP") => return backup(context),
         [word, given] if is(word, "TOKENS") => raise_tokens(context, integer(given)?)?,
         _ => return Err(CommandError::Syntax),

@@ -145,6 +145,8 @@ pub struct Standby {
     pub trouble: String,
     /// At a fenced node: where the writes are that only it has; empty for none, `None` if it is not known.
     pub unsent_writes: Option<String>,
+    /// At a promoted cluster: its old source, until that is known to be fenced.
+    pub unfenced_source: String,
     /// At a source: the cluster id of the standby that is furthest behind; empty without a standby.
     pub slowest: String,
     /// Seconds since that standby was noted to be reading.

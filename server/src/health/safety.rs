@@ -78,6 +78,7 @@ pub fn problems(nodes: &[Node], now_s: u64) -> Vec<Problem> {
             archive_settings(node, nodes),
             standby::lag(node),
             standby::backlog(node),
+            standby::unfenced(node),
         ];
         found.into_iter().flatten().map(|(what, remedy)| Problem {
             node: Some(node.address.clone()),

@@ -46,6 +46,16 @@ pub fn backlog(node: &Node) -> Option<(String, String)> {
     Some((what, format!("{LOOK}; if it is gone for good, on this node: HF.STANDBY FORGET {}", own.slowest)))
 }
 
+/// The alarm at a promoted cluster, and what to do.
+pub fn unfenced(node: &Node) -> Option<(String, String)> {
+    let source = of(node).map(|own| &own.unfenced_source).filter(|source| !source.is_empty())?;
+    let remedy = format!(
+        "keep clients away from it, and let holdfast standby follow reach it. If it is gone for good: holdfast standby end --to {}",
+        node.address
+    );
+    Some((format!("TWO CLUSTERS MAY TAKE WRITES: the old source {source} is not known to be fenced"), remedy))
+}
+
 /// Why a source's master takes no writes, and what to do.
 pub fn closed(node: &Node) -> Option<(String, String)> {
     let own = &node.stats.as_ref()?.standby;
@@ -58,9 +68,11 @@ pub fn closed(node: &Node) -> Option<(String, String)> {
     }
     let kept = match own.unsent_writes.as_deref() {
         None | Some("") => String::new(),
-        Some(paths) => format!(". The writes that only it has are in {paths}"),
+        Some(paths) => format!(
+            ". The writes that only it has are in {paths}: holdfast restore --quarantine brings them back"
+        ),
     };
-    let remedy = format!("make it the standby: holdfast standby follow --from {peer} --to {address}");
+    let remedy = format!("make it the standby: holdfast standby copy-again --from {peer} --to {address}");
     Some((format!("{state}, because {peer} was promoted{kept}"), remedy))
 }
 

@@ -144,6 +144,12 @@ impl Endpoints {
             ("/", _) => Reply::of("text/html; charset=utf-8", Some(include_str!("page.html").into())),
             ("/healthz", _) => check(self.why_not_alive()),
             ("/readyz", _) => check(self.why_not_ready()),
+            ("/writable", node) => check(self.why_not_ready().or_else(|| {
+                let node = node?;
+                let is_closed = node.store.slots().is_import_target() || node.config.snapshot().witness;
+                is_closed
+                    .then_some("takes no writes: a standby, fenced, the target of an import, or a witness")
+            })),
             ("/metrics", node) => {
                 let is_ready = self.why_not_ready().is_none();
                 let own = self.own.clone();
@@ -164,9 +170,10 @@ impl Endpoints {
                     self.state.get(REUSE_MS.max(nodes * REUSE_MS_PER_NODE), make).await,
                 )
             }
-            _ => {
-                Reply::plain(StatusCode::NOT_FOUND, "not found; there are /, /metrics, /healthz and /readyz")
-            }
+            _ => Reply::plain(
+                StatusCode::NOT_FOUND,
+                "not found; there are /, /metrics, /healthz, /readyz and /writable",
+            ),
         }
     }
 }

@@ -18,7 +18,8 @@ impl Node {
         limit > 0 && self.all_memory_bytes() + more_bytes > limit
     }
 
-    fn all_memory_bytes(&self) -> u64 {
+    /// The memory that counts towards `maxmemory`, bytes.
+    pub fn all_memory_bytes(&self) -> u64 {
         let slots = self.store.slots();
         slots.own_bytes() + slots.memory_bytes() + self.buffer_bytes.load(Ordering::Relaxed)
     }

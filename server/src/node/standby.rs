@@ -5,7 +5,8 @@ use std::fmt::Arguments;
 
 use holdfast_ids::{DatabaseId, Lsn, ShardId, SlotId};
 use holdfast_storage::platform::files;
-use holdfast_storage::standby::format::Phase;
+use holdfast_storage::standby::format::{Id, Phase};
+use holdfast_storage::standby::source::is_in_history;
 use holdfast_storage::standby::steps::Notes;
 
 use super::Node;
@@ -13,14 +14,26 @@ use crate::platform;
 
 impl Node {
     /// The notes; if slot 0 is locked, as they were read last.
-    fn standby_notes(&self) -> Notes {
+    pub fn standby_notes(&self) -> Notes {
         self.store.slots().with_if_unlocked(SlotId::default(), |slot| {
             // HF.STANDBY reports notes that cannot be read.
             if let Ok(notes) = Notes::read(slot.keyspace(DatabaseId::SYSTEM)) {
                 *self.standby.notes.lock() = notes;
             }
         });
-        self.standby.notes.lock().clone()
+        let notes = self.standby.notes.lock().clone();
+        self.checked_by_log(notes)
+    }
+
+    /// Corrects the notes for what this node's log has lost since they were written.
+    pub fn checked_by_log(&self, mut notes: Notes) -> Notes {
+        if notes.role.peer == Id::default() {
+            return notes;
+        }
+        let log = self.store.log();
+        notes.progress.is_doubtful |= !is_in_history(log, notes.progress.attached_at);
+        notes.opened.take_if(|opened| !is_in_history(log, opened.position));
+        notes
     }
 
     /// Tells the store how much log to retain for standbys. Replicas retain it too, for a failover.
@@ -54,7 +67,13 @@ impl Node {
                 field("standby_behind_ms", format_args!("{behind_ms}"));
             }
             field("standby_behind_bytes", format_args!("{}", progress.behind_bytes()));
-            field("standby_trouble", format_args!("{}", one_line(&progress.trouble)));
+            field(
+                "standby_trouble",
+                format_args!("{}", one_line(progress.defect().unwrap_or(&progress.trouble))),
+            );
+        }
+        if role.is_peer_unfenced {
+            field("standby_unfenced_source", format_args!("{}", one_line(&role.peer_name)));
         }
         let slowest =
             needs.iter().min_by_key(|(_, needs)| needs.lsn).filter(|_| role.standing.takes_writes());

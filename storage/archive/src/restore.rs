@@ -13,6 +13,7 @@ use holdfast_storage::mutation::{Mutation, decode_body};
 use holdfast_storage::platform::sabotage::{self, Switch};
 use holdfast_storage::slots::Slot;
 use holdfast_storage::slots::writers::WriterNumber;
+use holdfast_storage::standby::steps::Notes;
 use holdfast_storage::types::ValueRef;
 use holdfast_storage::{MOVING, MigrationNote, is_note};
 
@@ -41,6 +42,8 @@ pub struct Restored {
     pub next_token: i64,
     /// Slots that were migrating from a shard that the archive lacks at this moment.
     pub on_their_way: Vec<SlotId>,
+    /// The cluster was a standby whose copy was not complete. Only slot 0 shows that.
+    pub is_partial_copy: bool,
 }
 
 /// How strong a shard's claim to a slot is at the restored moment. The highest claim wins.
@@ -163,6 +166,10 @@ pub fn restore(
                         .or_insert_with(|| (slot, text.bytes(&mut itoa::Buffer::new()).to_vec()));
                 }
             });
+            let notes =
+                (slot == SlotId::default()).then(|| Notes::read(traced.data.keyspace(DatabaseId::SYSTEM)));
+            restored.is_partial_copy |=
+                matches!(notes, Some(Ok(notes)) if notes.is_partial_copy() && !cut.is_gone);
             if matches!(traced.note(), Some(MigrationNote::In(_) | MigrationNote::Whole(_)))
                 && traced.data.holds_keys()
             {

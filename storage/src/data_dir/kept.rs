@@ -9,9 +9,9 @@ use super::{DataDir, IMAGES, WAL};
 use crate::log::truncate::unused_directory;
 use crate::platform::files;
 
-/// Name of the directories in `set-aside/`.
+/// Name of the directories in `quarantine/`.
 const NAME: &str = "node";
-/// Name of an empty directory that is moved first, to test that `images/` can be renamed into `set-aside/`.
+/// Name of an empty directory that is moved first, to test that `images/` can be renamed into `quarantine/`.
 const PROBE: &str = "probe";
 
 /// A data directory that was quarantined.
@@ -19,8 +19,8 @@ const PROBE: &str = "probe";
 pub struct KeptDirectory(PathBuf);
 
 impl DataDir {
-    /// Makes a data directory in `set-aside/` that belongs to the same node. The caller then moves images and
-    /// log there with `take_images` and `take_log`.
+    /// Makes a data directory in `quarantine/` that belongs to the same node. The caller then moves images
+    /// and log there with `take_images` and `take_log`.
     ///
     /// # Errors
     /// When it cannot be written, or the images are on a file system of their own, so that they cannot be

@@ -7,7 +7,7 @@
 //! images/      image files: checkpoints of slots
 //! state/       node_state/mod.rs (sled): where the images are; rebuilt from images/ when it is stale or broken
 //! metadata/    the metadata group's Raft log
-//! set-aside/   quarantined data, moved here instead of deleted: truncated log tails, broken states
+//! quarantine/   quarantined data, moved here instead of deleted: truncated log tails, broken states
 //! FORKED       only after a fork of the cluster's history, until an operator deletes it: see `note_fork`
 //! ```
 //!
@@ -28,6 +28,7 @@ use std::time::Duration;
 use holdfast_ids::{BootId, Incarnation, Lsn, NodeId, ShardId};
 use parking_lot::Mutex;
 
+use crate::log::QUARANTINE;
 use crate::log::leftovers::free_space_for_start;
 use crate::log::reserve;
 use crate::platform::sabotage::{self, Switch};
@@ -54,12 +55,11 @@ const WAL: &str = "wal";
 const IMAGES: &str = "images";
 const STATE: &str = "state";
 const METADATA: &str = "metadata";
-const QUARANTINE: &str = "set-aside";
 const FORK_FILE: &str = "FORKED";
 const FORK_TEXT: &str = "\
 The history of this node's cluster has forked, and this node was on the side that lost.
-Acknowledged writes may be only in wal/set-aside and set-aside, which are kept whole while this file exists.
-Read them with `holdfast wal dump`. Then delete this file: that ends the alert.
+Acknowledged writes may be only in wal/quarantine and quarantine, which are kept whole while this file exists.
+`holdfast wal dump` shows them, and `holdfast restore --quarantine` brings them back. Then delete this file: that ends the alert.
 ";
 
 /// An open data directory. The lock is held until this is dropped.
@@ -458,7 +458,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// Moves a file or directory of this data directory to `set-aside/<label>-<n>`, durably, and returns its
+    /// Moves a file or directory of this data directory to `quarantine/<label>-<n>`, durably, and returns its
     /// new path.
     ///
     /// # Errors

@@ -58,7 +58,7 @@ mod tests {
     #[test]
     fn the_oldest_are_removed_until_the_rest_fits_and_the_newest_always_stays() {
         let temp = tempfile::tempdir().unwrap();
-        let folder = temp.path().join("set-aside");
+        let folder = temp.path().join("quarantine");
         keep_within(&folder, "", 0).unwrap();
         let now = SystemTime::now();
         // The order of the names differs from the order of their ages.

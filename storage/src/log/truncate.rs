@@ -1,4 +1,4 @@
-//! Truncates and replaces the log, and quarantines the removed parts in its `set-aside` folder.
+//! Truncates and replaces the log, and quarantines the removed parts in its `quarantine` folder.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ use super::writer::Writer;
 use crate::platform::files;
 
 /// Folder inside the log's directory for removed parts of the log.
-pub const QUARANTINE: &str = "set-aside";
+pub const QUARANTINE: &str = "quarantine";
 /// How much of the active segment before a tail is quarantined with it. These records show what led up to the
 /// tail, and name those of its writers that have logged a note in them.
 const CONTEXT_BYTES: u64 = 4 << 20;
@@ -285,7 +285,7 @@ pub(super) fn quarantine_file(directory: &Path, path: &Path) -> io::Result<()> {
     files::sync_directory(directory)
 }
 
-/// Copies the records behind the log's end, which are about to be removed, to the `set-aside` folder. The
+/// Copies the records behind the log's end, which are about to be removed, to the `quarantine` folder. The
 /// copy can be read like any log. Returns its path; `None` when there are no such records.
 ///
 /// # Errors
@@ -307,7 +307,7 @@ pub(super) fn quarantine_tail(directory: &Path, found: &FoundLog) -> io::Result<
     });
     let Err(error) = copied else {
         let bytes = found.cut_end.since(end);
-        tracing::warn!(quarantine = %kept.display(), bytes, end_lsn = end.0, "the log's end is damaged or was never finished: records behind it are quarantined");
+        tracing::warn!(quarantine = %kept.display(), bytes, end_lsn = end.0, "the log's end is damaged or was never finished: records behind it are quarantined. holdfast restore --quarantine brings their keys back");
         return Ok(Some(kept));
     };
     files::remove_directory(&kept)?;

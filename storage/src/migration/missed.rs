@@ -2,22 +2,19 @@
 //! registry still has them.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use holdfast_ids::{DatabaseId, SlotId, SlotSequence};
 
 use super::{MigrationError, change_as, delete_note, write_log};
-use crate::platform::files;
-use crate::rdb::Dialect;
-use crate::rdb::file::{Checksum, HEAD_BYTES, PartWriter};
+use crate::rdb::file_writer::FileWriter;
 use crate::slots::notes::{MigrationNote, QUEUED};
 use crate::slots::writers::WriterNumber;
 use crate::slots::{MigrationPhase, Scratch};
 use crate::store::Store;
 
-/// Name of the files in `set-aside/`.
+/// Name of the files in `quarantine/`.
 const NAME: &str = "moved-slots";
-const PIECE_BYTES: usize = 1 << 20;
 
 /// Deletes the keys of each of `slots` that has migrated to another shard. The keys are quarantined first,
 /// because that shard may have lost them, too. `has_moved_out` is asked again while the slot is held. Returns
@@ -40,7 +37,7 @@ pub fn finish_missed_migrations(
     let mut scratch = Scratch::default();
     // Try an empty change first, or a node that cannot write would create a new RDB file at every attempt.
     change_as(store, slots[0], &mut scratch, |_| Ok(WriterNumber::MOVED_AWAY))?;
-    let file = quarantine(store, &slots, NAME).map_err(MigrationError::Quarantine)?;
+    let file = quarantine(store, &slots).map_err(MigrationError::Quarantine)?;
     for &id in &slots {
         change_as(store, id, &mut scratch, |set| {
             if !set.has_moving() && has_moved_out(id) {
@@ -54,37 +51,34 @@ pub fn finish_missed_migrations(
     Ok(Some((slots, file)))
 }
 
-/// Writes the keys of `slots` to a new RDB file in `set-aside/`, durably. One slot at a time is in memory.
-pub(crate) fn quarantine(store: &Store, slots: &[SlotId], name: &str) -> io::Result<PathBuf> {
-    let unfinished = store.directory().quarantine_dir().join(format!("{name}.new"));
-    let file = files::open_read_write(&unfinished)?;
-    file.set_len(0)?;
-    let (mut writer, mut end) = (PartWriter::new(Dialect::Redis), HEAD_BYTES as u64);
-    let mut append = |writer: &mut PartWriter| {
-        let bytes = std::mem::take(writer.bytes());
-        end += bytes.len() as u64;
-        file.write_all_at(&bytes, end - bytes.len() as u64)
-    };
+/// Writes the keys of `slots` to a new RDB file in `quarantine/`, durably.
+fn quarantine(store: &Store, slots: &[SlotId]) -> io::Result<PathBuf> {
+    let unfinished = store.directory().quarantine_dir().join(format!("{NAME}.new"));
+    write_keys(store, slots, &unfinished, &|_, _, _| true)?;
+    store.directory().quarantine(&unfinished, NAME).map_err(io::Error::other)
+}
+
+/// Writes the wanted keys of `slots` to an RDB file, and syncs it. One slot at a time is in memory.
+pub(crate) fn write_keys(
+    store: &Store,
+    slots: &[SlotId],
+    path: &Path,
+    is_wanted: &dyn Fn(SlotId, DatabaseId, &[u8]) -> bool,
+) -> io::Result<()> {
+    let mut file = FileWriter::create(path)?;
     for &id in slots {
         store.slots().with(id, |slot| {
             for (database, keys) in slot.databases().filter(|(id, _)| *id != DatabaseId::SYSTEM) {
-                keys.for_each(|key, value, expires_at_ms| writer.key(database.0, key, value, expires_at_ms));
+                keys.for_each(|key, value, expires_at_ms| {
+                    if is_wanted(id, database, key) {
+                        file.parts.key(database.0, key, value, expires_at_ms);
+                    }
+                });
             }
         });
-        append(&mut writer)?;
+        file.flush()?;
     }
-    // The checksum covers the RDB header, which is known only now, so the file is read back to compute it.
-    file.write_all_at(&writer.finish(), 0)?;
-    append(&mut writer)?;
-    let (mut checksum, mut piece) = (Checksum::default(), vec![0; PIECE_BYTES]);
-    for at in (0..end).step_by(PIECE_BYTES) {
-        let piece = &mut piece[..PIECE_BYTES.min((end - at) as usize)];
-        file.read_exact_at(piece, at)?;
-        checksum.add(piece);
-    }
-    file.write_all_at(&checksum.bytes(), end)?;
-    file.sync_all()?;
-    store.directory().quarantine(&unfinished, name).map_err(io::Error::other)
+    file.finish()
 }
 
 /// Slots that have migrated to this node's shard, but whose data the node lacks.

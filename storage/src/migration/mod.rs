@@ -54,7 +54,7 @@ pub enum MigrationError {
     /// The log accepts no records.
     #[error(transparent)]
     Append(#[from] AppendError),
-    /// Keys that may be the only copy cannot be written to `set-aside/`.
+    /// Keys that may be the only copy cannot be written to `quarantine/`.
     #[error("the old keys of slots that have moved away cannot be quarantined: {0}")]
     Quarantine(std::io::Error),
     /// The received bytes are not an image.

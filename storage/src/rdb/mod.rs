@@ -54,6 +54,8 @@ mod read;
 mod write;
 /// FORMAT: a file with all values (RDB).
 pub mod file;
+/// Writes such a file to the disk.
+pub mod file_writer;
 
 use crate::types::{Value, ValueRef};
 

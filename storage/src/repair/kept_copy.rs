@@ -1,4 +1,4 @@
-//! Copies of damaged files, which are quarantined in the log's `set-aside` folder as evidence.
+//! Copies of damaged files, which are quarantined in the log's `quarantine` folder as evidence.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -19,6 +19,8 @@ pub(crate) mod copy;
 pub(crate) mod notes;
 /// The keys that a slot's newest records have changed.
 mod recent_changes;
+/// Why a record cannot be applied.
+mod replay_error;
 /// One slot.
 mod slot;
 /// Finds expired keys and fields.
@@ -53,8 +55,9 @@ pub use counts::{DatabaseCounts, SlotCounts};
 pub use defrag::DefragPass;
 pub use lookups::Lookups;
 pub use observer::{ChangeObserver, KeyEventListener};
+pub use replay_error::ReplayError;
 pub use set::{LockedSlots, NotHeld, Refusal, Scratch, SlotSize, held_slots_walked};
-pub use slot::{MigrationPhase, ReplayError, Slot};
+pub use slot::{MigrationPhase, Slot};
 pub use survey::{DatabaseSurvey, ExpiryEstimate, WatcherSurvey};
 pub use waiting_clients::DatabaseKey;
 pub use watch::{QueuedClientRef, WatchFlag};

@@ -10,11 +10,12 @@ use super::counts::{KeyCounts, Totals};
 use super::notes::{self, MigrationNote};
 use super::observer::ChangeObserver;
 use super::recent_changes::RecentChanges;
+use super::replay_error::ReplayError;
 use super::watch::{WatchFlag, Watchers};
 use crate::apply::{Applied, ApplyError, apply};
 use crate::keyspace::{Keyspace, expiry_as_logged};
 use crate::log::{RecordHeader, RecordView};
-use crate::mutation::{DecodeError, Mutation, decode_body};
+use crate::mutation::{Mutation, decode_body};
 use crate::mutations_of;
 use crate::platform::sabotage::{self, Switch};
 
@@ -285,8 +286,12 @@ impl Slot {
 
     /// A number that depends only on what the databases hold. Equal slots have equal digests.
     pub fn digest(&self) -> u64 {
-        let of = |(id, keys): (DatabaseId, &Keyspace)| keys.digest().wrapping_mul(2 * u64::from(id.0) + 1);
-        self.databases().map(of).fold(0, u64::wrapping_add)
+        digest_of(self.databases())
+    }
+
+    /// As [`Self::digest`], without [`DatabaseId::SYSTEM`], which differs between clusters.
+    pub fn digest_of_clients(&self) -> u64 {
+        digest_of(self.databases().filter(|(id, _)| *id != DatabaseId::SYSTEM))
     }
 
     /// The slot's newest image is damaged: the next checkpoint makes a new one.
@@ -658,41 +663,7 @@ fn touch(watchers: &mut Watchers, mutation: &Mutation<'_>) {
     }
 }
 
-/// A record of the log does not fit the slot's state. This is damage or a bug; heavy load cannot cause it.
-#[derive(Debug, thiserror::Error)]
-pub enum ReplayError {
-    /// A record of the slot is missing.
-    #[error(
-        "slot {slot}: record with sequence {found} at LSN {lsn} follows sequence {known}; records are missing between them"
-    )]
-    Gap {
-        /// The slot.
-        slot: SlotId,
-        /// Sequence of the slot's newest known record.
-        known: SlotSequence,
-        /// Sequence of the record that was to be applied.
-        found: SlotSequence,
-        /// Where the record begins.
-        lsn: Lsn,
-    },
-    /// The record's body cannot be read.
-    #[error("slot {slot}, LSN {lsn}: {source}")]
-    Body {
-        /// The slot.
-        slot: SlotId,
-        /// Where the record begins.
-        lsn: Lsn,
-        /// Which mutation, and the decoder's message.
-        source: DecodeError,
-    },
-    /// A mutation contradicts the state.
-    #[error("slot {slot}, LSN {lsn}: {source}")]
-    Apply {
-        /// The slot.
-        slot: SlotId,
-        /// Where the record begins.
-        lsn: Lsn,
-        /// How the mutation contradicts the state.
-        source: ApplyError,
-    },
+fn digest_of<'s>(databases: impl Iterator<Item = (DatabaseId, &'s Keyspace)>) -> u64 {
+    let each = databases.map(|(id, keys)| keys.digest().wrapping_mul(2 * u64::from(id.0) + 1));
+    each.fold(0, u64::wrapping_add)
 }

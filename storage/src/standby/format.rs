@@ -13,9 +13,10 @@
 //! :standby progress        string at the standby: Progress
 //! :standby slots           hash at the standby: slot, as a decimal number → SlotState
 //! :standby staged SLOT ID  list at the standby: pieces of steps that are applied later, all at once
+//! :standby replaced        only in the log, in any slot: the flush that follows is not a client's
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use holdfast_ids::{ShardId, SlotId, SlotRange};
@@ -90,13 +91,16 @@ pub enum Step {
     SetProgress = 6,
     /// Deletes all notes but the [`Role`].
     Reset = 7,
+    /// Compares the slot with the source's [`SlotDigest::digest`], which is the item: u64, little endian.
+    Compare = 8,
 }
 
 impl Step {
     /// The step with this number.
     pub fn of(kind: u8) -> Option<Self> {
         use Step::*;
-        [Apply, Flush, Stage, Unstage, Discard, SetSlot, SetProgress, Reset].get(usize::from(kind)).copied()
+        let all = [Apply, Flush, Stage, Unstage, Discard, SetSlot, SetProgress, Reset, Compare];
+        all.get(usize::from(kind)).copied()
     }
 
     /// Appends this step to a batch.
@@ -201,6 +205,8 @@ pub struct Role {
     pub users: Vec<String>,
     /// Where the writes that only this master has are kept; empty if there are none. `None`: not looked at.
     pub kept: Option<String>,
+    /// This cluster was promoted, and the other one is not known to be fenced: both may take writes.
+    pub is_peer_unfenced: bool,
 }
 
 /// A request for a switch.
@@ -238,8 +244,7 @@ pub struct ShardProgress {
     /// It has every write that the shard acknowledged before this time, by the source's clock, in ms since
     /// 1970. 0 until the first copy is complete.
     pub moment_ms: u64,
-    /// The age of that moment when this was stored, ms. It does not depend on how the two sides' clocks
-    /// differ.
+    /// The age of that moment when this was stored, ms. It is measured with a monotonic clock.
     pub age_ms: u64,
     /// It has the effect of all records up to here. That is before `position` while slots wait for images.
     pub complete: Position,
@@ -249,6 +254,10 @@ pub struct ShardProgress {
     pub behind_bytes: u64,
     /// Number of slots that it has from this shard.
     pub slots: u16,
+    /// Its images may have the effect of records up to here, which can be beyond `position`.
+    pub imaged: Position,
+    /// The end of the last transaction that has changed slots both of this master and of another one.
+    pub spread_lsn: u64,
 }
 
 /// How far one master of the standby is.
@@ -266,19 +275,46 @@ pub struct Progress {
     pub trouble: String,
     /// When this was stored, by the master's own clock, in ms since 1970.
     pub heard_ms: u64,
+    /// Which slots wait for an operator, and why; empty if none does.
+    pub stopped: String,
+    /// The end of the master's own log when a service attached. After a salvage the log lacks this position.
+    pub attached_at: Position,
+    /// The master has lost data, or a slot differs. So its slots are not known to be a past state of the
+    /// source's, until all have been found equal.
+    pub is_doubtful: bool,
+    /// Each slot was found equal to the source's after this time, by the source's clock, in ms since 1970; 0:
+    /// not yet.
+    pub equal_ms: u64,
 }
 
 impl Progress {
+    /// Whether the master has all of its slots, and no transaction in part.
+    pub fn is_whole(&self) -> bool {
+        self.moment_ms().is_some() && !self.is_doubtful && self.shards.values().all(|shard| !shard.is_mixed)
+    }
+
+    /// What is wrong with the master's data. Unlike [`Self::trouble`], it holds without a running service.
+    pub fn defect(&self) -> Option<&str> {
+        match self.stopped.as_str() {
+            "" if self.is_doubtful => Some(
+                "the standby has lost data, and not all slots have been compared with the source's since",
+            ),
+            "" => None,
+            stopped => Some(stopped),
+        }
+    }
+
     /// It has every write that the source acknowledged before this time; `None` during the first copy.
     pub fn moment_ms(&self) -> Option<u64> {
         let moments = self.shards.values().filter(|shard| shard.slots > 0).map(|shard| shard.moment_ms);
         moments.min().filter(|ms| *ms > 0 && self.uncopied == 0)
     }
 
-    /// The age of [`Self::moment_ms`] when the master's own clock shows `now_ms`.
+    /// The age of [`Self::moment_ms`] when the master's own clock shows `now_ms`. A jump of that clock in
+    /// either direction adds to it, until the progress is stored again.
     pub fn behind_ms(&self, now_ms: u64) -> Option<u64> {
         let ages = self.shards.values().filter(|shard| shard.slots > 0).map(|shard| shard.age_ms);
-        Some(self.moment_ms().and(ages.max())?.saturating_add(now_ms.saturating_sub(self.heard_ms)))
+        Some(self.moment_ms().and(ages.max())?.saturating_add(now_ms.abs_diff(self.heard_ms)))
     }
 
     /// Bytes of the source's logs that it had not applied when the source was last heard.
@@ -297,8 +333,32 @@ pub struct Origin {
     /// A fencing token of the slot from the time of its image or its migration. Tokens grow from owner to
     /// owner, so they order the migrations in the logs of different shards.
     pub token: i64,
-    /// The shard's further records do not continue these data: the slot has left it, or log was lost.
-    pub has_ended: bool,
+    /// Whether the shard's further records continue these data.
+    pub link: Link,
+}
+
+/// How a slot of the standby relates to its [`Origin`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Link {
+    /// It takes the shard's records.
+    Follows,
+    /// The shard's history has these data, but the log after them is gone.
+    Skipped,
+    /// The shard has handed the slot to another one.
+    Left,
+    /// The shard has gone back in time, so the standby may have the only copy of these data.
+    Lost,
+    /// The data differed from the shard's at the same position.
+    Differs,
+}
+
+/// A migration of a slot whose data are staged.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Arrival {
+    /// The shard that hands the slot over.
+    pub from: Id,
+    /// See [`Origin::token`]. It is set once the data are nearly whole.
+    pub token: Option<i64>,
 }
 
 /// Where the data of a slot of the standby come from.
@@ -306,9 +366,10 @@ pub struct Origin {
 pub struct SlotState {
     /// `None`: the slot was never copied.
     pub origin: Option<Origin>,
-    /// The shards to which it is migrating, and whose data are staged; with [`Origin::token`] once they
-    /// are nearly whole.
-    pub arriving: BTreeMap<Id, Option<i64>>,
+    /// The shards to which it is migrating.
+    pub arriving: BTreeMap<Id, Arrival>,
+    /// The shards to which it may have migrated without the standby getting the data.
+    pub missed: BTreeSet<Id>,
 }
 
 /// What only a look at all slots of a master shows.
@@ -351,7 +412,7 @@ pub struct State {
     pub now_ms: u64,
     /// Its role.
     pub role: Role,
-    /// When it was opened.
+    /// When it was opened; `None` if its log has lost that position since.
     pub opened: Option<Opened>,
     /// How far it has followed.
     pub progress: Progress,
@@ -359,6 +420,14 @@ pub struct State {
     pub is_attached: bool,
     /// It is closed to writes, by its role or by an import.
     pub is_closed: bool,
+    /// The memory that counts towards its `maxmemory`, without a standby's notes; bytes.
+    pub memory_bytes: u64,
+    /// Its `maxmemory`; 0 for none.
+    pub maxmemory: u64,
+    /// See [`Head::users_version`].
+    pub users_version: u64,
+    /// Why it cannot write its log; empty if it can.
+    pub cannot_write: String,
     /// In the answers to STATE FULL and CHANGE.
     pub survey: Option<Survey>,
     /// In the answer to ATTACH.
@@ -378,6 +447,22 @@ pub struct Read {
     pub needed_lsn: u64,
     /// Whether to wait a moment if there are no new records.
     pub waits: bool,
+    /// Asks for digests: the first slot, and the most slots. The source reads about a kilobyte of data for
+    /// each slot that is asked for, and at least one slot.
+    pub digests: Option<(u16, u16)>,
+}
+
+/// The digest of the clients' data in a slot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SlotDigest {
+    /// The slot.
+    pub slot: u16,
+    /// The data are as of this LSN.
+    pub lsn: u64,
+    /// See [`crate::slots::Slot::digest_of_clients`].
+    pub digest: u64,
+    /// The memory of the data, bytes.
+    pub bytes: u64,
 }
 
 /// Consecutive records.
@@ -388,8 +473,6 @@ pub struct Chunk {
     pub records: Vec<u8>,
     /// Where they end.
     pub to: Position,
-    /// The time of the last one, ms since 1970.
-    pub last_ms: u64,
     /// The last group continues in the next chunk.
     pub is_open: bool,
 }
@@ -411,6 +494,8 @@ pub struct Head {
     pub libraries_version: u64,
     /// Changes with the users, on this node.
     pub users_version: u64,
+    /// The digests that were asked for, in the order of the slots.
+    pub digests: Vec<SlotDigest>,
 }
 
 /// The answer to HF.STANDBY READ.
@@ -420,8 +505,8 @@ pub enum ReadReply {
     Records(Head, Vec<Chunk>),
     /// The log does not go back so far. It can be read from this position on.
     Gone(Position),
-    /// The standby has records that this log lacks.
-    Diverged,
+    /// The standby has records that this log's history lacks. It can be read from this position on.
+    Diverged(Position),
 }
 
 /// A part of the answer to HF.STANDBY COPY.
@@ -447,6 +532,8 @@ pub struct Copied {
     pub pieces: Vec<Piece>,
     /// How many of the wanted slots were dealt with; `None`: more pieces follow.
     pub done: Option<usize>,
+    /// The images have the effect of no record after this.
+    pub end: Position,
 }
 
 #[cfg(test)]
@@ -461,7 +548,9 @@ mod tests {
         let standing = Standing { phase: Phase::Fenced, term: 5, switch: 4, is_switching: true };
         let (peer_name, kept, users) = ("a:1".into(), Some("/d".into()), vec!["app".into()]);
         let asked = Some(Asked { until_ms: 3, pause_ms: 2 });
-        let role = Role { standing, peer: id, peer_name, tokens: 9, asked, answer: "no".into(), users, kept };
+        let (answer, is_peer_unfenced) = ("no".into(), true);
+        let role =
+            Role { standing, peer: id, peer_name, tokens: 9, asked, answer, users, kept, is_peer_unfenced };
         let (complete, is_mixed) = (Position { lsn: 800, epoch: 2 }, true);
         let shard = ShardProgress {
             position,
@@ -471,12 +560,29 @@ mod tests {
             is_mixed,
             behind_bytes: 6,
             slots: 1,
+            imaged: position,
+            spread_lsn: 700,
         };
         let shards = [(id, shard)].into();
         let (addresses, trouble) = (vec!["a:1".into()], "cut".into());
-        let progress = Progress { shards, uncopied: 2, tokens: 9, addresses, trouble, heard_ms: 10 };
-        let origin = Some(Origin { shard: id, image_lsn: 800, token: 9, has_ended: true });
-        let slot = SlotState { origin, arriving: [(id, Some(11))].into() };
+        let progress = Progress {
+            shards,
+            uncopied: 2,
+            tokens: 9,
+            addresses,
+            trouble,
+            heard_ms: 10,
+            stopped: "slot 1".into(),
+            attached_at: complete,
+            is_doubtful: true,
+            equal_ms: 4,
+        };
+        let origin = Some(Origin { shard: id, image_lsn: 800, token: 9, link: Link::Lost });
+        let slot = SlotState {
+            origin,
+            arriving: [(id, Arrival { from: id, token: Some(11) })].into(),
+            missed: [id].into(),
+        };
         let mut steps = Vec::new();
         (0..).map_while(Step::of).for_each(|step| step.push(&mut steps, 0x102, &[b"a", b"b"]));
         let written = [

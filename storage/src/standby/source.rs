@@ -1,5 +1,6 @@
 //! The source's side of a standby: reads the log, and keeps the writes that a promoted standby lacks.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 
@@ -10,21 +11,35 @@ use crate::log::format::{SegmentHeader, Watermark};
 use crate::log::segment::{file_name, offset_of};
 use crate::log::truncate::unused_directory;
 use crate::log::{EpochHistory, Log, MORE_FOLLOWS, ReadError, RecordKind, RecordView, view_checked_record};
-use crate::migration::missed::quarantine;
+use crate::migration::missed::write_keys;
+use crate::mutation::Mutation;
 use crate::platform::files;
+use crate::repair::start_over::first_lsn_after;
+use crate::slots::Slot;
 use crate::slots::notes::is_note;
 use crate::slots::writers::ChangeReader;
 use crate::store::Store;
 
 /// Bytes of log in a chunk, unless one group is longer. The standby applies a chunk under one set of locks.
 const CHUNK_BYTES: usize = 256 << 10;
-/// Name of what [`keep_unsent`] puts into `set-aside/`.
+/// Name of what [`keep_unsent`] puts into `quarantine/`.
 const NAME: &str = "unsent";
+/// The file in that folder with the values of the keys that were changed.
+pub const KEYS_FILE: &str = "keys.rdb";
 
 /// The position at this LSN of a log with this history.
 pub fn position_at(history: &EpochHistory, lsn: Lsn) -> Position {
     let before = history.iter().rfind(|(_, first)| *first < lsn);
     Position { lsn: lsn.0, epoch: before.map_or(0, |(epoch, _)| epoch.0) }
+}
+
+/// Whether the log, or its part that was released, has exactly the records before this position. `false` also
+/// if that is no longer known.
+pub fn is_in_history(log: &Log, position: Position) -> bool {
+    let lsn = Lsn(position.lsn);
+    // Epoch 0 has no identity. But a salvage, which forgets all epochs, makes the log begin far beyond.
+    let is_salvaged = position.epoch == 0 && lsn > Lsn::ZERO && first_lsn_after(lsn) <= log.first_lsn();
+    lsn <= log.end().lsn && position_at(&log.epoch_history(), lsn) == position && !is_salvaged
 }
 
 fn records_in(mut bytes: &[u8], mut lsn: Lsn) -> impl Iterator<Item = RecordView<'_>> {
@@ -50,7 +65,7 @@ pub fn read(log: &Log, mut from: Lsn, up_to: Lsn, bytes_max: u64) -> Result<Vec<
             let header = record.header;
             let slot = if header.kind == RecordKind::Mutations { header.slot.number() } else { NO_SLOT };
             push_item(&mut chunk.records, header.flags, slot, &[record.body]);
-            (chunk.last_ms, chunk.is_open) = (header.wall_clock_ms, header.flags & MORE_FOLLOWS != 0);
+            chunk.is_open = header.flags & MORE_FOLLOWS != 0;
             from = record.end();
         }
         if chunk.records.is_empty() {
@@ -61,38 +76,32 @@ pub fn read(log: &Log, mut from: Lsn, up_to: Lsn, bytes_max: u64) -> Result<Vec<
     Ok(chunks)
 }
 
-/// Copies the log from `from` on into `set-aside/`, durably, where `holdfast wal` can read it and no size
-/// limit removes it. If the log does not go back so far, the keys of all slots that have changed since are
-/// written there too, as an RDB file. Returns the paths; none if there are no such writes. Clients must not
-/// be able to write.
+/// Copies the log from `from` on into a folder in `quarantine/`, durably, where `holdfast wal` can read it
+/// and no size limit removes it. The keys that have changed since then go into [`KEYS_FILE`] there; if the
+/// log does not go back so far, all keys of the slots that have changed. Returns the folder; `None` if there
+/// are no such writes. Clients must not be able to write.
 ///
 /// # Errors
 /// When the log cannot be read, the copy cannot be written, or it would take space that the node needs.
-pub fn keep_unsent(store: &Store, from: Position) -> io::Result<Vec<PathBuf>> {
+pub fn keep_unsent(store: &Store, from: Position) -> io::Result<Option<PathBuf>> {
     let log = store.log();
     // A power cut may have taken the end of that epoch, so that the log has other records before `from`.
     let next_epoch = log.epoch_history().into_iter().find(|(epoch, _)| epoch.0 > from.epoch);
     let from = next_epoch.map_or(log.end().lsn, |(_, first)| first).min(Lsn(from.lsn));
     let (first_lsn, end) = (from.max(log.first_lsn()), log.positions().written_lsn());
-    let ((free, needed), keys) =
-        (store.disk_space()?, if from < first_lsn { store.slots().memory_bytes() } else { 0 });
-    if free < needed + keys + end.since(first_lsn) {
-        let text =
-            format!("{free} bytes are free on its disk, and the log and the next checkpoint need {needed}");
-        return Err(io::Error::new(io::ErrorKind::StorageFull, text));
-    }
+    check_space(store, end.since(first_lsn))?;
     let folder = unused_directory(&store.directory().quarantine_dir(), NAME)?;
     let copy = || {
         let history = log.epoch_history().into_iter().filter(|(_, start)| *start < first_lsn).collect();
         let header = SegmentHeader { shard: log.owner(), first_lsn, history };
         let file = files::create_new(&folder.join(file_name(first_lsn)))?;
         let (mut at, mut bytes, mut reader) = (first_lsn, Vec::new(), ChangeReader::default());
-        let mut has_writes = false;
+        let mut changed = Changed { is_all: from < first_lsn || from == Lsn::ZERO, ..Changed::default() };
         while at < end {
             bytes.clear();
             let next = log.read_chunk(at, CHUNK_BYTES, &mut bytes).map_err(io::Error::other)?;
             file.write_all_at(&bytes, offset_of(at, first_lsn))?;
-            has_writes = has_writes || records_in(&bytes, at).any(|record| is_write(&mut reader, &record));
+            records_in(&bytes, at).for_each(|record| changed.add(&mut reader, &record));
             at = next;
         }
         file.write_all_at(
@@ -100,28 +109,73 @@ pub fn keep_unsent(store: &Store, from: Position) -> io::Result<Vec<PathBuf>> {
             0,
         )?;
         file.sync_all()?;
-        files::sync_directory(&folder).map(|()| has_writes)
+        let size = |id| {
+            let is_due = |slot: &Slot| slot.holds_keys() && (slot.newest_lsn() > from || changed.has_parts);
+            store.slots().with(id, |slot| is_due(slot).then(|| (id, slot.memory_bytes() as u64)))
+        };
+        let (slots, sizes): (Vec<SlotId>, Vec<u64>) = SlotId::all().filter_map(size).unzip();
+        if !changed.has_writes && (from == first_lsn || slots.is_empty()) {
+            return Ok(false);
+        }
+        check_space(store, if changed.is_all { sizes.iter().sum() } else { 0 })?;
+        write_keys(store, &slots, &folder.join(KEYS_FILE), &|slot, database, key| {
+            changed.is_all || changed.keys.contains(&mark_of(slot, database, key))
+        })?;
+        files::sync_directory(&folder).map(|()| true)
     };
     let copied = copy();
     if !matches!(copied, Ok(true)) {
         files::remove_directory(&folder)?;
     }
-    let mut kept = Vec::from_iter(copied?.then_some(folder));
-    let has_changed =
-        |id: &SlotId| store.slots().with(*id, |slot| slot.holds_keys() && slot.newest_lsn() > from);
-    let changed: Vec<SlotId> = SlotId::all().filter(|id| from < first_lsn && has_changed(id)).collect();
-    if !changed.is_empty() {
-        kept.push(quarantine(store, &changed, &format!("{NAME}-keys"))?);
-    }
-    Ok(kept)
+    Ok(copied?.then_some(folder))
 }
 
-/// Whether the record changes keys or functions. A migration counts: it may bring the writes of a shard that
-/// has been removed since.
-fn is_write(reader: &mut ChangeReader, record: &RecordView<'_>) -> bool {
-    let Ok(changes) = reader.read(record) else { return true };
-    changes
-        .mutations
-        .iter()
-        .any(|(database, mutation)| *database != DatabaseId::SYSTEM || !mutation.key().is_some_and(is_note))
+fn check_space(store: &Store, bytes: u64) -> io::Result<()> {
+    let (free, needed) = store.disk_space()?;
+    if free >= needed + bytes {
+        return Ok(());
+    }
+    let text = format!(
+        "{free} bytes are free on its disk. The quarantine needs {bytes}, and the log and the next checkpoint {needed}"
+    );
+    Err(io::Error::new(io::ErrorKind::StorageFull, text))
+}
+
+/// What some records have changed.
+#[derive(Default)]
+struct Changed {
+    /// Keys or functions. A migration counts: it may bring the writes of a shard that has been removed since.
+    has_writes: bool,
+    /// Any key of a slot that has changed may be among them.
+    is_all: bool,
+    /// Parts of a partitioned sorted set, whose own key may be in any slot.
+    has_parts: bool,
+    keys: BTreeSet<KeyMark>,
+}
+
+/// Stands for a key in a few bytes. If two keys have the same mark, one more key is quarantined.
+type KeyMark = (SlotId, DatabaseId, u32);
+
+fn mark_of(slot: SlotId, database: DatabaseId, key: &[u8]) -> KeyMark {
+    (slot, database, crc32fast::hash(key))
+}
+
+impl Changed {
+    fn add(&mut self, reader: &mut ChangeReader, record: &RecordView<'_>) {
+        let Ok(changes) = reader.read(record) else {
+            (self.has_writes, self.is_all) = (true, true);
+            return;
+        };
+        for (database, mutation) in &changes.mutations {
+            let key = match mutation {
+                Mutation::Rename { to, .. } | Mutation::Copy { to, .. } => Some(&**to),
+                other => other.key(),
+            };
+            self.has_writes |= *database != DatabaseId::SYSTEM || !key.is_some_and(is_note);
+            self.has_parts |= *database == DatabaseId::PARTS;
+            self.is_all |= self.has_parts || matches!(mutation, Mutation::SwapDatabases { .. });
+            self.keys
+                .extend(key.filter(|_| !self.is_all).map(|key| mark_of(record.header.slot, *database, key)));
+        }
+    }
 }

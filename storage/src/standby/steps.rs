@@ -23,6 +23,7 @@ const OPENED: &[u8] = b":standby opened";
 const NEEDS: &[u8] = b":standby needs";
 const PROGRESS: &[u8] = b":standby progress";
 const SLOTS: &[u8] = b":standby slots";
+const REPLACED: &[u8] = b":standby replaced";
 const STAGED: &str = ":standby staged ";
 /// A batch that is too long for one request is staged, and may itself apply what is staged for a slot.
 const UNSTAGE_DEPTH_MAX: usize = 2;
@@ -77,6 +78,11 @@ impl Notes {
             progress: string(notes, PROGRESS)?.unwrap_or_default(),
             needs: hash(notes, NEEDS, |field| field.try_into().ok().map(Id))?,
         })
+    }
+
+    /// Whether the shard is a standby that lacks slots, or has transactions in part.
+    pub fn is_partial_copy(&self) -> bool {
+        self.role.standing.phase == Phase::Following && !self.progress.is_whole()
     }
 
     /// As [`Self::read`], under the lock of slot 0.
@@ -169,7 +175,7 @@ pub fn slots_of(mut steps: &[u8]) -> Result<Vec<SlotId>, UnknownFormat> {
     let mut slots = vec![SlotId::default()];
     while !steps.is_empty() {
         match take_step(&mut steps)? {
-            (Step::Apply | Step::Flush, slot, _) => slots.push(slot),
+            (Step::Apply | Step::Flush | Step::Compare, slot, _) => slots.push(slot),
             (Step::Unstage, ..) => return Ok(SlotId::all().collect()),
             _ => {}
         }
@@ -179,15 +185,40 @@ pub fn slots_of(mut steps: &[u8]) -> Result<Vec<SlotId>, UnknownFormat> {
     Ok(slots)
 }
 
-/// Applies steps to the slots of [`slots_of`].
+/// Whether these steps may take more memory.
+pub fn add_data(mut steps: &[u8]) -> bool {
+    std::iter::from_fn(|| take_step(&mut steps).ok())
+        .any(|(step, ..)| matches!(step, Step::Apply | Step::Stage | Step::Unstage))
+}
+
+/// Whether a standby has logged this mutation to say that it flushes the slot only to load it again.
+pub fn is_replacement(database: DatabaseId, mutation: &Mutation<'_>) -> bool {
+    database == DatabaseId::SYSTEM && mutation.key() == Some(REPLACED)
+}
+
+fn flush(data: &mut LockedSlots<'_>, slot: SlotId) {
+    if data.slot(slot).holds_keys() {
+        data.select(DatabaseId::SYSTEM);
+        data.mutate_in(slot, &Mutation::SetInteger { key: REPLACED.into(), value: 1 });
+        data.mutate_in(slot, &Mutation::Delete { key: REPLACED.into(), reason: DeleteReason::Command });
+        data.flush_moving_data(slot);
+    }
+}
+
+/// Applies steps to the slots of [`slots_of`]. Returns the slots that [`Step::Compare`] has found to differ.
 ///
 /// # Errors
 /// At the first step that fails. The caller must roll back those before it.
-pub fn apply(data: &mut LockedSlots<'_>, steps: &[u8]) -> Result<(), StepError> {
+pub fn apply(data: &mut LockedSlots<'_>, steps: &[u8]) -> Result<Vec<SlotId>, StepError> {
     apply_within(data, steps, 0)
 }
 
-fn apply_within(data: &mut LockedSlots<'_>, mut steps: &[u8], depth: usize) -> Result<(), StepError> {
+fn apply_within(
+    data: &mut LockedSlots<'_>,
+    mut steps: &[u8],
+    depth: usize,
+) -> Result<Vec<SlotId>, StepError> {
+    let mut differing = Vec::new();
     while !steps.is_empty() {
         let (step, slot, bytes) = take_step(&mut steps)?;
         let staged = || {
@@ -197,7 +228,11 @@ fn apply_within(data: &mut LockedSlots<'_>, mut steps: &[u8], depth: usize) -> R
         };
         match step {
             Step::Apply => apply_body(data, slot, bytes)?,
-            Step::Flush => data.flush_moving_data(slot),
+            Step::Flush => flush(data, slot),
+            Step::Compare => {
+                differing
+                    .extend((data.slot(slot).digest_of_clients().to_le_bytes() != bytes).then_some(slot));
+            }
             Step::Stage => {
                 let (key, piece) = staged()?;
                 let values = SmallList::one(piece.into());
@@ -210,7 +245,7 @@ fn apply_within(data: &mut LockedSlots<'_>, mut steps: &[u8], depth: usize) -> R
                     pieces.iter().for_each(|piece| all.extend_from_slice(piece));
                 }
                 delete(data, &key);
-                apply_within(data, &all, depth + 1)?;
+                differing.extend(apply_within(data, &all, depth + 1)?);
             }
             Step::Discard => delete(data, &staged()?.0),
             Step::SetSlot => {
@@ -224,14 +259,14 @@ fn apply_within(data: &mut LockedSlots<'_>, mut steps: &[u8], depth: usize) -> R
             Step::Reset => delete_all(data, |key| key.starts_with(PREFIX) && key != ROLE),
         }
     }
-    Ok(())
+    Ok(differing)
 }
 
 /// What a record of a migration says about its slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MigrationEvent {
-    /// The slot begins to come in. The records that follow have all of its data.
-    Begins,
+    /// The slot begins to come in from this shard. The records that follow have all of its data.
+    Begins(Id),
     /// All but the latest writes have come. The slot's fencing tokens had reached this.
     NearlyWhole(i64),
     /// The slot is migrating away, so this shard owns it.
@@ -255,7 +290,7 @@ impl MigrationEvent {
             Mutation::SetInteger { key, value } if *key == *ARRIVAL_TOKEN => event = Self::NearlyWhole(value),
             Mutation::Delete { key, .. } if *key == *MOVING => event = Self::Ends,
             Mutation::SetString { key, value, .. } if *key == *MOVING => match MigrationNote::parse(&value) {
-                Some(MigrationNote::In(_)) => event = Self::Begins,
+                Some(MigrationNote::In(from)) => event = Self::Begins(Id(from.0)),
                 Some(MigrationNote::Out(_)) => event = Self::Leaving,
                 _ => {}
             },

@@ -106,7 +106,7 @@ impl Store {
     }
 
     /// Removes all data and makes this node, as `node`, an empty member of `shard`, whose log it will receive
-    /// from `first_lsn` on. The old log is quarantined in the log's `set-aside` folder. The data count as
+    /// from `first_lsn` on. The old log is quarantined in the log's `quarantine` folder. The data count as
     /// incomplete until [`Store::mark_complete`]. After a crash before that, the next start removes the
     /// partial data.
     ///
@@ -170,7 +170,7 @@ impl Store {
         if let Some(kept) = &kept {
             kept.take_log(old_log.as_deref())?;
             tracing::warn!(
-                "this node's data are quarantined. To read them, start a node with --cluster-enabled no --dir {}. Delete them when they are not \
+                "this node's data are quarantined. To bring keys back: holdfast restore --quarantine {} --into HOST:PORT. Delete them when they are not \
                  needed any more",
                 kept.path().display()
             );

@@ -12,6 +12,7 @@ const DOCUMENT: &str = include_str!("../../../docs/operations.md");
 pub struct Operator {
     tools: tempfile::TempDir,
     document: &'static str,
+    variables: &'static [(&'static str, &'static str)],
 }
 
 impl Operator {
@@ -23,7 +24,12 @@ impl Operator {
         let tools = tempfile::tempdir().expect("a temporary directory");
         std::os::unix::fs::symlink(Path::new(binary), tools.path().join("holdfast"))
             .expect("a link to the binary");
-        Self { tools, document: DOCUMENT }
+        Self { tools, document: DOCUMENT, variables: &[] }
+    }
+
+    /// The same operator, who has exported these variables.
+    pub fn with_variables(self, variables: &'static [(&'static str, &'static str)]) -> Self {
+        Self { variables, ..self }
     }
 
     /// The same operator with another page.
@@ -70,7 +76,7 @@ impl Operator {
         let mut shell = Command::new("sh");
         let is_one = !line.contains(['|', '&']);
         shell.args(["-c", &if is_one { format!("exec {line}") } else { line }]);
-        shell.env("PATH", path).stdin(Stdio::piped());
+        shell.envs(self.variables.iter().copied()).env("PATH", path).stdin(Stdio::piped());
         shell
     }
 }

@@ -332,7 +332,7 @@ fn a_log_tail_that_no_replica_has_is_quarantined_when_its_master_returns() {
     let tag = cluster.key_served_by(master, "tail");
     cluster.wait_caught_up(master, replica);
     let quarantine = |cluster: &ClusterUnderTest| {
-        std::fs::read_dir(cluster.nodes[master].directory().join("wal/set-aside")).map_or(0, Iterator::count)
+        std::fs::read_dir(cluster.nodes[master].directory().join("wal/quarantine")).map_or(0, Iterator::count)
     };
     let before = quarantine(&cluster);
     let start =

@@ -166,7 +166,7 @@ fn accept_loss_names_the_slots_that_moved_in_and_those_that_moved_out_can_come_b
     cluster.wait_until_promoted(replica);
     wait_for(&cluster, replica, &["DBSIZE"], "0");
     let mut single = Node::started(SUITE.binary, &cluster.directory().join("single"), &[]);
-    let file = cluster.directory_of(replica).join("set-aside/moved-slots-1");
+    let file = cluster.directory_of(replica).join("quarantine/moved-slots-1");
     let to = single.address().to_string();
     let imported = Command::new(SUITE.binary).args(["import", "--to", &to, "--from"]).arg(file).output();
     let imported = text_of(&imported.expect("the tool starts"));

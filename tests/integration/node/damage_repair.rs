@@ -350,7 +350,7 @@ fn salvage_of_a_lone_node_keeps_undamaged_keys_and_names_the_lost_ones() {
     );
     flip(&metadata, 4096 + 50);
     kill_during_salvage(&directory, "images", "");
-    kill_during_salvage(&directory, "set-aside", "damaged-log");
+    kill_during_salvage(&directory, "quarantine", "damaged-log");
     let (is_done, output) = output_of(salvage(&directory, &["--accept-loss"]));
     assert!(is_done || output.contains("is valid"), "{output}");
 
@@ -365,7 +365,7 @@ fn salvage_of_a_lone_node_keeps_undamaged_keys_and_names_the_lost_ones() {
         assert_eq!(is_there, !lost.contains(&key), "{key}, of {lost:?}");
     }
     // The interrupted repairs have left the old log in more than one place.
-    let mut kept = fs::read_dir(directory.join("set-aside")).unwrap().map(|entry| entry.unwrap().path());
+    let mut kept = fs::read_dir(directory.join("quarantine")).unwrap().map(|entry| entry.unwrap().path());
     let is_there = |kept: PathBuf| {
         let mut dump = Command::new(SUITE.binary);
         dump.args(["wal", "dump"]).arg(&kept).args(["--past-damage", "--key", &keys[299]]);

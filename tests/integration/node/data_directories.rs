@@ -77,7 +77,10 @@ fn a_copy_that_is_started_beside_its_node_takes_part_in_nothing_and_older_direct
             (!matches!(&link, Ok(Some(link)) if link == "up")).then(|| format!("{link:?}"))
         });
     }
-    assert_eq!(value_in(&original.join("set-aside/node"), &key), "old", "nothing is thrown away");
+    let (kept, file) = (original.join("quarantine/node"), original.join("keys.rdb"));
+    crate::tool::tool(&format!("restore --quarantine {} --rdb {}", kept.display(), file.display())).unwrap();
+    assert!(std::fs::read(file).unwrap().windows(key.len()).any(|bytes| bytes == key.as_bytes()));
+    assert_eq!(value_in(&kept, &key), "old", "nothing is thrown away");
 }
 
 /// Waits until the other nodes know how far this node's log is durable. They do not report that, so this
@@ -328,7 +331,7 @@ fn the_last_copy_of_slots_is_not_removed_by_a_command_and_a_lost_node_that_is_ba
         });
     }
     cluster.restart(replica);
-    let kept = cluster.nodes[replica].directory().join("set-aside/node");
+    let kept = cluster.nodes[replica].directory().join("quarantine/node");
     cluster.wait_until("the node to quarantine its data", TIMEOUT, || {
         let is_empty = cluster.ask(replica, &["DBSIZE"]).flat() == "0";
         (!kept.join("wal").exists() || !is_empty).then(|| "not yet".into())

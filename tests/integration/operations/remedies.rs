@@ -328,7 +328,7 @@ fn a_recovery_can_be_undone_before_any_node_has_started() {
         "--yes",
     ]);
     fs::remove_dir_all(directory.join("metadata")).expect("it can be removed");
-    fs::rename(directory.join("set-aside/metadata-1"), directory.join("metadata")).expect(&said);
+    fs::rename(directory.join("quarantine/metadata-1"), directory.join("metadata")).expect(&said);
     cluster.restart(0);
     cluster.restart(1);
     answers(&cluster.nodes[0], "GET key", "kept");

@@ -41,7 +41,12 @@ fn a_fork_is_reported_until_an_operator_confirms_it_and_its_writes_stay_readable
     let status = || tool(&format!("status --host {} --port {}", address.ip(), address.port()));
     let complaint = format!("{:?}", status().unwrap_err());
     assert!(complaint.contains("history has forked") && complaint.contains("FORKED"), "{complaint}");
-    assert!(tool(&format!("wal dump {}/wal/set-aside", old.display())).unwrap().contains("lost"));
+    assert!(tool(&format!("wal dump {}/wal/quarantine", old.display())).unwrap().contains("lost"));
+    for quarantine in std::fs::read_dir(old.join("wal/quarantine")).unwrap() {
+        let path = quarantine.unwrap().path();
+        tool(&format!("restore --quarantine {} --into {address}", path.display())).unwrap();
+    }
+    assert_eq!(set.client(1).say("GET lost"), "1");
     std::fs::remove_file(old.join("FORKED")).unwrap();
     wait_until("status has no such problem", || !format!("{:?}", status()).contains("forked"));
 }

@@ -43,6 +43,8 @@ fn everything_comes_from_three_shards_into_two_while_shards_come_and_go() {
     service.wait_until_caught_up(to);
     assert!(take_copies(&source.nodes) > 0);
     wait_for_users(&standby, "app default local");
+    assert_eq!(standby.nodes[1].say("ACL DELUSER app"), "1");
+    wait_for_users(&standby, "app default local");
 
     let writers = Writers::start(&[source.ports()]);
     sample_data::write_all(|line| ask(&mut near, line));
@@ -59,6 +61,10 @@ fn everything_comes_from_three_shards_into_two_while_shards_come_and_go() {
     let acknowledged = writers.stop();
     service.wait_until_caught_up(to);
     assert_eq!(take_copies(&source.nodes), 0, "{}", service.screen());
+    // Every type has the same digest on both sides.
+    wait_for("the comparison", 4 * TIMEOUT, || {
+        Some(status(to)).filter(|it| it["equal_ms"].is_null()).map(|it| it.to_string())
+    });
     source.kill9(1);
     let mut near = Router::new(&[port]);
 
@@ -77,6 +83,8 @@ fn everything_comes_from_three_shards_into_two_while_shards_come_and_go() {
         assert_has(&call(&mut far, line).flat(), &[&format!("READONLY this node is a standby of {from}")]);
     }
     assert_has(&standby.nodes[0].say("FUNCTION FLUSH"), &["READONLY"]);
+    let changes = tool(&format!("wal diff {}", standby.directory_of(0).display())).unwrap();
+    assert!(!changes.contains("FLUSHALL"), "slots have only moved: {changes}");
     let seen = |port: u16| tool(&format!("status --port {port}")).unwrap_or_else(|text| text);
     assert_has(&seen(standby.nodes[0].port), &[&format!("standby  of {from}, ")]);
     assert_has(&seen(port), &["standby  another cluster follows this one"]);
@@ -167,11 +175,18 @@ fn a_standby_is_not_overwritten_by_a_source_that_has_lost_writes_or_by_another_o
     source.start();
     Service::follow(&from, &to, &[]).wait_for("has lost writes that the standby has");
     assert_eq!(standby.say("EXISTS old new"), "2");
-    let again = Service::follow(&from, &to, &["--copy-again"]);
-    let screen = again.wait_for("follows");
+    // The source goes on until it has released the log in which it went back.
+    (0..100).for_each(|_| drop(source.client().call(&["SET", "filler", &"x".repeat(100_000)])));
+    source.client().run_all(&["DEL filler", "SAVE"]);
+    let service = Service::follow(&from, &to, &[]);
+    service.wait_for("has lost writes that the standby has");
+    assert_has(&tool(&format!("standby switch --to {to}")).unwrap_err(), &["has lost writes"]);
+    assert_eq!(standby.say("EXISTS old new"), "2");
+    let screen = tool(&format!("standby copy-again --from {from} --to {to}")).unwrap();
+    service.wait_until_caught_up(&to);
     assert_eq!(standby.say("KEYS *"), "old");
-    let diff = screen.lines().find_map(|line| line.split_once("holdfast wal")).unwrap().1;
-    assert_has(&tool(&format!("wal{diff}")).unwrap(), &["\"new\""]);
+    assert_has(&bring_back(&screen, &from), &["1 were missing and have come back, 1 exist and stay"]);
+    assert_eq!(source.say("GET new"), "1");
 }
 
 #[test]
@@ -185,9 +200,12 @@ fn a_standby_keeps_its_password_and_says_when_its_memory_is_full() {
     assert_has(&standby.say("DBSIZE"), &["NOAUTH"]);
     source.client().run_all(&["SETRANGE a 7000000 x"]);
     wait_for("the key", TIMEOUT, || Some(admin.say("EXISTS a")).filter(|it| it != "1"));
-    source.say("SET b 1");
     let status = || tool(&format!("standby status --user service --to {to}")).unwrap_or_else(|text| text);
-    wait_for("the reason", TIMEOUT, || Some(status()).filter(|it| !it.contains("maxmemory")));
+    wait_for("the warning", TIMEOUT, || {
+        Some(status()).filter(|it| !it.contains("do not fit into the maxmemory"))
+    });
+    source.say("SET b 1");
+    wait_for("the reason", TIMEOUT, || Some(status()).filter(|it| !it.contains("OOM")));
     admin.say("CONFIG SET maxmemory 0");
     wait_for("the standby to go on", TIMEOUT, || Some(status()).filter(|it| !it.starts_with("OK")));
     assert_eq!(admin.say("GET b"), "1");

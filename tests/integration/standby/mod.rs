@@ -7,4 +7,5 @@ mod following;
 /// Planned switches, with a fault at every step.
 mod switches;
 /// The source is lost.
+mod losses;
 mod promotions;

@@ -20,21 +20,27 @@ fn the_region_is_lost_the_application_runs_in_the_other_and_goes_back() {
     for port in [east.nodes[0].port, west.nodes[0].port] {
         succeeded(&operator.run("redis-cli", &[("10.1.0.1 -p 7000", &format!("127.0.0.1 -p {port}"))]));
     }
-    let follow = |begins: &str| {
-        let mut shell = operator.shell(begins, &both);
-        shell.env("HOLDFAST_PASSWORD", "secret").env("HOLDFAST_FROM_PASSWORD", "secret");
-        Service::start(shell)
-    };
-    let service = follow("holdfast standby follow --from 10.1");
+    let operator =
+        operator.with_variables(&[("HOLDFAST_PASSWORD", "secret"), ("HOLDFAST_FROM_PASSWORD", "secret")]);
+    let follow =
+        || ["east", "west"].map(|_| Service::start(operator.shell("holdfast standby follow", &both)));
+    let services = follow();
+    let service = &services[0];
     let (mut near, mut far) = (Router::new(&east.ports()), Router::new(&west.ports()));
     let writers = Writers::start(&[east.ports()]);
     writers.wait_for_more();
+    assert!(!call(&mut near, "HF.LOCK held me PX 3600000").is_error_code("ERR"));
+    let held = call(&mut near, "HGET held token").text();
     service.wait_until_caught_up(&to);
+    assert_has(
+        &succeeded(&operator.run("holdfast standby promote --dry-run", &both[1..])),
+        &["can be promoted"],
+    );
     assert_has(&succeeded(&operator.run("holdfast standby status", &both[1..])), &["OK", " behind", "5461"]);
 
     // The link is cut, and the source goes on for a while.
     let reported_ms = status(&to)["moment_ms"].as_u64().unwrap();
-    drop(service);
+    drop(services);
     writers.wait_for_more();
     east.kill9_all();
     east.restart_all();
@@ -46,7 +52,7 @@ fn the_region_is_lost_the_application_runs_in_the_other_and_goes_back() {
         &["nothing was changed"],
     );
     assert!(call(&mut far, "SET k v").is_error_code("READONLY"));
-    let said = succeeded(&operator.run("holdfast standby promote", &both[1..]));
+    let said = succeeded(&operator.run("holdfast standby promote --to", &both[1..]));
     assert_has(
         &said,
         &["has every write before", "only you can keep clients away", "promoted:", "Nothing fences"],
@@ -56,6 +62,14 @@ fn the_region_is_lost_the_application_runs_in_the_other_and_goes_back() {
     let new_token = call(&mut far, "HF.LOCK unseen you PX 1").integer();
     assert!(new_token > token && new_token < (1 << 53) / 100, "{token}, {new_token}");
     assert!(call(&mut far, "SET west 1").is_ok());
+    assert_eq!(
+        call(&mut far, &format!("HF.EXTEND held {held} PX 1000")).integer(),
+        0,
+        "it may be superseded"
+    );
+    assert!(call(&mut far, "HF.LOCK held me PX 1").integer() > token);
+    let west_status = || tool(&format!("status --port {}", west.nodes[0].port)).unwrap_or_else(|text| text);
+    assert_has(&west_status(), &["TWO CLUSTERS MAY TAKE WRITES"]);
 
     // The region returns. The service finds it even without the node that was named.
     east.restart_all();
@@ -67,21 +81,27 @@ fn the_region_is_lost_the_application_runs_in_the_other_and_goes_back() {
     east.wait_until("the client to block", TIMEOUT, || {
         (east.client(0).info::<u64>("blocked_clients") == 0).then(String::new)
     });
-    let service = follow("holdfast standby follow --from 10.1");
-    service.wait_for("is fenced. To make it the standby");
+    let services = follow();
+    services[0].wait_for("is fenced. To make it the standby");
+    wait_for("the alarm to end", TIMEOUT, || Some(west_status()).filter(|it| it.contains("TWO CLUSTERS")));
     assert!(waiting.read().is_err(), "a blocked client is sent away");
     wait_for("the unsent writes", TIMEOUT, || {
         let status = tool(&format!("status --port {}", east.nodes[0].port)).unwrap_err();
         let is_known =
             (0..3).all(|node| east.nodes[node].say("INFO replication").contains("standby_unsent_writes"));
-        (!is_known || !status.contains("set-aside/unsent")).then_some(status)
+        (!is_known || !status.contains("quarantine/unsent")).then_some(status)
     });
-    drop(service);
+    drop(services);
     east.kill9_all();
     east.restart_all();
     assert_has(&call(&mut near, "SET k v").flat(), &["READONLY this node is fenced"]);
 
-    let service = follow("holdfast standby follow --from 10.2");
+    let by_habit = text_of(&holdfast_answering(&["standby", "promote", "--to", &from], "yes\n"));
+    assert_has(&by_habit, &["HAS TAKEN OVER", "nothing was changed"]);
+
+    let services = follow();
+    let service = &services[0];
+    succeeded(&operator.run("holdfast standby copy-again", &both));
     service.wait_until_caught_up(&from);
     let folder = east.directory_of(east.master_of_slot(0, holdfast_harness::cluster::slot_of("unseen")));
     let diff =
@@ -94,6 +114,14 @@ fn the_region_is_lost_the_application_runs_in_the_other_and_goes_back() {
     assert!(call(&mut near, "HF.LOCK unseen me PX 1").integer() > new_token);
     service.wait_until_caught_up(&to);
     assert_eq!(call(&mut far, "GET west").text(), "2");
+
+    let writer = east.directory_of(east.master_of_slot(0, holdfast_harness::cluster::slot_of("writer:0")));
+    let writer = writer.display().to_string();
+    let places = [("/var/lib/holdfast/7000", &*writer), ("10.2.0.1:7000", &*from)];
+    assert_has(&succeeded(&operator.run("holdfast restore --quarantine", &places)), &["exist and stay"]);
+    drop(services);
+    succeeded(&operator.run("holdfast standby end", &both[1..]));
+    assert!(call(&mut far, "SET k v").is_ok() && call(&mut near, "SET k v").is_ok());
 }
 
 #[test]
@@ -140,8 +168,8 @@ fn a_standby_that_is_copied_again_in_part_says_so_and_the_source_keeps_what_it_l
     );
     tool(&format!("standby promote --yes --partial --to {to}")).unwrap();
     standby.say("ACL DELUSER fired");
-    let service = Service::follow(&to, &from, &[]);
-    service.wait_for("its keys are kept in the RDB file");
+    let service = Service::follow(&to, &from, &["--copy-again"]);
+    assert_has(&bring_back(&service.wait_for("restore --quarantine"), &to), &["2 keys match"]);
     wait_for("the user to go", TIMEOUT, || Some(source.say("ACL USERS")).filter(|it| it != "default"));
     service.wait_until_caught_up(&from);
 
@@ -179,7 +207,7 @@ fn shards_that_come_and_go_after_a_promotion_hide_neither_the_winner_nor_unsent_
     // The added master knows of the promotion by now.
     tool(&format!("cluster remove {to} --port {}", new.nodes[1].port)).unwrap();
     new.kill9(0);
-    Service::follow(&added, &from, &[]).wait_until_caught_up(&from);
+    Service::follow(&added, &from, &["--copy-again"]).wait_until_caught_up(&from);
     assert!(!old.nodes[1].say("INFO replication").contains("fenced"));
     old.kill9_all();
 }

@@ -258,3 +258,9 @@ impl Link {
         self.streams.lock().unwrap().drain(..).for_each(|stream| drop(stream.shutdown(Shutdown::Both)));
     }
 }
+
+/// Runs each `holdfast restore --quarantine` on this screen, into the cluster at `into`.
+pub fn bring_back(screen: &str, into: &str) -> String {
+    let commands = screen.lines().filter_map(|line| line.split_once("its keys back: holdfast "));
+    commands.map(|(_, command)| tool(&command.replace("HOST:PORT", into)).unwrap()).collect()
+}

@@ -166,7 +166,23 @@ fn a_switch_without_a_service_is_withdrawn_and_a_frozen_source_can_be_opened_by_
 
     standby.start();
     let service = Service::follow(&from, &to, &[]);
+    service.wait_for("may have data that");
+    assert_eq!(standby.say("GET only"), "there");
+    tool(&format!("standby copy-again --from {from} --to {to}")).unwrap();
     service.wait_until_caught_up(&to);
     assert_eq!([standby.say("GET k"), standby.say("EXISTS only")], ["3", "0"]);
     assert_has(&service.screen(), &["fenced", "holdfast wal diff"]);
+}
+
+#[test]
+fn a_switch_reports_the_whole_pause_when_the_source_stays_frozen_after_an_attempt() {
+    let ((source, from), (_standby, to)) = (lone_node("pause-a", &[]), lone_node("pause-b", &[]));
+    let link = Link::default();
+    let service = Service::follow(&link.to(source.address()), &to, &[]);
+    service.wait_until_caught_up(&to);
+    // The source freezes, and the service waits for its answer for three quarters of the pause.
+    let _sprung = link.stop_change(1, true);
+    let said = tool(&format!("standby switch --max-pause 4s --to {to}")).unwrap_or_else(|text| text);
+    let seconds = said.split_once(" s without writes").and_then(|(before, _)| before.rsplit(' ').next());
+    assert!(seconds.is_some_and(|it| it.parse::<f64>().unwrap() >= 3.0), "{from}: {said}");
 }

@@ -163,7 +163,7 @@ fn find(registry: &Registry, name: &str) -> Result<NodeId> {
     }
 }
 
-/// Copies `metadata/` to `set-aside/metadata-<n>`, durably.
+/// Copies `metadata/` to `quarantine/metadata-<n>`, durably.
 fn back_up_metadata(data: &DataDir) -> Result<PathBuf> {
     let (from, quarantined) = (data.metadata(), data.quarantine_dir());
     let free =

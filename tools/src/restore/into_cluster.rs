@@ -277,6 +277,9 @@ impl Sender {
 
     fn note_existing(&mut self, name: &[u8]) -> Result<()> {
         self.existing += 1;
+        if self.terms.is_dry && self.terms.replaces && self.existing <= DRY_EXAMPLES {
+            print_line(format!("would be overwritten: {}", quoted(&name[..name.len().min(100)])));
+        }
         if self.examples.len() < EXAMPLES {
             self.examples.push(quoted(&name[..name.len().min(100)]));
         }

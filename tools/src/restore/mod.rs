@@ -18,9 +18,12 @@ mod setup;
 mod removed;
 /// `holdfast undo`.
 mod undo;
+/// Reads quarantined data.
+mod quarantine;
 
+use std::cell::Cell;
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
@@ -32,20 +35,32 @@ use holdfast_server::platform::time::utc;
 use holdfast_storage::platform::clock::wall_clock_ms;
 
 use crate::archives::{ArchiveOptions, short};
-use crate::print::{counted, grouped, print_line};
+use crate::import::connections::Target;
+use crate::print::{confirm, counted, grouped, print_line};
 use crate::progress::new_bar;
+use quarantine::Quarantine;
 use reading::{Memory, Reading, Source as _, Wanted};
 use setup::{Setups, Users};
 pub use undo::{UndoArguments, undo};
 
 /// Arguments of `holdfast restore`.
 #[derive(Args)]
-#[command(group = ArgGroup::new("target").args(["into", "dir", "verify", "show_config"]).required(true))]
+#[command(group = ArgGroup::new("target").args(["into", "dir", "verify", "show_config", "rdb"]).required(true))]
 pub struct RestoreArguments {
     /// The moment: '2026-12-23 14:02:59' (UTC, or with +01:00), -10m for ten minutes ago, or the name of a
     /// restore point or a backup. Default: the newest that there is
     #[arg(long, value_name = "MOMENT", allow_hyphen_values = true)]
     until: Option<String>,
+    /// Take the keys from this quarantine of a node, not from an archive: a file or a folder in its
+    /// quarantine/ or wal/quarantine/
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["until", "dir", "verify", "show_config", "users", "raise_tokens", "archive"])]
+    quarantine: Option<PathBuf>,
+    /// With --quarantine: write the keys to this new RDB file
+    #[arg(long, value_name = "FILE", requires = "quarantine", conflicts_with_all = ["replace", "dry_run", "list_kept"])]
+    rdb: Option<PathBuf>,
+    /// With --quarantine and --replace: do not ask before keys are overwritten
+    #[arg(long, requires = "quarantine")]
+    yes: bool,
     /// Copy the keys into this running cluster or lone node. Keys that exist there stay as they are
     #[arg(long, value_name = "HOST:PORT")]
     into: Option<String>,
@@ -94,6 +109,9 @@ pub struct RestoreArguments {
 /// # Errors
 /// When the archive does not have the moment or is damaged, or the target refuses keys.
 pub fn restore(arguments: &RestoreArguments) -> Result<()> {
+    if let Some(path) = &arguments.quarantine {
+        return from_quarantine(path, arguments);
+    }
     let began = Instant::now();
     if let Some(directory) = &arguments.dir {
         into_directory::check(directory)?;
@@ -130,6 +148,7 @@ pub fn restore(arguments: &RestoreArguments) -> Result<()> {
         databases: arguments.database.clone(),
         database_count: setups.latest().ok().map(|setup| setup.databases),
         memory_bytes: arguments.memory.bytes(),
+        is_partial_copy: Cell::default(),
     };
     let users = Users { wanted: &reading.wanted, replaces: arguments.replace, is_dry: arguments.dry_run };
     match (&arguments.into, &arguments.dir) {
@@ -168,8 +187,34 @@ pub fn restore(arguments: &RestoreArguments) -> Result<()> {
             }
         }
     }
+    ensure!(
+        !reading.is_partial_copy.get(),
+        "these are NOT ALL KEYS: at that moment the cluster was a standby whose copy was not complete"
+    );
     print_line(format!("It took {:.1} s", began.elapsed().as_secs_f64()));
     Ok(())
+}
+
+fn from_quarantine(path: &Path, arguments: &RestoreArguments) -> Result<()> {
+    let (login, wanted) = (&arguments.from.login, Wanted::new(arguments.pattern.as_deref(), &arguments.only));
+    let replaced = arguments.into.as_ref().filter(|_| arguments.replace);
+    let target = replaced.map(|address| Target::new(address, login, Vec::new()));
+    let quarantine = Quarantine::read(path, wanted, arguments.database.clone(), target)?;
+    if let Some(file) = &arguments.rdb {
+        quarantine.write_file(file)?;
+    }
+    if let Some(address) = &arguments.into {
+        let run = |is_dry| {
+            let terms = into_cluster::Terms { replaces: arguments.replace, is_dry, raises_tokens: false };
+            into_cluster::restore(&quarantine, address, login, terms, arguments.list_kept.as_deref())
+        };
+        if arguments.replace && !arguments.dry_run {
+            run(true)?;
+            confirm(arguments.yes, &mut std::io::stdin().lock(), &mut std::io::stdout())?;
+        }
+        run(arguments.dry_run)?;
+    }
+    quarantine.check_whole()
 }
 
 /// Fails if a shard's archive ends over an hour ago: a stale archive must not pass `--verify`.

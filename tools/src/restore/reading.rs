@@ -1,5 +1,6 @@
 //! Selects keys and reads them from the archive, in rounds of slots.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::sync::Arc;
@@ -126,6 +127,8 @@ pub(super) struct Reading {
     /// How many databases the archived cluster's nodes had, if that is known.
     pub database_count: Option<u16>,
     pub memory_bytes: u64,
+    /// Reading has shown that the moment is of a standby whose copy was not complete.
+    pub is_partial_copy: Cell<bool>,
 }
 
 impl Source for Reading {
@@ -194,6 +197,7 @@ impl Reading {
                     "slot {slot} was just coming from a shard that the archive does not have then: choose a moment a few seconds later"
                 );
             }
+            self.is_partial_copy.update(|is_partial| is_partial || restored.is_partial_copy);
             extras.libraries.extend(restored.system);
             extras.token = extras.token.max(restored.next_token.saturating_add(TOKEN_MARGIN));
             let share = bytes_to_read(&self.cuts, &slots) / restored.slots.len().max(1) as u64;

@@ -391,6 +391,7 @@ impl Source for Accident<'_> {
             return Ok(());
         }
         let newest = Reading {
+            is_partial_copy: Default::default(),
             objects: self.catalog.objects.clone(),
             cuts: plan(self.catalog, &Moment::Newest)?,
             wanted: Wanted::All,

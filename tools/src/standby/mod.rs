@@ -20,8 +20,12 @@ mod pair;
 mod switch;
 /// `follow`: the service.
 mod service;
-/// `status`, `switch` and `promote`.
+/// How far a standby is.
+mod lag;
+/// `status` and `switch`.
 mod control;
+/// `promote` and `end`.
+mod promotion;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -31,6 +35,7 @@ use clap::{Args, Subcommand};
 
 use crate::import::parse_pause;
 use crate::login::{Login, SourceLogin};
+use service::Task;
 use side::Side;
 
 /// Arguments of `holdfast standby`.
@@ -55,20 +60,37 @@ impl To {
     }
 }
 
+#[derive(Args)]
+struct Both {
+    /// The source: any node of a cluster, or any member of a replica set; several with commas
+    #[arg(long, value_name = "HOST:PORT")]
+    from: String,
+    #[command(flatten)]
+    to: To,
+    #[command(flatten)]
+    from_login: Box<SourceLogin>,
+}
+
+impl Both {
+    fn sides(&self) -> Result<[Side; 2]> {
+        Ok([Side::new(&self.from, (*self.from_login).clone().into())?, self.to.side()?])
+    }
+}
+
 #[derive(Subcommand)]
 enum StandbyVerb {
     /// Copy the source into an empty cluster, and follow it without end; after a switch, the other way round
     Follow {
-        /// The source: any node of a cluster, or any member of a replica set; several with commas
-        #[arg(long, value_name = "HOST:PORT")]
-        from: String,
-        /// Quarantine what the standby has, and copy every slot anew; for a source that has lost writes
+        /// First do what `copy-again` does. Not for a service, which would repeat that at each start
         #[arg(long)]
         copy_again: bool,
         #[command(flatten)]
-        to: To,
+        both: Both,
+    },
+    /// Quarantine what only the standby or a fenced cluster has, and let the service copy every slot anew
+    CopyAgain {
         #[command(flatten)]
-        from_login: Box<SourceLogin>,
+        both: Both,
     },
     /// Show how far the standby is behind; the exit code is 1 if it needs attention
     Status {
@@ -94,6 +116,17 @@ enum StandbyVerb {
         /// Open it even if its copy is not complete, or some of its masters are down
         #[arg(long)]
         partial: bool,
+        /// Rehearse: make every check, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        to: To,
+    },
+    /// End the pair at the cluster that --to names: it takes writes, and does not fence the other one
+    End {
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
         #[command(flatten)]
         to: To,
     },
@@ -105,12 +138,15 @@ enum StandbyVerb {
 /// When it was not carried out. The text says what state the clusters are in.
 pub fn standby(arguments: &StandbyArguments) -> Result<ExitCode> {
     match &arguments.verb {
-        StandbyVerb::Follow { from, copy_again, to, from_login } => {
-            service::follow([Side::new(from, (**from_login).clone().into())?, to.side()?], *copy_again)?;
-        }
+        StandbyVerb::Follow { copy_again: false, both } => service::follow(both.sides()?, Task::Follow)?,
+        StandbyVerb::Follow { both, .. } => service::follow(both.sides()?, Task::CopyAgainAndFollow)?,
+        StandbyVerb::CopyAgain { both } => service::follow(both.sides()?, Task::CopyAgain)?,
         StandbyVerb::Status { json, to } => return control::status(to.side()?, *json),
         StandbyVerb::Switch { max_pause, to } => control::switch(to.side()?, *max_pause)?,
-        StandbyVerb::Promote { yes, partial, to } => control::promote(to.side()?, *yes, *partial)?,
+        StandbyVerb::Promote { yes, partial, dry_run, to } => {
+            promotion::promote(to.side()?, *yes, *partial, *dry_run)?
+        }
+        StandbyVerb::End { yes, to } => promotion::end(to.side()?, *yes)?,
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -5,17 +5,21 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
+use holdfast_ids::SLOT_COUNT;
 use holdfast_storage::standby::format::{
-    Id, Origin, Phase, Position, Progress, Role, ShardProgress, SlotState, Standing, State, Step, encode,
+    Id, Link, Origin, Phase, Position, Progress, Role, ShardProgress, SlotState, Standing, State, Step,
+    encode,
 };
 
 use super::rules;
 use super::side::{CHANGE_TIMEOUT, Change, Master, Side, ask, connect, in_parallel};
 use crate::login::Login;
-use crate::print::print_line;
+use crate::print::{human_bytes, print_line};
 
-/// How long a master may take to set its writes aside. They may be gigabytes.
+/// How long a master may take to quarantine its writes. They may be gigabytes.
 const KEEP_TIMEOUT: Duration = Duration::from_secs(3600);
+/// A standby whose clock is further ahead of its source's is not fit to take over.
+const CLOCK_AHEAD_MS_MAX: u64 = 2000;
 
 /// An error after which waiting does not help. It holds the message.
 #[derive(Debug)]
@@ -32,29 +36,21 @@ impl std::error::Error for Refused {}
 /// The clusters that were named with `--from` and `--to`. Either may be the standby.
 pub struct Pair {
     pub sides: [Side; 2],
-    /// The shards whose unsent writes are being set aside.
+    /// The shards whose unsent writes are being quarantined.
     keeping: BTreeMap<Id, JoinHandle<()>>,
 }
 
-/// Has a master set aside its writes from `from` on, says where they are, and returns the paths.
+/// Has a master quarantine its writes from `from` on, says where they are, and returns the path.
 fn keep(address: &str, login: &Login, from: Position) -> Result<String> {
-    let paths: Vec<String> = ask(&mut connect(address, login, KEEP_TIMEOUT)?, "KEEP", &[&encode(&from)])?;
-    for path in &paths {
-        print_line(
-            match std::path::Path::new(path)
-                .file_name()
-                .is_some_and(|it| it.to_string_lossy().contains("keys"))
-            {
-                true => format!(
-                    "{address}: its log does not go back far enough, so its keys are kept in the RDB file {path}"
-                ),
-                false => format!(
-                    "{address} has writes that the other cluster lacks. On its machine: holdfast wal diff --since -999d {path}"
-                ),
-            },
-        );
+    let path: String = ask(&mut connect(address, login, KEEP_TIMEOUT)?, "KEEP", &[&encode(&from)])?;
+    if !path.is_empty() {
+        print_line(format!(
+            "{address} has writes that the other cluster may lack. On its machine: holdfast wal diff --since -999d {path}
+\
+             To bring its keys back: holdfast restore --quarantine {path} --into HOST:PORT"
+        ));
     }
-    Ok(paths.join(" "))
+    Ok(path)
 }
 
 /// For the master with this index, when the roles turn: the users that `source` had from its cluster. Those
@@ -63,7 +59,8 @@ fn copied_users(source: &Side, index: usize) -> Vec<String> {
     source.all().filter(|_| index == 0).flat_map(|it| it.state.role.users.clone()).collect()
 }
 
-fn reset() -> Vec<u8> {
+/// The steps that delete a master's notes, except for its role.
+pub fn reset() -> Vec<u8> {
     let mut steps = Vec::new();
     Step::Reset.push(&mut steps, 0, &[]);
     steps
@@ -122,7 +119,8 @@ impl Pair {
             let Some((_, won)) = winner.filter(|_| standing.term > before.term) else {
                 return Some((index, role, Vec::new()));
             };
-            let role = Role { tokens: role.tokens.max(won.tokens), ..role };
+            let is_peer_unfenced = won.is_peer_unfenced && standing.phase == Phase::Open;
+            let role = Role { tokens: role.tokens.max(won.tokens), is_peer_unfenced, ..role };
             Some(match (before.phase, standing.phase) {
                 (Phase::Open, Phase::Following) => {
                     let role = Role { users: copied_users(other, index), answer: String::new(), ..role };
@@ -142,6 +140,23 @@ impl Pair {
         changed
     }
 
+    /// Ends the alarm at a promoted cluster, once all masters of the other one have given way to it.
+    pub fn note_fenced(&mut self, side: usize) -> Result<()> {
+        let other = &self.sides[1 - side];
+        let has_given_way = |term| {
+            let is_closed = |it: &Master| it.standing().phase != Phase::Open && it.standing().term >= term;
+            other.check_whole().is_ok() && other.masters.iter().all(is_closed)
+        };
+        let is_due = |(_, it): &(usize, &Master)| {
+            it.state.role.is_peer_unfenced && self.is_paired(side, it) && has_given_way(it.standing().term)
+        };
+        let change = |(index, it): (usize, &Master)| {
+            (index, Role { is_peer_unfenced: false, ..it.state.role.clone() }, Vec::new())
+        };
+        let changes = self.sides[side].all().enumerate().filter(is_due).map(change).collect();
+        self.sides[side].change(changes, CHANGE_TIMEOUT)
+    }
+
     /// The steps with which a frozen master follows the cluster that has taken over in the switch `term`.
     /// Both had the same data when that cluster opened. `None` while not all of its masters have.
     fn turned(&self, side: usize, master: &Master, term: u64) -> Option<Vec<u8>> {
@@ -156,7 +171,7 @@ impl Pair {
         progress.uncopied = own.len() as u16;
         for Master { state, .. } in other.all().filter(|it| it.standing().term == term) {
             let Some(opened) = &state.opened else { continue };
-            let origin = Some(Origin { shard: state.shard, image_lsn: 0, token: 0, has_ended: false });
+            let origin = Some(Origin { shard: state.shard, image_lsn: 0, token: 0, link: Link::Follows });
             let (slot_state, mut slots) = (encode(&SlotState { origin, ..SlotState::default() }), 0);
             for slot in opened.slots.slots().filter(|slot| own.contains(slot)) {
                 Step::SetSlot.push(&mut steps, slot.number(), &[&slot_state]);
@@ -174,7 +189,8 @@ impl Pair {
         Some(steps)
     }
 
-    /// Has the fenced masters of `side` set aside the writes that the other cluster lacks, in the background.
+    /// Has the fenced masters of `side` quarantine the writes that the other cluster lacks, in the
+    /// background.
     pub fn keep_unsent(&mut self, side: usize) {
         self.keeping.retain(|_, thread| !thread.is_finished());
         let other = &self.sides[1 - side];
@@ -183,7 +199,7 @@ impl Pair {
             .filter(|it| it.standing().phase == Phase::Fenced && self.is_paired(side, it));
         let due = due.filter(|it| it.state.role.kept.is_none());
         let due = due.filter(|it| other.check_whole().is_ok() && !self.keeping.contains_key(&it.state.shard));
-        for Master { address, state } in Vec::from_iter(due.cloned()) {
+        for Master { address, state, .. } in Vec::from_iter(due.cloned()) {
             let had = other.all().map(|it| &it.state.progress).filter(|progress| progress.heard_ms > 0);
             let had = had
                 .map(|progress| progress.shards.get(&state.shard).map(|it| it.complete).unwrap_or_default());
@@ -203,7 +219,7 @@ impl Pair {
                 });
                 if let Err(error) = done {
                     print_line(format!(
-                        "the writes that only {address} has are not set aside yet: {error:#}"
+                        "the writes that only {address} has are not quarantined yet: {error:#}"
                     ));
                     std::thread::sleep(CHANGE_TIMEOUT);
                 }
@@ -212,8 +228,8 @@ impl Pair {
         }
     }
 
-    /// Makes the `--to` cluster a standby of the other: if it is empty, or fenced by the other, or with
-    /// `copies_again` if it takes no writes.
+    /// Makes the `--to` cluster a standby of the other: if it is empty, or fenced and has nothing that the
+    /// other lacks; or with `copies_again` if it takes no writes.
     ///
     /// # Errors
     /// [`Refused`] if it is none of these, or does not fit the source.
@@ -232,6 +248,7 @@ impl Pair {
         if let Some(why) = self.missing_databases(1) {
             return refuse(why);
         }
+        let again = standby.command_from("copy-again", from, Some(&source.login));
         let is_due =
             |it: &&Master| copies_again || it.standing().phase != Phase::Following || !self.is_paired(1, it);
         let due = || standby.masters.iter().enumerate().filter(|(_, it)| is_due(it));
@@ -239,22 +256,27 @@ impl Pair {
             if !self.is_paired(1, master) {
                 let peer = &master.state.role.peer_name;
                 return refuse(format!(
-                    "{to} has the data of another cluster, which was at {peer}. To keep them: holdfast standby promote --to {to}. To replace them: --copy-again"
+                    "{to} has the data of another cluster, which was at {peer}. To keep them: {}. To quarantine and replace them: {again}",
+                    standby.command("promote")
                 ));
             }
-            ensure!(
-                master.state.role.kept.is_some(),
-                "{} is setting aside the writes that only it has",
-                master.address
-            );
         }
-        let is_keeping = |it: &Master| it.standing().phase == Phase::Fenced && it.state.role.kept.is_none();
-        ensure!(!standby.idle.iter().any(is_keeping), "{to} is setting aside the writes that only it has");
+        let is_fenced = |it: &&Master| it.standing().phase == Phase::Fenced && self.is_paired(1, it);
+        let fenced = || standby.all().filter(is_fenced).map(|it| &it.state.role.kept);
+        ensure!(fenced().all(Option::is_some), "{to} is quarantining the writes that only it has");
+        // Otherwise the source may have lost data that it had got from the fenced cluster.
+        let opened = source.all().filter_map(|it| it.state.opened.as_ref());
+        let has_all = opened.map(|it| it.slots.count()).sum::<usize>() >= SLOT_COUNT.into();
+        ensure!(
+            copies_again || fenced().flatten().all(|kept| kept.is_empty() && has_all),
+            "{to} is fenced, and may have data that {from} lacks. To keep those in its quarantine, and make it the standby: {again}"
+        );
         let is_open = due().any(|(_, it)| it.standing().takes_writes());
         if is_open && due().count() == standby.masters.len() && standby.survey(CHANGE_TIMEOUT)?.keys > 0 {
             return refuse(format!("{to} is not empty. A new standby must have no keys and no functions"));
         }
         let closed = due().filter(|(_, it)| copies_again && !it.standing().takes_writes());
+        let closed = closed.filter(|(_, it)| !(is_fenced(it) && has_all));
         let kept = in_parallel(closed, |(_, it)| keep(&it.address, &standby.login, Position::default()));
         kept.into_iter().try_for_each(|kept| kept.map(drop))?;
         let term =
@@ -270,7 +292,16 @@ impl Pair {
             Step::SetProgress.push(&mut steps, 0, &[&encode(&Progress::default())]);
             (
                 *index,
-                Role { standing, peer, peer_name, asked: None, kept: None, users, ..role.clone() },
+                Role {
+                    standing,
+                    peer,
+                    peer_name,
+                    asked: None,
+                    kept: None,
+                    users,
+                    is_peer_unfenced: false,
+                    ..role.clone()
+                },
                 steps,
             )
         };
@@ -296,8 +327,52 @@ impl Pair {
         }
     }
 
+    /// Why the cluster `side` could not take over, although it has the data.
+    pub fn unfit(&self, side: usize) -> Option<String> {
+        self.missing_databases(side).or_else(|| self.lack_of_memory(side)).or_else(|| self.early_clock(side))
+    }
+
+    fn lack_of_memory(&self, side: usize) -> Option<String> {
+        let exceeds = |it: &Master, percent: u64| {
+            it.state.maxmemory > 0 && it.state.memory_bytes > it.state.maxmemory / 100 * percent
+        };
+        // A cache is always at its limit, and the same keys take a little more or less memory elsewhere.
+        let percent = if self.sides[1 - side].masters.iter().any(|it| exceeds(it, 97)) { 103 } else { 100 };
+        let Master { address, state, .. } =
+            self.sides[side].masters.iter().find(|it| exceeds(it, percent))?;
+        Some(format!(
+            "the keys do not fit into the maxmemory of {address}, which is {}: raise it",
+            human_bytes(state.maxmemory)
+        ))
+    }
+
+    /// Whether the data of the other cluster would about fit into the `maxmemory` of `side`.
+    pub fn has_memory_for_all(&self, side: usize) -> bool {
+        let sum =
+            |side: &Side, of: fn(&State) -> u64| side.masters.iter().map(|it| of(&it.state)).sum::<u64>();
+        let (own, other) = (&self.sides[side], &self.sides[1 - side]);
+        other.check_whole().is_ok() && sum(other, |it| it.memory_bytes) / 9 * 8 <= sum(own, |it| it.maxmemory)
+    }
+
+    fn early_clock(&self, side: usize) -> Option<String> {
+        let ahead_ms = |own: &Master, other: &Master| {
+            // The most that the other clock can have shown when this one was read.
+            let (since, until) = (other.asked.start, own.asked.end);
+            let other_ms = (other.state.now_ms + (until - since).as_millis() as u64)
+                .saturating_sub((since - until).as_millis() as u64);
+            own.state.now_ms.saturating_sub(other_ms)
+        };
+        let others = &self.sides[1 - side].masters;
+        let is_early = |own: &&Master| others.iter().any(|other| ahead_ms(own, other) > CLOCK_AHEAD_MS_MAX);
+        Some(format!(
+            "the clock of {} is more than {} s ahead of the source's, so keys would expire early: set the clocks",
+            self.sides[side].masters.iter().find(is_early)?.address,
+            CLOCK_AHEAD_MS_MAX / 1000
+        ))
+    }
+
     /// Says so if the other cluster has keys in a database that clients of `side` could not select.
-    pub fn missing_databases(&self, side: usize) -> Option<String> {
+    fn missing_databases(&self, side: usize) -> Option<String> {
         let highest = self.sides[1 - side].masters.iter().map(|it| it.state.highest_database).max()?;
         let short = self.sides[side].masters.iter().find(|it| it.state.databases <= highest.into())?;
         Some(format!(

@@ -4,13 +4,14 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
-use holdfast_ids::DatabaseId;
+use holdfast_ids::{DatabaseId, SLOT_COUNT};
 use holdfast_lua::library_format::decode_dump;
 use holdfast_storage::checkpoint::image_format::{ChunkHeader, ImageDecoder};
 use holdfast_storage::migration::restoring;
 use holdfast_storage::mutation::{BodyBuilder, Mutation};
 use holdfast_storage::standby::format::{
-    Chunk, Copied, Id, Origin, Piece, Position, Read, ReadReply, Step, UnknownFormat, encode,
+    Chunk, Copied, Id, Link, Origin, Piece, Position, Read, ReadReply, SlotDigest, Step, UnknownFormat,
+    encode,
 };
 
 use super::follower::{Delivery, ImagePart, News};
@@ -21,17 +22,24 @@ use crate::nodes::NodeClient;
 const PERIOD: Duration = Duration::from_millis(20);
 /// Most slots in a request for images.
 const SLOTS_MAX: usize = 4096;
+/// Digests that are asked for at once, and the time for each megabyte of their data, and at least for each
+/// request. So 10 GB take about five hours. A standby whose data are in doubt is compared faster.
+const COMPARISON: (u16, Duration) = (512, Duration::from_secs(1));
+const URGENT_COMPARISON: (u16, Duration) = (4096, Duration::from_millis(30));
 
 /// What a reader needs of its session.
 pub trait Outlet {
     /// Hands news to all masters of the standby. Waits while they are behind.
     fn deliver(&self, delivery: Delivery) -> Result<()>;
-    /// The least and the greatest position that the masters have stored for the shard.
+    /// The least position that the masters have stored for the shard, and the greatest that their data
+    /// reflect.
     fn positions(&self, shard: Id) -> Option<(Position, Position)>;
     /// The slots that the masters want from the shard, as found after `since`.
     fn wanted(&self, shard: Id, since: Instant) -> Vec<u16>;
     /// The source's users may have changed.
     fn note_users(&self);
+    /// Whether a master of the standby waits for all slots to be compared.
+    fn is_in_doubt(&self) -> bool;
 }
 
 /// One connection to a shard's master.
@@ -49,17 +57,25 @@ impl Reader<'_> {
         self.outlet.deliver(Delivery { shard: self.shard, asked, news })
     }
 
-    /// Reads until an error. Calls `is_well` after each answer with records.
-    pub fn run(&mut self, is_well: impl Fn()) -> Result<std::convert::Infallible> {
+    /// Reads until an error. Calls `is_continued` before it delivers records, and `is_well` after that.
+    pub fn run(
+        &mut self,
+        mut is_continued: impl FnMut(),
+        is_well: impl Fn(),
+    ) -> Result<std::convert::Infallible> {
         let (mut versions, mut wanted, mut copied_at) = ((None, None), Vec::new(), Instant::now());
         // The beginning of a group that is longer than a chunk.
         let mut open: Option<Chunk> = None;
         let mut has_copied = false;
+        // A service that is restarted often must not always compare the same slots.
+        let (mut next_compared, mut comparison_due) = (self.position.lsn as u16 % SLOT_COUNT, Instant::now());
         loop {
             let (asked, from) = (Instant::now(), open.as_ref().map_or(*self.position, |open| open.to));
             let (needed, furthest) = self.outlet.positions(self.shard).unwrap_or((from, from));
-            let read =
-                Read { standby: self.standby, from, furthest, needed_lsn: needed.lsn, waits: !has_copied };
+            let (count, pause) = if self.outlet.is_in_doubt() { URGENT_COMPARISON } else { COMPARISON };
+            let digests = (!has_copied && asked >= comparison_due).then_some((next_compared, count));
+            let (standby, needed_lsn) = (self.standby, needed.lsn);
+            let read = Read { standby, from, furthest, needed_lsn, waits: !has_copied, digests };
             let (head, chunks) = match ask(&mut self.client, "READ", &[&encode(&read)])? {
                 ReadReply::Records(head, chunks) => (head, chunks),
                 ReadReply::Gone(position) => {
@@ -70,11 +86,18 @@ impl Reader<'_> {
                         self.client.address
                     );
                 }
-                ReadReply::Diverged => bail!(
-                    "{} has lost writes that the standby has. Promote the standby, or give those writes up: follow --copy-again",
-                    self.client.address
-                ),
+                ReadReply::Diverged(position) => {
+                    self.deliver(asked, News::WentBack(position))?;
+                    *self.position = position;
+                    bail!("{} has gone back in time", self.client.address);
+                }
             };
+            is_continued();
+            if digests.is_some() {
+                next_compared = head.digests.last().map_or(0, |last| (last.slot + 1) % SLOT_COUNT);
+                let bytes: u64 = head.digests.iter().map(|SlotDigest { bytes, .. }| bytes).sum();
+                comparison_due = Instant::now() + pause.mul_f64((bytes as f64 / 1e6).max(1.0));
+            }
             if versions.0.replace(head.libraries_version) != Some(head.libraries_version) {
                 let dump: Vec<u8> = self.client.call(&["FUNCTION", "DUMP"])?;
                 let libraries = decode_dump(&dump).ok_or(UnknownFormat)?;
@@ -117,12 +140,12 @@ impl Reader<'_> {
                             decoder.stamp().filter(|it| decoder.is_done() && it.slot.number() == slot);
                         let image_lsn =
                             empty_at_lsn.or(stamp.map(|stamp| stamp.lsn.0)).ok_or(UnknownFormat)?;
-                        let origin = Origin { shard: self.shard, image_lsn, token, has_ended: false };
+                        let origin = Origin { shard: self.shard, image_lsn, token, link: Link::Follows };
                         part_of(&mut parts, slot, empty_at_lsn.is_some()).origin = Some(origin);
                     }
                 }
             }
-            self.deliver(asked, News::Images(parts))?;
+            self.deliver(asked, News::Images(parts, copied.end))?;
             match copied.done {
                 Some(done) => return Ok(done),
                 None => copied = ask(&mut self.client, "COPY", &[])?,

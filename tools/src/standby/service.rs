@@ -43,14 +43,25 @@ struct Service {
     /// The line about this process's last switch, until the operator has got it.
     summary: Option<String>,
     warning: Option<String>,
+    pause: switch::Pause,
 }
 
-/// Runs until it is killed.
+/// What the operator has asked for.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Task {
+    Follow,
+    /// Quarantines what only the standby has, and begins a new copy. It leaves that copy to another service.
+    CopyAgain,
+    CopyAgainAndFollow,
+}
+
+/// Runs until it is killed, except for [`Task::CopyAgain`].
 ///
 /// # Errors
 /// When the clusters cannot be a pair.
-pub fn follow(sides: [Side; 2], copies_again: bool) -> Result<()> {
-    let (has_seen_standby, session, tended, lasting, attempts, summary, warning) = Default::default();
+pub fn follow(sides: [Side; 2], task: Task) -> Result<()> {
+    let copies_again = task != Task::Follow;
+    let (has_seen_standby, session, tended, lasting, attempts, summary, warning, pause) = Default::default();
     let (pair, looks) = (Pair::new(sides), [Instant::now(); 2]);
     let mut service = Service {
         pair,
@@ -63,6 +74,7 @@ pub fn follow(sides: [Side; 2], copies_again: bool) -> Result<()> {
         attempts,
         summary,
         warning,
+        pause,
     };
     let mut said = String::new();
     loop {
@@ -77,6 +89,11 @@ pub fn follow(sides: [Side; 2], copies_again: bool) -> Result<()> {
         if line != said {
             print_line(&line);
             said = line;
+        }
+        if task == Task::CopyAgain && !service.copies_again {
+            let status = service.pair.sides[1].command("status");
+            print_line(format!("holdfast standby follow makes the copy. To see how far it is: {status}"));
+            return Ok(());
         }
         std::thread::sleep(TICK);
     }
@@ -95,9 +112,16 @@ impl Service {
             )));
         }
         let settled = self.settle();
+        self.note_end_of_pause();
         let follows = |side| self.pair.in_phase(side, Phase::Following).count();
         let side = usize::from(follows(1) > 0 || follows(0) == 0);
         let is_standby = follows(side) == self.pair.sides[side].masters.len() && follows(side) > 0;
+        if self.copies_again && self.pair.winner().is_some_and(|(side, _)| side == 1) {
+            bail!(Refused(format!(
+                "{} takes the writes now: exchange --from and --to. Nothing was changed",
+                names[1]
+            )));
+        }
         if self.copies_again && side == 0 {
             bail!(Refused(format!(
                 "{} is the standby now: exchange --from and --to. Nothing was changed",
@@ -115,6 +139,13 @@ impl Service {
         let line = self.run_session(side, &names);
         let settled = settled.and(self.report_switch(side));
         settled.and(line)
+    }
+
+    fn note_end_of_pause(&mut self) {
+        let takes_writes = |side: &Side| side.masters.iter().all(|it| it.standing().takes_writes());
+        if self.pair.sides.iter().any(|side| side.check_whole().is_ok() && takes_writes(side)) {
+            self.pause.end();
+        }
     }
 
     fn look(&mut self) {
@@ -152,6 +183,7 @@ impl Service {
             done.push(self.pair.settle(side));
             self.pair.keep_unsent(side);
         }
+        done.push(self.pair.note_fenced(first));
         done.into_iter().collect()
     }
 
@@ -174,7 +206,8 @@ impl Service {
         }
         ensure!(self.pair.in_phase(1 - side, Phase::Fenced).count() == old.masters.len(), "{to} {how}");
         Ok(format!(
-            "{to} {how}, and {from} is fenced. To make it the standby: holdfast standby follow --from {to} --to {from}"
+            "{to} {how}, and {from} is fenced. To make it the standby: {}",
+            old.command_from("copy-again", to, Some(&self.pair.sides[side].login))
         ))
     }
 
@@ -197,11 +230,13 @@ impl Service {
                 }
                 // A switch may have frozen the source since it was asked.
                 self.looks[1 - side] = Instant::now();
-                none.insert((side, Session::attach(own, lasting.clone().unwrap_or_default())?))
+                let trouble = lasting.clone().unwrap_or_default();
+                let makes_room = trouble.contains("OOM") && self.pair.has_memory_for_all(side);
+                none.insert((side, Session::attach(own, trouble, makes_room)?))
             }
         };
         self.tended = Some(Instant::now());
-        let trouble = lasting.or_else(|| self.pair.missing_databases(side));
+        let trouble = lasting.or_else(|| self.pair.unfit(side));
         let (own, other) = self.pair.split(side);
         let is_foreign = |it: &&Master| it.standing().phase != Phase::Open;
         if let Some(master) = other.masters.iter().find(is_foreign) {
@@ -214,7 +249,7 @@ impl Service {
         }
         let copied = match other.masters.is_empty() {
             true => Ok(()),
-            false => session.if_users_changed(|| {
+            false => session.if_users_changed(own, |own| {
                 let warning = users::copy(other, own)?;
                 warning.iter().filter(|_| warning != self.warning).for_each(print_line);
                 self.warning = warning;
@@ -226,7 +261,11 @@ impl Service {
             Ok(trouble) => trouble,
             Err(error) => {
                 let mut text = format!("{error:#}");
-                text += if text.contains("DIFFERS") { ". To start over: follow --copy-again" } else { "" };
+                text += if text.contains("DIFFERS") {
+                    ". To start over: holdfast standby copy-again"
+                } else {
+                    ""
+                };
                 if LASTING.iter().any(|code| text.contains(code)) {
                     self.lasting = Some((text.clone(), Instant::now()));
                     std::thread::sleep(ATTEMPT_PAUSE);
@@ -251,7 +290,12 @@ impl Service {
         let Standing { term, switch, .. } = role.standing;
         let is_followed = self.session.is_some() || standby.first().is_some_and(|it| it.state.is_attached);
         // Another service may have made the switch, and knows more about it.
-        let late = (*now_ms > term + REPORT_MS).then(|| "It was completed after an interruption".to_owned());
+        let late = (*now_ms > term + REPORT_MS).then(|| {
+            format!(
+                "It was completed late, after up to {:.2} s without writes",
+                (now_ms - term) as f64 / 1000.0
+            )
+        });
         if is_followed
             && term > 0
             && switch == term
@@ -272,7 +316,9 @@ impl Service {
         };
         let (is_late, max_pause) =
             (first.state.now_ms > asked.until_ms, Duration::from_millis(asked.pause_ms));
-        self.attempts.take_if(|(known, ..)| *known != asked);
+        if self.attempts.is_none_or(|(known, ..)| known != asked) {
+            (self.attempts, self.pause) = Default::default();
+        }
         let (_, failed, due) = self.attempts.get_or_insert((asked, 0, Instant::now()));
         if *due > Instant::now() {
             return Ok(());
@@ -287,8 +333,10 @@ impl Service {
             Err(error) => error,
             // The operator's command has timed out, so a switch now would come as a surprise.
             Ok(()) if is_late => anyhow::anyhow!("the standby was not ready in time"),
-            Ok(()) => match switch::attempt(&mut self.pair, side, session, max_pause) {
-                Ok(summary) => {
+            Ok(()) => match switch::attempt(&mut self.pair, side, session, max_pause, &mut self.pause) {
+                Ok(()) => {
+                    let summary =
+                        format!("{}; both have the same number of keys", self.pause.text(max_pause));
                     print_line(format!("switched to {}: {summary}", self.pair.sides[side].name));
                     (self.summary, self.session, self.looks) = (Some(summary), None, [Instant::now(); 2]);
                     return self.pair.settle(1 - side);
@@ -301,9 +349,12 @@ impl Service {
         print_line(format!("not switched: {error:#}"));
         // At once, because the source may be frozen.
         self.settle()?;
+        // A source that has not answered may be frozen without this service knowing it.
+        self.pair.sides[1 - side].look();
+        self.note_end_of_pause();
         if is_last && self.pair.in_phase(side, Phase::Following).next().is_some() {
-            self.pair.sides[side]
-                .change_first(|role| (role.asked, role.answer) = (None, format!("{error:#}")))?;
+            let answer = format!("{error:#}. {}", self.pause.text(max_pause));
+            self.pair.sides[side].change_first(|role| (role.asked, role.answer) = (None, answer))?;
         }
         Err(error)
     }

@@ -2,17 +2,18 @@
 //! reader that fails is started again. An error at the standby ends the session; the next one continues from
 //! what the masters have stored.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail, ensure};
 use holdfast_protocol::resp::as_client::write_request;
-use holdfast_storage::standby::format::{Id, Position, Progress, State};
+use holdfast_storage::standby::format::{Id, Position, Progress, State, decode};
 use parking_lot::Mutex;
 use redis::Value;
 
@@ -47,6 +48,8 @@ struct Report {
     addresses: Vec<String>,
     /// `None` until the source has answered.
     shards: Option<Vec<Id>>,
+    /// Those of them that have a master.
+    answering: Vec<Id>,
 }
 
 struct Shared {
@@ -76,9 +79,9 @@ impl Outlet for Queues {
     }
 
     fn positions(&self, shard: Id) -> Option<(Position, Position)> {
-        let of = |stored: &Mutex<Stored>| Some(stored.lock().progress.shards.get(&shard)?.position);
+        let of = |stored: &Mutex<Stored>| stored.lock().progress.shards.get(&shard).cloned();
         let all = Vec::from_iter(self.shared.stored.iter().filter_map(of));
-        all.iter().min().copied().zip(all.iter().max().copied())
+        all.iter().map(|it| it.position).min().zip(all.iter().map(|it| it.position.max(it.imaged)).max())
     }
 
     fn wanted(&self, shard: Id, since: Instant) -> Vec<u16> {
@@ -90,6 +93,32 @@ impl Outlet for Queues {
 
     fn note_users(&self) {
         self.shared.have_users_changed.store(true, Relaxed);
+    }
+
+    fn is_in_doubt(&self) -> bool {
+        let waits = |progress: &Progress| progress.is_doubtful && progress.stopped.is_empty();
+        self.shared.stored.iter().any(|stored| waits(&stored.lock().progress))
+    }
+}
+
+/// Readers that start together wait until each knows whether its shard has gone back in time. Otherwise a
+/// migration could replace a slot whose writes its old owner has lost.
+#[derive(Clone)]
+struct Start {
+    /// The receiver returns when all of these are dropped.
+    own: Sender<()>,
+    all: Arc<Mutex<Receiver<()>>>,
+}
+
+impl Start {
+    fn new() -> Self {
+        let (own, all) = channel();
+        Self { own, all: Arc::new(Mutex::new(all)) }
+    }
+
+    fn wait_for_others(self) {
+        drop(self.own);
+        self.all.lock().recv().ok();
     }
 }
 
@@ -104,16 +133,23 @@ pub struct Session {
     standby: Id,
     queues: Queues,
     readers: BTreeMap<Id, Reading>,
+    /// The version of the standby's users when they were last compared.
+    own_users: Cell<Option<u64>>,
 }
 
 impl Session {
     /// Attaches to all masters of the standby. They report `trouble` until [`Self::tend`] is called.
-    pub fn attach(standby: &Side, trouble: String) -> Result<Self> {
+    /// `makes_room`: see [`Follower::make_room`].
+    pub fn attach(standby: &Side, trouble: String, makes_room: bool) -> Result<Self> {
         let attach = |master: &Master| {
             let mut client = connect(&master.address, &standby.login, STANDBY_TIMEOUT)?;
             let state: State = ask(&mut client, "ATTACH", &[])?;
             ensure!(state.role.peer == master.state.role.peer, "{} has another source now", master.address);
-            Ok((client, Follower::new(state)))
+            let mut follower = Follower::new(state);
+            if makes_room {
+                follower.make_room();
+            }
+            Ok((client, follower))
         };
         // The first master alone decides between two services.
         let (first, others) =
@@ -145,7 +181,12 @@ impl Session {
             });
         }
         let standby = standby.cluster.unwrap_or_default();
-        Ok(Self { standby, queues: Queues { shared, senders }, readers: BTreeMap::new() })
+        Ok(Self {
+            standby,
+            queues: Queues { shared, senders },
+            readers: BTreeMap::new(),
+            own_users: Cell::default(),
+        })
     }
 
     /// Starts a reader for each master of the source that has none, and returns why the standby does not
@@ -158,8 +199,14 @@ impl Session {
         if let Some(failure) = shared.failure.lock().take() {
             return Err(failure);
         }
+        if !source.masters.is_empty() {
+            let mut report = shared.report.lock();
+            (report.addresses, report.shards) = (source.addresses(), Some(source.shards.clone()));
+            report.answering = source.all().map(|it| it.state.shard).collect();
+        }
+        let start = Start::new();
         let is_copied = self.progress().iter().all(|progress| progress.uncopied == 0);
-        for Master { address, state } in source.masters.iter().chain(&source.idle) {
+        for Master { address, state, .. } in source.masters.iter().chain(&source.idle) {
             let position = match self.readers.remove(&state.shard) {
                 Some(Reading::Running(thread)) if thread.is_finished() => {
                     let position = thread.join().map_err(|_| anyhow!("a reader has panicked"))?;
@@ -179,7 +226,7 @@ impl Session {
                     None => state.safe,
                 },
             };
-            self.start_reader(source, address, state.shard, position);
+            self.start_reader(source, address, state.shard, position, start.clone());
         }
         let of_readers = || {
             let troubles = shared.troubles.lock();
@@ -190,13 +237,17 @@ impl Session {
         let mut report = shared.report.lock();
         let trouble = trouble.or(report.functions_trouble.clone());
         report.trouble = trouble.clone().unwrap_or_default();
-        if !source.masters.is_empty() {
-            (report.addresses, report.shards) = (source.addresses(), Some(source.shards.clone()));
-        }
-        Ok(trouble)
+        Ok(self.progress().iter().find_map(|it| it.defect().map(str::to_owned)).or(trouble))
     }
 
-    fn start_reader(&mut self, source: &Side, address: &str, shard: Id, mut position: Position) {
+    fn start_reader(
+        &mut self,
+        source: &Side,
+        address: &str,
+        shard: Id,
+        mut position: Position,
+        start: Start,
+    ) {
         let (address, login) = (address.to_owned(), source.login.clone());
         let (queues, standby) = (self.queues.clone(), self.standby);
         let read = move || {
@@ -207,8 +258,9 @@ impl Session {
                     state.leads && state.shard == shard,
                     "{address} is no longer the master of shard {shard}"
                 );
+                let (mut start, is_well) = (Some(start), || drop(troubles.lock().remove(&shard)));
                 Reader { client, shard, standby, position: &mut position, outlet: &queues }
-                    .run(|| drop(troubles.lock().remove(&shard)))
+                    .run(|| start.take().into_iter().for_each(Start::wait_for_others), is_well)
             });
             troubles.lock().insert(shard, format!("{error:#}"));
             position
@@ -230,10 +282,17 @@ impl Session {
         })
     }
 
-    /// Runs `copy` if the source's users may have changed since it last succeeded.
-    pub fn if_users_changed(&self, copy: impl FnOnce() -> Result<()>) -> Result<()> {
-        match self.queues.shared.have_users_changed.swap(false, Relaxed) {
-            true => copy().inspect_err(|_| self.queues.note_users()),
+    /// Runs `copy` if the users of either side may have changed since it last succeeded.
+    pub fn if_users_changed(
+        &self,
+        standby: &mut Side,
+        copy: impl FnOnce(&mut Side) -> Result<()>,
+    ) -> Result<()> {
+        let version = standby.first().map(|first| first.state.users_version);
+        match self.queues.shared.have_users_changed.swap(false, Relaxed)
+            | (self.own_users.replace(version) != version)
+        {
+            true => copy(standby).inspect_err(|_| self.queues.note_users()),
             false => Ok(()),
         }
     }
@@ -256,10 +315,11 @@ fn write(
     let (mut number, mut due, mut first, mut round_trip) = (0u64, Instant::now(), None, Duration::MAX);
     while !shared.is_over.load(Relaxed) {
         {
-            let Report { trouble, addresses, shards, .. } = &*shared.report.lock();
+            let Report { trouble, addresses, shards, answering, .. } = &*shared.report.lock();
             follower.progress.trouble.clone_from(trouble);
             follower.progress.addresses.clone_from(addresses);
             shards.iter().for_each(|shards| follower.keep_only(shards));
+            follower.answering = Some(answering.clone());
         }
         let more = deliveries.try_iter().take(if number == 0 { 0 } else { QUEUE_LENGTH });
         first
@@ -283,6 +343,7 @@ fn write(
             client.send(&request)?;
             (number, due) = (number + 1, Instant::now() + HEARTBEAT);
         }
+        let mut differing = Vec::new();
         for batch in &batches {
             let functions_trouble = match client.receive()? {
                 Value::ServerError(error) if error.code() == "LIBRARIES" => Some(format!(
@@ -290,6 +351,10 @@ fn write(
                     text_of(&error)
                 )),
                 Value::ServerError(error) => bail!("{}: {}", client.address, text_of(&error)),
+                Value::BulkString(slots) => {
+                    differing.extend(decode::<Vec<u16>>(&slots)?);
+                    None
+                }
                 _ => None,
             };
             if let Batch::Functions(_) = batch {
@@ -298,6 +363,8 @@ fn write(
             round_trip = round_trip.min(sent.elapsed());
             follower.delay = round_trip;
         }
+        follower.take_answers(&differing);
+        follower.measure_lag();
         *shared.stored[index].lock() =
             Stored { progress: follower.progress.clone(), lacking: follower.lacking.clone() };
         first = match deliveries.recv_timeout(due.saturating_duration_since(Instant::now())) {

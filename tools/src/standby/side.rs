@@ -2,7 +2,8 @@
 //! request may cross a long link, so all nodes are asked at once.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::ops::Range;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use holdfast_ids::SLOT_COUNT;
@@ -47,6 +48,8 @@ pub fn in_parallel<I: Send, T: Send>(
 pub struct Master {
     pub address: String,
     pub state: State,
+    /// It has read its clock for that state within this time.
+    pub asked: Range<Instant>,
 }
 
 impl Master {
@@ -96,6 +99,18 @@ impl Side {
         let links = seeds.iter().map(|seed| (seed.clone(), Mutex::default())).collect();
         let (masters, idle, shards) = Default::default();
         Ok(Self { name, login, cluster: None, masters, idle, shards, error: None, seeds, links })
+    }
+
+    /// The command `holdfast standby VERB` for this cluster, with its login.
+    pub fn command(&self, verb: &str) -> String {
+        format!("holdfast standby {verb} --to {}{}", self.name, self.login.options(""))
+    }
+
+    /// As [`Self::command`], for a verb that needs the source, too. Without `login` it is taken to have this
+    /// cluster's user.
+    pub fn command_from(&self, verb: &str, source: &str, login: Option<&Login>) -> String {
+        let guessed = Login { user: self.login.user.clone(), ..Login::default() };
+        self.command(&format!("{verb} --from {source}{}", login.unwrap_or(&guessed).options("from-")))
     }
 
     /// The addresses of its nodes.
@@ -151,11 +166,13 @@ impl Side {
             if new.is_empty() {
                 break;
             }
-            for (address, answer) in in_parallel(new, |address| (address.clone(), self.look_at(&address))) {
+            let began = Instant::now();
+            let look = |address: String| (self.look_at(&address), began..Instant::now(), address);
+            for (answer, asked, address) in in_parallel(new, look) {
                 match answer {
                     Ok((state, members)) if *self.cluster.get_or_insert(state.cluster) == state.cluster => {
                         self.remember(state.cluster, &members);
-                        answers.push((Master { address, state }, members));
+                        answers.push((Master { address, state, asked }, members));
                     }
                     Ok(_) => error = Some(format!("another cluster answers at {address}")),
                     Err(failure) => error = error.or(Some(format!("{failure:#}"))),
@@ -199,8 +216,9 @@ impl Side {
     /// Changes roles, each only if it is still the one that was seen. After an error any of the changes may
     /// have been made.
     pub fn change(&mut self, changes: Vec<Change>, timeout: Duration) -> Result<()> {
+        let began = Instant::now();
         let changed = in_parallel(changes, |(index, to, steps)| {
-            let Master { address, state } = self.all().nth(index).context("the master is gone")?;
+            let Master { address, state, .. } = self.all().nth(index).context("the master is gone")?;
             let args = [&encode(&state.role)[..], &encode(&to), &steps];
             self.with_link(address, timeout, |client, _| Ok((index, ask::<State>(client, "CHANGE", &args)?)))
         });
@@ -210,7 +228,7 @@ impl Side {
                 .chain(&mut self.idle)
                 .nth(index)
                 .into_iter()
-                .for_each(|it| it.state = state.clone());
+                .for_each(|it| (it.state, it.asked) = (state.clone(), began..Instant::now()));
         };
         let stored = changed.into_iter().map(|done| done.map(&mut store));
         stored.collect::<Vec<_>>().into_iter().collect()

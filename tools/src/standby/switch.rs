@@ -11,15 +11,42 @@ use super::side::{CHANGE_TIMEOUT, Master, total};
 use super::{rules, users};
 use crate::print::grouped;
 
+/// How long the attempts for one switch have stopped the writes. After a failed attempt that goes on until
+/// the service reaches the source again.
+#[derive(Default)]
+pub struct Pause {
+    ended: Duration,
+    since: Option<Instant>,
+}
+
+impl Pause {
+    /// One of the clusters takes writes again.
+    pub fn end(&mut self) {
+        self.ended += self.since.take().map_or(Duration::ZERO, |since| since.elapsed());
+    }
+
+    /// The pause for the operator; empty if there was none.
+    pub fn text(&self, max_pause: Duration) -> String {
+        let seconds = self.ended.as_secs_f64();
+        match self.since {
+            Some(_) => "The source refuses writes until the service reaches it again".to_owned(),
+            None if self.ended.is_zero() => String::new(),
+            None if self.ended > max_pause => {
+                format!("{seconds:.2} s without writes in all, which is MORE THAN --max-pause")
+            }
+            None => format!("{seconds:.2} s without writes"),
+        }
+    }
+}
+
 /// Checks that a switch to the cluster `side` is likely to succeed within `max_pause`.
 pub fn check_ready(pair: &Pair, side: usize, session: &Session, max_pause: Duration) -> Result<()> {
     let source = &pair.sides[1 - side];
     source.check_whole()?;
-    let moments: Option<Vec<u64>> = session.progress().iter().map(|it| it.moment_ms()).collect();
-    let moment_ms = moments.and_then(|all| all.into_iter().min()).context("the copy is not complete")?;
-    let now_ms = source.masters.iter().map(|it| it.state.now_ms).min().unwrap_or_default();
-    // The moment of an idle standby is a quarter of a second old.
-    let behind = Duration::from_millis(now_ms.saturating_sub(moment_ms));
+    let ages: Option<Vec<u64>> = session.progress().iter().map(|it| it.behind_ms(it.heard_ms)).collect();
+    // An idle standby is a quarter of a second behind.
+    let behind = ages.and_then(|all| all.into_iter().max()).context("the copy is not complete")?;
+    let behind = Duration::from_millis(behind);
     ensure!(
         behind < max_pause.max(Duration::from_secs(2)) / 2,
         "the standby is {:.1} s behind",
@@ -29,17 +56,24 @@ pub fn check_ready(pair: &Pair, side: usize, session: &Session, max_pause: Durat
     Ok(())
 }
 
-/// Makes one attempt to switch to the cluster `side`, and returns a line about it.
+/// Makes one attempt to switch to the cluster `side`.
 ///
 /// # Errors
 /// When it has failed, or its outcome is unknown. The rules then end the switch one way or the other.
-pub fn attempt(pair: &mut Pair, side: usize, session: &Session, max_pause: Duration) -> Result<String> {
+pub fn attempt(
+    pair: &mut Pair,
+    side: usize,
+    session: &Session,
+    max_pause: Duration,
+    pause: &mut Pause,
+) -> Result<()> {
     let (standby, source) = pair.split(side);
     let first = standby.first().context("the standby's first master does not answer")?;
     let known = source.masters.iter().chain(&standby.masters).map(Master::standing);
     let term = rules::new_term(known, first.state.now_ms, standby.cluster > source.cluster);
     let begun = rules::begun(first.standing(), term).context("another switch is under way")?;
     standby.change_first(|role| role.standing = begun)?;
+    session.if_users_changed(standby, |standby| users::copy(source, standby).map(drop))?;
 
     let freeze = |(index, master): (usize, &Master)| {
         let (standing, peer) = (rules::frozen(master.standing(), term)?, standby.cluster?);
@@ -51,6 +85,7 @@ pub fn attempt(pair: &mut Pair, side: usize, session: &Session, max_pause: Durat
     };
     let changes = source.masters.iter().enumerate().map(freeze).collect::<Option<_>>();
     let began = Instant::now();
+    pause.since.get_or_insert(began);
     // The rest of the pause is for opening the standby, or the source again.
     let deadline = began + max_pause * 3 / 4;
     let left = || deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
@@ -65,11 +100,11 @@ pub fn attempt(pair: &mut Pair, side: usize, session: &Session, max_pause: Durat
         (total(source.masters.iter().filter_map(|it| it.state.survey)), standby.survey(left())?);
     ensure!(
         theirs.keys == ours.keys,
-        "the source has {} keys and the standby {}: follow --copy-again",
+        "the source has {} keys and the standby {}: holdfast standby copy-again",
         grouped(theirs.keys),
         grouped(ours.keys)
     );
-    session.if_users_changed(|| users::copy(source, standby).map(drop))?;
+    session.if_users_changed(standby, |standby| users::copy(source, standby).map(drop))?;
     ensure!(Instant::now() < deadline, "it takes longer than --max-pause");
 
     let first = standby.first().map(Master::standing).and_then(|first| rules::switched(first, term));
@@ -79,5 +114,6 @@ pub fn attempt(pair: &mut Pair, side: usize, session: &Session, max_pause: Durat
             (switched, theirs.tokens, None, String::new());
     })?;
     pair.settle(side)?;
-    Ok(format!("{:.2} s without writes; both have the same number of keys", began.elapsed().as_secs_f64()))
+    pause.end();
+    Ok(())
 }

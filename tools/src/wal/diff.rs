@@ -17,12 +17,11 @@ use holdfast_storage::mutation::{DeleteReason, Mutation};
 use holdfast_storage::slots::writers::{Changes, WriterNumber};
 
 use super::history::who;
-use super::removals::{ROWS_MAX, ROWS_SHOWN, Remedy, Removals, Who, print_deleted_users, shell_word};
+use super::removals::{ROWS_MAX, ROWS_SHOWN, Remedy, Removals, Who, print_deleted_users};
 use super::sources::{Logs, Span};
 use crate::accident::{Place, writer_word};
 use crate::archives::DEFAULT_NODE;
-use crate::login::Login;
-use crate::print::{Colour, Painter, counted, grouped, quoted, table};
+use crate::print::{Colour, Painter, counted, grouped, quoted, shell_word, table};
 
 /// Approximate memory limit for per-key counts. Deleted keys are still recorded until twice this limit is
 /// reached.
@@ -111,16 +110,9 @@ fn options_for(span: &Span, catalog: &Catalog, is_running: bool) -> String {
     }
     args.extend(options.keys.archive_key_file.clone().map(|file| ("archive-key-file", file)));
     args.extend(options.without.iter().map(|shard| ("without", shard.clone())));
-    // The password is left out, because the line is printed and passed around.
-    let Login { user, tls, cacert, cert, key, password: _ } = &options.login;
-    args.extend(user.clone().map(|user| ("user", user)));
-    for (name, file) in [("cacert", cacert), ("cert", cert), ("key", key)] {
-        args.extend(file.as_ref().map(|file| (name, file.display().to_string())));
-    }
     let node = if is_running { options.node.as_deref().unwrap_or(DEFAULT_NODE) } else { "HOST:PORT" };
-    args.push(("into", node.to_owned()));
-    let args = args.iter().map(|(name, value)| format!(" --{name} {}", shell_word(value)));
-    tls.then(|| " --tls".to_owned()).into_iter().chain(args).collect()
+    let args: String = args.iter().map(|(name, value)| format!(" --{name} {}", shell_word(value))).collect();
+    format!("{args}{} --into {}", options.login.options(""), shell_word(node))
 }
 
 fn print_table(out: &mut dyn Write, head: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Result<()> {

@@ -49,7 +49,7 @@ pub(super) fn ls(directory: &Path, past_damage: bool, out: &mut dyn Write) -> Re
             found.end_lsn
         )?;
     }
-    let quarantined = directory.join("set-aside");
+    let quarantined = directory.join(holdfast_storage::log::QUARANTINE);
     for entry in std::fs::read_dir(quarantined).into_iter().flatten().flatten() {
         writeln!(out, "quarantined: {}", entry.path().display())?;
     }

@@ -15,11 +15,12 @@ use holdfast_server::platform::time::utc;
 use holdfast_storage::log::{MORE_FOLLOWS, RecordView};
 use holdfast_storage::mutation::Mutation;
 use holdfast_storage::slots::writers::{Changes, Writer};
+use holdfast_storage::standby::steps::is_replacement;
 
 use super::history::who;
 use crate::accident::{Kind, Place};
 use crate::archives::short;
-use crate::print::{counted, quoted};
+use crate::print::{counted, quoted, shell_word};
 
 /// Limits on how many writers and commands are kept, and how many are shown.
 pub(super) const ROWS_MAX: usize = 100_000;
@@ -28,14 +29,6 @@ pub(super) const ROWS_SHOWN: usize = 20;
 const COMMAND_LASTS_MS_MAX: u64 = 60_000;
 
 pub(super) type Who = Option<Arc<Writer>>;
-
-/// A text as one word for a shell.
-pub(super) fn shell_word(text: &str) -> String {
-    match text.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.,:/=@%+*".contains(letter)) {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
-    }
-}
 
 /// Prints the undo commands. Holds the options that point them to the same archive and cluster, wherever they
 /// are run; `None` without an archive.
@@ -77,8 +70,11 @@ pub(super) struct Removals {
 impl Removals {
     /// Reads a client's record.
     pub(super) fn add(&mut self, timeline: TimelineId, record: &RecordView<'_>, changes: &Changes<'_>) {
+        let mut is_replaced = false;
         for (database, mutation) in &changes.mutations {
+            is_replaced |= is_replacement(*database, mutation);
             let command = match (Kind::of(*database, mutation), mutation) {
+                (Some(Kind::Flush), _) if is_replaced => continue,
                 (Some(Kind::Flush), _) => Command::Flush,
                 (Some(Kind::Functions), _) => Command::DeleteFunctions,
                 (_, Mutation::SwapDatabases { .. }) => Command::Swap,

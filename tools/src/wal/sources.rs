@@ -116,7 +116,7 @@ impl Logs {
         Ok(Self::Archive(catalog, is_running))
     }
 
-    /// The log of one directory, the logs in a folder such as `wal/set-aside`, or an archive.
+    /// The log of one directory, the logs in a folder such as `wal/quarantine`, or an archive.
     pub(super) fn at(place: &Path, past_damage: bool, keys: &KeyOption) -> Result<Self> {
         match archive_at(place, keys)? {
             Some(archive) => Self::for_archive(archive),

@@ -243,7 +243,7 @@ impl MigrationContext {
                 tracing::warn!(
                     slots = SlotRange::list(slots),
                     file = %file.display(),
-                    "these slots have moved to other shards while this node was out of sync: its old keys of them are quarantined"
+                    "these slots have moved to other shards while this node was out of sync: its old keys of them are quarantined. holdfast restore --quarantine brings them back"
                 );
             }
         }

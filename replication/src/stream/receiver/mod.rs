@@ -597,7 +597,7 @@ impl FollowTask {
                     end_lsn = end.lsn.0,
                     end_epoch = %end.epoch,
                     kept = %kept.display(),
-                    "this node's log differs from the shard's log: its tail was quarantined"
+                    "this node's log differs from the shard's log: its tail was quarantined. holdfast restore --quarantine brings its keys back"
                 );
                 Ok(())
             }

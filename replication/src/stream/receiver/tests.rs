@@ -66,6 +66,6 @@ fn a_copy_quarantines_images_that_hold_changes_which_the_shard_has_given_up() {
         store.checkpoint().unwrap();
         let history = vec![(Epoch(3), if has_master_all { end } else { Lsn::ZERO })];
         CopyIn::begin(&store, store.shard_id(), Epoch(3), Lsn(1 << 20), history).unwrap();
-        assert_eq!(directory.path().join("set-aside/node/images").exists(), !has_master_all);
+        assert_eq!(directory.path().join("quarantine/node/images").exists(), !has_master_all);
     }
 }

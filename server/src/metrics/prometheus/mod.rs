@@ -139,6 +139,13 @@ fn standby(all: &mut Families, own: &report::Standby) {
             if is_copying { "copying" } else { &own.role },
         );
     }
+    if !own.unfenced_source.is_empty() {
+        all.gauge(
+            "holdfast_standby_source_unfenced",
+            "This cluster was promoted, and its old source may take writes",
+        )
+        .set(&[], true);
+    }
     if own.role == "standby" {
         all.gauge("holdfast_standby_has_trouble", "Whether this standby's service reports a problem")
             .set(&[], !own.trouble.is_empty());

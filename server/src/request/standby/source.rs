@@ -4,14 +4,16 @@
 use std::sync::Arc;
 
 use holdfast_commands::context::DataContext;
-use holdfast_ids::{Lsn, SLOT_COUNT, ShardId, SlotId};
+use holdfast_ids::{Epoch, Lsn, SLOT_COUNT, ShardId, SlotId};
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_protocol::resp::Protocol;
 use holdfast_storage::checkpoint::image_format::{Compression, ImageBuilder};
 use holdfast_storage::log::{LogHealth, ReadError};
 use holdfast_storage::slots::{MigrationPhase, Scratch, Slot};
-use holdfast_storage::standby::format::{Copied, Head, Id, Needs, Piece, Position, Read, ReadReply};
-use holdfast_storage::standby::source::{self, keep_unsent, position_at};
+use holdfast_storage::standby::format::{
+    Copied, Head, Id, Needs, Piece, Position, Read, ReadReply, SlotDigest,
+};
+use holdfast_storage::standby::source::{self, is_in_history, keep_unsent, position_at};
 use holdfast_storage::standby::steps::{Notes, set_needs};
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -90,21 +92,23 @@ pub fn read(node: &Arc<Node>, session: &Session, read: Read) -> CommandResult<Ne
     let (node, has_slots) = (node.clone(), led_slots(node)?.count() > 0);
     let (log, from) = (node.store.log().clone(), Lsn(read.from.lsn));
     let (era, history) = (log.positions().era(), log.epoch_history());
-    let is_in_log = |position: Position| {
-        let lsn = Lsn(position.lsn);
-        // Only the newest epochs are remembered.
-        let is_forgotten = lsn < log.first_lsn() && history.first().is_some_and(|(_, first)| lsn <= *first);
-        lsn <= log.end().lsn && (is_forgotten || position_at(&history, lsn) == position)
-    };
-    let has_diverged = !is_in_log(read.from) || !is_in_log(read.furthest);
+    let has_diverged = !is_in_history(&log, read.from) || !is_in_history(&log, read.furthest);
     Ok(later(session.protocol, async move {
-        let gone = || ReadReply::Gone(position_at(&history, safe_lsn(&*node).max(log.first_lsn())));
+        let safe = || position_at(&history, safe_lsn(&*node).max(log.first_lsn()));
         if has_diverged {
             // Without slots there is no lease, so this node may have been replaced without knowing it.
-            return Ok(if has_slots { ReadReply::Diverged } else { gone() });
+            if !has_slots && log.epoch().number() < Epoch(read.furthest.epoch).number() {
+                return Err(text("TRYAGAIN This node may have been replaced"));
+            }
+            return Ok(ReadReply::Diverged(safe()));
         }
         let began_ms = platform::monotonic_ms();
         wait(IDLE_MS, || !read.waits || log.positions().written_lsn() > from).await;
+        // Before the end of the log is read, so that the answer's records reach the digests.
+        let digests = match read.digests {
+            Some(wanted) => off_worker(&node, move |node| Ok(digests(node, wanted))).await?,
+            None => Vec::new(),
+        };
         let waited_ms = platform::monotonic_ms() - began_ms;
         // In this order: with the lease, no other master had acknowledged anything by that time.
         let (now_ms, slots, end) =
@@ -118,14 +122,42 @@ pub fn read(node: &Arc<Node>, session: &Session, read: Read) -> CommandResult<Ne
         })
         .await?;
         check_era(&node, era)?;
-        let head =
-            Head { now_ms, waited_ms, end_lsn: end.0, slots, tokens, libraries_version, users_version };
+        let head = Head {
+            now_ms,
+            waited_ms,
+            end_lsn: end.0,
+            slots,
+            tokens,
+            libraries_version,
+            users_version,
+            digests,
+        };
         match chunks {
             Ok(chunks) => Ok(ReadReply::Records(head, chunks)),
-            Err(ReadError::TooOld { .. }) => Ok(gone()),
+            Err(ReadError::TooOld { .. }) => Ok(ReadReply::Gone(safe())),
             Err(error) => Err(failed(error)),
         }
     }))
+}
+
+/// See [`Read::digests`]. A slot that is in use or migrating is left out, and gets its turn in the next
+/// round.
+fn digests(node: &Node, (first, count): (u16, u16)) -> Vec<SlotDigest> {
+    let (mut digests, mut bytes_left) = (Vec::new(), u64::from(count) << 10);
+    for id in SlotId::all().skip(first.into()).filter(|id| owns(node, *id)) {
+        if digests.len() >= count.into() || bytes_left == 0 {
+            break;
+        }
+        node.store.slots().with_if_unlocked(id, |slot| {
+            if slot.migration_phase() == MigrationPhase::None && owns(node, id) {
+                let lsn = slot.newest_lsn().max(node.store.log().positions().written_lsn()).0;
+                let bytes = slot.memory_bytes() as u64;
+                digests.push(SlotDigest { slot: id.number(), lsn, digest: slot.digest_of_clients(), bytes });
+                bytes_left = bytes_left.saturating_sub(bytes);
+            }
+        });
+    }
+    digests
 }
 
 fn highest_token(node: &Node) -> i64 {
@@ -227,7 +259,7 @@ fn make_images(node: &Node, slots: &[SlotId], send: &dyn Fn(Copied) -> bool) {
             pieces.push(Piece::Image(chunks));
             all_bytes - sent_bytes < ANSWER_BYTES || {
                 sent_bytes = all_bytes;
-                send(Copied { pieces: std::mem::take(&mut pieces), done: None })
+                send(Copied { pieces: std::mem::take(&mut pieces), ..Copied::default() })
             }
         };
         if empty_at_lsn.is_none() && store.send_image(id, &mut builder, &mut add).is_err() {
@@ -239,7 +271,7 @@ fn make_images(node: &Node, slots: &[SlotId], send: &dyn Fn(Copied) -> bool) {
             node.stats.standby_slots_sent.add(1);
         }
     }
-    send(Copied { pieces, done: Some(done) });
+    send(Copied { pieces, done: Some(done), ..Copied::default() });
 }
 
 /// HF.STANDBY COPY: the next pieces, once the log that they reflect is committed.
@@ -257,11 +289,13 @@ pub fn copy_more(node: &Arc<Node>, session: &Session) -> CommandResult<Next> {
             platform::sleep_ms(COMMIT_MS).await;
         }
         led_slots(&node)?;
-        check_era(&node, era).map(|()| copied)
+        let end = position_at(&node.store.log().epoch_history(), end);
+        check_era(&node, era).map(|()| Copied { end, ..copied })
     }))
 }
 
-/// HF.STANDBY KEEP position: sets aside the writes from there on. Answers with the paths.
+/// HF.STANDBY KEEP position: quarantines the writes from there on. Answers with the path, which is
+/// empty if there are none.
 pub fn keep(node: &Arc<Node>, session: &Session, from: Position) -> CommandResult<Next> {
     if !node.store.slots().is_import_target() {
         return Err(text("ERR This node takes writes"));
@@ -269,16 +303,13 @@ pub fn keep(node: &Arc<Node>, session: &Session, from: Position) -> CommandResul
     let node = node.clone();
     Ok(later(session.protocol, async move {
         off_worker(&node, move |node| {
-            let kept = keep_unsent(&node.store, from).map_err(failed)?;
-            let paths =
-                Vec::from_iter(kept.iter().map(|path| platform::absolute(path).display().to_string()));
-            if !paths.is_empty() {
-                tracing::warn!(
-                    kept = paths.join(" "),
-                    "writes that the other cluster lacks are quarantined: holdfast wal diff lists them"
-                );
-            }
-            Ok(paths)
+            let Some(kept) = keep_unsent(&node.store, from).map_err(failed)? else { return Ok(String::new()) };
+            let kept = platform::absolute(&kept).display().to_string();
+            tracing::warn!(
+                kept,
+                "writes that the other cluster lacks are quarantined: holdfast wal diff lists them, and holdfast restore --quarantine brings them back"
+            );
+            Ok(kept)
         })
         .await
     }))

@@ -5,6 +5,7 @@ use holdfast_ids::{DatabaseId, SlotId, SlotRange};
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_protocol::resp::ReplyWriter;
 use holdfast_storage::MigrationNote;
+use holdfast_storage::log::LogHealth;
 use holdfast_storage::slots::{LockedSlots, Slot};
 use holdfast_storage::standby::format::{self, Id, SlotList, State, Survey};
 use holdfast_storage::standby::source::position_at;
@@ -58,6 +59,17 @@ pub fn owns(node: &Node, slot: SlotId) -> bool {
     node.cluster.as_ref().is_none_or(|cluster| matches!(cluster.view().owner(slot), Owner::Me(_)))
 }
 
+/// Checks that the log can take this many bytes now.
+pub fn check_space(node: &Node, bytes: usize) -> CommandResult {
+    match node.store.log().health() {
+        LogHealth::Good if node.store.log().has_space_for(bytes as u64) && !node.store.must_writes_wait() => {
+            Ok(())
+        }
+        LogHealth::Good => Err(CommandError::misconf(&LogHealth::NoSpace)),
+        health => Err(CommandError::misconf(&health)),
+    }
+}
+
 /// Whether a service may be sending batches.
 pub fn is_attached(node: &Node) -> bool {
     let attached = *node.standby.attached.lock();
@@ -76,10 +88,12 @@ pub fn look(node: &Node, request: &mut LockedSlots<'_>, is_full: bool) -> Comman
         return Err(CommandError::SlotClosed);
     }
     request.select(DatabaseId::SYSTEM);
-    let notes = request.visit(SlotId::default(), Notes::read).map_err(failed)?;
+    let (notes, notes_bytes) =
+        request.visit(SlotId::default(), |keys| (Notes::read(keys), keys.memory_bytes()));
+    let state = state(node, slots.clone(), notes.map_err(failed)?);
     let survey =
         is_full.then(|| survey(node, &slots, |id, look| node.store.slots().with(id, |slot| look(slot))));
-    Ok(State { survey, ..state(node, slots, notes) })
+    Ok(State { survey, memory_bytes: state.memory_bytes.saturating_sub(notes_bytes as u64), ..state })
 }
 
 /// Looks at all slots, which `with` locks or holds.
@@ -111,7 +125,8 @@ fn identity(node: &Node) -> State {
 }
 
 /// The state of a master with these slots and notes.
-pub fn state(node: &Node, slots: SlotList, Notes { role, opened, progress, .. }: Notes) -> State {
+pub fn state(node: &Node, slots: SlotList, notes: Notes) -> State {
+    let Notes { role, opened, progress, .. } = node.checked_by_log(notes);
     let (log, history) = (node.store.log(), node.store.log().epoch_history());
     let has_keys = |number: &u8| node.store.slots().counts_of(DatabaseId(*number)).0 > 0;
     State {
@@ -129,6 +144,10 @@ pub fn state(node: &Node, slots: SlotList, Notes { role, opened, progress, .. }:
         progress,
         is_attached: is_attached(node),
         is_closed: node.store.slots().is_import_target(),
+        memory_bytes: node.all_memory_bytes(),
+        maxmemory: node.config.snapshot().maxmemory,
+        users_version: node.users.version(),
+        cannot_write: check_space(node, 0).err().map(|error| error.to_string()).unwrap_or_default(),
         ..identity(node)
     }
 }

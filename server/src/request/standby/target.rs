@@ -3,16 +3,17 @@
 use std::sync::Arc;
 
 use holdfast_commands::context::DataContext;
+use holdfast_commands::locks;
 use holdfast_ids::SlotId;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_protocol::resp::ReplyWriter;
-use holdfast_storage::log::{LogHealth, ReplyPoint};
+use holdfast_storage::log::ReplyPoint;
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::standby::format::{Needs, Opened, Phase, Role, State, Step};
 use holdfast_storage::standby::source::position_at;
 use holdfast_storage::standby::steps::{self, Notes};
 
-use super::state::{failed, is_attached, led_slots, reply_with, state, survey, text};
+use super::state::{check_space, failed, is_attached, led_slots, reply_with, state, survey, text};
 use crate::admin::context::{Next, encoded};
 use crate::admin::wait::when_durable;
 use crate::blocking::Answer;
@@ -26,8 +27,8 @@ use crate::{platform, scripting};
 const TOKENS_MAX: i64 = 1 << 62;
 /// A standby may exceed `maxmemory` by this fraction of it. Its source may be just at the same limit.
 const MEMORY_MARGIN: u64 = 4;
-/// A batch that has only the progress is shorter than this.
-const REPORT_BYTES_MAX: usize = 16 << 10;
+/// Every fencing token is above this, because it includes the time. A lower number is a client's own.
+const TOKENS_MIN: i64 = 1 << 44;
 
 /// As [`under_locks`], but all or nothing, and not while writes are held back: during a handover the log must
 /// not grow.
@@ -105,6 +106,9 @@ pub fn change(
             steps::set_needs(data, to.peer, (is.switch == is.term).then_some(needs));
         }
         slots.slots().filter(|_| is_opened).for_each(|slot| data.raise_tokens(slot, to.tokens));
+        if is_opened && !was.takes_writes() && is.switch != is.term {
+            slots.slots().for_each(|slot| locks::renew_tokens(data, slot, TOKENS_MIN..=to.tokens));
+        }
         steps::apply(data, batch).map_err(failed)?;
         steps::set_role(data, to);
         // What the attached service knows of the notes is outdated.
@@ -155,27 +159,27 @@ pub fn attach(node: &Node, session: &Session, context: &mut DataContext<'_, '_>)
 
 /// Runs `work` if the batch with this number is the next one of the attached connection. Batches are
 /// pipelined, so none may be applied after one that has failed.
-fn as_next_batch(
+fn as_next_batch<T>(
     node: &Node,
     session: &Session,
     request: &LockedSlots<'_>,
     (number, slots): (i64, &[SlotId]),
-    work: impl FnOnce(&mut LockedSlots<'_>) -> CommandResult,
-) -> CommandResult {
+    work: impl FnOnce(&mut LockedSlots<'_>) -> CommandResult<T>,
+) -> CommandResult<T> {
     atomically(node, request, slots, |data, notes| {
         check_following(&notes)?;
         let due = node.standby.attached.lock().filter(|attached| {
             (attached.client, attached.era, attached.next_batch) == (session.info.id, data.era(), number)
         });
         let due = due.ok_or(text("STALE This connection is not attached, or a batch is missing"))?;
-        work(data)?;
+        let done = work(data)?;
         *node.standby.attached.lock() =
             Some(Attached { next_batch: number + 1, heard_ms: platform::monotonic_ms(), ..due });
-        Ok(())
+        Ok(done)
     })
 }
 
-/// HF.STANDBY APPLY number steps
+/// HF.STANDBY APPLY number steps. Answers OK, or with the slots that differ from their digests.
 pub fn apply(
     node: &Node,
     session: &Session,
@@ -184,21 +188,22 @@ pub fn apply(
     batch: &[u8],
 ) -> CommandResult {
     let (slots, limit) = (steps::slots_of(batch).map_err(failed)?, node.config.snapshot().maxmemory);
-    if !node.store.log().has_space_for(batch.len() as u64) || node.store.must_writes_wait() {
-        return Err(CommandError::misconf(&LogHealth::NoSpace));
-    }
-    // The service must still be able to store its report.
-    let adds_data = slots.len() > 1 || batch.len() > REPORT_BYTES_MAX;
-    if adds_data
+    check_space(node, batch.len())?;
+    // The service must still be able to store its report, and to make room.
+    if steps::add_data(batch)
         && limit > 0
         && node.store.slots().memory_bytes() > limit.saturating_add(limit / MEMORY_MARGIN)
     {
         return Err(text("OOM The standby's keys do not fit into its maxmemory: raise it"));
     }
-    as_next_batch(node, session, context.data, (number, &slots), |data| {
+    let differing = as_next_batch(node, session, context.data, (number, &slots), |data| {
         steps::apply(data, batch).map_err(|error| text(format!("DIFFERS {error}")))
     })?;
-    context.reply.ok();
+    if differing.is_empty() {
+        context.reply.ok();
+    } else {
+        reply_with(&mut context.reply, &Vec::from_iter(differing.into_iter().map(SlotId::number)));
+    }
     Ok(())
 }
 

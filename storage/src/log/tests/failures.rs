@@ -291,11 +291,11 @@ fn without_space_for_the_tail_the_log_is_not_truncated() {
     let (log, ..) = open(directory.path()).unwrap();
     let cut = append(&log, 1, b"one");
     let end = append(&log, 1, b"two");
-    faults::fail(&directory.path().join("set-aside"), Operation::Write, libc::ENOSPC);
+    faults::fail(&directory.path().join("quarantine"), Operation::Write, libc::ENOSPC);
     assert!(matches!(log.truncate_keeping_tail(cut), Err(AppendError::NoSpace)));
     assert_eq!(log.end().lsn, end);
-    assert!(files::list(&directory.path().join("set-aside")).unwrap().is_empty());
-    faults::clear(&directory.path().join("set-aside"));
+    assert!(files::list(&directory.path().join("quarantine")).unwrap().is_empty());
+    faults::clear(&directory.path().join("quarantine"));
     wait_until("healed", || log.health() == LogHealth::Good);
     log.truncate_keeping_tail(cut).unwrap();
     assert_eq!(log.end().lsn, cut);
@@ -403,7 +403,7 @@ fn without_space_for_a_new_log_the_old_one_is_unchanged() {
     for _ in 0..3 {
         assert!(matches!(log.reset(OWNER, Lsn(5000), Vec::new()), Err(AppendError::NoSpace)));
     }
-    let quarantine = || files::list(&directory.path().join("set-aside")).map_or(0, |names| names.len());
+    let quarantine = || files::list(&directory.path().join("quarantine")).map_or(0, |names| names.len());
     assert_eq!((log.end().lsn, log.is_poisoned(), quarantine()), (end, false, 0));
     faults::clear(directory.path());
     wait_until("healed", || log.health() == LogHealth::Good);

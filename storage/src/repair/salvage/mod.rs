@@ -231,6 +231,11 @@ impl Salvage {
         &self.losses
     }
 
+    /// The data that can be recovered.
+    pub fn slots(&self) -> &Slots {
+        &self.slots
+    }
+
     /// The data directory.
     pub fn directory(&self) -> &DataDir {
         &self.directory

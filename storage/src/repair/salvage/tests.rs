@@ -179,7 +179,7 @@ fn an_interrupted_salvage_can_be_repeated() {
     assert!(open(temp.path()).is_err());
     // Interrupted when the new segment exists, and some of the old ones were not moved yet.
     let wal = temp.path().join("wal");
-    let quarantined = temp.path().join("set-aside");
+    let quarantined = temp.path().join("quarantine");
     let mut old: Vec<_> = fs::read_dir(&wal).unwrap().map(|entry| entry.unwrap().path()).collect();
     old.retain(|path| path.extension().is_some_and(|extension| extension == "wal"));
     old.sort();

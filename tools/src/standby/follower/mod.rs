@@ -3,7 +3,15 @@
 //!
 //! A slot takes records from one shard, its *origin*. When it migrates, the log of the receiving shard gets
 //! all of its data. They are staged, and replace the slot once that shard is seen to own it. So no shard's
-//! log has to wait for another's. Any other slot that has a new owner gets an image; so does the first copy.
+//! log has to wait for another's. The first copy is made of images. So is a later one, where log is
+//! gone and [`replacing`] allows it.
+
+/// How far the standby is behind a shard.
+mod lag;
+/// When a slot may be replaced.
+mod replacing;
+/// Which slots were found equal.
+mod comparison;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,19 +20,25 @@ use anyhow::{Result, ensure};
 use holdfast_ids::SLOT_COUNT;
 use holdfast_lua::function_libraries::library_name;
 use holdfast_lua::library_format::encode_dump;
-use holdfast_storage::log::RECORD_HEADER_SIZE;
+use holdfast_storage::log::{MORE_FOLLOWS, RECORD_HEADER_SIZE};
 use holdfast_storage::migration::changes_keys;
 use holdfast_storage::slots::writers::WriterNumber;
 use holdfast_storage::standby::format::{
-    Chunk, Head, Id, Origin, Position, Progress, ShardProgress, SlotList, SlotState, State, Step, encode,
-    take_item,
+    Arrival, Chunk, Head, Id, Link, NO_SLOT, Origin, Position, Progress, ShardProgress, SlotDigest, SlotList,
+    SlotState, State, Step, encode, take_item,
 };
 use holdfast_storage::standby::steps::MigrationEvent;
+
+use comparison::{Round, Sent};
+use lag::{Lag, Moment};
+use replacing::Stopped;
 
 /// A batch of images ends at this length.
 const BATCH_BYTES: usize = 256 << 10;
 /// A longer batch is staged in pieces of this length, because a request has a limit.
 const PIECE_BYTES: usize = 8 << 20;
+/// A new owner of a slot is reported when no log has explained it for this long.
+const UNEXPLAINED: Duration = Duration::from_secs(3);
 
 /// Steps that load a slot's image, or a part of it.
 pub struct ImagePart {
@@ -40,9 +54,12 @@ pub struct ImagePart {
 pub enum News {
     /// Whole groups of records from this position on.
     Records(Position, Head, Vec<Chunk>),
-    /// Log is lost; the records continue at this position.
+    /// Log has been released; the records continue at this position.
     Gap(Position),
-    Images(Vec<ImagePart>),
+    /// The shard lacks records that the standby has; its new records continue at this position.
+    WentBack(Position),
+    /// Images, and the position that they have reached at most.
+    Images(Vec<ImagePart>, Position),
     /// The texts of its function libraries.
     Libraries(Vec<Vec<u8>>),
 }
@@ -81,14 +98,23 @@ struct Slot {
 }
 
 /// The state of one master of the standby, after all batches so far.
+#[derive(Default)]
 pub struct Follower {
     /// By slot number; `None` for the slots of other masters.
     slots: Vec<Option<Slot>>,
     pub progress: Progress,
     /// By shard. An entry without lacking slots is valid until an origin or that shard's slots change.
     pub lacking: BTreeMap<Id, Lacking>,
-    /// A time of each shard's clock, and an instant at which that clock was not yet further.
-    clocks: BTreeMap<Id, (u64, Instant)>,
+    lags: BTreeMap<Id, Lag>,
+    /// The shards of the source that have a master; `None` while that is not known.
+    pub answering: Option<Vec<Id>>,
+    /// By shard: slots that it owns and that it may not replace, and since when there have been any.
+    unexplained: BTreeMap<Id, (Vec<u16>, Instant)>,
+    /// [`Progress::stopped`] may be outdated.
+    is_stopped_due: bool,
+    round: Round,
+    /// The digests whose batches have not been answered.
+    sent: Vec<Sent>,
     /// How long a batch takes to reach the master, at most.
     pub delay: Duration,
     /// The slots of each shard, as it has reported them last.
@@ -103,7 +129,7 @@ impl Follower {
     /// A follower for the master that has answered ATTACH with this state.
     pub fn new(mut state: State) -> Self {
         let mut slots = vec![None; SLOT_COUNT.into()];
-        let mut progress = Progress { uncopied: 0, ..state.progress };
+        let mut progress = Progress { uncopied: 0, attached_at: state.end, ..state.progress };
         progress.shards.values_mut().for_each(|shard| shard.slots = 0);
         for id in state.slots.slots() {
             let state = state.slot_states.remove(&id.number()).unwrap_or_default();
@@ -113,24 +139,90 @@ impl Follower {
             }
             slots[id.index()] = Some(Slot { state, changed: None });
         }
-        let unheard_ms = state.now_ms.saturating_sub(progress.heard_ms);
-        let clock = |it: &ShardProgress| {
-            (it.moment_ms.saturating_add(it.age_ms).saturating_add(unheard_ms), Instant::now())
-        };
-        let clocks = progress.shards.iter().map(|(id, it)| (*id, clock(it))).collect();
-        let (lacking, delay, owned, libraries, steps, batches) = Default::default();
-        Self {
-            slots,
-            progress,
-            lacking,
-            clocks,
-            delay,
-            owned,
-            libraries,
-            are_libraries_due: false,
-            steps,
-            batches,
+        let unheard_ms = state.now_ms.abs_diff(progress.heard_ms);
+        let mut lags = BTreeMap::<Id, Lag>::new();
+        for (shard, own) in &progress.shards {
+            let age = Duration::from_millis(own.age_ms.saturating_add(unheard_ms));
+            lags.entry(*shard).or_default().reached =
+                Some(Moment { wall_ms: own.moment_ms, age, at: Instant::now() });
         }
+        Self { slots, progress, lags, ..Self::default() }
+    }
+
+    /// Deletes the keys that only wait to be replaced by images, for a master that cannot hold both.
+    pub fn make_room(&mut self) {
+        for slot in 0..SLOT_COUNT {
+            let Some(origin) = self.state(slot).map(|state| state.origin) else { continue };
+            if origin.is_some_and(|origin| origin.link != Link::Skipped) {
+                continue;
+            }
+            Step::Flush.push(&mut self.steps, slot, &[]);
+            for shard in Vec::from_iter(self.progress.shards.keys().copied()) {
+                self.discard(slot, shard);
+                Step::Discard.push(&mut self.steps, slot, &[&shard.0]);
+            }
+            if let Some(origin) = origin {
+                self.progress.shards.entry(origin.shard).or_default().slots -= 1;
+                self.progress.uncopied += 1;
+                self.edit(slot, |state| state.origin = None);
+            }
+            if self.steps.len() > BATCH_BYTES {
+                self.end_batch();
+            }
+        }
+        self.end_batch();
+    }
+
+    /// Notes that all batches have been applied, and that the master has found these slots to differ.
+    pub fn take_answers(&mut self, differing: &[u16]) {
+        let count = self.progress.shards.values().map(|it| it.slots).sum::<u16>() + self.progress.uncopied;
+        for sent in std::mem::take(&mut self.sent) {
+            if !differing.contains(&sent.slot) {
+                if let Some(began_ms) = self.round.note_equal(&sent, count.into()) {
+                    (self.progress.equal_ms, self.progress.is_doubtful) = (began_ms, false);
+                }
+            } else if self.state(sent.slot).is_some_and(|state| state.origin == Some(sent.origin)) {
+                self.unlink(sent.slot, sent.origin.shard, Link::Differs);
+                (self.progress.is_doubtful, self.round) = (true, Round::default());
+            }
+        }
+    }
+
+    /// Brings the moments and their ages in the progress up to date.
+    pub fn measure_lag(&mut self) {
+        for (shard, own) in &mut self.progress.shards {
+            if let Some(Moment { wall_ms, age, at }) = self.lags.get(shard).and_then(|lag| lag.reached) {
+                (own.moment_ms, own.age_ms) = (wall_ms, (age + at.elapsed() + self.delay).as_millis() as u64);
+            }
+        }
+    }
+
+    fn describe_stopped(&mut self) {
+        let mut stopped = Stopped::default();
+        for slot in 0..SLOT_COUNT {
+            match self.state(slot).and_then(|state| state.origin).map(|origin| origin.link) {
+                Some(Link::Lost) => stopped.lost.push(slot),
+                Some(Link::Differs) => stopped.differing.push(slot),
+                _ => {}
+            }
+        }
+        // What an earlier service has stored holds until every owner has been heard.
+        let was_any = !self.progress.stopped.is_empty();
+        let lasting = self.unexplained.values().filter(|(_, since)| was_any || since.elapsed() > UNEXPLAINED);
+        stopped.reassigned.extend(lasting.flat_map(|(slots, _)| slots));
+        let (text, has_heard_all) = (stopped.text(), self.has_heard_all_owners());
+        if has_heard_all || !text.is_empty() {
+            self.progress.stopped = text;
+        }
+        self.is_stopped_due = !has_heard_all && was_any;
+    }
+
+    fn has_heard_all_owners(&self) -> bool {
+        self.owned.values().map(SlotList::count).sum::<usize>() >= SLOT_COUNT.into()
+    }
+
+    fn answers(&self, shard: Id) -> bool {
+        self.answering.as_ref().is_none_or(|all| all.contains(&shard))
     }
 
     /// The batches that were made since the last call.
@@ -140,10 +232,9 @@ impl Follower {
 
     /// Ends a batch with the progress.
     pub fn end_batch(&mut self) {
-        for (shard, own) in &mut self.progress.shards {
-            let now_ms =
-                self.clocks.get(shard).map(|(ms, at)| ms + (at.elapsed() + self.delay).as_millis() as u64);
-            own.age_ms = now_ms.unwrap_or_default().saturating_sub(own.moment_ms);
+        self.measure_lag();
+        if self.is_stopped_due {
+            self.describe_stopped();
         }
         let mut steps = std::mem::take(&mut self.steps);
         Step::SetProgress.push(&mut steps, 0, &[&encode(&self.progress)]);
@@ -168,7 +259,8 @@ impl Follower {
             (0..SLOT_COUNT).for_each(|slot| self.discard(slot, gone));
             self.progress.shards.remove(&gone);
             self.lacking.remove(&gone);
-            self.clocks.remove(&gone);
+            self.lags.remove(&gone);
+            self.is_stopped_due |= self.unexplained.remove(&gone).is_some();
             self.are_libraries_due |= self.owned.remove(&gone).is_some();
         }
     }
@@ -183,13 +275,15 @@ impl Follower {
                 return self.take_records(*shard, *asked, *from, head, chunks);
             }
             News::Gap(position) => {
-                for slot in 0..SLOT_COUNT {
-                    self.discard(slot, *shard);
-                    self.end_origin(slot, *shard);
-                }
-                self.progress.shards.entry(*shard).or_default().position = *position;
+                self.skip_to(*shard, *position, Link::Skipped);
+                self.miss_all(*shard);
             }
-            News::Images(parts) => parts.iter().for_each(|part| self.take_image(*shard, *asked, part)),
+            News::WentBack(position) => self.skip_to(*shard, *position, Link::Lost),
+            News::Images(parts, end) => {
+                let own = self.progress.shards.entry(*shard).or_default();
+                own.imaged = own.imaged.max(*end);
+                parts.iter().for_each(|part| self.take_image(*shard, *asked, part));
+            }
             News::Libraries(all) => {
                 self.libraries.insert(*shard, all.clone());
                 self.are_libraries_due = true;
@@ -198,6 +292,44 @@ impl Follower {
         }
         self.end_batch();
         Ok(())
+    }
+
+    fn skip_to(&mut self, shard: Id, position: Position, link: Link) {
+        for slot in 0..SLOT_COUNT {
+            self.discard(slot, shard);
+            self.unlink(slot, shard, link);
+        }
+        self.lags.entry(shard).or_default().forget_ends();
+        let own = self.progress.shards.entry(shard).or_default();
+        (own.position, own.imaged) = (position, position);
+    }
+
+    /// A part of the shard's log is not read, in which any slot may have migrated to it.
+    fn miss_all(&mut self, shard: Id) {
+        for slot in 0..SLOT_COUNT {
+            if self.state(slot).is_some_and(|state| state.origin.is_some()) {
+                self.miss(slot, shard);
+            }
+        }
+    }
+
+    fn miss(&mut self, slot: u16, shard: Id) {
+        let is_known = |state: &SlotState| {
+            state.missed.contains(&shard)
+                || state.origin.is_some_and(|it| (it.shard, it.link) == (shard, Link::Follows))
+        };
+        if !self.state(slot).is_none_or(is_known) {
+            self.edit(slot, |state| _ = state.missed.insert(shard));
+        }
+    }
+
+    /// Has the master compare the slot, which has exactly the shard's records below the digest's LSN.
+    fn send_digest(&mut self, shard: Id, head: &Head, &SlotDigest { slot, digest, .. }: &SlotDigest) {
+        let origin = self.state(slot).and_then(|state| state.origin);
+        if let Some(origin) = origin.filter(|it| (it.shard, it.link) == (shard, Link::Follows)) {
+            Step::Compare.push(&mut self.steps, slot, &[&digest.to_le_bytes()]);
+            self.sent.push(Sent { slot, origin, at_ms: head.now_ms });
+        }
     }
 
     fn take_records(
@@ -215,19 +347,32 @@ impl Follower {
             self.lacking.remove(&shard);
         }
         self.send_libraries();
-        self.clocks.insert(shard, (head.now_ms, asked + Duration::from_millis(head.waited_ms)));
+        self.lags.entry(shard).or_default().note(asked, head);
+        if from.lsn > 0 && !self.progress.shards.contains_key(&shard) {
+            self.miss_all(shard);
+        }
         self.progress.tokens = self.progress.tokens.max(head.tokens);
         let new = || ShardProgress { position: from, ..ShardProgress::default() };
         let (had, mut lsn) = (self.progress.shards.entry(shard).or_insert_with(new).position, from.lsn);
         ensure!(from.lsn <= had.lsn, "records of shard {shard} are missing before LSN {}", from.lsn);
+        let mut digests = BTreeMap::from_iter(head.digests.iter().map(|it| (it.slot, it)));
         for chunk in chunks {
-            let mut rest = &chunk.records[..];
+            let (mut rest, mut has_own, mut has_others) = (&chunk.records[..], false, false);
             while !rest.is_empty() {
                 let (flags, slot, body) = take_item(&mut rest)?;
                 if lsn >= had.lsn {
+                    if digests.get(&slot).is_some_and(|digest| digest.lsn <= lsn) {
+                        digests.remove(&slot).inspect(|digest| self.send_digest(shard, head, digest));
+                    }
                     self.take_record(shard, lsn, WriterNumber::of_flags(flags), slot, body)?;
+                    has_own |= self.state(slot).is_some();
+                    has_others |= slot != NO_SLOT && self.state(slot).is_none();
                 }
                 lsn += (RECORD_HEADER_SIZE + body.len()) as u64;
+                if flags & MORE_FOLLOWS == 0 && std::mem::take(&mut has_own) & std::mem::take(&mut has_others)
+                {
+                    self.progress.shards.entry(shard).or_default().spread_lsn = lsn;
+                }
             }
             ensure!(
                 lsn == chunk.to.lsn,
@@ -235,12 +380,15 @@ impl Follower {
                 chunk.to.lsn
             );
             if lsn > had.lsn {
-                self.advance(shard, asked, head, chunk.to, chunk.last_ms);
+                self.advance(shard, asked, head, chunk.to);
                 self.end_batch();
             }
         }
         if lsn <= had.lsn {
-            self.advance(shard, asked, head, had, 0);
+            self.advance(shard, asked, head, had);
+        }
+        for digest in digests.into_values().filter(|digest| digest.lsn <= lsn.max(had.lsn)) {
+            self.send_digest(shard, head, digest);
         }
         if !self.steps.is_empty() {
             self.end_batch();
@@ -250,13 +398,11 @@ impl Follower {
 
     /// In a cluster each master has its own libraries. Every master of the standby gets all of them.
     fn send_libraries(&mut self) {
-        let serving = || self.owned.iter().filter(|(_, slots)| slots.count() > 0);
-        if !self.are_libraries_due
-            || serving().map(|(_, slots)| slots.count()).sum::<usize>() < SLOT_COUNT.into()
-        {
+        if !self.are_libraries_due || !self.has_heard_all_owners() {
             return;
         }
-        let all = serving().flat_map(|(shard, _)| self.libraries.get(shard)).flatten();
+        let serving = self.owned.iter().filter(|(_, slots)| slots.count() > 0);
+        let all = serving.flat_map(|(shard, _)| self.libraries.get(shard)).flatten();
         let by_name = BTreeMap::from_iter(all.map(|code| (library_name(code).ok(), &code[..])));
         self.batches.push(Batch::Functions(encode_dump(by_name.into_values())));
         self.are_libraries_due = false;
@@ -280,7 +426,7 @@ impl Follower {
             // Only the owner's clients change keys.
             let is_followed = match is_arriving {
                 true => changes_keys(body) && self.arrive(slot, shard),
-                false => origin.is_some_and(|origin| !origin.has_ended),
+                false => origin.is_some_and(|origin| origin.link == Link::Follows),
             };
             if is_followed {
                 Step::Apply.push(&mut self.steps, slot, &[body]);
@@ -288,17 +434,21 @@ impl Follower {
             return Ok(());
         }
         let (event, has_data) = (MigrationEvent::of(body)?, changes_keys(body));
-        if has_data || event == MigrationEvent::Begins || writer == WriterNumber::MOVED_AWAY {
-            self.end_origin(slot, shard);
+        if has_data || matches!(event, MigrationEvent::Begins(_)) || writer == WriterNumber::MOVED_AWAY {
+            self.unlink(slot, shard, Link::Left);
         }
         match event {
-            MigrationEvent::Begins => {
+            MigrationEvent::Begins(from) => {
                 self.discard(slot, shard);
-                self.edit(slot, |state| _ = state.arriving.insert(shard, None));
+                self.edit(slot, |state| _ = state.arriving.insert(shard, Arrival { from, token: None }));
             }
+            MigrationEvent::NearlyWhole(_) if !is_arriving => self.miss(slot, shard),
+            _ if !is_arriving && writer == WriterNumber::MOVED_HERE => self.miss(slot, shard),
             _ if !is_arriving => {}
             MigrationEvent::NearlyWhole(token) => {
-                self.edit(slot, |state| _ = state.arriving.insert(shard, Some(token)))
+                self.edit(slot, |state| {
+                    _ = state.arriving.entry(shard).and_modify(|it| it.token = Some(token))
+                });
             }
             MigrationEvent::Ends if writer != WriterNumber::MOVED_HERE => self.discard(slot, shard),
             MigrationEvent::Ends | MigrationEvent::Leaving => _ = self.arrive(slot, shard),
@@ -333,53 +483,55 @@ impl Follower {
     }
 
     /// The slot takes no more records from this shard. Its keys stay.
-    fn end_origin(&mut self, slot: u16, shard: Id) {
-        if let Some(origin) =
-            self.state(slot).and_then(|it| it.origin).filter(|it| it.shard == shard && !it.has_ended)
-        {
-            self.edit(slot, |state| state.origin = Some(Origin { has_ended: true, ..origin }));
+    fn unlink(&mut self, slot: u16, shard: Id, link: Link) {
+        let is_linked = |it: &Origin| it.shard == shard && matches!(it.link, Link::Follows | Link::Skipped);
+        if let Some(origin) = self.state(slot).and_then(|it| it.origin).filter(is_linked) {
+            self.edit(slot, |state| state.origin = Some(Origin { link, ..origin }));
+            self.is_stopped_due |= matches!(link, Link::Lost | Link::Differs);
         }
     }
 
     /// Replaces the slot by what is staged from this shard, which owns it here in its log. Returns `false` if
-    /// that is not whole, or the slot has the data of a later owner.
+    /// that is not whole, the slot has the data of a later owner, or it must not be replaced.
     fn arrive(&mut self, slot: u16, shard: Id) -> bool {
-        let token = self.state(slot).and_then(|state| {
-            let token = (*state.arriving.get(&shard)?)?;
-            state.origin.is_none_or(|origin| origin.token <= token).then_some(token)
-        });
-        match token {
-            Some(token) => {
-                Step::Flush.push(&mut self.steps, slot, &[]);
-                Step::Unstage.push(&mut self.steps, slot, &[&shard.0]);
-                self.set_origin(slot, Origin { shard, image_lsn: 0, token, has_ended: false });
-            }
-            None => self.discard(slot, shard),
+        let Some(state) = self.state(slot) else { return false };
+        let Some(&Arrival { from, token }) = state.arriving.get(&shard) else { return false };
+        let token = token.filter(|token| state.origin.is_none_or(|origin| origin.token <= *token));
+        let is_allowed = replacing::by_migration(state, from, |shard| self.answers(shard));
+        if let Some(token) = token.filter(|_| is_allowed) {
+            Step::Flush.push(&mut self.steps, slot, &[]);
+            Step::Unstage.push(&mut self.steps, slot, &[&shard.0]);
+            self.set_origin(slot, Origin { shard, image_lsn: 0, token, link: Link::Follows });
+            return true;
         }
-        token.is_some()
+        self.discard(slot, shard);
+        if token.is_some() {
+            self.miss(slot, shard);
+        }
+        false
     }
 
     fn set_origin(&mut self, slot: u16, origin: Origin) {
         let shards = &mut self.progress.shards;
         let Some(own) = &mut self.slots[usize::from(slot)] else { return };
         own.changed = Some(Instant::now());
-        let moment_ms = match own.state.origin.and_then(|before| shards.get_mut(&before.shard)) {
-            Some(before) => {
-                before.slots -= 1;
-                before.moment_ms
-            }
-            None => {
-                self.progress.uncopied -= 1;
-                0
-            }
-        };
+        let before = own.state.origin.map(|before| before.shard);
+        match before.and_then(|before| shards.get_mut(&before)) {
+            Some(before) => before.slots -= 1,
+            None => self.progress.uncopied -= 1,
+        }
         let now = shards.entry(origin.shard).or_default();
         // A shard that had no slots has no moment of its own yet.
-        now.moment_ms = if now.slots == 0 { moment_ms } else { now.moment_ms };
+        if now.slots == 0 {
+            now.moment_ms = 0;
+            let reached = before.and_then(|before| self.lags.get(&before)?.reached);
+            self.lags.entry(origin.shard).or_default().reached = reached;
+        }
         now.slots += 1;
         self.edit(slot, |state| {
             state.origin = Some(origin);
             state.arriving.remove(&origin.shard);
+            state.missed.remove(&origin.shard);
         });
     }
 
@@ -388,6 +540,7 @@ impl Follower {
         let Some(Some(own)) = self.slots.get(usize::from(slot)) else { return };
         // An origin that the slot has got since the request may be a later owner.
         let origin = part.origin.filter(|_| own.changed.is_none_or(|changed| changed < asked));
+        let origin = origin.filter(|_| replacing::by_image(&own.state, shard, |shard| self.answers(shard)));
         if part.is_first {
             self.discard(slot, shard);
             Step::Discard.push(&mut self.steps, slot, &[&shard.0]);
@@ -411,8 +564,8 @@ impl Follower {
         }
     }
 
-    /// Notes that the shard's log is applied up to `position`, where its records have the time `last_ms`.
-    fn advance(&mut self, shard: Id, asked: Instant, head: &Head, position: Position, last_ms: u64) {
+    /// Notes that the shard's log is applied up to `position`.
+    fn advance(&mut self, shard: Id, asked: Instant, head: &Head, position: Position) {
         let is_at_head = position.lsn >= head.end_lsn;
         if self.lacking.get(&shard).is_none_or(|lacking| lacking.has_any) {
             let lacking = self.compare(shard, asked, &head.slots, position, is_at_head);
@@ -420,10 +573,12 @@ impl Follower {
         }
         let own = self.progress.shards.entry(shard).or_default();
         (own.position, own.behind_bytes) = (position, head.end_lsn.saturating_sub(position.lsn));
-        if !self.lacking[&shard].has_any {
+        let has_all_slots = !self.lacking[&shard].has_any;
+        if has_all_slots {
             (own.complete, own.is_mixed) = (position, false);
-            own.moment_ms = own.moment_ms.max(if is_at_head { head.now_ms } else { last_ms });
         }
+        self.lags.entry(shard).or_default().advance(position.lsn, has_all_slots);
+        self.measure_lag();
     }
 
     /// Compares the slots that come from the shard with those that it owns.
@@ -437,24 +592,41 @@ impl Follower {
     ) -> Lacking {
         let mut owned = owned.slots().peekable();
         let mut lacking = Lacking { as_of, has_any: false, wanted: Vec::new() };
+        let mut unexplained = Vec::new();
         for slot in 0..SLOT_COUNT {
             let is_owned = owned.next_if(|id| id.number() == slot).is_some();
             let Some(state) = self.state(slot) else { continue };
             if is_owned && is_at_head && state.arriving.contains_key(&shard) {
                 self.arrive(slot, shard);
             }
-            match self.state(slot).and_then(|state| state.origin) {
+            let Some(state) = self.state(slot) else { continue };
+            match state.origin {
                 // Until the log has reached the image, the slot is ahead of the other slots of a transaction.
-                Some(origin) if origin.shard == shard && !origin.has_ended => {
+                Some(origin) if origin.shard == shard && origin.link == Link::Follows => {
                     lacking.has_any |= !is_owned || origin.image_lsn > at.lsn;
                 }
                 Some(origin) if !is_owned => lacking.has_any |= origin.shard == shard,
                 None if !is_owned => {}
                 origin => {
                     lacking.has_any = true;
-                    // Further on, the log may have the slot's migration.
-                    lacking.wanted.extend((is_at_head || origin.is_none()).then_some(slot));
+                    match origin.map(|origin| origin.link) {
+                        Some(Link::Lost | Link::Differs) => {}
+                        // Further on, the log may have the slot's migration.
+                        Some(_) if !is_at_head => {}
+                        _ if replacing::by_image(state, shard, |it| self.answers(it)) => {
+                            lacking.wanted.push(slot)
+                        }
+                        _ => unexplained.push(slot),
+                    }
                 }
+            }
+        }
+        if is_at_head || !lacking.has_any {
+            let before = self.unexplained.remove(&shard);
+            let is_any = before.is_some() || !unexplained.is_empty();
+            self.is_stopped_due |= is_any || !self.progress.stopped.is_empty();
+            if !unexplained.is_empty() {
+                self.unexplained.insert(shard, (unexplained, before.map_or(as_of, |(_, since)| since)));
             }
         }
         lacking

@@ -55,12 +55,18 @@ impl Standby {
 
     fn take(&mut self, shard: Id, asked: Instant, news: News) {
         self.1.take(&Delivery { shard, asked, news }).unwrap();
+        self.apply_batches();
+    }
+
+    fn apply_batches(&mut self) {
+        let mut differing = Vec::new();
         for batch in self.1.take_batches() {
             let (Batch::Steps(batch), mut scratch) = (batch, Scratch::default()) else { continue };
             let mut data = self.0.lock(&steps::slots_of(&batch).unwrap(), 1, &mut scratch);
-            steps::apply(&mut data, &batch).unwrap();
+            differing.extend(steps::apply(&mut data, &batch).unwrap().into_iter().map(SlotId::number));
             data.commit().unwrap();
         }
+        self.1.take_answers(&differing);
     }
 
     /// Delivers the image of a slot with these elements, in a part for each.
@@ -73,10 +79,10 @@ impl Standby {
                 shard,
                 image_lsn: 0,
                 token: 0,
-                has_ended: false,
+                link: Link::Follows,
             });
             let part = ImagePart { slot: slot().number(), is_first: index == 0, steps, origin };
-            self.take(shard, asked, News::Images(vec![part]));
+            self.take(shard, asked, News::Images(vec![part], Position::default()));
         }
     }
 
@@ -106,8 +112,11 @@ impl Source {
         for (shard, store) in self.stores.iter().enumerate() {
             let (end, slots) =
                 (end_of(store), if shard == self.owner { only_slot() } else { SlotList::default() });
-            self.heads[shard]
-                .push((end, Head { now_ms: self.written, end_lsn: end.lsn, slots, ..Head::default() }));
+            let digest = store.slots().with(slot(), |slot| slot.digest_of_clients());
+            let digest = SlotDigest { slot: slot().number(), lsn: end.lsn, digest, bytes: 0 };
+            let digests = Vec::from_iter((shard == self.owner).then_some(digest));
+            let head = Head { now_ms: self.written, end_lsn: end.lsn, slots, digests, ..Head::default() };
+            self.heads[shard].push((end, head));
         }
     }
 
@@ -160,8 +169,6 @@ fn a_slot_never_goes_back_and_needs_no_image_in_whatever_order_the_logs_of_its_m
         let deliver = |standby: &mut Standby, source: &Source, shard: usize, [from, to, head]: [usize; 3]| {
             let [(from, _), (to, _), (_, head)] = [from, to, head].map(|at| &source.heads[shard][at]);
             let chunks = read(source.stores[shard].log(), Lsn(from.lsn), Lsn(to.lsn), u64::MAX >> 1).unwrap();
-            // The records of migrations have the real time.
-            let chunks = chunks.into_iter().map(|chunk| Chunk { last_ms: 0, ..chunk }).collect();
             standby.take(id(shard), Instant::now(), News::Records(*from, head.clone(), chunks));
         };
         deliver(&mut standby, &source, 0, [0; 3]);
@@ -207,6 +214,7 @@ fn a_slot_never_goes_back_and_needs_no_image_in_whatever_order_the_logs_of_its_m
         (0..3).for_each(|shard| deliver(&mut standby, &source, shard, [last; 3]));
         assert_eq!(standby.list().len() as u64, source.written, "seed {seed}");
         assert_eq!(standby.1.progress.moment_ms(), Some(source.written), "seed {seed}");
+        assert_eq!(standby.1.progress.equal_ms, source.written, "seed {seed}");
     }
 }
 
@@ -215,8 +223,9 @@ fn an_image_replaces_a_slot_only_when_it_is_whole_and_no_later_owner_has() {
     let root = tempfile::tempdir().unwrap();
     let (mut standby, early) = (Standby::attach(open(&root, "standby")), Instant::now());
     standby.take_image(id(0), early, &[b"old"]);
+    (0..3).for_each(|shard| standby.take(id(shard), early, News::Gap(Position::default())));
     let part = ImagePart { slot: slot().number(), is_first: true, steps: vec![9; 9], origin: None };
-    standby.take(id(1), Instant::now(), News::Images(vec![part]));
+    standby.take(id(1), Instant::now(), News::Images(vec![part], Position::default()));
     standby.take_image(id(2), early, &[b"out", b"dated"]);
     assert_eq!(standby.list(), [b"old"]);
     let long = vec![7; PIECE_BYTES + 1];
@@ -235,9 +244,9 @@ fn the_moment_stands_still_while_the_log_is_behind_an_image_or_has_a_gap() {
         (standby.1.progress.moment_ms(), standby.1.lacking[&id(0)].wanted.len())
     };
     let image = |standby: &mut Standby, image_lsn| {
-        let origin = Some(Origin { shard: id(0), image_lsn, token: 0, has_ended: false });
+        let origin = Some(Origin { shard: id(0), image_lsn, token: 0, link: Link::Follows });
         let part = ImagePart { slot: slot().number(), is_first: true, steps: Vec::new(), origin };
-        standby.take(id(0), Instant::now(), News::Images(vec![part]));
+        standby.take(id(0), Instant::now(), News::Images(vec![part], Position::default()));
     };
     assert_eq!(idle(&mut standby, 10, 1), (None, 1));
     image(&mut standby, 10);
@@ -248,10 +257,110 @@ fn the_moment_stands_still_while_the_log_is_behind_an_image_or_has_a_gap() {
     assert_eq!(idle(&mut standby, 50, 4), (Some(2), 0));
     let own = &standby.1.progress.shards[&id(0)];
     assert!(own.is_mixed && own.complete == at(10), "{own:?}");
+}
 
-    // The source's clock is at 1970, and falls silent.
-    idle(&mut standby, 50, 60_000);
+#[test]
+fn a_clock_that_was_ahead_does_not_hide_the_lag() {
+    let root = tempfile::tempdir().unwrap();
+    let mut standby = Standby::attach(open(&root, "standby"));
+    standby.take_image(id(0), Instant::now(), &[b"0"]);
+    let mut hear = |seconds_ago, now_ms, end_lsn| {
+        let head = Head { now_ms, end_lsn, slots: only_slot(), ..Head::default() };
+        let asked = Instant::now() - Duration::from_secs(seconds_ago);
+        standby.take(id(0), asked, News::Records(Position::default(), head, Vec::new()));
+        (standby.1.progress.moment_ms(), standby.1.progress.behind_ms(0).unwrap())
+    };
+    hear(3, 9_000_000, 0);
+    hear(2, 5000, 0);
+    let (moment_ms, behind_ms) = hear(0, 7000, 100);
+    assert!(moment_ms == Some(5000) && behind_ms >= 2000, "{moment_ms:?}, {behind_ms}");
+}
+
+/// A source whose first shard has three writes, and a standby that has them, too.
+fn followed(root: &tempfile::TempDir) -> (Source, Standby) {
+    let stores = ["a", "b", "c"].map(|name| open(root, name));
+    let mut source = Source { stores, owner: 0, written: 0, heads: Default::default() };
+    (0..3).for_each(|_| drop(source.write()));
+    let mut standby = Standby::attach(open(root, "standby"));
+    let (end, head) = source.heads[0].last().unwrap().clone();
+    standby.take(id(0), Instant::now(), News::Records(end, head, Vec::new()));
+    standby.take_image(id(0), Instant::now(), &[b"0", b"1", b"2"]);
+    (source, standby)
+}
+
+/// Delivers the rest of a shard's log. Returns whether an image is wanted then.
+fn catch_up(standby: &mut Standby, source: &Source, shard: usize) -> bool {
+    let from = standby.1.progress.shards.get(&id(shard)).map(|it| it.position).unwrap_or_default();
+    let (end, head) = source.heads[shard].last().unwrap().clone();
+    let chunks = read(source.stores[shard].log(), Lsn(from.lsn), Lsn(end.lsn), u64::MAX >> 1).unwrap();
+    // Long enough ago for a report.
+    standby.take(id(shard), Instant::now() - 2 * UNEXPLAINED, News::Records(from, head, chunks));
     standby.1.end_batch();
-    let behind_ms = standby.1.progress.behind_ms(5000).unwrap();
-    assert!((64_998..125_000).contains(&behind_ms), "{behind_ms}");
+    standby.apply_batches();
+    standby.1.lacking.get(&id(shard)).is_some_and(|lacking| !lacking.wanted.is_empty())
+}
+
+#[test]
+fn the_keys_of_a_lost_shard_stay_whatever_its_successors_do() {
+    for (has_gaps, moves_on) in [(false, false), (true, false), (false, true), (true, true)] {
+        let root = tempfile::tempdir().unwrap();
+        let (mut source, mut standby) = followed(&root);
+        if has_gaps {
+            standby.take(id(0), Instant::now(), News::Gap(end_of(&source.stores[0])));
+            standby.take(id(1), Instant::now(), News::Gap(end_of(&source.stores[1])));
+        }
+        source.owner = 1;
+        source.write();
+        if moves_on {
+            source.migrate(2, true);
+        }
+        for _ in ["at once", "after a restart"] {
+            standby.1.answering = Some(vec![id(1), id(2)]);
+            assert!(!catch_up(&mut standby, &source, 1) && !catch_up(&mut standby, &source, 2));
+            standby.take_image(id(source.owner), Instant::now(), &[b"3"]);
+            assert_eq!(standby.list(), [b"0", b"1", b"2"]);
+            standby = Standby::attach(standby.0);
+            assert!(standby.1.progress.stopped.contains(&format!("the standby has: {}.", slot())));
+        }
+    }
+}
+
+#[test]
+fn a_slot_whose_shard_has_gone_back_is_not_replaced_after_a_gap_or_a_migration() {
+    let root = tempfile::tempdir().unwrap();
+    let (mut source, mut standby) = followed(&root);
+    let end = end_of(&source.stores[0]);
+    standby.take(id(0), Instant::now(), News::WentBack(end));
+    standby = Standby::attach(standby.0);
+    standby.take(id(0), Instant::now(), News::Gap(end));
+    source.write();
+    assert!(!catch_up(&mut standby, &source, 0));
+    source.migrate(1, true);
+    assert!(!catch_up(&mut standby, &source, 1) && !catch_up(&mut standby, &source, 0));
+    assert_eq!(standby.list(), [b"0", b"1", b"2"]);
+    assert!(standby.1.progress.stopped.contains("has lost writes"));
+}
+
+#[test]
+fn a_slot_whose_migration_was_in_a_gap_is_copied_once_its_old_owner_has_let_it_go() {
+    let root = tempfile::tempdir().unwrap();
+    let (mut source, mut standby) = followed(&root);
+    source.migrate(1, true);
+    standby.take(id(1), Instant::now(), News::Gap(end_of(&source.stores[1])));
+    assert!(!catch_up(&mut standby, &source, 1));
+    catch_up(&mut standby, &source, 0);
+    assert!(catch_up(&mut standby, &source, 1));
+}
+
+#[test]
+fn a_slot_that_differs_is_named_and_keeps_its_keys() {
+    let root = tempfile::tempdir().unwrap();
+    let (mut source, mut standby) = followed(&root);
+    standby.0.slots().with(slot(), |slot| slot.load(&pushing(b"twice"))).unwrap();
+    source.write();
+    catch_up(&mut standby, &source, 0);
+    assert!(!catch_up(&mut standby, &source, 0));
+    let progress = Standby::attach(standby.0).1.progress;
+    assert!(progress.stopped.contains(&format!("differs from the source in the slots {}.", slot())));
+    assert!(!progress.is_whole() && progress.equal_ms == 0);
 }

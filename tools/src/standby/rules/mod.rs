@@ -61,6 +61,46 @@ pub fn winner(masters: impl IntoIterator<Item = (usize, Standing)>) -> Option<(u
     opened.max_by_key(|(_, one)| one.term)
 }
 
+/// How a master stands to the newest opening of either cluster.
+#[derive(Clone, Copy)]
+enum Case {
+    /// It knows of that opening, or there was none.
+    UpToDate,
+    /// It was added to the winner, so it has no term yet, and is frozen for the next switch.
+    AddedAndFrozen,
+    /// It belongs to the winner, and has recorded a later switch. The masters that are frozen for that switch
+    /// must learn that it has ended.
+    WinnerWithLaterSwitch,
+    /// It belongs to the winner, and has not opened yet.
+    Winner,
+    /// It was frozen for the switch that has opened the winner, so the winner has all of its writes.
+    SwitchedOver,
+    /// It may have writes that the winner lacks.
+    Superseded,
+    /// It is the winner's standby, and has begun a later switch.
+    StandbyWithLaterSwitch,
+    /// It is the winner's standby.
+    Standby,
+}
+
+impl Case {
+    fn of(own: Standing, is_of_winner: bool, won: Standing) -> Self {
+        let is_frozen = own.phase == Phase::Open && own.is_switching;
+        let has_later_switch = own.switch > won.term;
+        let is_by_own_switch = own.switch == won.term && won.switch == won.term;
+        match (is_of_winner, own.phase) {
+            _ if own.term >= won.term => Self::UpToDate,
+            (true, _) if has_later_switch && is_frozen => Self::AddedAndFrozen,
+            (true, _) if has_later_switch => Self::WinnerWithLaterSwitch,
+            (true, _) => Self::Winner,
+            (false, Phase::Open) if is_frozen && is_by_own_switch => Self::SwitchedOver,
+            (false, Phase::Open | Phase::Fenced) => Self::Superseded,
+            (false, Phase::Following) if has_later_switch => Self::StandbyWithLaterSwitch,
+            (false, Phase::Following) => Self::Standby,
+        }
+    }
+}
+
 /// The next standing of a master of the cluster `side`; `None` if it stays. `other_first` is the other
 /// cluster's first master.
 pub fn next(
@@ -68,26 +108,16 @@ pub fn next(
     winner: Option<(usize, Standing)>,
     other_first: Option<Standing>,
 ) -> Option<Standing> {
-    let is_frozen = own.phase == Phase::Open && own.is_switching;
-    if let Some((winning_side, Standing { term, switch, .. })) = winner.filter(|(_, won)| own.term < won.term)
-    {
-        let standing = |phase, switch| Some(Standing { phase, term, switch, is_switching: false });
-        return match own.phase {
-            // A master that was added to the winner has no term yet, and may be in the next switch.
-            _ if side == winning_side && is_frozen && own.switch > term => thawed(own, other_first),
-            // A later switch stays recorded: the masters that are frozen for it must learn that it has ended.
-            _ if side == winning_side && own.switch > term => standing(Phase::Open, own.switch),
-            _ if side == winning_side => standing(Phase::Open, if switch == term { term } else { 0 }),
-            Phase::Open if is_frozen && own.switch == term && switch == term => {
-                standing(Phase::Following, own.switch)
-            }
-            Phase::Open | Phase::Fenced => standing(Phase::Fenced, own.switch),
-            // It has only what the winner has. A switch that was begun since is not disturbed.
-            Phase::Following if own.switch > term => Some(Standing { term, ..own }),
-            Phase::Following => standing(Phase::Following, own.switch),
-        };
+    let (winning_side, won) = winner.unwrap_or_default();
+    let becomes = |phase, switch| Some(Standing { phase, term: won.term, switch, is_switching: false });
+    match Case::of(own, side == winning_side, won) {
+        Case::UpToDate | Case::AddedAndFrozen => thawed(own, other_first),
+        Case::WinnerWithLaterSwitch => becomes(Phase::Open, own.switch),
+        Case::Winner => becomes(Phase::Open, if won.switch == won.term { won.term } else { 0 }),
+        Case::SwitchedOver | Case::Standby => becomes(Phase::Following, own.switch),
+        Case::Superseded => becomes(Phase::Fenced, own.switch),
+        Case::StandbyWithLaterSwitch => Some(Standing { term: won.term, ..own }),
     }
-    thawed(own, other_first)
 }
 
 /// A frozen master takes writes again once its switch can no longer be decided.

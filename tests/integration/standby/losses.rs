@@ -1,0 +1,136 @@
+//! The source or the standby loses data, or the standby is not fit to take over.
+
+use holdfast_harness::cluster::slot_of;
+use holdfast_harness::ports::free_port;
+use holdfast_harness::router::Router;
+use holdfast_harness::web;
+use holdfast_test_support::wait::{TIMEOUT, wait_for};
+
+use super::support::*;
+use crate::tool::{assert_has, holdfast_answering, succeeded, tool};
+
+#[test]
+fn the_keys_of_a_lost_shard_come_back_from_the_standby() {
+    let mut source = cluster_of(SUITE.with_medium_timers(), "shard-source", 3, 0);
+    let ((standby, to), from) = (lone_node("shard-standby", &[]), source.addresses().remove(0));
+    let [kept, lost] = [0, 2].map(|master| source.key_served_by(master, "order"));
+    assert!(source.ask(2, &["SET", &lost, "paid"]).is_ok());
+    let service = Service::follow(&from, &to, &[]);
+    service.wait_until_caught_up(&to);
+    let (id, slot) = (source.id(2), slot_of(&lost));
+    source.kill9(2);
+    source.nodes[0].say("CONFIG SET cluster-require-full-coverage no");
+    for line in ["DELSLOTSRANGE 10923 16383", "ADDSLOTSRANGE 10923 16383", &format!("FORGET {id}")] {
+        wait_for(line, TIMEOUT, || {
+            Some(source.nodes[0].say(&format!("CLUSTER {line}"))).filter(|it| it != "OK")
+        });
+    }
+    service.wait_for("has reassigned slots without their keys, which the standby has: 10923-16383");
+    let mut near = Router::new(&[source.nodes[0].port]);
+    call(&mut near, &format!("SET {kept} later"));
+    wait_for("other slots to go on", TIMEOUT, || {
+        Some(standby.say(&format!("EXISTS {kept}"))).filter(|it| it != "1")
+    });
+    assert_eq!(standby.say(&format!("GET {lost}")), "paid", "slot {slot}");
+
+    let screen = tool(&format!("standby copy-again --from {from} --to {to}")).unwrap();
+    bring_back(&screen, &from);
+    service.wait_until_caught_up(&to);
+    assert_eq!(
+        [call(&mut near, &format!("GET {lost}")).text(), standby.say(&format!("GET {lost}"))],
+        ["paid"; 2]
+    );
+}
+
+/// Damages the log where it has this text, and lets the node go on without that record.
+fn salvage(node: &mut holdfast_harness::process::Node, text: &str) {
+    node.kill();
+    for entry in std::fs::read_dir(node.directory().join("wal")).unwrap().flatten() {
+        let Ok(mut bytes) = std::fs::read(entry.path()) else { continue };
+        if let Some(at) = bytes.windows(text.len()).position(|it| it == text.as_bytes()) {
+            bytes[at] ^= 1;
+            std::fs::write(entry.path(), bytes).unwrap();
+        }
+    }
+    succeeded(&holdfast_answering(
+        &["salvage", &node.directory().display().to_string(), "--accept-loss"],
+        "",
+    ));
+    node.start();
+}
+
+#[test]
+fn a_standby_stops_after_a_salvage_of_either_side() {
+    for (side, reason) in [(0, "the source has lost writes"), (1, "the standby")] {
+        let mut pair = ["source", "standby"].map(|name| lone_node(&format!("salvage-{side}-{name}"), &[]));
+        let (from, to) = (pair[0].1.clone(), pair[1].1.clone());
+        let service = Service::follow(&from, &to, &[]);
+        for line in ["SET first 1", "SET k precious", "SET last 1"] {
+            pair[0].0.say(line);
+            service.wait_until_caught_up(&to);
+        }
+        drop(service);
+        salvage(&mut pair[side].0, "precious");
+        assert_has(&status(&to).to_string(), &[if side == 1 { "has lost data" } else { "is running" }]);
+        let service = Service::follow(&from, &to, &[]);
+        service.wait_for(reason);
+        service.wait_for("These slots have stopped");
+        assert_eq!(pair[1 - side].0.say("GET k"), "precious");
+    }
+}
+
+#[test]
+fn a_transaction_that_one_master_lacks_needs_partial() {
+    let ((source, from), mut standby) = (lone_node("torn-source", &[]), cluster("torn-standby", 2, 0));
+    let to = standby.addresses().remove(0);
+    let [one, other] = [0, 1].map(|master| standby.key_served_by(master, "account"));
+    let service = Service::follow(&from, &to, &[]);
+    service.wait_until_caught_up(&to);
+    standby.nodes[1].signal(libc::SIGSTOP);
+    source.say(&format!("MSET {one} 1 {other} 1"));
+    wait_for("the first half", TIMEOUT, || Some(standby.nodes[0].say("DBSIZE")).filter(|it| it != "1"));
+    drop(service);
+    standby.kill9(1);
+    standby.restart(1);
+    assert_has(&tool(&format!("standby promote --yes --to {to}")).unwrap_err(), &["in part", "--partial"]);
+    let service = Service::follow(&from, &to, &[]);
+    service.wait_until_caught_up(&to);
+    drop(service);
+    wait_for("the promotion", TIMEOUT, || tool(&format!("standby promote --yes --to {to}")).err());
+}
+
+#[test]
+fn an_incomplete_standby_makes_no_backup_and_its_archive_fails_the_rehearsal() {
+    let url = |name: &str| format!("file://{}", SUITE.empty_directory(name).display());
+    let (source, from) = lone_node("unfit-source", &[]);
+    let (_standby, to) =
+        lone_node("unfit-standby", &["--archive", &url("unfit-archive"), "--archive-delay", "1"]);
+    source.client().run_all(&["SET k v", "ACL SETUSER blind on nopass ~* +@all -hf.standby|copy"]);
+    Service::follow(&from, &to, &["--from-user", "blind"]).wait_for("NOPERM");
+    let (backup, verify) =
+        (format!("backup {} --node {to}", url("unfit-backup")), format!("restore --verify --node {to}"));
+    assert_has(&tool(&backup).unwrap_err(), &["copy is not complete"]);
+    wait_for("the archive", TIMEOUT, || {
+        Some(format!("{:?}", tool(&verify))).filter(|it| !it.contains("NOT ALL KEYS"))
+    });
+    Service::follow(&from, &to, &[]).wait_until_caught_up(&to);
+    tool(&backup).unwrap();
+}
+
+#[test]
+fn the_old_source_becomes_a_standby_within_the_same_maxmemory() {
+    let ports = [free_port(), free_port()];
+    let [(old, from), (new, to)] = ports.map(|port| {
+        lone_node(&format!("room-{port}"), &["--maxmemory", "24mb", "--metrics-port", &port.to_string()])
+    });
+    // The slot of b is copied before that of a.
+    old.say("SETRANGE a 16000000 x");
+    Service::follow(&from, &to, &[]).wait_until_caught_up(&to);
+    let writable = || ports.map(|port| web::get(port, "/writable").0);
+    assert_eq!(writable(), [200, 503]);
+    tool(&format!("standby promote --yes --to {to}")).unwrap();
+    assert_has(&web::get(ports[1], "/metrics").1, &["holdfast_standby_source_unfenced 1"]);
+    new.client().run_all(&["RENAME a b", "SET small 1"]);
+    Service::follow(&to, &from, &[]).wait_until_caught_up(&from);
+    assert_eq!((old.say("EXISTS a b").as_str(), writable()), ("1", [503, 200]));
+}

@@ -1,0 +1,31 @@
+//! One round of the comparison of a master's slots with the source's.
+
+use std::collections::BTreeSet;
+
+use holdfast_storage::standby::format::Origin;
+
+/// A slot whose digest was sent to the master.
+pub struct Sent {
+    pub slot: u16,
+    pub origin: Origin,
+    /// When the source made the digest, by its clock, ms since 1970.
+    pub at_ms: u64,
+}
+
+/// The slots that were found equal since the round began.
+#[derive(Default)]
+pub struct Round {
+    equal: BTreeSet<u16>,
+    began_ms: u64,
+}
+
+impl Round {
+    /// Notes an equal slot. If it is the last of `count`, returns when the round began, and begins the next.
+    pub fn note_equal(&mut self, sent: &Sent, count: usize) -> Option<u64> {
+        if self.equal.is_empty() {
+            self.began_ms = sent.at_ms;
+        }
+        self.equal.insert(sent.slot);
+        (self.equal.len() >= count).then(|| std::mem::take(self).began_ms)
+    }
+}

@@ -1,0 +1,49 @@
+//! How far the standby is behind one shard. Only the service's monotonic clock measures that, so a wall clock
+//! that jumps cannot hide it.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use holdfast_storage::standby::format::Head;
+
+/// Most ends of the log that are remembered. With more, the lag only falls in larger steps.
+const ENDS_MAX: usize = 4096;
+
+/// A moment of the source.
+#[derive(Clone, Copy)]
+pub struct Moment {
+    /// By the source's clock, ms since 1970. It is only shown to people.
+    pub wall_ms: u64,
+    /// Its age at the instant `at`.
+    pub age: Duration,
+    pub at: Instant,
+}
+
+/// The ends that a shard's log has had, as long as the standby has not reached them.
+#[derive(Default)]
+pub struct Lag {
+    ends: VecDeque<(u64, Moment)>,
+    /// The standby has every write from before this.
+    pub reached: Option<Moment>,
+}
+
+impl Lag {
+    /// Notes the answer to a request that was sent at `asked`.
+    pub fn note(&mut self, asked: Instant, head: &Head) {
+        self.ends.truncate(ENDS_MAX - 1);
+        let at = asked + Duration::from_millis(head.waited_ms);
+        self.ends.push_back((head.end_lsn, Moment { wall_ms: head.now_ms, age: Duration::ZERO, at }));
+    }
+
+    /// The log is applied up to `lsn`. Unless `has_all_slots`, that says nothing about the writes.
+    pub fn advance(&mut self, lsn: u64, has_all_slots: bool) {
+        while let Some((_, moment)) = self.ends.pop_front_if(|(end, _)| *end <= lsn) {
+            self.reached = Some(moment).filter(|_| has_all_slots).or(self.reached);
+        }
+    }
+
+    /// The log does not continue, so its former ends will not be reached.
+    pub fn forget_ends(&mut self) {
+        self.ends.clear();
+    }
+}

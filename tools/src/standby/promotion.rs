@@ -1,0 +1,197 @@
+//! `holdfast standby promote` and `end`. They talk only to one cluster, so they work when the other one is
+//! gone.
+
+use anyhow::{Result, bail, ensure};
+use holdfast_storage::standby::format::{Phase, Role, Standing, State};
+
+use super::control::{REQUEST_MS, look_at_all, open};
+use super::lag::Lag;
+use super::pair::reset;
+use super::rules;
+use super::side::{CHANGE_TIMEOUT, Master, Side};
+use crate::import::control::open_without_source;
+use crate::import::servers::Servers;
+use crate::print::{confirm, confirm_by, print_line};
+
+/// A promotion raises fencing tokens by this much above the highest one that is known. The source may have
+/// gone on for 8,192 failovers since, and 255 promotions stay below 2^53.
+const TOKENS_MARGIN: i64 = 1 << 45;
+const _: () = assert!(200 * TOKENS_MARGIN < 1 << 53, "clients in Lua and JavaScript need exact tokens");
+/// While a switch is undecided, either cluster may be promoted without knowing of the other's promotion. The
+/// later one wins, so tokens are raised by this much more for each ms since the switch began; for two weeks.
+const TOKENS_PER_MS: i64 = 1 << 19;
+const UNDECIDED_MS_MAX: u64 = 1 << 30;
+
+/// A fencing token above all that the other cluster can have given.
+fn first_token(side: &Side) -> Result<i64> {
+    let states = || side.masters.iter().map(|it| &it.state);
+    let known = states().flat_map(|it| [it.progress.tokens, it.role.tokens]);
+    let undecided_ms = |it: &State| {
+        let Standing { term, switch, is_switching, .. } = it.role.standing;
+        // A standby that has heard its source well after the switch knows that it was given up there too.
+        let is_unheard = it.progress.moment_ms().is_some_and(|ms| ms < switch + REQUEST_MS);
+        (switch > term && (is_switching || is_unheard))
+            .then(|| it.now_ms.saturating_sub(switch).min(UNDECIDED_MS_MAX))
+    };
+    let margin = TOKENS_MARGIN + TOKENS_PER_MS * states().filter_map(undecided_ms).max().unwrap_or(0) as i64;
+    Ok(known.fold(side.survey(CHANGE_TIMEOUT)?.tokens, i64::max).saturating_add(margin))
+}
+
+/// Whether the masters may open with different parts of a transaction. They open one after the other, so that
+/// can also happen while such transactions still arrive.
+fn may_tear(side: &Side, lag: &Lag) -> bool {
+    let mut shards = side.masters.iter().flat_map(|it| it.state.progress.shards.values());
+    lag.is_torn || lag.is_source_alive() && shards.any(|it| it.spread_lsn > 0)
+}
+
+/// Makes the cluster independent of the other one: it takes writes, and neither fences the other nor keeps
+/// log for it.
+pub fn end(mut side: Side, yes: bool) -> Result<()> {
+    look_at_all(&mut side)?;
+    let name = side.name.clone();
+    if side.masters.iter().all(|it| it.standing().takes_writes()) {
+        print_line(format!(
+            "{name} goes on taking writes. It stops keeping log for standbys, and no longer fences an old source."
+        ));
+    } else {
+        print_line(format!(
+            "{name} begins to take writes. The other cluster is NOT FENCED, and may take writes, too."
+        ));
+        if side.masters.iter().all(|it| it.standing().phase == Phase::Following) {
+            print_line(Lag::of(&side).line(&name));
+        }
+    }
+    confirm(yes, &mut std::io::stdin().lock(), &mut std::io::stdout())?;
+    look_at_all(&mut side)?;
+    let tokens = first_token(&side)?;
+    let term = rules::new_term(side.all().map(Master::standing), side.masters[0].state.now_ms, false);
+    let change = |(index, it): (usize, &Master)| {
+        let role = match it.standing() {
+            standing if standing.takes_writes() => Role { standing, ..Role::default() },
+            _ => Role { standing: rules::promoted(term), tokens, ..Role::default() },
+        };
+        (index, role, reset())
+    };
+    side.change(side.all().enumerate().map(change).collect(), CHANGE_TIMEOUT)?;
+    print_line(format!(
+        "{name} is independent now. Stop the services of the pair, and run this for the other cluster, too"
+    ));
+    Ok(())
+}
+
+/// Says what the cluster has, asks, and opens it.
+pub fn promote(mut side: Side, yes: bool, partial: bool, is_dry: bool) -> Result<()> {
+    let name = side.name.clone();
+    let check = |is_complete: bool| {
+        ensure!(
+            is_complete || partial,
+            "nothing was changed, because its copy is not complete. To open it all the same: --partial"
+        );
+        Ok(())
+    };
+    let ask = |answer: &str| confirm_by(answer, yes, &mut std::io::stdin().lock(), &mut std::io::stdout());
+    let look = |side: &mut Side| match look_at_all(side) {
+        Err(error) if side.masters.is_empty() => Err(error),
+        Err(error) if !partial => {
+            Err(error.context("nothing was changed. --partial opens the masters that answer"))
+        }
+        _ => Ok(()),
+    };
+    look(&mut side)?;
+    let Some(closed) = side.masters.iter().find(|it| !it.standing().takes_writes()).cloned() else {
+        ensure!(!is_dry, "{name} is no standby");
+        let ask = |is_complete| check(is_complete).and_then(|()| ask("yes"));
+        let is_import = side.masters.iter().any(|it| it.state.is_closed)
+            && open_without_source(Servers::parse(&name, side.login.clone(), None)?, ask)?;
+        ensure!(
+            is_import || side.masters.iter().any(|it| it.standing().term > 0),
+            "{name} is no standby, and takes writes"
+        );
+        print_line(if is_import {
+            "Send the clients there now.".to_owned()
+        } else {
+            format!("{name} takes writes already")
+        });
+        return Ok(());
+    };
+    let Role { peer, peer_name: source, .. } = &closed.state.role;
+    let is_standby = side.masters.iter().all(|it| it.standing().phase == Phase::Following);
+    let lag = is_standby.then(|| Lag::of(&side));
+    match (&lag, closed.standing().phase) {
+        (Some(lag), _) => {
+            print_line(format!("{}.\n\n{}", lag.line(&name), lag.table()));
+            print_line(format!(
+                "The writes that {source} has acknowledged after these moments may be missing."
+            ));
+            lag.trouble.iter().for_each(|trouble| print_line(format!("Its trouble: {trouble}")));
+            if may_tear(&side, lag) {
+                print_line(
+                    "Its masters may be at different moments: a transaction over several of them can be there in part.",
+                );
+            }
+            if lag.is_source_alive() {
+                print_line(format!(
+                    "WARNING: {source} still answered a moment ago. This loses nothing: {}",
+                    side.command("switch")
+                ));
+            }
+        }
+        (None, Phase::Following) => {
+            print_line(format!("{name} was being opened, and not all of its masters are."))
+        }
+        (None, Phase::Fenced) => print_line(format!(
+            "WARNING: {source} HAS TAKEN OVER, and the application may be running there. {name} lacks all that was written since.\n\
+             To go back to {name} without loss, do not promote it. Run {}, and then {}",
+            side.command_from("copy-again", source, None),
+            side.command("switch")
+        )),
+        (None, Phase::Open) => print_line(format!(
+            "{name} takes no writes, because {source} may have taken over. It lacks whatever {source} has acknowledged since."
+        )),
+    }
+    let is_fenced = "It is fenced as soon as holdfast standby follow reaches it";
+    print_line(format!(
+        "{source} may still take writes. {is_fenced}; until then, only you can keep clients away from it."
+    ));
+    let is_complete = |side: &Side, lag: &Lag| lag.is_complete() && !may_tear(side, lag);
+    check(lag.as_ref().is_none_or(|lag| is_complete(&side, lag)))?;
+    if is_dry {
+        first_token(&side)?;
+        print_line(format!("\n{name} can be promoted. Nothing was changed"));
+        return Ok(());
+    }
+    // A tired operator who meant `switch` types yes without reading.
+    let is_in_use =
+        closed.standing().phase == Phase::Fenced || lag.as_ref().is_some_and(Lag::is_source_alive);
+    ask(&if is_in_use { format!("fence {source}") } else { "yes".to_owned() })?;
+    if !yes {
+        // The answer may have taken long.
+        look(&mut side)?;
+        check(lag.is_none() || is_complete(&side, &Lag::of(&side)))?;
+    }
+    let tokens = first_token(&side)?;
+    let standings = side.masters.iter().map(Master::standing);
+    let term = rules::new_term(standings, side.masters[0].state.now_ms, side.cluster > Some(*peer));
+    let role = Role {
+        standing: rules::promoted(term),
+        peer: *peer,
+        peer_name: source.clone(),
+        tokens,
+        is_peer_unfenced: true,
+        ..Role::default()
+    };
+    open(&mut side, &role)?;
+    print_line(format!("promoted: {name} takes writes. Send the clients there now."));
+    if let Err(error) = side.check_whole() {
+        bail!(
+            "some of its slots are not served: {error:#}. holdfast standby follow opens their masters when they are back"
+        );
+    }
+    if lag.is_some_and(|lag| !lag.is_followed) {
+        print_line(format!(
+            "Nothing fences {source} yet. Start: {}",
+            side.command_from("follow", source, None)
+        ));
+    }
+    Ok(())
+}
