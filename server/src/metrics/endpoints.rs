@@ -146,9 +146,16 @@ impl Endpoints {
             ("/readyz", _) => check(self.why_not_ready()),
             ("/writable", node) => check(self.why_not_ready().or_else(|| {
                 let node = node?;
-                let is_closed = node.store.slots().is_import_target() || node.config.snapshot().witness;
-                is_closed
-                    .then_some("takes no writes: a standby, fenced, the target of an import, or a witness")
+                let has_no_slots = node.cluster.as_ref().is_some_and(|cluster| {
+                    cluster
+                        .view()
+                        .shards
+                        .iter()
+                        .all(|it| it.id != node.store.shard_id() || it.slots.is_empty())
+                });
+                (has_no_slots || node.store.slots().is_import_target()).then_some(
+                    "takes no writes: a standby, fenced, the target of an import, or without slots",
+                )
             })),
             ("/metrics", node) => {
                 let is_ready = self.why_not_ready().is_none();

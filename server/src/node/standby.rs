@@ -59,7 +59,7 @@ impl Node {
             field("standby_role", format_args!("{name}"));
             field("standby_peer", format_args!("{}", one_line(&role.peer_name)));
         }
-        if let (Phase::Fenced, Some(kept)) = (role.standing.phase, &role.kept) {
+        if let (Phase::Fenced, Some(kept)) = (role.standing.phase, role.kept_at(Id(self.store.node_id().0))) {
             field("standby_unsent_writes", format_args!("{}", one_line(kept)));
         }
         if role.standing.phase == Phase::Following {

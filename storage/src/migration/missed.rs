@@ -12,6 +12,7 @@ use crate::slots::notes::{MigrationNote, QUEUED};
 use crate::slots::writers::WriterNumber;
 use crate::slots::{MigrationPhase, Scratch};
 use crate::store::Store;
+use crate::types::ValueRef;
 
 /// Name of the files in `quarantine/`.
 const NAME: &str = "moved-slots";
@@ -54,7 +55,7 @@ pub fn finish_missed_migrations(
 /// Writes the keys of `slots` to a new RDB file in `quarantine/`, durably.
 fn quarantine(store: &Store, slots: &[SlotId]) -> io::Result<PathBuf> {
     let unfinished = store.directory().quarantine_dir().join(format!("{NAME}.new"));
-    write_keys(store, slots, &unfinished, &|_, _, _| true)?;
+    write_keys(store, slots, &unfinished, &|_, _, _, _| true)?;
     store.directory().quarantine(&unfinished, NAME).map_err(io::Error::other)
 }
 
@@ -63,14 +64,14 @@ pub(crate) fn write_keys(
     store: &Store,
     slots: &[SlotId],
     path: &Path,
-    is_wanted: &dyn Fn(SlotId, DatabaseId, &[u8]) -> bool,
+    is_wanted: &dyn Fn(SlotId, DatabaseId, &[u8], ValueRef<'_>) -> bool,
 ) -> io::Result<()> {
     let mut file = FileWriter::create(path)?;
     for &id in slots {
         store.slots().with(id, |slot| {
             for (database, keys) in slot.databases().filter(|(id, _)| *id != DatabaseId::SYSTEM) {
                 keys.for_each(|key, value, expires_at_ms| {
-                    if is_wanted(id, database, key) {
+                    if is_wanted(id, database, key, value) {
                         file.parts.key(database.0, key, value, expires_at_ms);
                     }
                 });

@@ -16,7 +16,7 @@
 //! :standby replaced        only in the log, in any slot: the flush that follows is not a client's
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 
 use holdfast_ids::{ShardId, SlotId, SlotRange};
@@ -109,7 +109,7 @@ impl Step {
     }
 }
 
-/// The id of a shard or of a cluster. People see its first eight digits.
+/// The id of a node, a shard or a cluster. People see its first eight digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug, Serialize, Deserialize)]
 pub struct Id(#[serde(with = "serde_bytes")] pub [u8; 20]);
 
@@ -205,8 +205,18 @@ pub struct Role {
     pub users: Vec<String>,
     /// Where the writes that only this master has are kept; empty if there are none. `None`: not looked at.
     pub kept: Option<String>,
+    /// The node that has them.
+    pub kept_by: Id,
     /// This cluster was promoted, and the other one is not known to be fenced: both may take writes.
     pub is_peer_unfenced: bool,
+}
+
+impl Role {
+    /// [`Self::kept`], as it holds for this node. After a failover the quarantine may be lost with the old
+    /// master, so the new one makes its own.
+    pub fn kept_at(&self, node: Id) -> Option<&str> {
+        self.kept.as_deref().filter(|path| path.is_empty() || self.kept_by == node)
+    }
 }
 
 /// A request for a switch.
@@ -285,6 +295,8 @@ pub struct Progress {
     /// Each slot was found equal to the source's after this time, by the source's clock, in ms since 1970; 0:
     /// not yet.
     pub equal_ms: u64,
+    /// The source's [`Head::loss_epoch`] when every slot was last known to follow its owner; `None` at first.
+    pub loss_epoch: Option<u64>,
 }
 
 impl Progress {
@@ -346,7 +358,7 @@ pub enum Link {
     Skipped,
     /// The shard has handed the slot to another one.
     Left,
-    /// The shard has gone back in time, so the standby may have the only copy of these data.
+    /// The source may lack these data: the shard has gone back in time, or the slot came from elsewhere.
     Lost,
     /// The data differed from the shard's at the same position.
     Differs,
@@ -368,8 +380,6 @@ pub struct SlotState {
     pub origin: Option<Origin>,
     /// The shards to which it is migrating.
     pub arriving: BTreeMap<Id, Arrival>,
-    /// The shards to which it may have migrated without the standby getting the data.
-    pub missed: BTreeSet<Id>,
 }
 
 /// What only a look at all slots of a master shows.
@@ -392,6 +402,8 @@ pub struct State {
     pub registry_version: u64,
     /// It serves as the master of its shard. The fields below are set only then.
     pub leads: bool,
+    /// The node itself.
+    pub node: Id,
     /// Its shard.
     pub shard: Id,
     /// All shards of its cluster.
@@ -494,6 +506,8 @@ pub struct Head {
     pub libraries_version: u64,
     /// Changes with the users, on this node.
     pub users_version: u64,
+    /// Changes whenever its cluster may have lost writes, or has taken slots from their owner.
+    pub loss_epoch: u64,
     /// The digests that were asked for, in the order of the slots.
     pub digests: Vec<SlotDigest>,
 }
@@ -549,8 +563,18 @@ mod tests {
         let (peer_name, kept, users) = ("a:1".into(), Some("/d".into()), vec!["app".into()]);
         let asked = Some(Asked { until_ms: 3, pause_ms: 2 });
         let (answer, is_peer_unfenced) = ("no".into(), true);
-        let role =
-            Role { standing, peer: id, peer_name, tokens: 9, asked, answer, users, kept, is_peer_unfenced };
+        let role = Role {
+            standing,
+            peer: id,
+            peer_name,
+            tokens: 9,
+            asked,
+            answer,
+            users,
+            kept,
+            kept_by: id,
+            is_peer_unfenced,
+        };
         let (complete, is_mixed) = (Position { lsn: 800, epoch: 2 }, true);
         let shard = ShardProgress {
             position,
@@ -576,13 +600,10 @@ mod tests {
             attached_at: complete,
             is_doubtful: true,
             equal_ms: 4,
+            loss_epoch: Some(3),
         };
         let origin = Some(Origin { shard: id, image_lsn: 800, token: 9, link: Link::Lost });
-        let slot = SlotState {
-            origin,
-            arriving: [(id, Arrival { from: id, token: Some(11) })].into(),
-            missed: [id].into(),
-        };
+        let slot = SlotState { origin, arriving: [(id, Arrival { from: id, token: Some(11) })].into() };
         let mut steps = Vec::new();
         (0..).map_while(Step::of).for_each(|step| step.push(&mut steps, 0x102, &[b"a", b"b"]));
         let written = [

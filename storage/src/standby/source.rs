@@ -19,6 +19,7 @@ use crate::slots::Slot;
 use crate::slots::notes::is_note;
 use crate::slots::writers::ChangeReader;
 use crate::store::Store;
+use crate::types::ValueRef;
 
 /// Bytes of log in a chunk, unless one group is longer. The standby applies a chunk under one set of locks.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -79,11 +80,16 @@ pub fn read(log: &Log, mut from: Lsn, up_to: Lsn, bytes_max: u64) -> Result<Vec<
 /// Copies the log from `from` on into a folder in `quarantine/`, durably, where `holdfast wal` can read it
 /// and no size limit removes it. The keys that have changed since then go into [`KEYS_FILE`] there; if the
 /// log does not go back so far, all keys of the slots that have changed. Returns the folder; `None` if there
-/// are no such writes. Clients must not be able to write.
+/// are no such writes. Clients must not be able to write. `is_partitioned` recognises the key of a
+/// partitioned sorted set.
 ///
 /// # Errors
 /// When the log cannot be read, the copy cannot be written, or it would take space that the node needs.
-pub fn keep_unsent(store: &Store, from: Position) -> io::Result<Option<PathBuf>> {
+pub fn keep_unsent(
+    store: &Store,
+    from: Position,
+    is_partitioned: fn(Option<ValueRef<'_>>) -> bool,
+) -> io::Result<Option<PathBuf>> {
     let log = store.log();
     // A power cut may have taken the end of that epoch, so that the log has other records before `from`.
     let next_epoch = log.epoch_history().into_iter().find(|(epoch, _)| epoch.0 > from.epoch);
@@ -118,8 +124,9 @@ pub fn keep_unsent(store: &Store, from: Position) -> io::Result<Option<PathBuf>>
             return Ok(false);
         }
         check_space(store, if changed.is_all { sizes.iter().sum() } else { 0 })?;
-        write_keys(store, &slots, &folder.join(KEYS_FILE), &|slot, database, key| {
-            changed.is_all || changed.keys.contains(&mark_of(slot, database, key))
+        write_keys(store, &slots, &folder.join(KEYS_FILE), &|slot, database, key, value| {
+            let is_of_set = || database == DatabaseId::PARTS || is_partitioned(Some(value));
+            changed.has(slot, database, key) || changed.has_parts && is_of_set()
         })?;
         files::sync_directory(&folder).map(|()| true)
     };
@@ -148,7 +155,8 @@ struct Changed {
     has_writes: bool,
     /// Any key of a slot that has changed may be among them.
     is_all: bool,
-    /// Parts of a partitioned sorted set, whose own key may be in any slot.
+    swapped: BTreeSet<DatabaseId>,
+    /// Parts of a partitioned sorted set. It can be restored only with its key and all other parts.
     has_parts: bool,
     keys: BTreeSet<KeyMark>,
 }
@@ -161,6 +169,10 @@ fn mark_of(slot: SlotId, database: DatabaseId, key: &[u8]) -> KeyMark {
 }
 
 impl Changed {
+    fn has(&self, slot: SlotId, database: DatabaseId, key: &[u8]) -> bool {
+        self.is_all || self.swapped.contains(&database) || self.keys.contains(&mark_of(slot, database, key))
+    }
+
     fn add(&mut self, reader: &mut ChangeReader, record: &RecordView<'_>) {
         let Ok(changes) = reader.read(record) else {
             (self.has_writes, self.is_all) = (true, true);
@@ -173,7 +185,9 @@ impl Changed {
             };
             self.has_writes |= *database != DatabaseId::SYSTEM || !key.is_some_and(is_note);
             self.has_parts |= *database == DatabaseId::PARTS;
-            self.is_all |= self.has_parts || matches!(mutation, Mutation::SwapDatabases { .. });
+            if let Mutation::SwapDatabases { one, other } = mutation {
+                self.swapped.extend([one, other]);
+            }
             self.keys
                 .extend(key.filter(|_| !self.is_all).map(|key| mark_of(record.header.slot, *database, key)));
         }

@@ -163,8 +163,13 @@ fn a_standby_is_not_overwritten_by_a_source_that_has_lost_writes_or_by_another_o
     let snapshot = SUITE.empty_directory("lost-snapshot").join("data");
     holdfast_test_support::files::copy(source.directory(), &snapshot);
     source.start();
-    source.say("SET new 1");
-    Service::follow(&from, &to, &[]).wait_until_caught_up(&to);
+    source.client().run_all(&["SET new 1", "ACL SETUSER new on"]);
+    assert_eq!(source.client().call(&["FUNCTION", "LOAD", LIBRARY]).text(), "shop");
+    let service = Service::follow(&from, &to, &[]);
+    service.wait_until_caught_up(&to);
+    let extras = || ["ACL USERS", "FCALL_RO one 0"].map(|line| standby.say(line)).join(" ");
+    wait_for("the user and the function", TIMEOUT, || Some(extras()).filter(|it| it != "default new 1"));
+    drop(service);
     let (_other, elsewhere) = lone_node("lost-other", &[]);
     assert_has(&follow(&elsewhere, &to), &["has the data of another cluster"]);
     assert_has(&follow(&to, &elsewhere), &["is a standby of"]);
@@ -181,7 +186,7 @@ fn a_standby_is_not_overwritten_by_a_source_that_has_lost_writes_or_by_another_o
     let service = Service::follow(&from, &to, &[]);
     service.wait_for("has lost writes that the standby has");
     assert_has(&tool(&format!("standby switch --to {to}")).unwrap_err(), &["has lost writes"]);
-    assert_eq!(standby.say("EXISTS old new"), "2");
+    assert_eq!([standby.say("EXISTS old new"), extras()], ["2", "default new 1"]);
     let screen = tool(&format!("standby copy-again --from {from} --to {to}")).unwrap();
     service.wait_until_caught_up(&to);
     assert_eq!(standby.say("KEYS *"), "old");

@@ -2,6 +2,7 @@
 
 use holdfast_harness::cluster::slot_of;
 use holdfast_harness::ports::free_port;
+use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_harness::router::Router;
 use holdfast_harness::web;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
@@ -133,4 +134,29 @@ fn the_old_source_becomes_a_standby_within_the_same_maxmemory() {
     new.client().run_all(&["RENAME a b", "SET small 1"]);
     Service::follow(&to, &from, &[]).wait_until_caught_up(&from);
     assert_eq!((old.say("EXISTS a b").as_str(), writable()), ("1", [503, 200]));
+}
+
+#[test]
+fn each_master_of_a_fenced_shard_quarantines_the_unsent_writes_and_no_other_keys() {
+    let (old, new) = (ReplicaSet::formed(SUITE, "unsent-old", &SMALL[..2]), cluster("unsent-new", 1, 0));
+    let (to, new) = (new.addresses().remove(0), &new.nodes[0]);
+    let (from, mut client) = (old.addresses().join(","), old.client(0));
+    client.run_all(&["SET coupon 1", "SET count 1"]);
+    Service::follow(&from, &to, &[]).wait_until_caught_up(&to);
+    client.run_all(&["INCR count", "HF.ZPARTITION board", "ZADD board 1 a 2 b 3 c"]);
+    tool(&format!("standby promote --yes --to {to}")).unwrap();
+    new.say("DEL coupon");
+    let service = Service::follow(&from, &to, &[]);
+    service.wait_for("restore --quarantine");
+    old.hand_over_to(1);
+    let kept = old.nodes[1].directory().join("quarantine/unsent").display().to_string();
+    service.wait_for(&kept);
+    let restore = ["restore", "--quarantine", &kept, "--into", &to, "--replace"];
+    let refused = holdfast_harness::cluster::text_of(&holdfast_answering(&restore, "no\n"));
+    assert_has(&refused, &["would be overwritten: \"count\"", "nothing was changed"]);
+    succeeded(&holdfast_answering(&restore, "yes\n"));
+    assert_eq!(
+        ["EXISTS coupon", "GET count", "ZRANGE board 0 -1"].map(|line| new.say(line)),
+        ["0", "2", "a b c"]
+    );
 }

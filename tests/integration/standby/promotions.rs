@@ -115,6 +115,7 @@ fn the_region_is_lost_the_application_runs_in_the_other_and_goes_back() {
     service.wait_until_caught_up(&to);
     assert_eq!(call(&mut far, "GET west").text(), "2");
 
+    east.nodes[0].say("ACL SETUSER admin on >secret ~* +@all");
     let writer = east.directory_of(east.master_of_slot(0, holdfast_harness::cluster::slot_of("writer:0")));
     let writer = writer.display().to_string();
     let places = [("/var/lib/holdfast/7000", &*writer), ("10.2.0.1:7000", &*from)];

@@ -55,6 +55,8 @@ struct Entry {
     /// ms since 1970; 0: it does not expire.
     expiry_ms: u64,
     is_written_since: bool,
+    /// It may replace an existing key.
+    replaces: bool,
 }
 
 /// A partitioned sorted set. Its parts are in other slots, so it waits until all keys are read.
@@ -82,6 +84,8 @@ struct Sender {
     /// Number of missing keys that were written again after the accident, and then deleted or expired.
     ended_again: u64,
     locks: u64,
+    /// The keys that exist, and that stay in spite of `--replace`, because their old values are partial.
+    unmerged: Vec<String>,
     /// Some of the keys that exist.
     examples: Vec<String>,
     /// Receives the names of all existing keys.
@@ -171,6 +175,7 @@ pub(super) fn restore(
         expired: 0,
         ended_again: 0,
         locks: 0,
+        unmerged: Vec::new(),
         examples: Vec::new(),
         kept,
         refused: (0, String::new()),
@@ -198,7 +203,7 @@ pub(super) fn restore(
     let has_any =
         sender.missing + sender.existing + sender.expired + sender.ended_again + sender.locks + libraries > 0;
     ensure!(
-        has_any || reading.is_all(),
+        has_any || reading.is_all() || !sender.unmerged.is_empty(),
         "no such key existed then. --only takes a whole name, --pattern one with *; `holdfast wal history KEY` shows when a key existed"
     );
     match sender.evicted().saturating_sub(evicted_before) {
@@ -232,7 +237,8 @@ impl Sender {
         };
         let (entries, bytes) = self.batches.entry(database).or_default();
         *bytes += payload.len();
-        entries.push(Entry { name, payload, expiry_ms: key.expiry_ms.unwrap_or(0), is_written_since });
+        let (expiry_ms, replaces) = (key.expiry_ms.unwrap_or(0), self.terms.replaces && !key.is_partial);
+        entries.push(Entry { name, payload, expiry_ms, is_written_since, replaces });
         if entries.len() >= BATCH.0 || *bytes >= BATCH.1 { self.send(database) } else { Ok(()) }
     }
 
@@ -311,6 +317,8 @@ impl Sender {
             let is_there = there != Value::Int(0);
             if is_there && !self.terms.replaces {
                 self.note_existing(&entry.name)?;
+            } else if is_there && !entry.replaces {
+                self.unmerged.push(quoted(&entry.name[..entry.name.len().min(100)]));
             } else if entry.is_written_since {
                 self.ended_again += 1;
             } else if entry.payload.len() > self.longest {
@@ -321,7 +329,7 @@ impl Sender {
                     .arg(entry.expiry_ms)
                     .arg(entry.payload)
                     .arg("ABSTTL")
-                    .arg(self.terms.replaces.then_some("REPLACE"));
+                    .arg(entry.replaces.then_some("REPLACE"));
                 commands.push(restore);
                 due.push((entry.name, is_there));
             }
@@ -514,6 +522,15 @@ impl Sender {
                 "Keys that exist are not merged with their old values; --replace brings those, and --list-kept FILE names all. Such as: {}",
                 self.examples.join(" ")
             ));
+        }
+        if !self.unmerged.is_empty() {
+            let text = format!(
+                "not replaced: {}, such as {}. The quarantine has only their newest changes, which holdfast wal dump shows",
+                counted(self.unmerged.len() as u64, "key"),
+                self.unmerged[..self.unmerged.len().min(EXAMPLES)].join(" ")
+            );
+            ensure!(self.terms.is_dry, text);
+            print_line(text);
         }
         match &self.refused {
             (0, _) => Ok(()),

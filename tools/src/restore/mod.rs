@@ -23,7 +23,7 @@ mod quarantine;
 
 use std::cell::Cell;
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
@@ -35,7 +35,6 @@ use holdfast_server::platform::time::utc;
 use holdfast_storage::platform::clock::wall_clock_ms;
 
 use crate::archives::{ArchiveOptions, short};
-use crate::import::connections::Target;
 use crate::print::{confirm, counted, grouped, print_line};
 use crate::progress::new_bar;
 use quarantine::Quarantine;
@@ -52,9 +51,9 @@ pub struct RestoreArguments {
     #[arg(long, value_name = "MOMENT", allow_hyphen_values = true)]
     until: Option<String>,
     /// Take the keys from this quarantine of a node, not from an archive: a file or a folder in its
-    /// quarantine/ or wal/quarantine/
+    /// quarantine/ or wal/quarantine/; may be repeated
     #[arg(long, value_name = "PATH", conflicts_with_all = ["until", "dir", "verify", "show_config", "users", "raise_tokens", "archive"])]
-    quarantine: Option<PathBuf>,
+    quarantine: Vec<PathBuf>,
     /// With --quarantine: write the keys to this new RDB file
     #[arg(long, value_name = "FILE", requires = "quarantine", conflicts_with_all = ["replace", "dry_run", "list_kept"])]
     rdb: Option<PathBuf>,
@@ -109,8 +108,8 @@ pub struct RestoreArguments {
 /// # Errors
 /// When the archive does not have the moment or is damaged, or the target refuses keys.
 pub fn restore(arguments: &RestoreArguments) -> Result<()> {
-    if let Some(path) = &arguments.quarantine {
-        return from_quarantine(path, arguments);
+    if !arguments.quarantine.is_empty() {
+        return from_quarantine(arguments);
     }
     let began = Instant::now();
     if let Some(directory) = &arguments.dir {
@@ -195,11 +194,9 @@ pub fn restore(arguments: &RestoreArguments) -> Result<()> {
     Ok(())
 }
 
-fn from_quarantine(path: &Path, arguments: &RestoreArguments) -> Result<()> {
+fn from_quarantine(arguments: &RestoreArguments) -> Result<()> {
     let (login, wanted) = (&arguments.from.login, Wanted::new(arguments.pattern.as_deref(), &arguments.only));
-    let replaced = arguments.into.as_ref().filter(|_| arguments.replace);
-    let target = replaced.map(|address| Target::new(address, login, Vec::new()));
-    let quarantine = Quarantine::read(path, wanted, arguments.database.clone(), target)?;
+    let quarantine = Quarantine::read(&arguments.quarantine, wanted, arguments.database.clone())?;
     if let Some(file) = &arguments.rdb {
         quarantine.write_file(file)?;
     }

@@ -9,13 +9,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_commands::partitioned_set::Directory;
+use holdfast_commands::locks::is_lock;
+use holdfast_commands::partitioned_set::{DIRECTORY_SCORE, Directory};
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
 use holdfast_storage::log::{RecordView, VisitError, reader};
-use holdfast_storage::mutation::Mutation;
+use holdfast_storage::mutation::{Expiry, Mutation, SmallList};
 use holdfast_storage::rdb::file::{FileReader, Item};
 use holdfast_storage::rdb::file_writer::FileWriter;
 use holdfast_storage::repair::salvage::{RecordsAfterGap, Salvage};
@@ -23,47 +24,81 @@ use holdfast_storage::slots::Slot;
 use holdfast_storage::slots::writers::ChangeReader;
 use holdfast_storage::standby::source::KEYS_FILE;
 use holdfast_storage::types::{ValueRef, value_format};
-use holdfast_storage::{mutations_of, rdb};
 
+use super::into_cluster::print_locks;
 use super::reading::{EachKey, Extras, Key, Source, Wanted};
-use crate::import::connections::{Target, command};
 use crate::print::{counted, print_line, quoted};
 
-type Name = (DatabaseId, Vec<u8>);
+/// Number of keys that a message names.
+const EXAMPLES: usize = 3;
 
-/// The keys of a quarantine.
+/// How much of a key's value a log has.
+#[derive(Clone, Copy, PartialEq)]
+enum Known {
+    Whole,
+    /// What was added to it, or its value without its expiry. That is all of it, if the key was new.
+    Additions,
+    /// Changes that make sense only with its earlier value.
+    Nothing,
+}
+
+impl Known {
+    /// What follows from the first mutation of a key in a log.
+    fn after(first: &Mutation<'_>) -> Self {
+        use Mutation::*;
+        match first {
+            SetString { expiry: Expiry::Keep, .. } | SetInteger { .. } | SpliceString { offset: 0, .. } => {
+                Self::Additions
+            }
+            SetString { .. } | Restore { .. } | Delete { .. } => Self::Whole,
+            HashSet { .. }
+            | ListPush { .. }
+            | SetAdd { .. }
+            | SortedSetAdd { .. }
+            | StreamAdd { .. }
+            | StreamSet { .. } => Self::Additions,
+            _ => Self::Nothing,
+        }
+    }
+}
+
+/// The keys of some quarantines.
 pub(super) struct Quarantine {
     slots: BTreeMap<SlotId, Slot>,
+    /// The keys that come from a log. All others are whole.
+    known: BTreeMap<(DatabaseId, Vec<u8>), Known>,
     wanted: Wanted,
     /// Only keys of these databases are wanted; empty: of all.
     databases: Vec<u8>,
-    /// What could not be read or applied.
-    lacking: BTreeSet<String>,
+    /// What could not be read.
+    damage: Vec<String>,
 }
 
 impl Quarantine {
-    /// Reads the quarantine at `path`. Where a log only changes a key, that is done to the key's value in
-    /// `target`, or else to an empty one.
-    pub(super) fn read(
-        path: &Path,
-        wanted: Wanted,
-        databases: Vec<u8>,
-        target: Option<Target>,
-    ) -> Result<Self> {
-        let mut this = Self { slots: BTreeMap::new(), wanted, databases, lacking: BTreeSet::new() };
-        let has_segments = std::fs::read_dir(path)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .any(|entry| entry.path().extension().is_some_and(|extension| extension == "wal"));
-        let read = match () {
-            () if path.join(KEYS_FILE).exists() => this.read_file(&path.join(KEYS_FILE)),
-            () if !path.is_dir() => this.read_file(path),
-            () if path.join("images").is_dir() => this.read_directory(path),
-            () if has_segments => this.read_log(path, target),
-            () => bail!("{} is no quarantine. If it holds several, name one of them", path.display()),
-        };
-        read.with_context(|| format!("cannot read {}", path.display()))?;
+    /// Reads these quarantines. A key of a later one replaces that of an earlier one.
+    pub(super) fn read(paths: &[PathBuf], wanted: Wanted, databases: Vec<u8>) -> Result<Self> {
+        let (slots, known, damage) = Default::default();
+        let mut this = Self { slots, known, wanted, databases, damage };
+        for path in paths {
+            let mut entries = std::fs::read_dir(path).into_iter().flatten().flatten();
+            let read = match () {
+                () if path.join(KEYS_FILE).exists() => this.read_file(&path.join(KEYS_FILE)),
+                () if !path.is_dir() => this.read_file(path),
+                () if path.join("images").is_dir() => this.read_directory(path),
+                () if entries.any(|it| it.path().extension().is_some_and(|it| it == "wal")) => {
+                    this.read_log(path)
+                }
+                () => bail!("{} is no quarantine. If it holds several, name those", path.display()),
+            };
+            read.with_context(|| format!("cannot read {}", path.display()))?;
+        }
+        let added = this.names_with(Known::Additions);
+        if !added.is_empty() {
+            print_line(format!(
+                "If they existed before, the quarantine has only the newest changes of {}. They replace no key",
+                listed(&added)
+            ));
+        }
         Ok(this)
     }
 
@@ -76,6 +111,7 @@ impl Quarantine {
     ) -> Result<()> {
         let mut bytes = Vec::new();
         value_format::encode(value, &mut bytes);
+        self.known.remove(&(database, key.to_vec()));
         Ok(self
             .slots
             .entry(SlotId::from_key(key))
@@ -83,16 +119,35 @@ impl Quarantine {
             .load_entry(database, key, &bytes, expiry_ms, false)?)
     }
 
+    fn load_slot(&mut self, slot: &Slot) -> Result<()> {
+        let mut done = Ok(());
+        for (database, keys) in slot.databases().filter(|(database, _)| *database != DatabaseId::SYSTEM) {
+            keys.for_each(|key, value, expiry_ms| {
+                if done.is_ok() {
+                    done = self.load(database, key, value, expiry_ms);
+                }
+            });
+        }
+        done
+    }
+
     fn read_file(&mut self, path: &Path) -> Result<()> {
         let mut file = FileReader::new(File::open(path)?)?;
         while let Some(item) = file.next_item()? {
-            if let Item::Key(key) = item {
-                self.load(
-                    DatabaseId(key.database.try_into()?),
-                    &key.name,
-                    key.value.as_ref(),
-                    key.expires_at_ms,
-                )?;
+            let Item::Key(key) = item else { continue };
+            let (database, name) = (DatabaseId(key.database.try_into()?), &key.name[..]);
+            self.load(database, name, key.value.as_ref(), key.expires_at_ms)?;
+            // Reading has turned the score that marks a partitioned set's key into 0.
+            if let ValueRef::SortedSet(set) = key.value.as_ref()
+                && let (1, Some((member, _))) = (set.len(), set.nth(0))
+                && Directory::for_member(member).is_some()
+            {
+                let slot = self.slots.entry(SlotId::from_key(name)).or_default();
+                // 0 and -0 are equal, so the score has to change in between.
+                for score in [1.0, DIRECTORY_SCORE] {
+                    let entries = SmallList::one((score, member.into()));
+                    slot.replay_mutation(database, &Mutation::SortedSetAdd { key: name.into(), entries })?;
+                }
             }
         }
         Ok(())
@@ -101,63 +156,72 @@ impl Quarantine {
     fn read_directory(&mut self, path: &Path) -> Result<()> {
         let found = Salvage::examine(path, 1, RecordsAfterGap::LeaveOut)?;
         if !found.losses().lose_nothing() {
-            self.lacking.insert(format!("it is damaged: holdfast salvage {} says where", path.display()));
+            self.damage.push(format!("it is damaged: holdfast salvage {} says where", path.display()));
         }
-        self.slots = SlotId::all().map(|id| (id, found.slots().with(id, Slot::take_keys))).collect();
-        Ok(())
+        SlotId::all().try_for_each(|id| self.load_slot(&found.slots().with(id, Slot::take_keys)))
     }
 
-    fn read_log(&mut self, path: &Path, mut target: Option<Target>) -> Result<()> {
+    fn read_log(&mut self, path: &Path) -> Result<()> {
         // The folder of a log's tail is named by its first LSN. The records before that were never removed.
         let name = path.canonicalize()?.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let from = Lsn(name.split('.').next().and_then(|digits| digits.parse().ok()).unwrap_or(0));
-        let (mut changes, mut history, mut damage) = (ChangeReader::default(), History::default(), None);
+        let (mut changes, mut slots) = (ChangeReader::default(), BTreeMap::<SlotId, Slot>::new());
+        let (mut known, mut flushed, mut has_beginning) = (BTreeMap::new(), BTreeSet::new(), false);
         let mut apply = |record: &RecordView<'_>| -> Result<(), VisitError> {
+            has_beginning |= record.lsn == Lsn::ZERO;
+            let slot = record.header.slot;
             for (database, mutation) in changes.read(record)?.mutations {
-                if database == DatabaseId::SYSTEM {
+                let has_failed = slots.entry(slot).or_default().replay_mutation(database, &mutation).is_err();
+                let Some(key) = mutation.key() else {
+                    flushed.extend((mutation == Mutation::FlushSlot).then_some((slot, database)));
                     continue;
-                }
-                if let Some(key) = history.note(record.header.slot, database, &mutation)
-                    && let Some(target) = target.as_mut().filter(|_| database.is_selectable())
-                {
-                    self.fetch(target, database, key)?;
-                }
-                if let Err(error) =
-                    self.slots.entry(record.header.slot).or_default().replay_mutation(database, &mutation)
-                {
-                    let key = mutation.key().unwrap_or_default();
-                    if self.is_wanted(database, key) && self.lacking.len() < 10 {
-                        self.lacking
-                            .insert(format!("a change of {} needs its earlier value ({error})", quoted(key)));
-                    }
+                };
+                let is_new = has_beginning || flushed.contains(&(slot, database));
+                let first = if is_new { Known::Whole } else { Known::after(&mutation) };
+                let own = known.entry((database, key.to_vec())).or_insert(first);
+                *own = match Known::after(&mutation) {
+                    Known::Whole => Known::Whole,
+                    _ if has_failed => Known::Nothing,
+                    _ => *own,
+                };
+                if let Mutation::Rename { to, .. } | Mutation::Copy { to, .. } = &mutation {
+                    let own = *own;
+                    known.insert((database, to.to_vec()), own);
                 }
             }
             Ok(())
         };
-        reader::read_past_damage(path, from, &mut apply, &mut |lost| damage = Some(lost.from_lsn))?;
-        self.lacking.extend(damage.map(|lsn| format!("the log cannot be read at LSN {lsn}")));
-        let partial = history.changed.iter().filter(|(database, key)| self.is_wanted(*database, key)).count();
-        if partial > 0 {
-            let base = if target.is_some() {
-                "their present values, so do not run this twice"
-            } else {
-                "empty values"
-            };
-            print_line(format!(
-                "The quarantine has only changes of {}, such as added elements. They are applied to {base}",
-                counted(partial as u64, "key")
-            ));
+        let mut lost_at = None;
+        reader::read_past_damage(path, from, &mut apply, &mut |lost| lost_at = Some(lost.from_lsn))?;
+        self.damage.extend(lost_at.map(|lsn| format!("the log cannot be read at LSN {lsn}")));
+        slots.into_values().try_for_each(|slot| self.load_slot(&slot))?;
+        for (name, known) in
+            known.into_iter().filter(|(_, known)| *known != Known::Whole || lost_at.is_some())
+        {
+            self.known.insert(name, if known == Known::Whole { Known::Additions } else { known });
         }
         Ok(())
     }
 
-    fn fetch(&mut self, target: &mut Target, database: DatabaseId, key: &[u8]) -> Result<()> {
-        let answers =
-            target.database(database.0.into())?.run(&[command("DUMP", key), command("PEXPIRETIME", key)])?;
-        let [redis::Value::BulkString(payload), redis::Value::Int(expiry_ms)] = &answers[..] else {
-            return Ok(());
+    fn known(&self, database: DatabaseId, key: &[u8]) -> Known {
+        self.known.get(&(database, key.to_vec())).copied().unwrap_or(Known::Whole)
+    }
+
+    fn names_with(&self, known: Known) -> Vec<&[u8]> {
+        let is_due = |((database, key), own): &(&(DatabaseId, Vec<u8>), &Known)| {
+            **own == known && self.is_wanted(*database, key)
         };
-        self.load(database, key, rdb::read(payload)?.as_ref(), u64::try_from(*expiry_ms).ok())
+        self.known.iter().filter(is_due).map(|((_, key), _)| &key[..]).collect()
+    }
+
+    /// Whether the value is a partitioned sorted set of which some parts are not here.
+    fn lacks_parts(&self, value: ValueRef<'_>) -> bool {
+        let has = |set: Directory, part| {
+            let slot = self.slots.get(&set.slot(part));
+            slot.is_some_and(|slot| slot.keyspace(DatabaseId::PARTS).contains(&set.open_key(part), 0))
+        };
+        Directory::from_value(Some(value))
+            .is_some_and(|set| !set.is_alias && !(0..set.parts).all(|part| has(set, part)))
     }
 
     fn is_wanted(&self, database: DatabaseId, key: &[u8]) -> bool {
@@ -171,7 +235,16 @@ impl Quarantine {
             for (database, keys) in data.databases() {
                 keys.for_each(|name, value, expiry_ms| {
                     if done.is_ok() && is_due(database, name) {
-                        done = each(Key { slot, database, name, value, expiry_ms, is_written_since: false });
+                        let is_partial = self.known(database, name) != Known::Whole;
+                        done = each(Key {
+                            slot,
+                            database,
+                            name,
+                            value,
+                            expiry_ms,
+                            is_written_since: false,
+                            is_partial,
+                        });
                     }
                 });
             }
@@ -183,10 +256,15 @@ impl Quarantine {
     pub(super) fn write_file(&self, path: &Path) -> Result<()> {
         ensure!(!path.exists(), "{} exists. Nothing was changed", path.display());
         let cannot = || format!("cannot write {}", path.display());
-        let (mut file, mut keys, mut sets) = (FileWriter::create(path).with_context(cannot)?, 0, 0);
+        let (mut file, mut keys, mut sets, mut locks) =
+            (FileWriter::create(path).with_context(cannot)?, 0, 0, 0);
         self.for_each_key(&mut |key| {
             if Directory::from_value(Some(key.value)).is_some() {
                 sets += 1;
+                return Ok(());
+            }
+            if is_lock(key.value, key.expiry_ms) {
+                locks += 1;
                 return Ok(());
             }
             keys += 1;
@@ -195,33 +273,55 @@ impl Quarantine {
         })?;
         file.finish().with_context(cannot)?;
         print_line(format!("{} written to {}", counted(keys, "key"), path.display()));
+        print_locks(locks);
         ensure!(sets == 0, "{} left out: only --into takes them", counted(sets, "partitioned sorted set"));
         Ok(())
     }
 
     /// Fails if a part of the quarantine has not become keys.
     pub(super) fn check_whole(&self) -> Result<()> {
-        let (mut lacking, mut has_parts, mut has_sets) = (self.lacking.clone(), false, false);
-        self.visit(|_, _| self.is_all(), &mut |key| {
-            has_parts |= key.database == DatabaseId::PARTS;
+        let (mut lacking, mut sets, mut has_parts, mut has_sets) =
+            (self.damage.clone(), Vec::new(), false, false);
+        self.visit(|_, _| true, &mut |key| {
+            has_parts |= key.database == DatabaseId::PARTS && self.is_all();
             has_sets |= Directory::from_value(Some(key.value)).is_some();
+            sets.extend(
+                (self.is_wanted(key.database, key.name) && self.lacks_parts(key.value))
+                    .then(|| key.name.to_vec()),
+            );
             Ok(())
         })?;
-        lacking.extend(
-            (has_parts && !has_sets).then(|| "it has parts of sorted sets, but not their keys".to_owned()),
-        );
-        ensure!(
-            lacking.is_empty(),
-            "not all of the quarantine has come back: {}",
-            Vec::from_iter(lacking).join("; ")
-        );
+        if !sets.is_empty() || has_parts && !has_sets {
+            let names =
+                Vec::from_iter(sets.iter().take(EXAMPLES).map(|name| format!(" {}", quoted(name)))).concat();
+            lacking.push(format!(
+                "a partitioned sorted set comes back only with its key and all parts, so name the quarantines of all masters together:{names}"
+            ));
+        }
+        let changed = self.names_with(Known::Nothing);
+        if !changed.is_empty() {
+            lacking.push(format!(
+                "it has changes of {}, but not the values; holdfast wal dump shows them",
+                listed(&changed)
+            ));
+        }
+        ensure!(lacking.is_empty(), "not all of the quarantine has come back: {}", lacking.join("; "));
         Ok(())
     }
 }
 
+fn listed(keys: &[&[u8]]) -> String {
+    let names = Vec::from_iter(keys.iter().take(EXAMPLES).map(|key| quoted(&key[..key.len().min(100)])));
+    format!("{}, such as {}", counted(keys.len() as u64, "key"), names.join(" "))
+}
+
 impl Source for Quarantine {
     fn for_each_key(&self, each: EachKey<'_>) -> Result<Extras> {
-        self.visit(|database, key| self.is_wanted(database, key), each).map(|()| Extras::default())
+        let is_due = |database, key: &[u8]| {
+            self.is_wanted(database, key) && self.known(database, key) != Known::Nothing
+        };
+        self.visit(is_due, &mut |key| if self.lacks_parts(key.value) { Ok(()) } else { each(key) })?;
+        Ok(Extras::default())
     }
 
     fn read_parts(&self, _: &[(Directory, usize)], each: EachKey<'_>) -> Result<()> {
@@ -242,35 +342,48 @@ impl Source for Quarantine {
     }
 }
 
-/// The keys that a log has mentioned so far.
-#[derive(Default)]
-struct History {
-    seen: BTreeSet<Name>,
-    flushed: BTreeSet<(SlotId, DatabaseId)>,
-    /// Those whose first mutation builds on an earlier value, if they had one.
-    changed: Vec<Name>,
-}
+#[cfg(test)]
+mod tests {
+    use holdfast_storage::mutation::ListEnd;
+    use holdfast_storage::slots::Scratch;
+    use holdfast_storage::store::{Store, StoreConfig};
 
-impl History {
-    /// Returns the mutation's key if it is new among [`Self::changed`].
-    fn note<'m>(
-        &mut self,
-        slot: SlotId,
-        database: DatabaseId,
-        mutation: &'m Mutation<'_>,
-    ) -> Option<&'m [u8]> {
-        match mutation {
-            Mutation::FlushSlot => _ = self.flushed.insert((slot, database)),
-            Mutation::Rename { to, .. } | Mutation::Copy { to, .. } => {
-                _ = self.seen.insert((database, to.to_vec()))
-            }
-            _ => {}
-        }
-        let key = mutation.key().filter(|key| self.seen.insert((database, key.to_vec())))?;
-        if matches!(mutation, mutations_of!(Replacing)) || self.flushed.contains(&(slot, database)) {
-            return None;
-        }
-        self.changed.push((database, key.to_vec()));
-        Some(key)
+    use super::*;
+
+    #[test]
+    fn a_tail_gives_whole_keys_additions_and_nothing_that_needs_an_earlier_value() {
+        let (directory, mut config) = (tempfile::tempdir().unwrap(), StoreConfig::default());
+        config.log.segment_size = 1 << 20;
+        let store = Store::open(directory.path(), config).unwrap().0;
+        let write = |mutation: Mutation<'_>| {
+            let mut scratch = Scratch::default();
+            let mut data = store.lock(&[SlotId::from_key(mutation.key().unwrap())], 1, &mut scratch);
+            data.mutate(&mutation);
+            data.commit().unwrap()
+        };
+        let push = |key: &'static [u8]| Mutation::ListPush {
+            key: key.into(),
+            end: ListEnd::Right,
+            values: SmallList::one(key.into()),
+        };
+        let cut = [&b"context"[..], b"popped", b"popped"].map(|key| write(push(key)))[2];
+        write(Mutation::ListPop { key: b"popped".as_slice().into(), end: ListEnd::Left, count: 1 });
+        write(push(b"pushed"));
+        write(Mutation::SetString {
+            key: b"set".as_slice().into(),
+            value: b"v".as_slice().into(),
+            expiry: Expiry::Clear,
+        });
+        let quarantine =
+            Quarantine::read(&[store.truncate_at(cut).unwrap()], Wanted::All, Vec::new()).unwrap();
+        let mut keys = BTreeSet::new();
+        quarantine
+            .for_each_key(&mut |key| {
+                keys.insert((key.name.to_vec(), key.is_partial));
+                Ok(())
+            })
+            .unwrap();
+        assert_eq!(keys, [(b"pushed".to_vec(), true), (b"set".to_vec(), false)].into());
+        assert!(quarantine.check_whole().unwrap_err().to_string().contains("\"popped\""));
     }
 }

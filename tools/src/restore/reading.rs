@@ -85,6 +85,8 @@ pub(super) struct Key<'k> {
     pub expiry_ms: Option<u64>,
     /// A client has written the key since the accident. If it is missing now, it stays so.
     pub is_written_since: bool,
+    /// The value may be only the newest changes of the key, so it never replaces another.
+    pub is_partial: bool,
 }
 
 /// A callback for each key.
@@ -206,8 +208,15 @@ impl Reading {
                 for (database, keys) in data.databases() {
                     keys.for_each(|name, value, expiry_ms| {
                         if done.is_ok() {
-                            done =
-                                each(Key { slot, database, name, value, expiry_ms, is_written_since: false });
+                            done = each(Key {
+                                slot,
+                                database,
+                                name,
+                                value,
+                                expiry_ms,
+                                is_written_since: false,
+                                is_partial: false,
+                            });
                         }
                     });
                 }

@@ -173,6 +173,7 @@ impl Removed {
             value: self.value.as_ref(),
             expiry_ms: self.expiry_ms,
             is_written_since: self.is_written_since,
+            is_partial: false,
         }
     }
 }

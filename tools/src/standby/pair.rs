@@ -197,7 +197,7 @@ impl Pair {
         let due = self.sides[side]
             .all()
             .filter(|it| it.standing().phase == Phase::Fenced && self.is_paired(side, it));
-        let due = due.filter(|it| it.state.role.kept.is_none());
+        let due = due.filter(|it| it.state.role.kept_at(it.state.node).is_none());
         let due = due.filter(|it| other.check_whole().is_ok() && !self.keeping.contains_key(&it.state.shard));
         for Master { address, state, .. } in Vec::from_iter(due.cloned()) {
             let had = other.all().map(|it| &it.state.progress).filter(|progress| progress.heard_ms > 0);
@@ -214,7 +214,8 @@ impl Pair {
                         return Ok(());
                     }
                     let kept = Some(keep(&address, &login, from)?);
-                    let args = [encode(&role), encode(&Role { kept, ..role }), Vec::new()];
+                    let args =
+                        [encode(&role), encode(&Role { kept, kept_by: state.node, ..role }), Vec::new()];
                     client.call_with::<()>(&["HF.STANDBY", "CHANGE"], &args.each_ref().map(Vec::as_slice))
                 });
                 if let Err(error) = done {
@@ -262,8 +263,8 @@ impl Pair {
             }
         }
         let is_fenced = |it: &&Master| it.standing().phase == Phase::Fenced && self.is_paired(1, it);
-        let fenced = || standby.all().filter(is_fenced).map(|it| &it.state.role.kept);
-        ensure!(fenced().all(Option::is_some), "{to} is quarantining the writes that only it has");
+        let fenced = || standby.all().filter(is_fenced).map(|it| it.state.role.kept_at(it.state.node));
+        ensure!(fenced().all(|kept| kept.is_some()), "{to} is quarantining the writes that only it has");
         // Otherwise the source may have lost data that it had got from the fenced cluster.
         let opened = source.all().filter_map(|it| it.state.opened.as_ref());
         let has_all = opened.map(|it| it.slots.count()).sum::<usize>() >= SLOT_COUNT.into();

@@ -19,6 +19,8 @@ const LOOK_AT_SOURCE: Duration = Duration::from_secs(2);
 /// Errors of the standby that recur, and are reported for this long after each time.
 const LASTING: [&str; 3] = ["OOM", "MISCONF", "DIFFERS"];
 const LASTING_SHOWN: Duration = Duration::from_secs(5);
+/// Errors of a login. A service waits until the user exists; an operator should hear of them.
+const LOGIN: [&str; 3] = ["NOAUTH", "WRONGPASS", "NOPERM"];
 /// How long after the beginning of a switch any service may report it.
 const REPORT_MS: u64 = 4000;
 /// Attempts for one request for a switch, and the pause between two. Each stops the source's writes.
@@ -81,6 +83,14 @@ pub fn follow(sides: [Side; 2], task: Task) -> Result<()> {
         let line = match service.tick() {
             Ok(line) => line,
             Err(error) if error.is::<Refused>() => return Err(error),
+            Err(error)
+                if task == Task::CopyAgain
+                    && LOGIN.iter().any(|code| format!("{error:#}").contains(code)) =>
+            {
+                return Err(
+                    error.context("the passwords go into HOLDFAST_FROM_PASSWORD and HOLDFAST_PASSWORD")
+                );
+            }
             Err(error) => {
                 service.looks = [Instant::now() + TICK; 2];
                 format!("waiting: {error:#}")

@@ -5,8 +5,8 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use holdfast_storage::standby::format::{Id, Position, Progress, State, decode};
 use parking_lot::Mutex;
 use redis::Value;
 
-use super::follower::{Batch, Delivery, Follower, Lacking};
+use super::follower::{Batch, Delivery, Follower, Lacking, News};
 use super::reader::{Outlet, Reader};
 use super::side::{Master, Side, ask, connect, in_parallel};
 use crate::import::connections::text_of;
@@ -60,6 +60,8 @@ struct Shared {
     /// Why the reader of a shard has failed, until it works again.
     troubles: Mutex<BTreeMap<Id, String>>,
     have_users_changed: AtomicBool,
+    /// Deliveries of [`News::WentBack`] that a master has not stored yet.
+    unstored_losses: AtomicUsize,
 }
 
 #[derive(Clone)]
@@ -68,8 +70,13 @@ struct Queues {
     senders: Vec<SyncSender<Arc<Delivery>>>,
 }
 
+fn losses_in(delivery: &Delivery) -> usize {
+    matches!(delivery.news, News::WentBack(_)).into()
+}
+
 impl Outlet for Queues {
     fn deliver(&self, delivery: Delivery) -> Result<()> {
+        self.shared.unstored_losses.fetch_add(losses_in(&delivery) * self.senders.len(), Relaxed);
         let delivery = Arc::new(delivery);
         ensure!(
             self.senders.iter().all(|sender| sender.send(delivery.clone()).is_ok()),
@@ -168,7 +175,8 @@ impl Session {
             report: Mutex::new(Report { trouble, addresses, ..Report::default() }),
             stored: attached.iter().map(stored).map(Mutex::new).collect(),
             troubles: Mutex::default(),
-            have_users_changed: AtomicBool::new(true),
+            have_users_changed: AtomicBool::new(false),
+            unstored_losses: AtomicUsize::new(0),
         });
         let mut senders = Vec::new();
         for (index, (client, follower)) in attached.into_iter().enumerate() {
@@ -180,13 +188,9 @@ impl Session {
                 }
             });
         }
+        let own_users = Cell::new(standby.first().map(|first| first.state.users_version));
         let standby = standby.cluster.unwrap_or_default();
-        Ok(Self {
-            standby,
-            queues: Queues { shared, senders },
-            readers: BTreeMap::new(),
-            own_users: Cell::default(),
-        })
+        Ok(Self { standby, queues: Queues { shared, senders }, readers: BTreeMap::new(), own_users })
     }
 
     /// Starts a reader for each master of the source that has none, and returns why the standby does not
@@ -282,12 +286,18 @@ impl Session {
         })
     }
 
-    /// Runs `copy` if the users of either side may have changed since it last succeeded.
+    /// Runs `copy` if the users of either side may have changed since it last succeeded. Not while the source
+    /// may have lost some.
     pub fn if_users_changed(
         &self,
         standby: &mut Side,
         copy: impl FnOnce(&mut Side) -> Result<()>,
     ) -> Result<()> {
+        if self.queues.shared.unstored_losses.load(Relaxed) > 0
+            || self.progress().iter().any(|it| !it.stopped.is_empty())
+        {
+            return Ok(());
+        }
         let version = standby.first().map(|first| first.state.users_version);
         match self.queues.shared.have_users_changed.swap(false, Relaxed)
             | (self.own_users.replace(version) != version)
@@ -319,14 +329,12 @@ fn write(
             follower.progress.trouble.clone_from(trouble);
             follower.progress.addresses.clone_from(addresses);
             shards.iter().for_each(|shards| follower.keep_only(shards));
-            follower.answering = Some(answering.clone());
+            follower.evidence.answering.clone_from(answering);
         }
         let more = deliveries.try_iter().take(if number == 0 { 0 } else { QUEUE_LENGTH });
-        first
-            .take()
-            .into_iter()
-            .chain(more)
-            .try_for_each(|delivery: Arc<Delivery>| follower.take(&delivery))?;
+        let taken: Vec<Arc<Delivery>> = first.take().into_iter().chain(more).collect();
+        taken.iter().try_for_each(|delivery| follower.take(delivery))?;
+        let losses = taken.into_iter().map(|delivery| losses_in(&delivery)).sum();
         let mut batches = follower.take_batches();
         if batches.is_empty() && Instant::now() >= due {
             follower.end_batch();
@@ -367,6 +375,7 @@ fn write(
         follower.measure_lag();
         *shared.stored[index].lock() =
             Stored { progress: follower.progress.clone(), lacking: follower.lacking.clone() };
+        shared.unstored_losses.fetch_sub(losses, Relaxed);
         first = match deliveries.recv_timeout(due.saturating_duration_since(Instant::now())) {
             Err(RecvTimeoutError::Disconnected) => break,
             received => received.ok(),

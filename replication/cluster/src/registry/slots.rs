@@ -36,8 +36,12 @@ impl Registry {
     }
 
     /// Changes the owner of `slots` without migrating their keys. Also removes them from every shard's
-    /// `moved` list, because keys that a shard still has in them may now be the only copy.
+    /// `moved` list, because keys that a shard still has in them may now be the only copy. Taking a slot from
+    /// its owner uses up an epoch, so that [`Registry::token_base`] shows that writes may be lost.
     pub(super) fn set_by_hand(&mut self, slots: &[SlotRange], owner: Option<ShardId>) {
+        if slots.iter().flat_map(|range| range.slots()).any(|slot| self.slots.owner(slot).is_some()) {
+            self.current_epoch = self.current_epoch.next();
+        }
         self.slots.set(slots, owner);
         for shard_config in self.shards.values_mut().filter(|shard_config| !shard_config.moved.is_empty()) {
             shard_config.moved = SlotRange::fold(&each(&shard_config.moved) - &each(slots));
@@ -102,5 +106,19 @@ impl Registry {
         }
         self.set_by_hand(&slots, None);
         Ok(Outcome::Done)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::registry::change::Change;
+    use crate::testing::{apply_ok, cluster, slots};
+
+    #[test]
+    fn taking_slots_from_their_owner_counts_as_a_loss() {
+        let mut registry = cluster(2, 0);
+        let before = registry.token_base.epoch;
+        apply_ok(&mut registry, Change::UnassignSlots { slots: [slots(5, 6)].into() });
+        assert!(registry.token_base.epoch > before);
     }
 }

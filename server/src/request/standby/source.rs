@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use holdfast_commands::context::DataContext;
+use holdfast_commands::partitioned_set::is_partitioned;
 use holdfast_ids::{Epoch, Lsn, SLOT_COUNT, ShardId, SlotId};
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_protocol::resp::Protocol;
@@ -114,6 +115,9 @@ pub fn read(node: &Arc<Node>, session: &Session, read: Read) -> CommandResult<Ne
         let (now_ms, slots, end) =
             (platform::wall_clock_ms(), led_slots(&node)?, log.positions().written_lsn());
         let (libraries_version, users_version) = (node.store.slots().system_version(), node.users.version());
+        // After the slots, so that it includes whatever has given them to this shard.
+        let loss_epoch =
+            node.cluster.as_ref().map_or(0, |cluster| cluster.view().registry.token_base.epoch.0);
         wait(COMMIT_MS, || safe_lsn(&*node) >= end).await;
         let up_to = safe_lsn(&*node).min(end);
         let (chunks, tokens) = off_worker(&node, move |node| {
@@ -130,6 +134,7 @@ pub fn read(node: &Arc<Node>, session: &Session, read: Read) -> CommandResult<Ne
             tokens,
             libraries_version,
             users_version,
+            loss_epoch,
             digests,
         };
         match chunks {
@@ -303,7 +308,7 @@ pub fn keep(node: &Arc<Node>, session: &Session, from: Position) -> CommandResul
     let node = node.clone();
     Ok(later(session.protocol, async move {
         off_worker(&node, move |node| {
-            let Some(kept) = keep_unsent(&node.store, from).map_err(failed)? else { return Ok(String::new()) };
+            let Some(kept) = keep_unsent(&node.store, from, is_partitioned).map_err(failed)? else { return Ok(String::new()) };
             let kept = platform::absolute(&kept).display().to_string();
             tracing::warn!(
                 kept,

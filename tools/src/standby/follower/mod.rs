@@ -31,12 +31,15 @@ use holdfast_storage::standby::steps::MigrationEvent;
 
 use comparison::{Round, Sent};
 use lag::{Lag, Moment};
-use replacing::Stopped;
+use replacing::{Evidence, Stopped};
 
 /// A batch of images ends at this length.
 const BATCH_BYTES: usize = 256 << 10;
 /// A longer batch is staged in pieces of this length, because a request has a limit.
 const PIECE_BYTES: usize = 8 << 20;
+/// As [`Progress::loss_epoch`], it equals none of the source's. A source that has gone back in time may not
+/// know of its loss.
+const WENT_BACK: u64 = u64::MAX;
 /// A new owner of a slot is reported when no log has explained it for this long.
 const UNEXPLAINED: Duration = Duration::from_secs(3);
 
@@ -106,8 +109,11 @@ pub struct Follower {
     /// By shard. An entry without lacking slots is valid until an origin or that shard's slots change.
     pub lacking: BTreeMap<Id, Lacking>,
     lags: BTreeMap<Id, Lag>,
-    /// The shards of the source that have a master; `None` while that is not known.
-    pub answering: Option<Vec<Id>>,
+    pub evidence: Evidence,
+    /// The highest [`Head::loss_epoch`] that was heard.
+    loss_epoch: u64,
+    /// By shard: its [`Head::loss_epoch`] when the standby last had all of its slots and its log.
+    confirmed: BTreeMap<Id, u64>,
     /// By shard: slots that it owns and that it may not replace, and since when there have been any.
     unexplained: BTreeMap<Id, (Vec<u16>, Instant)>,
     /// [`Progress::stopped`] may be outdated.
@@ -146,7 +152,8 @@ impl Follower {
             lags.entry(*shard).or_default().reached =
                 Some(Moment { wall_ms: own.moment_ms, age, at: Instant::now() });
         }
-        Self { slots, progress, lags, ..Self::default() }
+        let loss_epoch = progress.loss_epoch.filter(|epoch| *epoch != WENT_BACK).unwrap_or(0);
+        Self { slots, progress, lags, loss_epoch, ..Self::default() }
     }
 
     /// Deletes the keys that only wait to be replaced by images, for a master that cannot hold both.
@@ -221,10 +228,6 @@ impl Follower {
         self.owned.values().map(SlotList::count).sum::<usize>() >= SLOT_COUNT.into()
     }
 
-    fn answers(&self, shard: Id) -> bool {
-        self.answering.as_ref().is_none_or(|all| all.contains(&shard))
-    }
-
     /// The batches that were made since the last call.
     pub fn take_batches(&mut self) -> Vec<Batch> {
         std::mem::take(&mut self.batches)
@@ -274,11 +277,13 @@ impl Follower {
             News::Records(from, head, chunks) => {
                 return self.take_records(*shard, *asked, *from, head, chunks);
             }
-            News::Gap(position) => {
-                self.skip_to(*shard, *position, Link::Skipped);
-                self.miss_all(*shard);
+            News::Gap(position) => self.skip_to(*shard, *position, Link::Skipped),
+            News::WentBack(position) => {
+                self.skip_to(*shard, *position, Link::Lost);
+                (self.progress.loss_epoch, self.evidence.has_losses) = (Some(WENT_BACK), true);
+                self.confirmed.clear();
+                self.lacking.clear();
             }
-            News::WentBack(position) => self.skip_to(*shard, *position, Link::Lost),
             News::Images(parts, end) => {
                 let own = self.progress.shards.entry(*shard).or_default();
                 own.imaged = own.imaged.max(*end);
@@ -304,25 +309,6 @@ impl Follower {
         (own.position, own.imaged) = (position, position);
     }
 
-    /// A part of the shard's log is not read, in which any slot may have migrated to it.
-    fn miss_all(&mut self, shard: Id) {
-        for slot in 0..SLOT_COUNT {
-            if self.state(slot).is_some_and(|state| state.origin.is_some()) {
-                self.miss(slot, shard);
-            }
-        }
-    }
-
-    fn miss(&mut self, slot: u16, shard: Id) {
-        let is_known = |state: &SlotState| {
-            state.missed.contains(&shard)
-                || state.origin.is_some_and(|it| (it.shard, it.link) == (shard, Link::Follows))
-        };
-        if !self.state(slot).is_none_or(is_known) {
-            self.edit(slot, |state| _ = state.missed.insert(shard));
-        }
-    }
-
     /// Has the master compare the slot, which has exactly the shard's records below the digest's LSN.
     fn send_digest(&mut self, shard: Id, head: &Head, &SlotDigest { slot, digest, .. }: &SlotDigest) {
         let origin = self.state(slot).and_then(|state| state.origin);
@@ -346,11 +332,11 @@ impl Follower {
                 before.is_none_or(|before| before.count() == 0) || head.slots.count() == 0;
             self.lacking.remove(&shard);
         }
-        self.send_libraries();
         self.lags.entry(shard).or_default().note(asked, head);
-        if from.lsn > 0 && !self.progress.shards.contains_key(&shard) {
-            self.miss_all(shard);
-        }
+        self.loss_epoch = self.loss_epoch.max(head.loss_epoch);
+        self.evidence.has_losses =
+            *self.progress.loss_epoch.get_or_insert(self.loss_epoch) != self.loss_epoch;
+        self.send_libraries();
         self.progress.tokens = self.progress.tokens.max(head.tokens);
         let new = || ShardProgress { position: from, ..ShardProgress::default() };
         let (had, mut lsn) = (self.progress.shards.entry(shard).or_insert_with(new).position, from.lsn);
@@ -398,7 +384,9 @@ impl Follower {
 
     /// In a cluster each master has its own libraries. Every master of the standby gets all of them.
     fn send_libraries(&mut self) {
-        if !self.are_libraries_due || !self.has_heard_all_owners() {
+        // The source may have lost libraries, too.
+        let may_lack_some = self.evidence.has_losses || !self.progress.stopped.is_empty();
+        if !self.are_libraries_due || !self.has_heard_all_owners() || may_lack_some {
             return;
         }
         let serving = self.owned.iter().filter(|(_, slots)| slots.count() > 0);
@@ -442,8 +430,6 @@ impl Follower {
                 self.discard(slot, shard);
                 self.edit(slot, |state| _ = state.arriving.insert(shard, Arrival { from, token: None }));
             }
-            MigrationEvent::NearlyWhole(_) if !is_arriving => self.miss(slot, shard),
-            _ if !is_arriving && writer == WriterNumber::MOVED_HERE => self.miss(slot, shard),
             _ if !is_arriving => {}
             MigrationEvent::NearlyWhole(token) => {
                 self.edit(slot, |state| {
@@ -497,7 +483,8 @@ impl Follower {
         let Some(state) = self.state(slot) else { return false };
         let Some(&Arrival { from, token }) = state.arriving.get(&shard) else { return false };
         let token = token.filter(|token| state.origin.is_none_or(|origin| origin.token <= *token));
-        let is_allowed = replacing::by_migration(state, from, |shard| self.answers(shard));
+        let is_allowed = self.evidence.allows_migration(state, from);
+        let refused = state.origin.filter(|origin| token.is_some() && origin.link != Link::Differs);
         if let Some(token) = token.filter(|_| is_allowed) {
             Step::Flush.push(&mut self.steps, slot, &[]);
             Step::Unstage.push(&mut self.steps, slot, &[&shard.0]);
@@ -505,8 +492,9 @@ impl Follower {
             return true;
         }
         self.discard(slot, shard);
-        if token.is_some() {
-            self.miss(slot, shard);
+        if let Some(origin) = refused {
+            self.edit(slot, |state| state.origin = Some(Origin { link: Link::Lost, ..origin }));
+            self.is_stopped_due = true;
         }
         false
     }
@@ -531,7 +519,6 @@ impl Follower {
         self.edit(slot, |state| {
             state.origin = Some(origin);
             state.arriving.remove(&origin.shard);
-            state.missed.remove(&origin.shard);
         });
     }
 
@@ -540,7 +527,7 @@ impl Follower {
         let Some(Some(own)) = self.slots.get(usize::from(slot)) else { return };
         // An origin that the slot has got since the request may be a later owner.
         let origin = part.origin.filter(|_| own.changed.is_none_or(|changed| changed < asked));
-        let origin = origin.filter(|_| replacing::by_image(&own.state, shard, |shard| self.answers(shard)));
+        let origin = origin.filter(|_| self.evidence.allows_image(&own.state, shard));
         if part.is_first {
             self.discard(slot, shard);
             Step::Discard.push(&mut self.steps, slot, &[&shard.0]);
@@ -579,6 +566,13 @@ impl Follower {
         }
         self.lags.entry(shard).or_default().advance(position.lsn, has_all_slots);
         self.measure_lag();
+        if has_all_slots && is_at_head {
+            self.confirmed.insert(shard, head.loss_epoch);
+            let mut origins = self.progress.shards.iter().filter(|(_, own)| own.slots > 0);
+            if origins.all(|(id, _)| self.confirmed.get(id) == Some(&self.loss_epoch)) {
+                (self.progress.loss_epoch, self.evidence.has_losses) = (Some(self.loss_epoch), false);
+            }
+        }
     }
 
     /// Compares the slots that come from the shard with those that it owns.
@@ -613,9 +607,7 @@ impl Follower {
                         Some(Link::Lost | Link::Differs) => {}
                         // Further on, the log may have the slot's migration.
                         Some(_) if !is_at_head => {}
-                        _ if replacing::by_image(state, shard, |it| self.answers(it)) => {
-                            lacking.wanted.push(slot)
-                        }
+                        _ if self.evidence.allows_image(state, shard) => lacking.wanted.push(slot),
                         _ => unexplained.push(slot),
                     }
                 }

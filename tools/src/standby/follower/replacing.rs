@@ -7,26 +7,33 @@ use holdfast_storage::standby::format::{Id, Link, SlotState};
 /// Most ranges of slots in a message.
 const RANGES_SHOWN: usize = 4;
 
-/// Whether an image from `owner` may replace the slot. `answers` says whether a shard has a master.
-pub fn by_image(state: &SlotState, owner: Id, answers: impl Fn(Id) -> bool) -> bool {
-    let Some(origin) = state.origin else { return true };
-    // Without a migration, an operator has given `owner` the slot without its keys.
-    let may_have_migrated = state.missed.contains(&owner);
-    match origin.link {
-        Link::Skipped => origin.shard == owner || may_have_migrated && answers(origin.shard),
-        Link::Left => may_have_migrated,
-        Link::Follows | Link::Lost | Link::Differs => false,
-    }
+/// What is known about the source's losses.
+#[derive(Default)]
+pub struct Evidence {
+    /// The source may have lost data since every slot was last known to follow its owner. Until it has, each
+    /// new owner of a slot has got the slot's data by a migration.
+    pub has_losses: bool,
+    /// The shards that have a master, which has confirmed the standby's position.
+    pub answering: Vec<Id>,
 }
 
-/// Whether the data of a migration from the shard `from` may replace the slot.
-pub fn by_migration(state: &SlotState, from: Id, answers: impl Fn(Id) -> bool) -> bool {
-    state.origin.is_none_or(|origin| match origin.link {
-        Link::Left => true,
-        // The log of the origin may have the rest of the way. If the origin is lost, `from` got no keys.
-        Link::Follows | Link::Skipped => origin.shard == from || answers(origin.shard),
-        Link::Lost | Link::Differs => false,
-    })
+impl Evidence {
+    /// Whether an image from `owner` may replace the slot.
+    pub fn allows_image(&self, state: &SlotState, owner: Id) -> bool {
+        state.origin.is_none_or(|origin| match origin.link {
+            Link::Lost | Link::Differs => false,
+            Link::Skipped if origin.shard == owner => true,
+            Link::Follows | Link::Skipped | Link::Left => !self.has_losses,
+        })
+    }
+
+    /// Whether the data of a migration from the shard `from` may replace the slot.
+    pub fn allows_migration(&self, state: &SlotState, from: Id) -> bool {
+        state.origin.is_none_or(|origin| match origin.link {
+            Link::Lost | Link::Differs => false,
+            _ => !self.has_losses || origin.shard == from && self.answering.contains(&from),
+        })
+    }
 }
 
 /// The slots that have stopped, by the reason.
@@ -55,8 +62,8 @@ impl Stopped {
         match Vec::from_iter(reasons.into_iter().filter_map(sentence)).join("; ") {
             all if all.is_empty() => all,
             all => format!(
-                "{all}. These slots have stopped, and keep their keys. To go on with the standby's data: holdfast standby promote. \
-                 To quarantine them, and follow the source again: holdfast standby copy-again"
+                "{all}. These slots have stopped, and keep their keys. To quarantine them, and follow the source again: holdfast standby copy-again. \
+                 To go on with the standby's data instead: holdfast standby promote"
             ),
         }
     }

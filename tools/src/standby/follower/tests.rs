@@ -99,6 +99,7 @@ struct Source {
     stores: [Arc<Store>; 3],
     owner: usize,
     written: u64,
+    loss_epoch: u64,
     heads: [Vec<(Position, Head)>; 3],
 }
 
@@ -115,7 +116,14 @@ impl Source {
             let digest = store.slots().with(slot(), |slot| slot.digest_of_clients());
             let digest = SlotDigest { slot: slot().number(), lsn: end.lsn, digest, bytes: 0 };
             let digests = Vec::from_iter((shard == self.owner).then_some(digest));
-            let head = Head { now_ms: self.written, end_lsn: end.lsn, slots, digests, ..Head::default() };
+            let head = Head {
+                now_ms: self.written,
+                end_lsn: end.lsn,
+                slots,
+                digests,
+                loss_epoch: self.loss_epoch,
+                ..Head::default()
+            };
             self.heads[shard].push((end, head));
         }
     }
@@ -163,7 +171,7 @@ fn a_slot_never_goes_back_and_needs_no_image_in_whatever_order_the_logs_of_its_m
     for seed in 0..40 {
         let (root, mut rng) = (tempfile::tempdir().unwrap(), fastrand::Rng::with_seed(seed));
         let stores = ["a", "b", "c"].map(|name| open(&root, name));
-        let mut source = Source { stores, owner: 0, written: 0, heads: Default::default() };
+        let mut source = Source { stores, owner: 0, written: 0, loss_epoch: 0, heads: Default::default() };
         source.write();
         let (mut standby, mut at) = (Standby::attach(open(&root, "standby")), [0; 3]);
         let deliver = |standby: &mut Standby, source: &Source, shard: usize, [from, to, head]: [usize; 3]| {
@@ -223,7 +231,6 @@ fn an_image_replaces_a_slot_only_when_it_is_whole_and_no_later_owner_has() {
     let root = tempfile::tempdir().unwrap();
     let (mut standby, early) = (Standby::attach(open(&root, "standby")), Instant::now());
     standby.take_image(id(0), early, &[b"old"]);
-    (0..3).for_each(|shard| standby.take(id(shard), early, News::Gap(Position::default())));
     let part = ImagePart { slot: slot().number(), is_first: true, steps: vec![9; 9], origin: None };
     standby.take(id(1), Instant::now(), News::Images(vec![part], Position::default()));
     standby.take_image(id(2), early, &[b"out", b"dated"]);
@@ -279,7 +286,7 @@ fn a_clock_that_was_ahead_does_not_hide_the_lag() {
 /// A source whose first shard has three writes, and a standby that has them, too.
 fn followed(root: &tempfile::TempDir) -> (Source, Standby) {
     let stores = ["a", "b", "c"].map(|name| open(root, name));
-    let mut source = Source { stores, owner: 0, written: 0, heads: Default::default() };
+    let mut source = Source { stores, owner: 0, written: 0, loss_epoch: 0, heads: Default::default() };
     (0..3).for_each(|_| drop(source.write()));
     let mut standby = Standby::attach(open(root, "standby"));
     let (end, head) = source.heads[0].last().unwrap().clone();
@@ -309,18 +316,18 @@ fn the_keys_of_a_lost_shard_stay_whatever_its_successors_do() {
             standby.take(id(0), Instant::now(), News::Gap(end_of(&source.stores[0])));
             standby.take(id(1), Instant::now(), News::Gap(end_of(&source.stores[1])));
         }
-        source.owner = 1;
+        (source.owner, source.loss_epoch) = (1, 1);
         source.write();
         if moves_on {
             source.migrate(2, true);
         }
         for _ in ["at once", "after a restart"] {
-            standby.1.answering = Some(vec![id(1), id(2)]);
+            standby.1.evidence.answering = vec![id(0), id(1), id(2)];
             assert!(!catch_up(&mut standby, &source, 1) && !catch_up(&mut standby, &source, 2));
             standby.take_image(id(source.owner), Instant::now(), &[b"3"]);
             assert_eq!(standby.list(), [b"0", b"1", b"2"]);
             standby = Standby::attach(standby.0);
-            assert!(standby.1.progress.stopped.contains(&format!("the standby has: {}.", slot())));
+            assert!(standby.1.progress.stopped.contains(&format!(" {}. These slots have stopped", slot())));
         }
     }
 }
@@ -342,14 +349,21 @@ fn a_slot_whose_shard_has_gone_back_is_not_replaced_after_a_gap_or_a_migration()
 }
 
 #[test]
-fn a_slot_whose_migration_was_in_a_gap_is_copied_once_its_old_owner_has_let_it_go() {
-    let root = tempfile::tempdir().unwrap();
-    let (mut source, mut standby) = followed(&root);
-    source.migrate(1, true);
-    standby.take(id(1), Instant::now(), News::Gap(end_of(&source.stores[1])));
-    assert!(!catch_up(&mut standby, &source, 1));
-    catch_up(&mut standby, &source, 0);
-    assert!(catch_up(&mut standby, &source, 1));
+fn after_a_loss_only_a_migration_from_a_shard_that_has_confirmed_the_slot_replaces_it() {
+    for (loss_epoch, has_gap, answers) in
+        [(0, true, false), (0, false, false), (1, true, true), (1, false, false), (1, false, true)]
+    {
+        let root = tempfile::tempdir().unwrap();
+        let (mut source, mut standby) = followed(&root);
+        source.loss_epoch = loss_epoch;
+        source.migrate(1, true);
+        standby.1.evidence.answering.extend(answers.then_some(id(0)));
+        if has_gap {
+            standby.take(id(1), Instant::now(), News::Gap(end_of(&source.stores[1])));
+        }
+        let goes_on = catch_up(&mut standby, &source, 1) || standby.list().len() == 4;
+        assert_eq!(goes_on, loss_epoch == 0 || !has_gap && answers, "{loss_epoch} {has_gap} {answers}");
+    }
 }
 
 #[test]
