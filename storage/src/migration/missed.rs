@@ -55,7 +55,7 @@ pub fn finish_missed_migrations(
 /// Writes the keys of `slots` to a new RDB file in `quarantine/`, durably.
 fn quarantine(store: &Store, slots: &[SlotId]) -> io::Result<PathBuf> {
     let unfinished = store.directory().quarantine_dir().join(format!("{NAME}.new"));
-    write_keys(store, slots, &unfinished, &|_, _, _, _| true)?;
+    write_keys(store, slots, &unfinished, |_, _, _, _| true)?;
     store.directory().quarantine(&unfinished, NAME).map_err(io::Error::other)
 }
 
@@ -64,7 +64,7 @@ pub(crate) fn write_keys(
     store: &Store,
     slots: &[SlotId],
     path: &Path,
-    is_wanted: &dyn Fn(SlotId, DatabaseId, &[u8], ValueRef<'_>) -> bool,
+    is_wanted: impl Fn(SlotId, DatabaseId, &[u8], ValueRef<'_>) -> bool,
 ) -> io::Result<()> {
     let mut file = FileWriter::create(path)?;
     for &id in slots {

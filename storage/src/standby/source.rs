@@ -124,7 +124,7 @@ pub fn keep_unsent(
             return Ok(false);
         }
         check_space(store, if changed.is_all { sizes.iter().sum() } else { 0 })?;
-        write_keys(store, &slots, &folder.join(KEYS_FILE), &|slot, database, key, value| {
+        write_keys(store, &slots, &folder.join(KEYS_FILE), |slot, database, key, value| {
             let is_of_set = || database == DatabaseId::PARTS || is_partitioned(Some(value));
             changed.has(slot, database, key) || changed.has_parts && is_of_set()
         })?;

@@ -48,8 +48,6 @@ struct Report {
     addresses: Vec<String>,
     /// `None` until the source has answered.
     shards: Option<Vec<Id>>,
-    /// Those of them that have a master.
-    answering: Vec<Id>,
 }
 
 struct Shared {
@@ -206,7 +204,6 @@ impl Session {
         if !source.masters.is_empty() {
             let mut report = shared.report.lock();
             (report.addresses, report.shards) = (source.addresses(), Some(source.shards.clone()));
-            report.answering = source.all().map(|it| it.state.shard).collect();
         }
         let start = Start::new();
         let is_copied = self.progress().iter().all(|progress| progress.uncopied == 0);
@@ -325,11 +322,10 @@ fn write(
     let (mut number, mut due, mut first, mut round_trip) = (0u64, Instant::now(), None, Duration::MAX);
     while !shared.is_over.load(Relaxed) {
         {
-            let Report { trouble, addresses, shards, answering, .. } = &*shared.report.lock();
+            let Report { trouble, addresses, shards, .. } = &*shared.report.lock();
             follower.progress.trouble.clone_from(trouble);
             follower.progress.addresses.clone_from(addresses);
             shards.iter().for_each(|shards| follower.keep_only(shards));
-            follower.evidence.answering.clone_from(answering);
         }
         let more = deliveries.try_iter().take(if number == 0 { 0 } else { QUEUE_LENGTH });
         let taken: Vec<Arc<Delivery>> = first.take().into_iter().chain(more).collect();

@@ -277,7 +277,7 @@ impl Lease {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cluster, node_id, shard_id};
+    use crate::testing::{cluster, node_id, shard_id, slots};
 
     /// Node 1 is a master and one of the voters 1 to 5.
     fn detector(registry: &Registry, now_ms: u64) -> Detector<'_> {
@@ -311,6 +311,30 @@ mod tests {
         assert_eq!(lease.until_ms(&now, &two), until_ms);
         registry.nodes.remove(&node_id(1));
         assert_eq!(Lease::default().until_ms(&detector(&registry, 5100), &three), 0, "it was removed");
+    }
+
+    #[test]
+    fn a_slot_without_an_owner_stops_the_cluster_only_with_full_coverage() {
+        let mut registry = cluster(1, 0);
+        registry.slots.set(&[slots(0, 0)], None);
+        let (now, table) = (detector(&registry, 5000), table(&registry, &[]));
+        let reasons = [false, true].map(|is_full| Lease::default().down_reason(&now, &table, is_full));
+        assert_eq!(reasons, [None, Some(DownReason::SlotUnassigned)]);
+    }
+
+    #[test]
+    fn requests_are_held_only_shortly_after_a_lease_and_not_during_an_election() {
+        let mut registry = cluster(3, 1);
+        let holds = |registry: &Registry, granted: &[u8], now_ms| {
+            let (mut lease, table) = (Lease::default(), table(registry, granted));
+            lease.holds_requests(&detector(registry, 5000), &table, None);
+            lease.holds_requests(&detector(registry, now_ms), &table, Some(DownReason::NoLease))
+        };
+        assert!(holds(&registry, &[2, 3], 6250) && !holds(&registry, &[2, 3], 6251));
+        assert!(!holds(&registry, &[], 5001), "it has never served");
+        let election = Pending::Election { epoch: Epoch(50), candidate: None, accepts_loss: false };
+        registry.shards.get_mut(&shard_id(1)).unwrap().pending = Some(election);
+        assert!(!holds(&registry, &[2, 3], 5001));
     }
 
     #[test]

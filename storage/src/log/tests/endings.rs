@@ -13,6 +13,9 @@ fn sample() -> (TempDir, Vec<Lsn>) {
     while log.stats().segments < 2 {
         append(&log, 5, &[7; 900]);
     }
+    for _ in 0..2 {
+        append(&log, 5, b"more");
+    }
     let mut group = [MORE_FOLLOWS, MORE_FOLLOWS, 0].map(|flags| record(1, 1, flags, b"part")).concat();
     log.write_up_to(log.append(&mut group).unwrap()).unwrap();
     log.sync().unwrap();

@@ -4,8 +4,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use holdfast_ids::{DatabaseId, SLOT_COUNT, SlotId};
-use holdfast_storage::QUEUED;
 use holdfast_storage::slots::MigrationPhase;
+use holdfast_storage::{MigrationNote, QUEUED};
 
 use super::applications::LOCK_MS;
 use super::findings::Finding;
@@ -162,13 +162,17 @@ impl Simulation {
     /// Waits until no slot is moving or queued to move. A migration that slow disks have delayed would change
     /// the digests during their comparison.
     fn wait_for_migrations(&mut self) -> Result<(), String> {
-        for _ in 0..120 {
+        for round in 0..120 {
             let mut is_moving = false;
             for store in self.nodes.iter().filter_map(|node| node.store()) {
                 for id in SlotId::all() {
                     store.slots().with_if_unlocked(id, |slot| {
-                        is_moving |= slot.migration_phase() != MigrationPhase::None
-                            || slot.keyspace(DatabaseId::SYSTEM).contains(QUEUED, 0)
+                        // A source has only its notes until it closes the slots, and may wait long for its
+                        // target.
+                        let notes = slot.keyspace(DatabaseId::SYSTEM);
+                        let is_due = notes.contains(QUEUED, 0)
+                            || matches!(MigrationNote::of(notes), Some(MigrationNote::Out(_)));
+                        is_moving |= slot.migration_phase() != MigrationPhase::None || is_due && round < 30;
                     });
                 }
             }

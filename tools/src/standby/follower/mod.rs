@@ -109,7 +109,7 @@ pub struct Follower {
     /// By shard. An entry without lacking slots is valid until an origin or that shard's slots change.
     pub lacking: BTreeMap<Id, Lacking>,
     lags: BTreeMap<Id, Lag>,
-    pub evidence: Evidence,
+    evidence: Evidence,
     /// The highest [`Head::loss_epoch`] that was heard.
     loss_epoch: u64,
     /// By shard: its [`Head::loss_epoch`] when the standby last had all of its slots and its log.
@@ -282,6 +282,7 @@ impl Follower {
                 self.skip_to(*shard, *position, Link::Lost);
                 (self.progress.loss_epoch, self.evidence.has_losses) = (Some(WENT_BACK), true);
                 self.confirmed.clear();
+                self.evidence.read_since.clear();
                 self.lacking.clear();
             }
             News::Images(parts, end) => {
@@ -333,7 +334,10 @@ impl Follower {
             self.lacking.remove(&shard);
         }
         self.lags.entry(shard).or_default().note(asked, head);
-        self.loss_epoch = self.loss_epoch.max(head.loss_epoch);
+        if head.loss_epoch > self.loss_epoch {
+            self.loss_epoch = head.loss_epoch;
+            self.evidence.read_since.clear();
+        }
         self.evidence.has_losses =
             *self.progress.loss_epoch.get_or_insert(self.loss_epoch) != self.loss_epoch;
         self.send_libraries();
@@ -430,6 +434,14 @@ impl Follower {
                 self.discard(slot, shard);
                 self.edit(slot, |state| _ = state.arriving.insert(shard, Arrival { from, token: None }));
             }
+            // The slot has left before, and has come back without its data.
+            MigrationEvent::Leaving
+                if !is_arriving
+                    && self.evidence.has_losses
+                    && origin.is_some_and(|it| it.link == Link::Left) =>
+            {
+                self.lose(slot);
+            }
             _ if !is_arriving => {}
             MigrationEvent::NearlyWhole(token) => {
                 self.edit(slot, |state| {
@@ -484,7 +496,6 @@ impl Follower {
         let Some(&Arrival { from, token }) = state.arriving.get(&shard) else { return false };
         let token = token.filter(|token| state.origin.is_none_or(|origin| origin.token <= *token));
         let is_allowed = self.evidence.allows_migration(state, from);
-        let refused = state.origin.filter(|origin| token.is_some() && origin.link != Link::Differs);
         if let Some(token) = token.filter(|_| is_allowed) {
             Step::Flush.push(&mut self.steps, slot, &[]);
             Step::Unstage.push(&mut self.steps, slot, &[&shard.0]);
@@ -492,11 +503,19 @@ impl Follower {
             return true;
         }
         self.discard(slot, shard);
-        if let Some(origin) = refused {
+        if token.is_some() {
+            self.lose(slot);
+        }
+        false
+    }
+
+    /// Stops the slot for good, whatever its origin does.
+    fn lose(&mut self, slot: u16) {
+        if let Some(origin) = self.state(slot).and_then(|it| it.origin).filter(|it| it.link != Link::Differs)
+        {
             self.edit(slot, |state| state.origin = Some(Origin { link: Link::Lost, ..origin }));
             self.is_stopped_due = true;
         }
-        false
     }
 
     fn set_origin(&mut self, slot: u16, origin: Origin) {
@@ -566,6 +585,9 @@ impl Follower {
         }
         self.lags.entry(shard).or_default().advance(position.lsn, has_all_slots);
         self.measure_lag();
+        if is_at_head && head.loss_epoch == self.loss_epoch {
+            self.evidence.read_since.insert(shard);
+        }
         if has_all_slots && is_at_head {
             self.confirmed.insert(shard, head.loss_epoch);
             let mut origins = self.progress.shards.iter().filter(|(_, own)| own.slots > 0);

@@ -1,6 +1,8 @@
 //! When a slot's data at the standby may be replaced: only if the source has them, or something that was made
 //! from them. Any other slot stops, and waits for an operator.
 
+use std::collections::BTreeSet;
+
 use holdfast_ids::{SlotId, SlotRange};
 use holdfast_storage::standby::format::{Id, Link, SlotState};
 
@@ -13,8 +15,8 @@ pub struct Evidence {
     /// The source may have lost data since every slot was last known to follow its owner. Until it has, each
     /// new owner of a slot has got the slot's data by a migration.
     pub has_losses: bool,
-    /// The shards that have a master, which has confirmed the standby's position.
-    pub answering: Vec<Id>,
+    /// The shards whose logs have been read to their ends since the newest loss.
+    pub read_since: BTreeSet<Id>,
 }
 
 impl Evidence {
@@ -31,7 +33,7 @@ impl Evidence {
     pub fn allows_migration(&self, state: &SlotState, from: Id) -> bool {
         state.origin.is_none_or(|origin| match origin.link {
             Link::Lost | Link::Differs => false,
-            _ => !self.has_losses || origin.shard == from && self.answering.contains(&from),
+            _ => !self.has_losses || origin.shard == from && self.read_since.contains(&from),
         })
     }
 }

@@ -322,7 +322,6 @@ fn the_keys_of_a_lost_shard_stay_whatever_its_successors_do() {
             source.migrate(2, true);
         }
         for _ in ["at once", "after a restart"] {
-            standby.1.evidence.answering = vec![id(0), id(1), id(2)];
             assert!(!catch_up(&mut standby, &source, 1) && !catch_up(&mut standby, &source, 2));
             standby.take_image(id(source.owner), Instant::now(), &[b"3"]);
             assert_eq!(standby.list(), [b"0", b"1", b"2"]);
@@ -357,12 +356,27 @@ fn after_a_loss_only_a_migration_from_a_shard_that_has_confirmed_the_slot_replac
         let (mut source, mut standby) = followed(&root);
         source.loss_epoch = loss_epoch;
         source.migrate(1, true);
-        standby.1.evidence.answering.extend(answers.then_some(id(0)));
+        if answers {
+            catch_up(&mut standby, &source, 0);
+        }
         if has_gap {
             standby.take(id(1), Instant::now(), News::Gap(end_of(&source.stores[1])));
         }
-        let goes_on = catch_up(&mut standby, &source, 1) || standby.list().len() == 4;
+        let goes_on = catch_up(&mut standby, &source, 1) || standby.1.progress.shards[&id(1)].slots == 1;
         assert_eq!(goes_on, loss_epoch == 0 || !has_gap && answers, "{loss_epoch} {has_gap} {answers}");
+    }
+}
+
+#[test]
+fn a_slot_that_has_come_back_without_its_keys_is_not_replaced_when_it_leaves_again() {
+    for order in [[0, 2], [2, 0]] {
+        let root = tempfile::tempdir().unwrap();
+        let (mut source, mut standby) = followed(&root);
+        source.migrate(1, true);
+        (source.owner, source.loss_epoch) = (0, 1);
+        source.migrate(2, true);
+        order.into_iter().for_each(|shard| assert!(!catch_up(&mut standby, &source, shard)));
+        assert_eq!(standby.list(), [b"0", b"1", b"2", b"3"][..if order[0] == 0 { 4 } else { 3 }]);
     }
 }
 

@@ -376,3 +376,19 @@ fn a_forced_candidate_whose_log_may_lack_its_end_wins_only_under_write_ack_local
         assert_eq!(forced.decide(&rules(), &members) == Decision::Promote(node_id(2)), wins);
     }
 }
+
+#[test]
+fn a_member_that_must_not_be_promoted_wins_only_if_no_other_has_its_writes() {
+    let mut shard_config = shard_config();
+    (shard_config.write_ack, shard_config.in_sync) = (WriteAck::InSync, [1, 2, 3, 4].map(node_id).into());
+    for (lsn, winner) in [(10, 3), (11, 2)] {
+        let barred = MemberState { no_failover: true, ..answered(2, lsn) };
+        let members = [
+            dead(1),
+            barred,
+            with(answered(3, 10), |p| p.trusted = false),
+            with(answered(4, 0), |p| p.whole = false),
+        ];
+        assert_eq!(election(&shard_config).decide(&rules(), &members), Decision::Promote(node_id(winner)));
+    }
+}
