@@ -120,9 +120,12 @@ pub struct EarlierStarts([Incarnation; EARLIER_STARTS]);
 impl EarlierStarts {
     /// A list with only this start.
     pub fn only(start: Incarnation) -> Self {
-        let mut starts = Self::default();
-        starts.0[0] = start;
-        starts
+        Self::default().with(start)
+    }
+
+    /// A list that begins with `oldest`, and has those of these starts that are later.
+    pub(super) fn since(self, oldest: Incarnation) -> Self {
+        self.0.into_iter().rev().filter(|start| *start > oldest).fold(Self::only(oldest), Self::with)
     }
 
     /// Adds a newer start. The oldest start is always kept.

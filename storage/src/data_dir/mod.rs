@@ -8,6 +8,7 @@
 //! state/       node_state/mod.rs (sled): where the images are; rebuilt from images/ when it is stale or broken
 //! metadata/    the metadata group's Raft log
 //! quarantine/   quarantined data, moved here instead of deleted: truncated log tails, broken states
+//! standby-role only in a pair of clusters: see standby/saved_role.rs
 //! FORKED       only after a fork of the cluster's history, until an operator deletes it: see `note_fork`
 //! ```
 //!
@@ -299,8 +300,10 @@ impl DataDir {
         let next = later_start(recorded.max(self.identity().incarnation))?;
         self.log_is_complete.store(false, Ordering::Release);
         self.change(|identity| {
+            // A member that is itself behind may have accepted the start that ends here. It must accept the
+            // next one, too.
+            identity.earlier = identity.earlier.with(identity.incarnation).since(recorded);
             identity.incarnation = next;
-            identity.earlier = EarlierStarts::only(recorded);
             identity.outdated = !identity.incomplete;
             identity.boot = BootId::default();
         })

@@ -208,3 +208,17 @@ fn quarantining_keeps_what_was_quarantined_before() {
     }
     assert!(!data.state().exists());
 }
+
+/// A member that is behind has accepted the start that another one calls outdated.
+#[test]
+fn a_start_that_follows_a_later_one_still_names_the_start_that_it_ends() {
+    let temp = tempfile::tempdir().unwrap();
+    let directory = DataDir::open_or_create(temp.path(), None).unwrap();
+    let ended = directory.identity().incarnation;
+    let recorded = Incarnation(ended.0 - 1);
+    directory.follow_later_start(recorded).unwrap();
+    assert_eq!(Vec::from_iter(directory.identity().earlier.iter()), [ended, recorded]);
+    let later = Incarnation(directory.identity().incarnation.0 + 1);
+    directory.follow_later_start(later).unwrap();
+    assert_eq!(directory.identity().earlier, EarlierStarts::only(later));
+}
