@@ -44,6 +44,13 @@ pub struct LogReport {
     pub can_write: bool,
 }
 
+impl LogReport {
+    /// Whether `holdfast salvage` has begun the log, and it has no record yet.
+    pub fn is_salvaged(&self) -> bool {
+        self.written == LogPoint::default() && self.durable_lsn > Lsn::ZERO
+    }
+}
+
 /// The position up to which a node's log was durable, as reported to another node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct SyncedLog {

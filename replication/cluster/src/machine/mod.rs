@@ -111,6 +111,8 @@ pub struct Cluster {
     remembered: BTreeMap<NodeId, SyncedLog>,
     /// The furthest durable position that voters remember of this node's log.
     had_synced: Option<SyncedLog>,
+    /// The cluster's epoch when this node was about to lead with a salvaged log.
+    salvaged_at: Option<Epoch>,
     holds_keys: bool,
     /// The registry has had this node in the shard whose data it holds. If the node is missing from the
     /// registry later, it was removed.
@@ -195,6 +197,7 @@ impl Cluster {
             positions: None,
             remembered: BTreeMap::new(),
             had_synced: None,
+            salvaged_at: None,
             holds_keys: false,
             was_member: false,
             proposed: Vec::new(),

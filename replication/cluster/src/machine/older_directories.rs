@@ -6,7 +6,7 @@
 
 use alloc::collections::BTreeMap;
 
-use holdfast_ids::{LogPoint, NodeId};
+use holdfast_ids::NodeId;
 
 use super::{Cluster, detector};
 use crate::election::may_begin::is_elected;
@@ -49,8 +49,7 @@ impl Cluster {
     /// Whether this node is in sync by the shard config, and its log lacks records that a voter remembers as
     /// durable. A log that an operator gave up (`holdfast salvage`) reports no end and is exempt.
     pub(super) fn is_older_than_remembered(&self) -> bool {
-        let mine =
-            self.positions.filter(|mine| mine.written != LogPoint::default() || mine.durable_lsn.0 == 0);
+        let mine = self.positions.filter(|mine| !mine.is_salvaged());
         let lacks = mine.zip(self.had_synced).is_some_and(|(mine, synced)| mine.lacks(synced));
         let is_in_sync = || {
             self.registry
@@ -109,6 +108,22 @@ impl Cluster {
         };
         self.propose(now_ms, Change::SkipEpochs { shard, above }, out);
         false
+    }
+
+    /// Whether the registry shows the loss of this master's salvage, if it had one. If not, this proposes
+    /// that. Standbys and fencing tokens rely on it. With other members in sync, an election decides what is
+    /// lost.
+    pub(super) fn is_salvage_noted(&mut self, now_ms: u64, out: &mut Outputs) -> bool {
+        let is_alone = self.registry.shard_of(self.me).is_some_and(|(_, own)| own.in_sync.len() == 1);
+        if !is_alone || !self.positions.is_some_and(|mine| mine.is_salvaged()) {
+            return true;
+        }
+        let after = *self.salvaged_at.get_or_insert(self.registry.current_epoch);
+        let is_noted = self.registry.token_base.epoch > after;
+        if !is_noted {
+            self.propose(now_ms, Change::NoteLoss { after }, out);
+        }
+        is_noted
     }
 
     /// Whether this restarted master's log is at least as long as the voters remember, and as those of the

@@ -157,7 +157,8 @@ impl Cluster {
         let is_electing = matches!(shard_config.pending, Some(Pending::Election { .. }));
         let may_begin = self.start_is_recorded()
             && self.has_unused_epoch(now_ms, out)
-            && (role != Role::Master || !is_electing && self.has_newest_log(now_ms, out));
+            && (role != Role::Master
+                || !is_electing && self.has_newest_log(now_ms, out) && self.is_salvage_noted(now_ms, out));
         if may_begin && self.reported_role != Some(now) {
             self.reported_role = Some(now);
             let as_master = self.positions.filter(|_| role == Role::Master);

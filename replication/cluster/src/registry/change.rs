@@ -333,6 +333,12 @@ pub enum Change {
         /// The member's epoch.
         above: Epoch,
     },
+    /// A shard goes on with a log that was salvaged. Raises
+    /// [`Registry::token_base`](crate::Registry::token_base).
+    NoteLoss {
+        /// Nothing changes if a loss has been noted after this epoch.
+        after: Epoch,
+    },
     /// The leader wraps each proposed change in this before it writes the change to the group's log.
     Stamped {
         /// The leader's random number ([`super::lineage`]).

@@ -72,6 +72,11 @@ mod tests {
         let (expected, before) = (registry.shards[&shard].expected(), registry.shards[&shard].epoch);
         apply_ok(&mut registry, Change::PromoteUnclean { shard, expected, master: node_id(2) });
         assert!(registry.token_base.epoch > before);
+        let after = registry.current_epoch;
+        for _ in 0..2 {
+            registry.apply(&Change::NoteLoss { after });
+            assert_eq!(registry.token_base.epoch, after.next());
+        }
     }
 
     #[test]

@@ -287,6 +287,11 @@ impl Registry {
                 self.current_epoch = epoch;
                 Ok(Outcome::Epoch(epoch))
             }
+            Change::NoteLoss { after } if self.token_base.epoch > *after => Ok(Outcome::Unchanged),
+            Change::NoteLoss { .. } => {
+                self.current_epoch = self.current_epoch.next();
+                Ok(Outcome::Done)
+            }
             // A leader stamps a change only once.
             Change::Stamped { .. } => Ok(Outcome::Unchanged),
             Change::BeginRules { rules } => self.begin_rules(*rules),

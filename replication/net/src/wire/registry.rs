@@ -247,6 +247,10 @@ enum ChangeDef {
         #[serde(with = "super::pack")]
         change: Box<Change>,
     },
+    NoteLoss {
+        #[serde(with = "super::pack")]
+        after: Epoch,
+    },
 }
 
 #[derive(Serialize, Deserialize)]

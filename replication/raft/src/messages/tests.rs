@@ -85,6 +85,7 @@ fn one_of_each() -> Vec<Change> {
         Change::SetLearners { from: None, to: Some(BTreeSet::from([id(1), id(3)])) },
         Change::LeaveCluster { node: id(1), shard, expected },
         Change::SkipEpochs { shard, above: Epoch(5) },
+        Change::NoteLoss { after: Epoch(5) },
         Change::Stamped { leader: 77, clock_ms: 5, change: Box::new(Change::BumpEpoch { node: id(1) }) },
         Change::SetUsers(UsersChange {
             based_on: 3,
