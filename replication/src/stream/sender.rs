@@ -17,7 +17,7 @@ use holdfast_net::platform;
 use holdfast_net::wire::body::BodyError;
 use holdfast_net::wire::log_stream::{CopyProgress, Message};
 use holdfast_storage::checkpoint::image_format::{ChunkHeader, Compression, ImageBuilder};
-use holdfast_storage::log::{Log, ReadError, whole_records};
+use holdfast_storage::log::{Cursor, Log, ReadError};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 
@@ -423,7 +423,7 @@ impl Stream<'_> {
         from: StartPoint,
         writer: &mut BusWriter,
     ) -> Result<std::convert::Infallible, SendError> {
-        let mut at = match from {
+        let at = match from {
             StartPoint::Log(at) => at,
             StartPoint::Images { first_slot, start_lsn } => {
                 self.send_images(first_slot, writer).await?;
@@ -434,60 +434,42 @@ impl Stream<'_> {
         };
         let heartbeat_ms = self.sender.node_timeout_ms / 5;
         let mut repaired = None;
-        // A group of records that is too long for one message is sent in several.
-        let mut is_within_group = false;
-        // Reused for each chunk: the kernel would have to clear newly allocated memory of this size every
-        // time.
-        let mut buffer = Vec::new();
+        let mut cursor = Cursor::new(at);
         loop {
             // Registered before the position is read, so that nothing written in between goes unnoticed.
             let more = self.sender.written.notified();
             tokio::pin!(more);
             more.as_mut().enable();
-            let written = self.log().positions().written_lsn();
+            let (at, written) = (cursor.lsn(), self.log().positions().written_lsn());
             if at < written {
-                let (next, bytes) =
-                    match self.read(at, written, is_within_group, std::mem::take(&mut buffer)).await {
-                        // Repaired only once: if it still cannot be read after that, there is another
-                        // problem.
-                        Err(SendError::Read(fault @ ReadError::File { .. })) if repaired != Some(at) => {
-                            self.sender.repair(at, fault).await?;
-                            repaired = Some(at);
-                            continue;
-                        }
-                        read => read?,
-                    };
+                match self.read(&mut cursor, written).await {
+                    // Repaired only once: if it still cannot be read after that, there is another problem.
+                    Err(SendError::Read(fault @ ReadError::File { .. })) if repaired != Some(at) => {
+                        self.sender.repair(at, fault).await?;
+                        repaired = Some(at);
+                        continue;
+                    }
+                    read => read?,
+                }
                 let committed_lsn = self.sender.replicas.acknowledged_lsn().0;
-                let (epoch, log) = (self.mastership.epoch.0, Cow::Borrowed(bytes.as_slice()));
-                self.send(writer, &Message::Chunk { epoch, at: at.0, committed_lsn, bytes: log }).await?;
-                is_within_group = !whole_records(&bytes).1;
-                (at, buffer) = (next, bytes);
-                buffer.clear();
-                // A record can be as long as the longest command, so the buffer may have grown.
-                buffer.shrink_to(CHUNK_BYTES);
+                let (epoch, bytes) = (self.mastership.epoch.0, Cow::Borrowed(cursor.records().bytes));
+                self.send(writer, &Message::Chunk { epoch, at: at.0, committed_lsn, bytes }).await?;
             } else if platform::within_ms(heartbeat_ms, more).await.is_none() {
                 self.heartbeat(writer).await?;
             }
         }
     }
 
-    async fn read(
-        &self,
-        at: Lsn,
-        written: Lsn,
-        is_within_group: bool,
-        mut bytes: Vec<u8>,
-    ) -> Result<(Lsn, Vec<u8>), SendError> {
-        let store = self.sender.member.store.clone();
-        let read = move || {
-            let read = if is_within_group { Log::read_records } else { Log::read_chunk };
-            read(store.log(), at, CHUNK_BYTES, &mut bytes).map(|next| (next, bytes))
-        };
-        if written.since(at) <= NEAR_BYTES {
-            return Ok(read()?);
+    async fn read(&self, cursor: &mut Cursor, written: Lsn) -> Result<(), SendError> {
+        if written.since(cursor.lsn()) <= NEAR_BYTES {
+            return Ok(cursor.read(self.log(), written, CHUNK_BYTES).map(drop)?);
         }
-        let done = platform::spawn_blocking(read).await;
-        Ok(done.map_err(|error| SendError::Image(error.to_string()))??)
+        let (log, mut moved) = (self.sender.member.store.log().clone(), std::mem::take(cursor));
+        let work = move || (moved.read(&log, written, CHUNK_BYTES).map(drop), moved);
+        let read;
+        (read, *cursor) =
+            platform::spawn_blocking(work).await.map_err(|error| SendError::Image(error.to_string()))?;
+        Ok(read?)
     }
 
     /// Sends an image of each slot. The images are taken at different times; replaying the log from before

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
 use holdfast_storage::PSYNC_NOTE;
-use holdfast_storage::log::{LogHealth, RecordKind, group_length, view_checked_record, whole_records};
+use holdfast_storage::log::{Cursor, LogHealth, RecordKind, Records, view_checked_record};
 use holdfast_storage::mutation::{DeleteReason, Expiry, Mutation};
 use holdfast_storage::slots::Scratch;
 
@@ -88,7 +88,7 @@ impl PsyncStream {
             match stream.read(end, offset + 1) {
                 Ok(_) => return Ok(Self { place, ..stream }),
                 Err(End::NewEpoch) => {
-                    let lsn = log.read_records(place.lsn, 0, &mut Vec::new())?;
+                    let lsn = Cursor::new(place.lsn).read(&log, end, 0)?.end();
                     stream = Self::new(stream.node, Place { offset, lsn });
                 }
                 Err(end) => return Err(end),
@@ -101,28 +101,18 @@ impl PsyncStream {
     /// # Errors
     /// When the log cannot be read, or the very next group ends the stream.
     pub fn read(&mut self, up_to: Lsn, offset: u64) -> Result<Vec<u8>, End> {
-        let (log, mut records, mut out) = (self.node.store().log(), Vec::new(), Vec::new());
-        let mut end = log.read_chunk(self.place.lsn, READ_BYTES, &mut records)?;
-        while !records.is_empty() && !whole_records(&records).1 {
-            if records.len() > GROUP_BYTES_MAX {
-                return Err(End::NeedsFile("a transaction has written more than 256 MB"));
-            }
-            let before = end;
-            end = log.read_records(end, READ_BYTES, &mut records)?;
-            if end == before || group_length(&records).is_some() {
-                break;
-            }
+        let (mut cursor, mut out) = (Cursor::new(self.place.lsn), Vec::new());
+        cursor.read_groups(self.node.store().log(), up_to, READ_BYTES, GROUP_BYTES_MAX)?;
+        if cursor.is_in_group() && cursor.records().bytes.len() >= GROUP_BYTES_MAX {
+            return Err(End::NeedsFile("a transaction has written more than 256 MB"));
         }
-        let mut rest = &records[..];
-        while let Some(length) =
-            group_length(rest).filter(|_| self.place.offset < offset && out.len() < 4 * READ_BYTES)
-        {
-            let (Place { lsn, .. }, before) = (self.place, out.len());
-            if lsn.advance(length as u64) > up_to {
+        for group in cursor.records().groups() {
+            let (Records { first_lsn, bytes }, before) = (group, out.len());
+            if self.place.offset >= offset || before >= 4 * READ_BYTES {
                 break;
             }
-            let translated = match view_checked_record(rest, lsn).header.kind {
-                RecordKind::Mutations => translate(&rest[..length], lsn, &mut out).map_err(End::NeedsFile),
+            let translated = match view_checked_record(bytes, first_lsn).header.kind {
+                RecordKind::Mutations => translate(bytes, first_lsn, &mut out).map_err(End::NeedsFile),
                 RecordKind::EpochStart | RecordKind::Metadata => Err(End::NewEpoch),
             };
             match translated {
@@ -130,11 +120,7 @@ impl PsyncStream {
                 Err(end) if out.is_empty() => return Err(end),
                 Err(_) => break,
             }
-            self.place = Place {
-                offset: self.place.offset + (out.len() - before) as u64,
-                lsn: lsn.advance(length as u64),
-            };
-            rest = &rest[length..];
+            self.place = Place { offset: self.place.offset + (out.len() - before) as u64, lsn: group.end() };
         }
         Ok(out)
     }

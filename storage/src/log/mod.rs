@@ -6,7 +6,7 @@
 //!    active segment, no matter which worker appended it. The records are *written* now.
 //! 3. The log's own thread makes written records *durable*, as often as `appendfsync` says
 //!    (`group_commit.rs`).
-//! 4. Replication sends the same bytes to the replicas ([`Log::read_chunk`]), and a replica appends them
+//! 4. Replication sends the same bytes to the replicas ([`Cursor`]), and a replica appends them
 //!    unchanged ([`Log::append_from_master`]).
 //! 5. Segments that a checkpoint covers and no replica needs are deleted or recycled
 //!    ([`Log::release_below`]).
@@ -15,7 +15,7 @@
 //!
 //! [`Log::append`]: crate::log::Log::append
 //! [`Log::submit`]: crate::log::Log::submit
-//! [`Log::read_chunk`]: crate::log::Log::read_chunk
+//! [`Cursor`]: crate::log::Cursor
 //! [`Log::append_from_master`]: crate::log::Log::append_from_master
 //! [`Log::release_below`]: crate::log::Log::release_below
 
@@ -61,6 +61,8 @@ mod append;
 mod group_commit;
 /// Reads records of an open log.
 mod read;
+/// Follows an open log, for all who get its records.
+mod cursor;
 /// Reads the records of a few slots.
 mod read_slots;
 /// The full segments of an open log.
@@ -74,6 +76,7 @@ mod open;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use cursor::{Cursor, Records};
 pub use error::{AppendError, LogHealth, OpenError, ReadError, VisitError};
 pub use format::{
     ELEMENT_BYTES_MAX, EpochHistory, KEY_BYTES_MAX, MORE_FOLLOWS, RECORD_HEADER_SIZE, RecordHeader,

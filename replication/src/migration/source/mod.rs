@@ -15,8 +15,7 @@ use holdfast_net::platform::sabotage::{self, Switch};
 use holdfast_net::wire::frame::FrameKind;
 use holdfast_net::wire::slot_migration::{Message, Record};
 use holdfast_storage::checkpoint::image_format::{ChunkHeader, Compression, ImageBuilder};
-use holdfast_storage::log::format::decode_record;
-use holdfast_storage::log::{Log, ReadError, RecordKind};
+use holdfast_storage::log::{Cursor, ReadError, RecordKind};
 use holdfast_storage::migration::{MigrationError, OutgoingSlots};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -127,9 +126,6 @@ pub enum SourceError {
     /// This node's log cannot be read.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// A record of this node's log is damaged.
-    #[error("the log is damaged at LSN {0}: the scrub repairs it")]
-    Damaged(Lsn),
     /// The target did not take the last records in time.
     #[error("the other master did not take the last records within {} ms", SENDING_MS_MAX)]
     Stuck,
@@ -529,33 +525,26 @@ impl OutgoingMigration<'_> {
 
     /// Sends the slots' records in the log from `at` up to `end`. Returns where it stopped: at `end` or a
     /// little further.
-    async fn send_records(&mut self, mut at: Lsn, end: Lsn) -> Result<Lsn, SourceError> {
+    async fn send_records(&mut self, at: Lsn, end: Lsn) -> Result<Lsn, SourceError> {
         let mut is_mine = vec![false; usize::from(SLOT_COUNT)];
         self.slots.iter().for_each(|slot| is_mine[slot.index()] = true);
-        let log = self.context.member.store.log().clone();
-        while at < end {
-            let reading = log.clone();
-            let read = move || {
-                let mut bytes = Vec::new();
-                Log::read_records(&reading, at, CHUNK_BYTES, &mut bytes).map(|next| (next, bytes))
-            };
-            let (next, bytes) = platform::spawn_blocking(read).await??;
+        let mut cursor = Cursor::in_pieces(at);
+        while cursor.lsn() < end {
+            let log = self.context.member.store.log().clone();
+            let read = move || cursor.read(&log, Lsn(u64::MAX), CHUNK_BYTES).map(drop).map(|()| cursor);
+            cursor = platform::spawn_blocking(read).await??;
             let mut records = Vec::new();
-            let mut rest = bytes.as_slice();
-            while !rest.is_empty() {
-                let record = decode_record(rest, at).map_err(|_| SourceError::Damaged(at))?;
+            for record in cursor.records().iter() {
                 if record.header.kind == RecordKind::Mutations && is_mine[record.header.slot.index()] {
                     let (slot, sequence) = (record.header.slot.number(), record.header.sequence.0);
                     records.push(Record { slot, sequence, body: Cow::Borrowed(record.body) });
                 }
-                (at, rest) = (record.end(), &rest[record.bytes.len()..]);
             }
-            at = next;
             if !records.is_empty() {
                 self.send(&Message::Records { records }).await?;
             }
         }
-        Ok(at)
+        Ok(cursor.lsn())
     }
 
     fn check_may_continue(&self, cancellations: &watch::Receiver<u64>) -> Result<(), SourceError> {

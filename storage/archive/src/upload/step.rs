@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use holdfast_ids::{ClusterId, Lsn, ShardId, SlotRange};
-use holdfast_storage::log::{MORE_FOLLOWS, view_checked_record, whole_records};
+use holdfast_storage::log::{Cursor, MORE_FOLLOWS, view_checked_record};
 use holdfast_storage::platform::clock;
 use holdfast_storage::platform::sabotage::{self, Switch};
 use holdfast_storage::store::Store;
@@ -241,37 +241,29 @@ impl Step<'_> {
         first: Lsn,
         safe: Lsn,
     ) -> Result<Option<LogName>> {
-        let (log, mut records) = (self.store.log(), Vec::new());
+        let (log, mut cursor) = (self.store.log(), Cursor::new(first));
         let mut history = log.epoch_history();
         let limit = history
             .iter()
             .map(|(_, start)| *start)
             .find(|start| *start > first)
             .map_or(safe, |start| start.min(safe));
-        let mut read = log.read_chunk(first, OBJECT_BYTES.min(limit.since(first) as usize), &mut records);
-        while let Ok(end) = read
-            && end < limit
-            && !whole_records(&records).1
-        {
-            read = log.read_records(end, 1, &mut records);
-        }
-        let end = match read {
+        let records = match cursor.read_groups(log, limit, OBJECT_BYTES, usize::MAX) {
             _ if !self.can_continue(leading) => return Ok(None),
             read => read.map_err(node_error)?,
         };
-        let epoch = view_checked_record(&records, first).header.epoch;
+        let epoch = view_checked_record(records.bytes, first).header.epoch;
         let (mut name, mut is_in_group) = (LogName { epoch, first, end: first, newest_ms: 0 }, false);
-        while name.end < end {
-            let record = view_checked_record(&records[name.end.since(first) as usize..], name.end);
+        for record in records.iter() {
             if !is_in_group && record.header.wall_clock_ms.saturating_add(DISORDER_MS_MAX) < name.newest_ms {
                 break;
             }
             (name.newest_ms, name.end) = (name.newest_ms.max(record.header.wall_clock_ms), record.end());
             is_in_group = record.header.flags & MORE_FOLLOWS != 0;
         }
-        records.truncate(name.end.since(first) as usize);
         history.retain(|(_, start)| *start < first);
-        let bytes = encode_log(leading.id.shard, &name, history, &records);
+        let bytes =
+            encode_log(leading.id.shard, &name, history, &records.bytes[..name.end.since(first) as usize]);
         self.put(&leading.id.name(Object::Log(name)), bytes).map(|()| Some(name))
     }
 }
