@@ -31,6 +31,8 @@ mod admin;
 mod call;
 /// Runs Lua scripts and functions.
 mod scripting;
+/// HF.IMPORT and HF.STANDBY, by which this master follows another server.
+mod follow;
 /// The path of every request: admit, lock slots, run, commit, hold the reply for the log. Start reading here.
 pub mod request;
 /// Partitioned sorted sets. Only `lifecycle::worker_loop` refers to this module.

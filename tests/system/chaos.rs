@@ -15,7 +15,7 @@ use holdfast_harness::router::Router;
 use holdfast_harness::timers::SHORT_NODE_TIMEOUT;
 use holdfast_harness::zeroed_log::zero_log_tail;
 use holdfast_test_support::long_run::setting;
-use holdfast_tools::nodes::NodeLine;
+use holdfast_tools::client::nodes::NodeLine;
 
 const SUITE: Suite = crate::suite("cluster_chaos").with_short_timers();
 /// A small log, so that checkpoints, retention and full copies take part.

@@ -8,8 +8,8 @@ use clap::{Args, Subcommand};
 use holdfast_server::platform::time::utc;
 
 use crate::archives::{DEFAULT_NODE, Position};
-use crate::login::Login;
-use crate::nodes::NodeClient;
+use crate::client::login::Login;
+use crate::client::nodes::NodeClient;
 use crate::print::print_line;
 use crate::restore_point::connect_to_masters;
 

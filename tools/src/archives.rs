@@ -17,8 +17,8 @@ use holdfast_ids::{ClusterId, ShardId};
 use holdfast_protocol::resp::quoting;
 use holdfast_server::platform::time::utc;
 
-use crate::login::Login;
-use crate::nodes::{NodeClient, masters, parse_address, writable_node};
+use crate::client::login::Login;
+use crate::client::nodes::{NodeClient, masters, parse_address, writable_node};
 use crate::print::human_bytes;
 
 /// The node that is asked when none is named: the first one of `holdfast up`.

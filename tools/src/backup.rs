@@ -17,8 +17,8 @@ use holdfast_server::platform::time::utc;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::archives::{DEFAULT_NODE, KeyOption, Position};
-use crate::login::Login;
-use crate::nodes::NodeClient;
+use crate::client::login::Login;
+use crate::client::nodes::NodeClient;
 use crate::print::{counted, human_bytes, print_line};
 use crate::restore_point::{RestorePointArguments, connect_to_masters, prepare, present_moment, store};
 

@@ -6,12 +6,12 @@
 
 /// Makes new files private to their owner.
 mod permissions;
+/// Threads, time, connections and output, as far as a simulation replaces them.
+mod runtime;
 /// Text for terminals: tables, colours, values as redis-cli prints them.
 mod print;
-/// Credentials and TLS options for connections to nodes.
-mod login;
-/// Connections to nodes over their data ports.
-pub mod nodes;
+/// How the tools talk to servers.
+pub mod client;
 /// A progress bar for reading a log.
 mod progress;
 /// Notes Ctrl-C and SIGTERM.
@@ -116,22 +116,39 @@ pub fn main() -> ExitCode {
     {
         return holdfast_server::main(arguments.to_vec());
     }
-    let done = match Arguments::parse_from(args).verb {
-        Verb::Server { arguments } => return holdfast_server::main(arguments),
+    match run(Arguments::parse_from(args).verb) {
+        Ok(code) => code,
+        // The reader has closed the pipe, as `| head` does. That is no failure.
+        Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("holdfast: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Runs a command line on the current host of a simulation. That works for `standby`, `salvage`, `cluster
+/// recover`, `cluster accept-loss` and `restore --quarantine --rdb`.
+///
+/// # Errors
+/// What the command would print as its error.
+#[cfg(feature = "simulation")]
+pub async fn run_simulated(line: &str) -> anyhow::Result<ExitCode> {
+    let verb = Arguments::try_parse_from(line.split(' '))?.verb;
+    holdfast_storage::platform::simulation::jobs::run(move || run(verb)).await
+}
+
+fn run(verb: Verb) -> anyhow::Result<ExitCode> {
+    let done = match verb {
+        Verb::Server { arguments } => return Ok(holdfast_server::main(arguments)),
         Verb::WriteManuals { folder } => {
             permissions::as_started(|| manuals::write(Arguments::command(), &folder))
         }
         Verb::Up(arguments) => up::up(&arguments),
         Verb::Down(arguments) => up::down(&arguments),
-        Verb::Status(arguments) => match status::status(&arguments) {
-            Ok(code) => return code,
-            Err(error) => Err(error),
-        },
+        Verb::Status(arguments) => return status::status(&arguments),
         Verb::Import(arguments) => import::import(&arguments),
-        Verb::Standby(arguments) => match standby::standby(&arguments) {
-            Ok(code) => return code,
-            Err(error) => Err(error),
-        },
+        Verb::Standby(arguments) => return standby::standby(&arguments),
         Verb::Restore(arguments) => restore::restore(&arguments),
         Verb::Undo(arguments) => restore::undo(&arguments),
         Verb::Backup(arguments) => backup::backup(&arguments),
@@ -145,15 +162,7 @@ pub fn main() -> ExitCode {
         Verb::Wal(arguments) => wal::wal(&arguments, &mut std::io::stdout().lock()),
         Verb::Salvage(arguments) => salvage::salvage(&arguments, &mut std::io::stdout().lock()),
     };
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        // The reader has closed the pipe, as `| head` does. That is no failure.
-        Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("holdfast: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
+    done.map(|()| ExitCode::SUCCESS)
 }
 
 fn is_broken_pipe(error: &anyhow::Error) -> bool {

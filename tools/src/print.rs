@@ -6,10 +6,7 @@ use std::io::{BufRead, IsTerminal as _, Write};
 use anyhow::{Context as _, Result, ensure};
 pub use holdfast_server::health::report::human_bytes;
 
-/// Prints a line. An error is ignored: when the reader has closed the pipe (`| head`), the work goes on.
-pub fn print_line(line: impl std::fmt::Display) {
-    writeln!(std::io::stdout(), "{line}").ok();
-}
+pub use crate::runtime::print_line;
 
 /// Asks the operator to type yes, unless `--yes` was given.
 pub fn confirm(yes: bool, input: &mut dyn BufRead, out: &mut dyn Write) -> Result<()> {

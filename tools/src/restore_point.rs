@@ -16,8 +16,8 @@ use holdfast_ids::{ClusterId, ShardId};
 use holdfast_server::platform::time::utc;
 
 use crate::archives::{DEFAULT_NODE, KeyOption, Position, bring_up_to_date};
-use crate::login::Login;
-use crate::nodes::{NodeClient, masters};
+use crate::client::login::Login;
+use crate::client::nodes::{NodeClient, masters};
 use crate::print::print_line;
 
 /// Length of the CLIENT PAUSE, so that writes resume even if this program dies.

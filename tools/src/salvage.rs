@@ -4,7 +4,6 @@
 
 use std::collections::BTreeSet;
 use std::io::Write;
-use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -20,7 +19,10 @@ use holdfast_storage::repair::member_log::MemberLog;
 use holdfast_storage::repair::salvage::{
     Keys, Losses, LostImage, LostPlace, RecordsAfterGap, Salvage, SlotWithGap,
 };
+use holdfast_storage::standby::saved_role;
 
+use crate::client::login::Login;
+use crate::client::nodes::{NodeClient, parse_address};
 use crate::cluster::show;
 use crate::print::quoted;
 
@@ -132,6 +134,9 @@ pub fn salvage(arguments: &SalvageArguments, out: &mut dyn Write) -> Result<()> 
         }
         return Ok(());
     }
+    saved_role::put_back(&salvage).context(
+        "it is not known whether this node is a standby, or fenced. To go on all the same, delete that file",
+    )?;
     let kept = salvage.accept()?;
     writeln!(out, "\nDone: start the node{}.", if has_metadata { "" } else { " by itself" })?;
     if let Some(kept) = kept {
@@ -248,12 +253,13 @@ fn others(dir: &Path, out: &mut dyn Write) -> Result<Option<Vec<OtherMember>>> {
     let members =
         registry.nodes.values().filter(|record| record.shard == shard && record.id != identity.node);
     let other = |record: &NodeRecord| {
-        let address = show::address(record).parse::<SocketAddr>();
+        let address = parse_address(&show::address(record));
         OtherMember {
             name: format!("{} ({})", show::address(record), record.id),
             is_in_sync: shard_config.in_sync.contains(&record.id),
-            answers: address
-                .is_ok_and(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok()),
+            answers: address.is_ok_and(|(host, port)| {
+                NodeClient::connect_within(CONNECT_TIMEOUT, &host, port, &Login::default()).is_ok()
+            }),
         }
     };
     Ok(Some(members.map(other).collect()))

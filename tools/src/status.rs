@@ -13,8 +13,8 @@ use holdfast_server::health::report::{Node, NodeStats};
 use holdfast_server::health::state::{self, Answer, ClusterState, NoAnswer};
 use holdfast_server::health::{safety, standby, summary};
 
-use crate::login::Login;
-use crate::nodes::{NodeClient, NodeLine};
+use crate::client::login::Login;
+use crate::client::nodes::{NodeClient, NodeLine};
 use crate::print::{Colour, Painter, human_bytes, print_line, table};
 
 /// At most this many problems are shown; `--json` has all.

@@ -52,7 +52,6 @@ impl KnownMetadata {
 /// The log of a stopped node. The lock of the data directory protects it.
 pub struct OfflineGroup {
     store: LogStore,
-    runtime: tokio::runtime::Runtime,
     known: KnownMetadata,
 }
 
@@ -62,10 +61,9 @@ impl OfflineGroup {
     /// # Errors
     /// When the log is damaged or cannot be read. The error says where.
     pub fn open(directory: &Path, boot: BootId) -> Result<Self, GroupError> {
-        let runtime = platform::runtime().map_err(GroupError::raft)?;
         let store = LogStore::open(directory, boot)?;
         let known = read_known(&store)?;
-        Ok(Self { store, runtime, known })
+        Ok(Self { store, known })
     }
 
     /// What the log holds.
@@ -89,7 +87,7 @@ impl OfflineGroup {
         let snapshot = StoredSnapshot::new(registry, Some(last), membership).map_err(GroupError::raft)?;
         let group = Group { cluster: registry.cluster, founder: true };
         let begun = self.store.begin_with(group, snapshot, Vote::new(term, id));
-        self.runtime.block_on(begun).map_err(GroupError::from)
+        platform::run_alone(begun).map_err(GroupError::raft)?.map_err(GroupError::from)
     }
 
     /// Leaves the present group for that of `cluster`, without any data. The new group's leader, or another
@@ -100,7 +98,7 @@ impl OfflineGroup {
     pub fn join_group(&mut self, cluster: ClusterId) -> Result<(), GroupError> {
         let nodes: Vec<_> = self.known.registry.nodes.values().cloned().collect();
         let begun = self.store.begin_knowing(Group { cluster, founder: false }, &nodes);
-        self.runtime.block_on(begun).map_err(GroupError::from)
+        platform::run_alone(begun).map_err(GroupError::raft)?.map_err(GroupError::from)
     }
 }
 

@@ -60,7 +60,7 @@ pub enum Handler {
     /// Run by `migrate/mod.rs`: reads its keys under the locks of their slots, and deletes them when another
     /// server has answered.
     Migrate,
-    /// Run by `request/import.rs` or `request/standby/`, which lock the slots themselves.
+    /// Run by `follow/import.rs` or `follow/standby/`, which lock the slots themselves.
     Import,
     /// Run by `request` itself: the commands of transactions.
     Transaction,

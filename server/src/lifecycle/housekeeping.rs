@@ -156,6 +156,7 @@ pub async fn once_a_second(node: Arc<Node>) {
         }
         node.psync_replicas.keep_log(&node.store, node.config.snapshot().wal_retain_size);
         node.keep_log_for_standbys();
+        node.save_standby_role();
         close_idle_clients(&node);
         for client in node.clients.close_late_logins(node.config.snapshot().login_timeout * 1000, now_ms) {
             node.refused_logins.add(client.address, "", "none came within login-timeout", now_ms);

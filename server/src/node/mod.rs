@@ -187,6 +187,7 @@ impl Node {
         let snapshot = config.snapshot();
         snapshot.apply_global_limits();
         let is_sharded = cluster.is_some() && !snapshot.is_replica_set();
+        let standby = StandbyState::new(store.directory().root());
         let node = Self {
             is_sharded,
             command_logs: CommandLogs::default(),
@@ -211,7 +212,7 @@ impl Node {
             libraries: Libraries::default(),
             psync_replicas: PsyncReplicas::default(),
             archive: ArchiveState::default(),
-            standby: StandbyState::default(),
+            standby,
             writer_numbers: WriterNumbers::default(),
             channels,
             monitors: Monitors::default(),

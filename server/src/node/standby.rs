@@ -1,11 +1,13 @@
 //! What a node knows about its cluster's standby, or about being one: for INFO, and to keep the log that a
-//! standby needs. `request/standby/` has the commands.
+//! standby needs. `follow/standby/` has the commands.
 
 use std::fmt::Arguments;
 
 use holdfast_ids::{DatabaseId, Lsn, ShardId, SlotId};
+use holdfast_storage::log::LogHealth;
 use holdfast_storage::platform::files;
 use holdfast_storage::standby::format::{Id, Phase};
+use holdfast_storage::standby::saved_role;
 use holdfast_storage::standby::source::is_in_history;
 use holdfast_storage::standby::steps::Notes;
 
@@ -45,6 +47,21 @@ impl Node {
         // Ignore an error from the disk here: the next write will report it.
         let disk_bytes = from.map_or(0, |_| files::disk_bytes(log.directory()).unwrap_or(u64::MAX));
         self.store.set_needed_by_standby(from, self.config.snapshot().standby_backlog.bytes(disk_bytes));
+    }
+
+    /// Brings the directory's copy of the role up to date, in the background.
+    pub fn save_standby_role(&self) {
+        let Ok(mut saved) = self.standby.saved_role.clone().try_lock_owned() else { return };
+        let (role, store) = (self.standby.notes.lock().role.clone(), &self.store);
+        // A full disk is reported elsewhere, and an unfinished copy of the data may lack the role.
+        if saved.as_ref() == Some(&role) || store.log().health() != LogHealth::Good || !store.is_complete() {
+            return;
+        }
+        let root = store.directory().root().to_owned();
+        platform::spawn_blocking(move || match saved_role::save(&root, &role) {
+            Ok(()) => *saved = Some(role),
+            Err(error) => tracing::warn!(%error, "standby-role cannot be written; this node tries again"),
+        });
     }
 
     /// Writes the fields of INFO about standbys, with one call of `field` for each.

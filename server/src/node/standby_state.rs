@@ -1,7 +1,10 @@
 //! What a node keeps in memory for its cluster's standbys, or as one.
 
+use std::path::Path;
 use std::sync::Arc;
 
+use holdfast_storage::standby::format::Role;
+use holdfast_storage::standby::saved_role;
 use holdfast_storage::standby::steps::Notes;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -28,6 +31,8 @@ pub struct Attached {
 pub struct StandbyState {
     /// The notes, as they were read last.
     pub notes: Mutex<Notes>,
+    /// The role that the directory has a copy of; `None` if that cannot be read. Held while it is written.
+    pub saved_role: Arc<tokio::sync::Mutex<Option<Role>>>,
     /// Changed only under the lock of slot 0.
     pub attached: Mutex<Option<Attached>>,
     /// The highest next fencing token, and until when it is reused (monotonic clock, ms).
@@ -38,11 +43,13 @@ pub struct StandbyState {
     pub copying: Arc<Semaphore>,
 }
 
-impl Default for StandbyState {
-    fn default() -> Self {
+impl StandbyState {
+    /// For the node with this directory.
+    pub fn new(root: &Path) -> Self {
         let [threads, copying] = [STANDBYS_MAX, COPIES_MAX].map(|count| Arc::new(Semaphore::new(count)));
         Self {
             notes: Mutex::default(),
+            saved_role: Arc::new(saved_role::load(root).ok().into()),
             attached: Mutex::default(),
             tokens: Mutex::default(),
             threads,

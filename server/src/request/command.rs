@@ -11,12 +11,12 @@ use super::outcome::{Outcome, Stop};
 use super::reply_gate::Output;
 use super::scratch::{RunScratch, Turn};
 use super::under_locks::{Request, run_under_locks};
-use super::{import, standby};
 use crate::admin::context::Next;
 use crate::admin::migrate;
 use crate::call::dispatch::Handler;
 use crate::call::{Call, Within};
 use crate::client::session::Session;
+use crate::follow::{import, standby};
 use crate::node::Node;
 use crate::scripting;
 

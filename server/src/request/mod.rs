@@ -38,10 +38,6 @@ mod admission;
 pub mod reply_gate;
 /// From the locks to the gated reply.
 mod under_locks;
-/// FORMAT: HF.IMPORT, by which an import writes to this node.
-pub(crate) mod import;
-/// HF.STANDBY, by which a standby is read from one cluster and written to another.
-mod standby;
 /// One command.
 mod command;
 /// MULTI, EXEC, WATCH.

@@ -55,18 +55,21 @@ pub fn finish_missed_migrations(
 /// Writes the keys of `slots` to a new RDB file in `quarantine/`, durably.
 fn quarantine(store: &Store, slots: &[SlotId]) -> io::Result<PathBuf> {
     let unfinished = store.directory().quarantine_dir().join(format!("{NAME}.new"));
-    write_keys(store, slots, &unfinished, |_, _, _, _| true)?;
+    write_keys(store, slots, &[], &unfinished, |_, _, _, _| true)?;
     store.directory().quarantine(&unfinished, NAME).map_err(io::Error::other)
 }
 
-/// Writes the wanted keys of `slots` to an RDB file, and syncs it. One slot at a time is in memory.
+/// Writes these libraries and the wanted keys of `slots` to an RDB file, and syncs it. One slot at a time is
+/// in memory.
 pub(crate) fn write_keys(
     store: &Store,
     slots: &[SlotId],
+    libraries: &[&[u8]],
     path: &Path,
     is_wanted: impl Fn(SlotId, DatabaseId, &[u8], ValueRef<'_>) -> bool,
 ) -> io::Result<()> {
     let mut file = FileWriter::create(path)?;
+    libraries.iter().for_each(|code| file.parts.library(code));
     for &id in slots {
         store.slots().with(id, |slot| {
             for (database, keys) in slot.databases().filter(|(id, _)| *id != DatabaseId::SYSTEM) {

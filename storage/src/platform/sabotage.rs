@@ -145,6 +145,8 @@ pub enum Switch {
     GroupsAppliedInParts,
     /// Other commands run while one walks a database.
     WalksInterrupted,
+    /// A standby copies every slot anew that the source's logs do not explain.
+    SlotsReplacedUnasked,
 }
 
 /// Whether the rule is broken on this thread.

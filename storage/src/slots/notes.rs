@@ -32,7 +32,7 @@ pub(crate) const TOKENS: &[u8] = b":tokens";
 /// Key that is set and deleted in one record, from which a standby learns the order of a slot's migrations.
 pub(crate) const ARRIVAL_TOKEN: &[u8] = b":arrival";
 
-/// Key of the note that the node is an import target (`server/src/request/import.rs`). No slot migrates
+/// Key of the note that the node is an import target (`server/src/follow/import.rs`). No slot migrates
 /// meanwhile.
 pub const IMPORT_NOTE: &[u8] = b":filling";
 /// Begins an [`IMPORT_NOTE`] that `standby::steps` has written. No source of an import has it in its name.

@@ -6,5 +6,7 @@
 pub mod format;
 /// Reads and writes the notes, and applies steps.
 pub mod steps;
+/// A copy of the role, for a salvage.
+pub mod saved_role;
 /// Reads the log for a standby, and keeps what a standby never received.
 pub mod source;

@@ -10,7 +10,7 @@ use super::format::{Chunk, NO_SLOT, Position, push_item};
 use crate::log::format::{SegmentHeader, Watermark};
 use crate::log::segment::{file_name, offset_of};
 use crate::log::truncate::unused_directory;
-use crate::log::{EpochHistory, Log, MORE_FOLLOWS, ReadError, RecordKind, RecordView, view_checked_record};
+use crate::log::{Cursor, EpochHistory, Log, ReadError, RecordKind, RecordView};
 use crate::migration::missed::write_keys;
 use crate::mutation::Mutation;
 use crate::platform::files;
@@ -43,36 +43,31 @@ pub fn is_in_history(log: &Log, position: Position) -> bool {
     lsn <= log.end().lsn && position_at(&log.epoch_history(), lsn) == position && !is_salvaged
 }
 
-fn records_in(mut bytes: &[u8], mut lsn: Lsn) -> impl Iterator<Item = RecordView<'_>> {
-    std::iter::from_fn(move || {
-        let record = (!bytes.is_empty()).then(|| view_checked_record(bytes, lsn))?;
-        (lsn, bytes) = (record.end(), &bytes[record.bytes.len()..]);
-        Some(record)
-    })
+/// How far a log with this history and this end is known to have the same records as one that has `position`.
+fn common_end(history: &EpochHistory, end: Lsn, position: Position) -> Lsn {
+    // A power cut may have taken the end of that epoch. An older directory may never have had the epoch.
+    let next = history.iter().position(|(epoch, _)| epoch.0 == position.epoch).map(|index| index + 1);
+    let next = next.or((position.epoch == 0).then_some(0));
+    next.map_or(Lsn::ZERO, |next| history.get(next).map_or(end, |(_, first)| *first).min(Lsn(position.lsn)))
 }
 
 /// The records from `from` on that end by `up_to`. The result is void if the log was truncated meanwhile.
 ///
 /// # Errors
 /// As [`Log::read_chunk`].
-pub fn read(log: &Log, mut from: Lsn, up_to: Lsn, bytes_max: u64) -> Result<Vec<Chunk>, ReadError> {
-    let (history, enough) = (log.epoch_history(), up_to.min(from.advance(bytes_max)));
-    let (mut chunks, mut bytes) = (Vec::new(), Vec::new());
-    while from < enough {
-        bytes.clear();
-        log.read_chunk(from, CHUNK_BYTES, &mut bytes)?;
-        let mut chunk = Chunk { records: Vec::with_capacity(bytes.len()), ..Chunk::default() };
-        for record in records_in(&bytes, from).take_while(|record| record.end() <= up_to) {
-            let header = record.header;
+pub fn read(log: &Log, from: Lsn, up_to: Lsn, bytes_max: u64) -> Result<Vec<Chunk>, ReadError> {
+    let (history, mut cursor, mut chunks) = (log.epoch_history(), Cursor::new(from), Vec::new());
+    while cursor.lsn() < from.advance(bytes_max) && !cursor.read(log, up_to, CHUNK_BYTES)?.bytes.is_empty() {
+        let mut records = Vec::with_capacity(cursor.records().bytes.len());
+        for RecordView { header, body, .. } in cursor.records().iter() {
             let slot = if header.kind == RecordKind::Mutations { header.slot.number() } else { NO_SLOT };
-            push_item(&mut chunk.records, header.flags, slot, &[record.body]);
-            chunk.is_open = header.flags & MORE_FOLLOWS != 0;
-            from = record.end();
+            push_item(&mut records, header.flags, slot, &[body]);
         }
-        if chunk.records.is_empty() {
-            break;
-        }
-        chunks.push(Chunk { to: position_at(&history, from), ..chunk });
+        chunks.push(Chunk {
+            records,
+            to: position_at(&history, cursor.lsn()),
+            is_open: cursor.is_in_group(),
+        });
     }
     Ok(chunks)
 }
@@ -81,7 +76,7 @@ pub fn read(log: &Log, mut from: Lsn, up_to: Lsn, bytes_max: u64) -> Result<Vec<
 /// and no size limit removes it. The keys that have changed since then go into [`KEYS_FILE`] there; if the
 /// log does not go back so far, all keys of the slots that have changed. Returns the folder; `None` if there
 /// are no such writes. Clients must not be able to write. `is_partitioned` recognises the key of a
-/// partitioned sorted set.
+/// partitioned sorted set. `libraries` are the names and texts of all libraries of functions.
 ///
 /// # Errors
 /// When the log cannot be read, the copy cannot be written, or it would take space that the node needs.
@@ -89,11 +84,10 @@ pub fn keep_unsent(
     store: &Store,
     from: Position,
     is_partitioned: fn(Option<ValueRef<'_>>) -> bool,
+    libraries: &[(&[u8], &[u8])],
 ) -> io::Result<Option<PathBuf>> {
     let log = store.log();
-    // A power cut may have taken the end of that epoch, so that the log has other records before `from`.
-    let next_epoch = log.epoch_history().into_iter().find(|(epoch, _)| epoch.0 > from.epoch);
-    let from = next_epoch.map_or(log.end().lsn, |(_, first)| first).min(Lsn(from.lsn));
+    let from = common_end(&log.epoch_history(), log.end().lsn, from);
     let (first_lsn, end) = (from.max(log.first_lsn()), log.positions().written_lsn());
     check_space(store, end.since(first_lsn))?;
     let folder = unused_directory(&store.directory().quarantine_dir(), NAME)?;
@@ -101,17 +95,18 @@ pub fn keep_unsent(
         let history = log.epoch_history().into_iter().filter(|(_, start)| *start < first_lsn).collect();
         let header = SegmentHeader { shard: log.owner(), first_lsn, history };
         let file = files::create_new(&folder.join(file_name(first_lsn)))?;
-        let (mut at, mut bytes, mut reader) = (first_lsn, Vec::new(), ChangeReader::default());
+        let (mut cursor, mut reader) = (Cursor::new(first_lsn), ChangeReader::default());
         let mut changed = Changed { is_all: from < first_lsn || from == Lsn::ZERO, ..Changed::default() };
-        while at < end {
-            bytes.clear();
-            let next = log.read_chunk(at, CHUNK_BYTES, &mut bytes).map_err(io::Error::other)?;
-            file.write_all_at(&bytes, offset_of(at, first_lsn))?;
-            records_in(&bytes, at).for_each(|record| changed.add(&mut reader, &record));
-            at = next;
+        while cursor.lsn() < end {
+            let records = cursor.read(log, end, CHUNK_BYTES).map_err(io::Error::other)?;
+            if records.bytes.is_empty() {
+                return Err(io::Error::other("the log was truncated meanwhile"));
+            }
+            file.write_all_at(records.bytes, offset_of(records.first_lsn, first_lsn))?;
+            records.iter().for_each(|record| changed.add(&mut reader, &record));
         }
         file.write_all_at(
-            &header.encode(&Watermark { counter: 1, durable_lsn: at, boot: BootId::default() }),
+            &header.encode(&Watermark { counter: 1, durable_lsn: end, boot: BootId::default() }),
             0,
         )?;
         file.sync_all()?;
@@ -124,7 +119,10 @@ pub fn keep_unsent(
             return Ok(false);
         }
         check_space(store, if changed.is_all { sizes.iter().sum() } else { 0 })?;
-        write_keys(store, &slots, &folder.join(KEYS_FILE), |slot, database, key, value| {
+        let libraries =
+            libraries.iter().filter(|(name, _)| changed.is_all || changed.libraries.contains(*name));
+        let libraries = Vec::from_iter(libraries.map(|(_, code)| *code));
+        write_keys(store, &slots, &libraries, &folder.join(KEYS_FILE), |slot, database, key, value| {
             let is_of_set = || database == DatabaseId::PARTS || is_partitioned(Some(value));
             changed.has(slot, database, key) || changed.has_parts && is_of_set()
         })?;
@@ -153,6 +151,7 @@ fn check_space(store: &Store, bytes: u64) -> io::Result<()> {
 struct Changed {
     /// Keys or functions. A migration counts: it may bring the writes of a shard that has been removed since.
     has_writes: bool,
+    libraries: BTreeSet<Vec<u8>>,
     /// Any key of a slot that has changed may be among them.
     is_all: bool,
     swapped: BTreeSet<DatabaseId>,
@@ -184,12 +183,38 @@ impl Changed {
                 other => other.key(),
             };
             self.has_writes |= *database != DatabaseId::SYSTEM || !key.is_some_and(is_note);
+            self.libraries.extend(
+                key.filter(|key| *database == DatabaseId::SYSTEM && !is_note(key)).map(<[u8]>::to_vec),
+            );
             self.has_parts |= *database == DatabaseId::PARTS;
             if let Mutation::SwapDatabases { one, other } = mutation {
                 self.swapped.extend([one, other]);
             }
             self.keys
                 .extend(key.filter(|_| !self.is_all).map(|key| mark_of(record.header.slot, *database, key)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_ids::Epoch;
+
+    use super::*;
+
+    #[test]
+    fn a_position_of_an_unknown_epoch_has_nothing_in_common_with_the_log() {
+        let history = vec![(Epoch(5), Lsn(100)), (Epoch(9), Lsn(200))];
+        for (epoch, lsn, common) in [
+            (0, 50, 50),
+            (0, 150, 100),
+            (5, 150, 150),
+            (5, 250, 200),
+            (9, 400, 300),
+            (7, 250, 0),
+            (11, 250, 0),
+        ] {
+            assert_eq!(common_end(&history, Lsn(300), Position { lsn, epoch }), Lsn(common), "{epoch} {lsn}");
         }
     }
 }

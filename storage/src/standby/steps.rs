@@ -99,7 +99,19 @@ impl Notes {
 /// # Errors
 /// When a newer version has written them.
 pub fn slot_states(data: &LockedSlots<'_>) -> Result<BTreeMap<u16, SlotState>, UnknownFormat> {
-    hash(data.notes(SlotId::default()), SLOTS, |field| str::from_utf8(field).ok()?.parse().ok())
+    slot_states_in(data.notes(SlotId::default()))
+}
+
+pub(super) fn slot_states_in(notes: &Keyspace) -> Result<BTreeMap<u16, SlotState>, UnknownFormat> {
+    hash(notes, SLOTS, |field| str::from_utf8(field).ok()?.parse().ok())
+}
+
+/// The change of slot 0's notes that stores this encoded [`SlotState`].
+pub(super) fn slot_note(slot: SlotId, state: Vec<u8>) -> Mutation<'static> {
+    Mutation::HashSet {
+        key: SLOTS.into(),
+        pairs: SmallList::one((slot.to_string().into_bytes().into(), state.into())),
+    }
 }
 
 fn note(data: &mut LockedSlots<'_>, mutation: &Mutation<'_>) {
@@ -141,16 +153,27 @@ pub fn set_needs(data: &mut LockedSlots<'_>, standby: Id, needs: Option<Needs>) 
 /// Stores the role, and opens or closes the node to writes accordingly. All slots must be held, so that no
 /// command is under way.
 pub fn set_role(data: &mut LockedSlots<'_>, role: &Role) {
-    set(data, ROLE, role);
-    let peer = role.peer_name.escape_debug();
-    let why = match role.standing.phase {
-        _ if role.standing.takes_writes() => return delete(data, IMPORT_NOTE),
-        Phase::Open => format!("{STANDBY_MARK}this node is switching over to its standby {peer}"),
-        Phase::Following => format!("{STANDBY_MARK}this node is a standby of {peer}"),
-        Phase::Fenced => format!("{STANDBY_MARK}this node is fenced, because {peer} was promoted"),
+    role_notes(role).iter().for_each(|mutation| note(data, mutation));
+}
+
+/// The changes of slot 0's notes that give a node this role.
+pub(super) fn role_notes(role: &Role) -> [Mutation<'static>; 2] {
+    let string = |key: &'static [u8], value: Vec<u8>| Mutation::SetString {
+        key: key.into(),
+        value: value.into(),
+        expiry: Expiry::Clear,
     };
-    let value = why.into_bytes().into();
-    note(data, &Mutation::SetString { key: IMPORT_NOTE.into(), value, expiry: Expiry::Clear });
+    let closed = |why: String| string(IMPORT_NOTE, format!("{STANDBY_MARK}this node is {why}").into_bytes());
+    let peer = role.peer_name.escape_debug();
+    let gate = match role.standing.phase {
+        _ if role.standing.takes_writes() => {
+            Mutation::Delete { key: IMPORT_NOTE.into(), reason: DeleteReason::Command }
+        }
+        Phase::Open => closed(format!("switching over to its standby {peer}")),
+        Phase::Following => closed(format!("a standby of {peer}")),
+        Phase::Fenced => closed(format!("fenced, because {peer} was promoted")),
+    };
+    [string(ROLE, encode(role)), gate]
 }
 
 /// Notes that the node opens now. If it was a standby, its progress stays: that says which writes only the
@@ -250,7 +273,7 @@ fn apply_within(
             Step::Discard => delete(data, &staged()?.0),
             Step::SetSlot => {
                 decode::<SlotState>(bytes)?;
-                set_field(data, SLOTS, slot.to_string().as_bytes(), bytes);
+                note(data, &slot_note(slot, bytes.to_vec()));
             }
             Step::SetProgress => {
                 let heard_ms = data.now_ms();

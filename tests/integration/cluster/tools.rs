@@ -9,7 +9,7 @@ use holdfast_harness::cluster_pool::ClusterPool;
 use holdfast_harness::cluster_view;
 use holdfast_harness::mixed_keys::{connect, write};
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
-use holdfast_tools::nodes::NodeLine;
+use holdfast_tools::client::nodes::NodeLine;
 
 use crate::tool::assert_has;
 

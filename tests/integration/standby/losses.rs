@@ -1,10 +1,12 @@
 //! The source or the standby loses data, or the standby is not fit to take over.
 
+use holdfast_harness::client::Reply;
 use holdfast_harness::cluster::slot_of;
 use holdfast_harness::ports::free_port;
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_harness::router::Router;
 use holdfast_harness::web;
+use holdfast_storage::standby::format::{Read, ReadReply, decode, encode};
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 use super::support::*;
@@ -81,6 +83,84 @@ fn a_standby_stops_after_a_salvage_of_either_side() {
 }
 
 #[test]
+fn a_standby_that_loses_its_notes_in_a_salvage_takes_no_writes() {
+    let ((source, from), (mut standby, to)) =
+        (lone_node("notes-source", &[]), lone_node("notes-standby", &[]));
+    source.say("SET k v");
+    Service::follow(&from, &to, &[]).wait_until_caught_up(&to);
+    let saved = standby.directory().join("standby-role");
+    wait_for("the role to be saved", TIMEOUT, || (!saved.exists()).then(String::new));
+    salvage(&mut standby, ":standby role");
+    assert_has(&standby.say("SET k v"), &["READONLY this node is a standby"]);
+    assert_has(&tool(&format!("standby end --yes --to {to}")).unwrap_err(), &["--partial"]);
+    Service::follow(&from, &to, &[]).wait_for(&format!("{}. These slots have stopped", slot_of("k")));
+}
+
+/// What this master tells a standby about its cluster's losses; `None` while it has no lease.
+fn loss_epoch(master: &holdfast_harness::process::Node) -> Option<u64> {
+    let (standby, from, furthest) = Default::default();
+    let read = encode(&Read { standby, from, furthest, needed_lsn: 0, waits: false, digests: None });
+    let Reply::Bulk(bytes) = master.client().call(&[&b"HF.STANDBY"[..], b"READ", &read]) else { return None };
+    let ReadReply::Records(head, _) = decode(&bytes).unwrap() else { panic!("the log has no beginning") };
+    Some(head.loss_epoch)
+}
+
+#[test]
+fn a_salvage_is_noticed_although_its_shard_is_gone_before_a_service_runs() {
+    let mut source = cluster_of(SUITE.with_medium_timers(), "gone-source", 3, 0);
+    let ((standby, to), addresses) = (lone_node("gone-standby", &[]), source.addresses());
+    let (from, leaving, key) = (&addresses[0], &addresses[2], source.key_served_by(2, "order"));
+    for value in ["precious", "later"] {
+        source.ask(2, &["APPEND", &key, value]).integer();
+    }
+    Service::follow(from, &to, &[]).wait_until_caught_up(&to);
+    wait_for("a lease", TIMEOUT, || loss_epoch(&source.nodes[0]).is_none().then(String::new));
+    let before = loss_epoch(&source.nodes[0]);
+    salvage(&mut source.nodes[2], "precious");
+    wait_for("the registry to show the loss", TIMEOUT, || {
+        (loss_epoch(&source.nodes[0]) <= before).then(String::new)
+    });
+    for verb in ["drain", "remove"] {
+        let line = format!("cluster {verb} {leaving} --port {}", source.nodes[0].port);
+        wait_for(verb, TIMEOUT, || tool(&line).err());
+    }
+    Service::follow(from, &to, &[]).wait_for("These slots have stopped");
+    assert_eq!(standby.say(&format!("GET {key}")), "preciouslater");
+}
+
+#[test]
+fn a_new_master_of_a_standby_is_no_copy_and_its_writes_are_quarantined() {
+    let mut standby = cluster_of(SUITE.with_medium_timers(), "stray-standby", 3, 0);
+    let ((source, from), to) = (lone_node("stray-source", &[]), standby.addresses().remove(0));
+    let key = standby.key_served_by(2, "stray");
+    Service::follow(&from, &to, &[]).wait_until_caught_up(&to);
+    standby.add_node(SUITE.with_medium_timers(), &SMALL);
+    standby.nodes[3].wait_until_serves();
+    assert_eq!(standby.nodes[3].say(&format!("CLUSTER MEET 127.0.0.1 {}", standby.nodes[0].port)), "OK");
+    let id = standby.id(2);
+    standby.kill9(2);
+    for line in [
+        "CLUSTER DELSLOTSRANGE 10923 16383",
+        "CLUSTER ADDSLOTSRANGE 10923 16383",
+        &format!("CLUSTER FORGET {id}"),
+        &format!("SET {key} own"),
+    ] {
+        wait_for(line, TIMEOUT, || Some(standby.nodes[3].say(line)).filter(|it| it != "OK"));
+    }
+    assert_has(&tool(&format!("standby status --to {to}")).unwrap_err(), &["TAKES WRITES"]);
+    assert_has(
+        &tool(&format!("standby promote --yes --to {to}")).unwrap_err(),
+        &["NOT COMPLETE", "--partial"],
+    );
+    let service = Service::follow(&from, &to, &[]);
+    service.wait_for("may have data that");
+    bring_back(&service.screen(), &from);
+    assert_eq!(source.say(&format!("GET {key}")), "own");
+    tool(&format!("standby copy-again --from {from} --to {to}")).unwrap();
+    service.wait_until_caught_up(&to);
+}
+
+#[test]
 fn a_transaction_that_one_master_lacks_needs_partial() {
     let ((source, from), mut standby) = (lone_node("torn-source", &[]), cluster("torn-standby", 2, 0));
     let to = standby.addresses().remove(0);
@@ -144,6 +224,8 @@ fn each_master_of_a_fenced_shard_quarantines_the_unsent_writes_and_no_other_keys
     client.run_all(&["SET coupon 1", "SET count 1"]);
     Service::follow(&from, &to, &[]).wait_until_caught_up(&to);
     client.run_all(&["INCR count", "HF.ZPARTITION board", "ZADD board 1 a 2 b 3 c"]);
+    let library = "#!lua name=late\nredis.register_function('answer', function() return 42 end)";
+    assert_eq!(client.call(&["FUNCTION", "LOAD", library]).text(), "late");
     tool(&format!("standby promote --yes --to {to}")).unwrap();
     new.say("DEL coupon");
     let service = Service::follow(&from, &to, &[]);
@@ -156,7 +238,7 @@ fn each_master_of_a_fenced_shard_quarantines_the_unsent_writes_and_no_other_keys
     assert_has(&refused, &["would be overwritten: \"count\"", "nothing was changed"]);
     succeeded(&holdfast_answering(&restore, "yes\n"));
     assert_eq!(
-        ["EXISTS coupon", "GET count", "ZRANGE board 0 -1"].map(|line| new.say(line)),
-        ["0", "2", "a b c"]
+        ["EXISTS coupon", "GET count", "ZRANGE board 0 -1", "FCALL answer 0"].map(|line| new.say(line)),
+        ["0", "2", "a b c", "42"]
     );
 }

@@ -200,13 +200,16 @@ fn shards_that_come_and_go_after_a_promotion_hide_neither_the_winner_nor_unsent_
     {
         tool(&format!("cluster {line} --port {}", cluster.nodes[0].port)).unwrap();
     }
+    let remove = format!("cluster remove {to} --port {}", new.nodes[1].port);
+    assert_has(&tool(&remove).unwrap_err(), &["must be fenced"]);
+    assert_has(&tool(&format!("standby status --to {to}")).unwrap_err(), &["BOTH MAY TAKE WRITES"]);
     let service = Service::follow(&from, &to, &[]);
     service.wait_for(&format!("{drained} has writes"));
     service.wait_for(&format!("{from} has writes"));
     assert_has(&unsent_writes(&service), &[&key]);
     drop(service);
     // The added master knows of the promotion by now.
-    tool(&format!("cluster remove {to} --port {}", new.nodes[1].port)).unwrap();
+    tool(&remove).unwrap();
     new.kill9(0);
     Service::follow(&added, &from, &["--copy-again"]).wait_until_caught_up(&from);
     assert!(!old.nodes[1].say("INFO replication").contains("fenced"));

@@ -10,8 +10,8 @@ use clap::Args;
 use holdfast_server::platform::time::utc;
 use holdfast_storage::platform::clock;
 
-use crate::login::Login;
-use crate::nodes::{NodeClient, NodeLine, parse_address};
+use crate::client::login::Login;
+use crate::client::nodes::{NodeClient, NodeLine, parse_address};
 use crate::print::confirm;
 
 /// CLUSTER FAILOVER answers within ten seconds.

@@ -14,8 +14,8 @@ use holdfast_server::health::placement::master_for;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::archives::{Position, bring_up_to_date};
-use crate::login::Login;
-use crate::nodes::{NodeClient, NodeLine, parse_address};
+use crate::client::login::Login;
+use crate::client::nodes::{NodeClient, NodeLine, parse_address};
 use crate::status;
 
 /// Slots per CLUSTER MIGRATESLOTS. The progress bar advances after each.
@@ -422,7 +422,7 @@ mod tests {
 
     fn master(port: u16, slots: std::ops::Range<u16>, weight: f64) -> Master {
         let line = format!("{port} 10.0.0.1:{port}@1 master - 0 0 1 connected");
-        Master { node: crate::nodes::parse_nodes(&line).remove(0), slots: slots.collect(), weight }
+        Master { node: crate::client::nodes::parse_nodes(&line).remove(0), slots: slots.collect(), weight }
     }
 
     fn shares(masters: &[Master], migrations: &[PlannedMigration]) -> Vec<usize> {

@@ -12,8 +12,8 @@ use holdfast_server::health::summary;
 
 use super::create_replica_set;
 use super::forming::{NodeToJoin, check_distinct, check_no_strangers, form, retry, share, wait_until_safe};
-use crate::login::Login;
-use crate::nodes::{NodeLine, parse_address};
+use crate::client::login::Login;
+use crate::client::nodes::{NodeLine, parse_address};
 
 /// Arguments of `holdfast cluster create`.
 #[derive(Args)]

@@ -9,9 +9,9 @@ use holdfast_ids::SLOT_COUNT;
 use holdfast_server::health::node_line::Fields;
 use holdfast_server::health::state::ClusterState;
 
+use crate::client::login::Login;
+use crate::client::nodes::{ConnectionLost, NodeClient, NodeLine, parse_address};
 use crate::interrupt::check_interrupted;
-use crate::login::Login;
-use crate::nodes::{ConnectionLost, NodeClient, NodeLine, parse_address};
 
 /// How long one step may take once all nodes answer.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);

@@ -3,9 +3,8 @@
 //! `holdfast_raft::offline` writes it. This file talks to the operator.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::io::{BufRead, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
@@ -14,7 +13,7 @@ use holdfast_cluster::registry::recover::recover as recovered;
 use holdfast_ids::{ClusterId, NodeId};
 use holdfast_raft::offline::OfflineGroup;
 use holdfast_storage::data_dir::DataDir;
-use holdfast_storage::platform::{clock, random};
+use holdfast_storage::platform::{clock, files, random};
 
 use super::show;
 use crate::print::confirm;
@@ -166,21 +165,20 @@ fn find(registry: &Registry, name: &str) -> Result<NodeId> {
 /// Copies `metadata/` to `quarantine/metadata-<n>`, durably.
 fn back_up_metadata(data: &DataDir) -> Result<PathBuf> {
     let (from, quarantined) = (data.metadata(), data.quarantine_dir());
-    let free =
-        (1u32..).map(|number| quarantined.join(format!("metadata-{number}"))).find(|path| !path.exists());
-    let to = free.context("no free name")?;
-    let cannot = |path: &Path| format!("cannot keep a copy of {}", path.display());
-    fs::create_dir_all(&to).with_context(|| cannot(&from))?;
-    for entry in fs::read_dir(&from).with_context(|| cannot(&from))? {
-        let path = entry.with_context(|| cannot(&from))?.path();
-        if path.is_file() {
-            let copy = to.join(path.file_name().unwrap_or_default());
-            fs::copy(&path, &copy).with_context(|| cannot(&path))?;
-            fs::File::open(&copy).and_then(|file| file.sync_all()).with_context(|| cannot(&path))?;
+    let copy = || {
+        let mut numbered = (1u32..).map(|number| quarantined.join(format!("metadata-{number}")));
+        let to = numbered
+            .find(|path| !matches!(files::exists(path), Ok(true)))
+            .ok_or(std::io::ErrorKind::AlreadyExists)?;
+        files::create_dir_all(&to)?;
+        for name in files::list(&from)? {
+            if !files::is_directory(&from.join(&name))? {
+                let file = files::create_new(&to.join(&name))?;
+                file.write_all_at(&files::read(&from.join(&name))?, 0)?;
+                file.sync_all()?;
+            }
         }
-    }
-    for directory in [&to, &quarantined] {
-        fs::File::open(directory).and_then(|file| file.sync_all()).with_context(|| cannot(&from))?;
-    }
-    Ok(to)
+        files::sync_directory(&to).and_then(|()| files::sync_directory(&quarantined)).map(|()| to)
+    };
+    copy().with_context(|| format!("cannot keep a copy of {}", from.display()))
 }

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 
 use super::balance::{ClusterAddress, connect};
-use crate::nodes::{NodeClient, NodeLine};
+use crate::client::nodes::{NodeClient, NodeLine};
 
 /// How long the nodes may take to decide. A vote may have to move first, and that waits for a node timeout.
 const FORGET_TIMEOUT: Duration = Duration::from_secs(120);
@@ -42,6 +42,17 @@ pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
         false => "First give its slots away: holdfast cluster drain",
     };
     ensure!(leaving.slots.is_empty(), "{node} is a master that serves. {first}");
+    let unfenced_source = |line: &NodeLine| {
+        let mut node = NodeClient::connect(&line.host, line.port, &cluster.login).ok()?;
+        node.fields(&["INFO", "replication"]).ok()?.remove("standby_unfenced_source")
+    };
+    if let Some(source) = Some(leaving).filter(|line| !line.has("fail")).and_then(unfenced_source) {
+        ensure!(
+            lines.iter().any(|line| line.id != leaving.id && unfenced_source(line).is_some()),
+            "only {node} knows that this cluster was promoted, and that {source} must be fenced. First start holdfast standby follow. If \
+             {source} is gone for good: holdfast standby end"
+        );
+    }
     // A node forgets neither itself nor its master.
     let may_forget = |line: &&NodeLine| {
         line.id != leaving.id && line.master.as_ref() != Some(&leaving.id) && !line.has("fail")

@@ -14,7 +14,7 @@ use anyhow::Result;
 use holdfast_ids::SlotId;
 use redis::{Cmd, Value, cmd};
 
-use super::connections::{Connection, REFUSED, Source, answer_of, command, text_of};
+use crate::client::connections::{Connection, REFUSED, Source, answer_of, command, text_of};
 
 /// Elements of a collection that are read at once.
 const AT_ONCE: usize = 500;

@@ -16,11 +16,11 @@ use holdfast_storage::types::stream::StreamId;
 use holdfast_storage::types::{ValueRef, digest};
 use redis::Value;
 
-use super::connections::text_of;
-use super::extras::libraries;
-use super::servers::{Layout, Servers, keyspace};
 use super::target::Target;
-use crate::nodes::NodeClient;
+use crate::client::connections::text_of;
+use crate::client::libraries::libraries;
+use crate::client::nodes::NodeClient;
+use crate::client::servers::{Layout, Servers, keyspace};
 use crate::print::{counted, grouped};
 
 /// Number of keys read at once.

@@ -10,9 +10,9 @@ use holdfast_server::platform::time::utc;
 use super::batches::Position;
 use super::fence;
 use super::live::shards_in;
-use super::servers::Servers;
 use super::switch::FINISHED;
 use super::target::{Master, State, Target};
+use crate::client::servers::Servers;
 use crate::print::print_line;
 
 /// The name of the control stream, and the values of its position. `REFUSED` is followed by the reason.

@@ -9,8 +9,8 @@ use anyhow::{Context as _, Result};
 use redis::{Cmd, Value, cmd};
 
 use super::chunked_copy::{self, Unfit};
-use super::connections::{Connection, REFUSED, Source, answer_of, command, text_of};
-use super::partitioned;
+use crate::client::connections::{Connection, REFUSED, Source, answer_of, command, text_of};
+use crate::client::partitioned;
 
 /// Number of key names requested at once.
 const AT_ONCE: usize = 500;

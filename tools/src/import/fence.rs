@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context as _, Result, ensure};
 
 use super::sentinels::Sentinels;
-use super::servers::{Layout, Servers};
-use crate::nodes::{NodeClient, address_text};
+use crate::client::nodes::{NodeClient, address_text};
+use crate::client::servers::{Layout, Servers};
 
 /// The import stream whose position stores the note.
 pub(super) const STREAM: &str = "fence";

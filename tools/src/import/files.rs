@@ -13,8 +13,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use super::batches::Batches;
 use super::replay::{Replay, Share, Tally};
-use super::servers::keyspace;
 use super::target::Target;
+use crate::client::servers::keyspace;
 use crate::print::{counted, print_line};
 
 /// The files that hold one server's data, in their order.

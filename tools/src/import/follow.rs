@@ -11,14 +11,15 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::compare::Comparison;
 use super::control::{self, ASKED, REFUSED, TAKEN};
-use super::extras::{copy_users, libraries};
 use super::fence::{self, Fence};
 use super::live::{Live, moves_slots};
 use super::replay::Tally;
 use super::sentinels::Sentinels;
-use super::servers::{Layout, Servers, keyspace};
 use super::switch::{FINISHED, Outcome, Switch, Terms, leave_source, run_hook};
 use super::target::{StartOver, State, Target};
+use super::users::copy_users;
+use crate::client::libraries::libraries;
+use crate::client::servers::{Layout, Servers, keyspace};
 use crate::print::{counted, grouped, human_bytes, print_line};
 
 /// Time between two polls of the streams and of the operator's requests.

@@ -10,10 +10,10 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::batches::{Batches, Position};
 use super::replay::{Replay, Share, Tally};
-use super::servers::{Layout, Servers};
 use super::stream::{ImportStream, Status};
 use super::target::{StartOver, State, Target};
-use crate::nodes::NodeClient;
+use crate::client::nodes::NodeClient;
+use crate::client::servers::{Layout, Servers};
 
 /// The stream that notes which shard of the source has which slots.
 const SLOTS_STREAM: &str = "slots";

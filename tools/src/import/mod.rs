@@ -9,18 +9,12 @@
 //! The first two need an empty target, and close it to other writers until it is complete. The modules are
 //! listed in layer order, lowest first.
 
-/// Connections to the source and to the target.
-pub(crate) mod connections;
 /// Copies a key in chunks, for servers that do not read each other's payloads.
 mod chunked_copy;
-/// Copies partitioned sorted sets from the backups of a cluster's shards.
-pub(crate) mod partitioned;
 /// Copies the keys of one database.
 mod copy;
-/// The servers on one side of an import, and their slots.
-pub(crate) mod servers;
-/// Copies function libraries and users.
-pub(crate) mod extras;
+/// Copies users.
+mod users;
 /// The masters of the import target.
 mod target;
 /// FORMAT: an import stream's commands for each master, and its position.
@@ -60,15 +54,15 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 
-use crate::login::{Login, SourceLogin};
-use crate::nodes::{NodeClient, masters, parse_address};
+use crate::client::connections::{Source, Target, longest_argument};
+use crate::client::login::{Login, SourceLogin};
+use crate::client::nodes::{NodeClient, masters, parse_address};
+use crate::client::partitioned::{Outcome, copy_parts};
+use crate::client::servers::Servers;
 use crate::print::{counted, print_line};
-use connections::{Source, Target, longest_argument};
 use copy::{Copier, Counts};
 use follow::Follow;
-use partitioned::{Outcome, copy_parts};
 use replay::Tally;
-use servers::Servers;
 use switch::Terms;
 
 /// Arguments of `holdfast import`.
@@ -238,7 +232,7 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
     for (host, port) in sources {
         let mut node = NodeClient::connect(&host, port, from_login)?;
         let changes_before = writes_of(&mut node);
-        match extras::libraries(&mut node) {
+        match crate::client::libraries::libraries(&mut node) {
             Ok(found) => libraries.extend(found.into_iter().filter(|_| arguments.pattern == "*")),
             Err(error) => {
                 print_line(format!("warning: functions are not copied, if there are any: {error:#}"))
@@ -262,7 +256,7 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
         }
     }
     for (host, port) in target.masters.iter().filter(|_| !libraries.is_empty()) {
-        let loaded = extras::load_libraries(
+        let loaded = crate::client::libraries::load_libraries(
             &mut NodeClient::connect(host, *port, to_login)?,
             &libraries,
             arguments.replace,
@@ -270,7 +264,7 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
         problems.extend(loaded.err().map(|error| format!("functions were not copied: {error:#}")));
     }
     if arguments.with_users {
-        print_line(extras::copy_users(&mut from_servers.connect(from)?, to_servers)?);
+        print_line(users::copy_users(&mut from_servers.connect(from)?, to_servers)?);
     }
     print_line(format!("{} copied from {from} to {to}", counted(counts.copied, "key")));
     if counts.kept > 0 {

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_protocol::resp::as_client::write_request;
 
-use crate::login::Login;
-use crate::nodes::parse_address;
+use crate::client::login::Login;
+use crate::client::nodes::parse_address;
 
 /// A read returns after this time without bytes, so that the caller can do other things.
 const TICK: Duration = Duration::from_millis(100);

@@ -20,9 +20,9 @@ use holdfast_storage::types::{ValueRef, value_format};
 use parking_lot::Mutex;
 
 use super::batches::Batches;
-use super::servers::Layout;
 use super::spread::{rename_or_copy, spread};
 use super::target::StartOver;
+use crate::client::servers::Layout;
 
 /// A value that is larger than this is sent in parts.
 const WHOLE_BYTES_MAX: usize = 64 << 20;

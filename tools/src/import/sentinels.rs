@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::servers::Servers;
-use crate::nodes::{NodeClient, address_text};
+use crate::client::nodes::{NodeClient, address_text};
+use crate::client::servers::Servers;
 
 /// What a Sentinel says about one server.
 type Entry = BTreeMap<String, String>;

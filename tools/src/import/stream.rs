@@ -17,7 +17,7 @@ use super::psync::{Answer, Link, Refused};
 use super::replay::Replay;
 use super::spool::Spool;
 use super::target::StartOver;
-use crate::login::Login;
+use crate::client::login::Login;
 
 /// Time between two acknowledgements to the source, and two attempts to reach it.
 const PAUSE: Duration = Duration::from_millis(200);

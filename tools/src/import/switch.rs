@@ -18,9 +18,9 @@ use super::compare::Comparison;
 use super::fence::{self, Fence};
 use super::live::{Live, moves_slots};
 use super::sentinels::Sentinels;
-use super::servers::Servers;
 use super::target::{State, Target};
-use crate::nodes::{NodeClient, parse_address};
+use crate::client::nodes::{NodeClient, parse_address};
+use crate::client::servers::Servers;
 
 /// The requested pause is this much longer than its limit, to cover the fence and the hook.
 const PAUSE_MARGIN: Duration = Duration::from_secs(4);

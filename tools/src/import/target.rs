@@ -1,26 +1,21 @@
-//! The masters of the import target, which are written with HF.IMPORT (`server/src/request/import.rs`). Every
+//! The masters of the import target, which are written with HF.IMPORT (`server/src/follow/import.rs`). Every
 //! request is safe to repeat, so it is resent to the shard's current master until one answers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail, ensure};
 use holdfast_protocol::resp::as_client::write_request;
 use parking_lot::Mutex;
 use redis::Value;
 
-use super::connections::text_of;
-use super::servers::{Layout, Servers};
-use crate::nodes::NodeClient;
+use crate::client::connections::text_of;
+use crate::client::nodes::NodeClient;
+use crate::client::retry::{Attempts, is_passing};
+use crate::client::servers::{Layout, Servers};
 
-/// How long a shard may be without a master.
-const TIMEOUT: Duration = Duration::from_secs(120);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
-const PAUSE: Duration = Duration::from_millis(50);
-/// Errors after which the same request may succeed.
-const PASSING: [&str; 8] =
-    ["MOVED", "READONLY", "CLUSTERDOWN", "MASTERDOWN", "TRYAGAIN", "LOADING", "NOREPLICAS", "MISCONF"];
 
 /// The import in the target cannot be resumed, for this reason. The target is emptied, and the copy begins
 /// again.
@@ -154,12 +149,12 @@ impl Master {
     /// Waits for the answer to the last request, resending it if needed. Nil if no request is pending.
     pub fn answer(&mut self) -> Result<Value> {
         let Some(request) = self.unanswered.take() else { return Ok(Value::Nil) };
-        let (began, mut has_failed, target) = (Instant::now(), false, self.target.clone());
+        let (attempts, mut has_failed, target) = (Attempts::begin(), false, self.target.clone());
         loop {
             let why = match self.receive(&request) {
                 Ok((Value::ServerError(error), address)) => {
                     let text = format!("{address}: {}", text_of(&error));
-                    target.trouble.lock().take_if(|_| has_failed && !PASSING.contains(&error.code()));
+                    target.trouble.lock().take_if(|_| has_failed && !is_passing(&error));
                     ensure!(error.code() != "STALE", StartOver(text));
                     let hint = match text.contains("DB index") || text.contains("SELECT") {
                         true => {
@@ -167,7 +162,7 @@ impl Master {
                         }
                         false => "",
                     };
-                    ensure!(PASSING.contains(&error.code()), "{text}{hint}");
+                    ensure!(is_passing(&error), "{text}{hint}");
                     anyhow!(text)
                 }
                 Ok((answer, _)) => {
@@ -177,13 +172,8 @@ impl Master {
                 Err(error) => error,
             };
             (self.client, has_failed) = (None, true);
-            ensure!(
-                began.elapsed() < TIMEOUT,
-                "the target has taken nothing for {} s: {why:#}",
-                TIMEOUT.as_secs()
-            );
             *self.target.trouble.lock() = Some(format!("{why:#}"));
-            std::thread::sleep(PAUSE);
+            attempts.pause(why)?;
         }
     }
 

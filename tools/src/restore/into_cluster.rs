@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{BufWriter, Write as _};
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_commands::locks::is_lock;
@@ -20,21 +19,17 @@ use redis::{Cmd, RedisResult, Value};
 
 use super::reading::{Extras, Key, Source};
 use crate::archives::Position;
-use crate::import::connections::{REFUSED, Target, answer_of, command, longest_argument, text_of};
-use crate::import::extras::load_libraries;
-use crate::import::partitioned::{AT_ONCE, Listed, copy_part, is_occupied, restore_key};
-use crate::login::Login;
-use crate::nodes::{NodeClient, NodeLine, masters, parse_address, writable_node};
+use crate::client::connections::{REFUSED, Target, answer_of, command, longest_argument, text_of};
+use crate::client::libraries::load_libraries;
+use crate::client::login::Login;
+use crate::client::nodes::{NodeClient, writable_node};
+use crate::client::partitioned::{AT_ONCE, Listed, copy_part, is_occupied, restore_key};
+use crate::client::retry::{Attempts, is_passing};
+use crate::client::servers::Servers;
 use crate::print::{counted, grouped, print_line, quoted};
 
 /// A batch has at most this many keys, and about this many bytes.
 const BATCH: (usize, usize) = (1000, 4 << 20);
-/// How long a shard of the target may be without a master.
-const TIMEOUT: Duration = Duration::from_secs(120);
-/// Errors after which the same request may succeed.
-const PASSING: [&str; 5] = ["MOVED", "ASK", "CLUSTERDOWN", "TRYAGAIN", "LOADING"];
-/// Retryable errors from a member of a replica set that is no longer the master.
-const PASSING_IN_REPLICA_SET: [&str; 2] = ["READONLY", "MASTERDOWN"];
 /// Number of key names shown.
 const EXAMPLES: usize = 3;
 /// Number of keys that a dry run shows as examples.
@@ -69,9 +64,7 @@ struct Set {
 }
 
 struct Sender {
-    address: String,
-    /// The members of the target, if it is a replica set. They know its master after a failover.
-    members: Vec<String>,
+    servers: Servers,
     target: Target,
     terms: Terms,
     longest: usize,
@@ -97,15 +90,6 @@ struct Sender {
 fn position_at(address: &str, login: &Login) -> Option<Position> {
     let (host, port) = writable_node(address, login).ok()?;
     Position::ask(&mut NodeClient::connect(&host, port, login).ok()?, "POSITION").ok()
-}
-
-fn members_of_replica_set(address: &str, login: &Login) -> Result<Vec<String>> {
-    let (host, port) = parse_address(address)?;
-    let mut node = NodeClient::connect(&host, port, login)?;
-    if node.replica_set()?.is_none() || !node.is_in_cluster_mode()? {
-        return Ok(Vec::new());
-    }
-    Ok(node.cluster_nodes()?.iter().map(NodeLine::address).collect())
 }
 
 /// The cluster of this node, if the node reports it.
@@ -160,13 +144,13 @@ pub(super) fn restore(
 ) -> Result<()> {
     let create = |path: &Path| File::create(path).with_context(|| format!("cannot write {}", path.display()));
     let kept = list.map(create).transpose()?.map(BufWriter::new);
-    let all = masters(address, login)?.0;
+    let servers = Servers::parse(address, login.clone(), None)?;
+    let ((address, all), login) = (servers.masters()?, &servers.login.clone());
     check_databases(reading, &all, login)?;
     let mut sender = Sender {
-        address: address.to_owned(),
-        members: members_of_replica_set(address, login)?,
+        servers,
         longest: longest_argument(&all, login),
-        target: Target::new(address, login, all),
+        target: Target::new(&address, login, all),
         terms,
         batches: BTreeMap::new(),
         sets: Vec::new(),
@@ -245,39 +229,24 @@ impl Sender {
     /// Runs commands, retrying while the target has no master for them. The inner error is the target's
     /// refusal.
     fn run(&mut self, database: i64, commands: &[Cmd]) -> Result<RedisResult<Vec<Value>>> {
-        let (began, mut has_failed) = (Instant::now(), false);
-        let is_replica_set = !self.members.is_empty();
-        let passes =
-            |code: &str| PASSING.contains(&code) || is_replica_set && PASSING_IN_REPLICA_SET.contains(&code);
+        let (attempts, mut has_failed) = (Attempts::begin(), false);
         loop {
             let why = match self.target.database(database).map(|connection| connection.run(commands)) {
-                Ok(Err(error)) if answer_of(&error).is_none_or(|answer| passes(answer.code())) => {
-                    error.into()
-                }
+                Ok(Err(error)) if answer_of(&error).is_none_or(|answer| is_passing(&answer)) => error.into(),
                 Ok(answer) => return Ok(answer),
                 Err(error) if has_failed => error,
                 Err(error) => return Err(error),
             };
-            if began.elapsed() > TIMEOUT {
-                return Err(why).context(format!("the target has taken nothing for {} s", TIMEOUT.as_secs()));
-            }
+            attempts.pause(why)?;
             has_failed = true;
-            std::thread::sleep(Duration::from_millis(200));
             self.find_masters();
         }
     }
 
     /// Asks the known nodes until one answers, and reconnects through that node.
     fn find_masters(&mut self) {
-        let known = self.target.masters.iter().map(|(host, port)| crate::nodes::address_text(host, *port));
-        let login = self.target.login.clone();
-        let found = [self.address.clone()]
-            .into_iter()
-            .chain(known)
-            .chain(self.members.iter().cloned())
-            .find_map(|address| Some((masters(&address, &login).ok()?.0, address)));
-        if let Some((all, address)) = found {
-            self.target = Target::new(&address, &login, all);
+        if let Ok((address, all)) = self.servers.masters() {
+            self.target = Target::new(&address, &self.servers.login, all);
         }
     }
 
@@ -468,7 +437,12 @@ impl Sender {
         if !libraries.is_empty() {
             let names = Vec::from_iter(libraries.keys().map(String::as_str)).join(" ");
             let come = if self.terms.is_dry { "would come" } else { "come" };
-            print_line(format!("These libraries of functions {come} back where they are missing: {names}"));
+            let how = if self.terms.replaces {
+                "and overwrite those of the same names"
+            } else {
+                "where they are missing"
+            };
+            print_line(format!("These libraries of functions {come} back {how}: {names}"));
         }
         if self.terms.is_dry || libraries.is_empty() && !self.terms.raises_tokens {
             return Ok(());

@@ -8,15 +8,19 @@
 //! | a part of a log | as its writes leave them |
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_commands::locks::is_lock;
 use holdfast_commands::partitioned_set::{DIRECTORY_SCORE, Directory};
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
+use holdfast_lua::function_libraries::library_name;
+use holdfast_lua::library_format;
+use holdfast_server::acl::lines::STORED_KEY;
+use holdfast_storage::is_note;
 use holdfast_storage::log::{RecordView, VisitError, reader};
 use holdfast_storage::mutation::{Expiry, Mutation, SmallList};
+use holdfast_storage::platform::files;
 use holdfast_storage::rdb::file::{FileReader, Item};
 use holdfast_storage::rdb::file_writer::FileWriter;
 use holdfast_storage::repair::salvage::{RecordsAfterGap, Salvage};
@@ -26,7 +30,7 @@ use holdfast_storage::standby::source::KEYS_FILE;
 use holdfast_storage::types::{ValueRef, value_format};
 
 use super::into_cluster::print_locks;
-use super::reading::{EachKey, Extras, Key, Source, Wanted};
+use super::reading::{EachKey, Extras, Key, Source, Wanted, for_each_key_of};
 use crate::print::{counted, print_line, quoted};
 
 /// Number of keys that a message names.
@@ -62,11 +66,31 @@ impl Known {
     }
 }
 
+/// Whether the mutation would hit other elements in a list that lacks its older ones.
+fn is_by_position(mutation: &Mutation<'_>) -> bool {
+    use Mutation::*;
+    matches!(
+        mutation,
+        ListPop { .. } | ListTrim { .. } | ListSet { .. } | ListInsert { .. } | ListRemove { .. }
+    )
+}
+
+/// Reads a file from this offset on.
+struct InOrder(files::File, u64);
+
+impl std::io::Read for InOrder {
+    fn read(&mut self, bytes: &mut [u8]) -> std::io::Result<usize> {
+        self.0.read_up_to_at(bytes, self.1).inspect(|length| self.1 += *length as u64)
+    }
+}
+
 /// The keys of some quarantines.
 pub(super) struct Quarantine {
     slots: BTreeMap<SlotId, Slot>,
     /// The keys that come from a log. All others are whole.
     known: BTreeMap<(DatabaseId, Vec<u8>), Known>,
+    /// The texts of the functions, by library. Empty unless all keys are wanted.
+    libraries: BTreeMap<String, Vec<u8>>,
     wanted: Wanted,
     /// Only keys of these databases are wanted; empty: of all.
     databases: Vec<u8>,
@@ -77,20 +101,20 @@ pub(super) struct Quarantine {
 impl Quarantine {
     /// Reads these quarantines. A key of a later one replaces that of an earlier one.
     pub(super) fn read(paths: &[PathBuf], wanted: Wanted, databases: Vec<u8>) -> Result<Self> {
-        let (slots, known, damage) = Default::default();
-        let mut this = Self { slots, known, wanted, databases, damage };
+        let (slots, known, libraries, damage) = Default::default();
+        let mut this = Self { slots, known, libraries, wanted, databases, damage };
         for path in paths {
-            let mut entries = std::fs::read_dir(path).into_iter().flatten().flatten();
+            let cannot = || format!("cannot read {}", path.display());
+            let is_file = !files::is_directory(path).with_context(cannot)?;
+            let names = if is_file { Vec::new() } else { files::list(path).with_context(cannot)? };
             let read = match () {
-                () if path.join(KEYS_FILE).exists() => this.read_file(&path.join(KEYS_FILE)),
-                () if !path.is_dir() => this.read_file(path),
-                () if path.join("images").is_dir() => this.read_directory(path),
-                () if entries.any(|it| it.path().extension().is_some_and(|it| it == "wal")) => {
-                    this.read_log(path)
-                }
+                () if is_file => this.read_file(path),
+                () if names.iter().any(|it| it == KEYS_FILE) => this.read_file(&path.join(KEYS_FILE)),
+                () if names.iter().any(|it| it == "images") => this.read_directory(path),
+                () if names.iter().any(|it| it.ends_with(".wal")) => this.read_log(path),
                 () => bail!("{} is no quarantine. If it holds several, name those", path.display()),
             };
-            read.with_context(|| format!("cannot read {}", path.display()))?;
+            read.with_context(cannot)?;
         }
         let added = this.names_with(Known::Additions);
         if !added.is_empty() {
@@ -119,22 +143,38 @@ impl Quarantine {
             .load_entry(database, key, &bytes, expiry_ms, false)?)
     }
 
-    fn load_slot(&mut self, slot: &Slot) -> Result<()> {
-        let mut done = Ok(());
-        for (database, keys) in slot.databases().filter(|(database, _)| *database != DatabaseId::SYSTEM) {
-            keys.for_each(|key, value, expiry_ms| {
-                if done.is_ok() {
-                    done = self.load(database, key, value, expiry_ms);
-                }
-            });
+    fn load_slot(&mut self, id: SlotId, slot: &Slot) -> Result<()> {
+        for_each_key_of(id, slot, &mut |key| match (key.database, key.value) {
+            (DatabaseId::SYSTEM, ValueRef::String(stored))
+                if !is_note(key.name) && key.name != STORED_KEY =>
+            {
+                let library = library_format::decode(stored.bytes(&mut itoa::Buffer::new()));
+                self.load_library(library.context("a newer holdfast has stored a library of functions")?.1)
+            }
+            (DatabaseId::SYSTEM, _) => Ok(()),
+            _ => self.load(key.database, key.name, key.value, key.expiry_ms),
+        })
+    }
+
+    fn load_library(&mut self, code: Vec<u8>) -> Result<()> {
+        let name = library_name(&code).ok().context("a library of functions has no name")?;
+        if self.is_all() {
+            self.libraries.insert(name.to_string(), code);
         }
-        done
+        Ok(())
     }
 
     fn read_file(&mut self, path: &Path) -> Result<()> {
-        let mut file = FileReader::new(File::open(path)?)?;
+        let mut file = FileReader::new(InOrder(files::open_read(path)?, 0))?;
         while let Some(item) = file.next_item()? {
-            let Item::Key(key) = item else { continue };
+            let key = match item {
+                Item::Key(key) => key,
+                Item::Library(code) => {
+                    self.load_library(code)?;
+                    continue;
+                }
+                _ => continue,
+            };
             let (database, name) = (DatabaseId(key.database.try_into()?), &key.name[..]);
             self.load(database, name, key.value.as_ref(), key.expires_at_ms)?;
             // Reading has turned the score that marks a partitioned set's key into 0.
@@ -158,12 +198,15 @@ impl Quarantine {
         if !found.losses().lose_nothing() {
             self.damage.push(format!("it is damaged: holdfast salvage {} says where", path.display()));
         }
-        SlotId::all().try_for_each(|id| self.load_slot(&found.slots().with(id, Slot::take_keys)))
+        // The keys are dropped slot by slot, so that they are not in memory twice.
+        let mut load = |id, slot: &mut Slot| self.load_slot(id, slot).map(|()| drop(slot.take_keys()));
+        SlotId::all().try_for_each(|id| found.slots().with(id, |slot| load(id, slot)))
     }
 
     fn read_log(&mut self, path: &Path) -> Result<()> {
         // The folder of a log's tail is named by its first LSN. The records before that were never removed.
-        let name = path.canonicalize()?.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let full = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        let name = full.file_name().unwrap_or_default().to_string_lossy();
         let from = Lsn(name.split('.').next().and_then(|digits| digits.parse().ok()).unwrap_or(0));
         let (mut changes, mut slots) = (ChangeReader::default(), BTreeMap::<SlotId, Slot>::new());
         let (mut known, mut flushed, mut has_beginning) = (BTreeMap::new(), BTreeSet::new(), false);
@@ -182,6 +225,7 @@ impl Quarantine {
                 *own = match Known::after(&mutation) {
                     Known::Whole => Known::Whole,
                     _ if has_failed => Known::Nothing,
+                    _ if *own == Known::Additions && is_by_position(&mutation) => Known::Nothing,
                     _ => *own,
                 };
                 if let Mutation::Rename { to, .. } | Mutation::Copy { to, .. } = &mutation {
@@ -194,7 +238,7 @@ impl Quarantine {
         let mut lost_at = None;
         reader::read_past_damage(path, from, &mut apply, &mut |lost| lost_at = Some(lost.from_lsn))?;
         self.damage.extend(lost_at.map(|lsn| format!("the log cannot be read at LSN {lsn}")));
-        slots.into_values().try_for_each(|slot| self.load_slot(&slot))?;
+        slots.into_iter().try_for_each(|(id, slot)| self.load_slot(id, &slot))?;
         for (name, known) in
             known.into_iter().filter(|(_, known)| *known != Known::Whole || lost_at.is_some())
         {
@@ -230,26 +274,12 @@ impl Quarantine {
     }
 
     fn visit(&self, is_due: impl Fn(DatabaseId, &[u8]) -> bool, each: EachKey<'_>) -> Result<()> {
-        let mut done = Ok(());
-        for (&slot, data) in &self.slots {
-            for (database, keys) in data.databases() {
-                keys.for_each(|name, value, expiry_ms| {
-                    if done.is_ok() && is_due(database, name) {
-                        let is_partial = self.known(database, name) != Known::Whole;
-                        done = each(Key {
-                            slot,
-                            database,
-                            name,
-                            value,
-                            expiry_ms,
-                            is_written_since: false,
-                            is_partial,
-                        });
-                    }
-                });
-            }
-        }
-        done
+        self.slots.iter().try_for_each(|(&slot, data)| {
+            for_each_key_of(slot, data, &mut |key| {
+                let is_partial = self.known(key.database, key.name) != Known::Whole;
+                if is_due(key.database, key.name) { each(Key { is_partial, ..key }) } else { Ok(()) }
+            })
+        })
     }
 
     /// Writes the wanted keys to a new RDB file.
@@ -258,6 +288,7 @@ impl Quarantine {
         let cannot = || format!("cannot write {}", path.display());
         let (mut file, mut keys, mut sets, mut locks) =
             (FileWriter::create(path).with_context(cannot)?, 0, 0, 0);
+        self.libraries.values().for_each(|code| file.parts.library(code));
         self.for_each_key(&mut |key| {
             if Directory::from_value(Some(key.value)).is_some() {
                 sets += 1;
@@ -321,7 +352,10 @@ impl Source for Quarantine {
             self.is_wanted(database, key) && self.known(database, key) != Known::Nothing
         };
         self.visit(is_due, &mut |key| if self.lacks_parts(key.value) { Ok(()) } else { each(key) })?;
-        Ok(Extras::default())
+        let stored = |(name, code): (&String, &Vec<u8>)| {
+            (name.clone().into_bytes(), (SlotId::default(), library_format::encode(&[], code)))
+        };
+        Ok(Extras { libraries: self.libraries.iter().map(stored).collect(), ..Extras::default() })
     }
 
     fn read_parts(&self, _: &[(Directory, usize)], each: EachKey<'_>) -> Result<()> {
@@ -369,6 +403,8 @@ mod tests {
         let cut = [&b"context"[..], b"popped", b"popped"].map(|key| write(push(key)))[2];
         write(Mutation::ListPop { key: b"popped".as_slice().into(), end: ListEnd::Left, count: 1 });
         write(push(b"pushed"));
+        (0..2).for_each(|_| _ = write(push(b"queue")));
+        write(Mutation::ListPop { key: b"queue".as_slice().into(), end: ListEnd::Left, count: 1 });
         write(Mutation::SetString {
             key: b"set".as_slice().into(),
             value: b"v".as_slice().into(),
@@ -384,6 +420,6 @@ mod tests {
             })
             .unwrap();
         assert_eq!(keys, [(b"pushed".to_vec(), true), (b"set".to_vec(), false)].into());
-        assert!(quarantine.check_whole().unwrap_err().to_string().contains("\"popped\""));
+        assert!(quarantine.check_whole().unwrap_err().to_string().contains("\"popped\" \"queue\""));
     }
 }

@@ -16,6 +16,7 @@ use holdfast_protocol::glob;
 use holdfast_server::acl::lines::STORED_KEY;
 use holdfast_server::config::value_kind;
 use holdfast_storage::platform::memory::available_memory_bytes;
+use holdfast_storage::slots::Slot;
 use holdfast_storage::types::ValueRef;
 
 use crate::archives::key_of;
@@ -91,6 +92,27 @@ pub(super) struct Key<'k> {
 
 /// A callback for each key.
 pub(super) type EachKey<'e> = &'e mut dyn FnMut(Key<'_>) -> Result<()>;
+
+/// Calls `each` with the keys of all databases of a slot, until it fails.
+pub(super) fn for_each_key_of(slot: SlotId, data: &Slot, each: EachKey<'_>) -> Result<()> {
+    let mut done = Ok(());
+    for (database, keys) in data.databases() {
+        keys.for_each(|name, value, expiry_ms| {
+            if done.is_ok() {
+                done = each(Key {
+                    slot,
+                    database,
+                    name,
+                    value,
+                    expiry_ms,
+                    is_written_since: false,
+                    is_partial: false,
+                });
+            }
+        });
+    }
+    done
+}
 
 /// A moment's data other than keys.
 #[derive(Default)]
@@ -204,23 +226,7 @@ impl Reading {
             extras.token = extras.token.max(restored.next_token.saturating_add(TOKEN_MARGIN));
             let share = bytes_to_read(&self.cuts, &slots) / restored.slots.len().max(1) as u64;
             for (slot, data) in restored.slots {
-                let mut done = Ok(());
-                for (database, keys) in data.databases() {
-                    keys.for_each(|name, value, expiry_ms| {
-                        if done.is_ok() {
-                            done = each(Key {
-                                slot,
-                                database,
-                                name,
-                                value,
-                                expiry_ms,
-                                is_written_since: false,
-                                is_partial: false,
-                            });
-                        }
-                    });
-                }
-                done?;
+                for_each_key_of(slot, &data, each)?;
                 bar.inc(share);
             }
         }

@@ -12,8 +12,8 @@ use holdfast_server::platform::time::utc;
 
 use super::reading::Wanted;
 use crate::archives::short;
-use crate::login::Login;
-use crate::nodes::{NodeClient, parse_address};
+use crate::client::login::Login;
+use crate::client::nodes::{NodeClient, parse_address};
 use crate::print::{counted, print_line};
 
 /// A change of users waits for unresponsive nodes.

@@ -1,7 +1,7 @@
 //! `holdfast standby status` and `switch`. They talk only to the standby, so they work from its own region.
 
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_server::platform::time::utc;
@@ -10,6 +10,7 @@ use holdfast_storage::standby::format::{Asked, Phase, Role};
 use super::lag::Lag;
 use super::side::{CHANGE_TIMEOUT, Master, Side};
 use crate::print::{Colour, Painter, print_line};
+use crate::runtime::{Instant, sleep};
 
 /// How long a request for a switch is valid, and how long a command waits for a master or for the service.
 pub const REQUEST_MS: u64 = 20_000;
@@ -22,16 +23,31 @@ pub fn look_at_all(side: &mut Side) -> Result<()> {
     loop {
         side.look();
         match side.check_whole() {
-            Err(_) if side.cluster.is_some() && began.elapsed() < PATIENCE => std::thread::sleep(POLL),
+            Err(_) if side.cluster.is_some() && began.elapsed() < PATIENCE => sleep(POLL),
             checked => return checked,
         }
     }
 }
 
 fn check_standby(side: &Side) -> Result<()> {
+    if let Some(stray) = side.stray() {
+        let peer = side.masters.iter().map(|it| &it.state.role.peer_name).max().cloned().unwrap_or_default();
+        let (what, verb) = match stray.standing().phase {
+            Phase::Open => ("TAKES WRITES", "follow"),
+            _ => ("may have data that the source lacks", "copy-again"),
+        };
+        bail!(
+            "{} is a standby, but its master {} does not follow, and {what}. Run: {}",
+            side.name,
+            stray.address,
+            side.command_from(verb, &peer, None)
+        );
+    }
     let Some(other) = side.masters.iter().find(|it| it.standing().phase != Phase::Following) else {
         return Ok(());
     };
+    // The master that was promoted may have given its slots away since.
+    let other = side.all().find(|it| it.state.role.is_peer_unfenced).unwrap_or(other);
     let (name, Role { standing, peer_name: peer, .. }) = (&side.name, &other.state.role);
     match standing.phase {
         Phase::Fenced => bail!(
@@ -110,7 +126,7 @@ pub fn open(side: &mut Side, won: &Role) -> Result<()> {
                 return Err(error.context(ended()));
             }
             let ended = ended();
-            std::thread::sleep(POLL);
+            sleep(POLL);
             look_at_all(side).context(ended)?;
         }
     }
@@ -133,7 +149,7 @@ pub fn switch(mut side: Side, max_pause: Duration) -> Result<()> {
     let if_lost = format!("If {source} is lost: {}", side.command("promote"));
     let mut heard = Instant::now();
     loop {
-        std::thread::sleep(POLL);
+        sleep(POLL);
         look_at_all(&mut side).context("whether the switch was made is not known")?;
         let Master { state, .. } = side.masters[0].clone();
         let (role, is_silent) = (&state.role, heard.elapsed() > PATIENCE);

@@ -88,7 +88,7 @@ impl Lag {
         };
         Self {
             is_well: trouble.is_none() && !is_mixed && behind_ms.is_some_and(|ms| ms <= BEHIND_MS_MAX),
-            source: side.masters[0].state.role.peer_name.clone(),
+            source: states().map(|it| it.role.peer_name.clone()).max().unwrap_or_default(),
             moment_ms,
             behind_seconds: behind_ms.map(|ms| ms as f64 / 1000.0),
             behind_bytes: shards.values().map(|it| it.behind_bytes).sum(),

@@ -33,8 +33,8 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::{Args, Subcommand};
 
+use crate::client::login::{Login, SourceLogin};
 use crate::import::parse_pause;
-use crate::login::{Login, SourceLogin};
 use service::Task;
 use side::Side;
 
@@ -127,6 +127,9 @@ enum StandbyVerb {
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
+        /// Open a standby even if its copy is not complete
+        #[arg(long)]
+        partial: bool,
         #[command(flatten)]
         to: To,
     },
@@ -146,7 +149,7 @@ pub fn standby(arguments: &StandbyArguments) -> Result<ExitCode> {
         StandbyVerb::Promote { yes, partial, dry_run, to } => {
             promotion::promote(to.side()?, *yes, *partial, *dry_run)?
         }
-        StandbyVerb::End { yes, to } => promotion::end(to.side()?, *yes)?,
+        StandbyVerb::End { yes, partial, to } => promotion::end(to.side()?, *yes, *partial)?,
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -1,20 +1,19 @@
 //! The two clusters together: applies [`super::rules`] to their masters, and makes one of them a standby.
 
 use std::collections::BTreeMap;
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
-use holdfast_ids::SLOT_COUNT;
 use holdfast_storage::standby::format::{
     Id, Link, Origin, Phase, Position, Progress, Role, ShardProgress, SlotState, Standing, State, Step,
     encode,
 };
 
 use super::rules;
-use super::side::{CHANGE_TIMEOUT, Change, Master, Side, ask, connect, in_parallel};
-use crate::login::Login;
+use super::side::{CHANGE_TIMEOUT, Change, Master, Side, ask, connect};
+use crate::client::login::Login;
 use crate::print::{human_bytes, print_line};
+use crate::runtime::{JoinHandle, in_parallel, sleep, spawn};
 
 /// How long a master may take to quarantine its writes. They may be gigabytes.
 const KEEP_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -140,6 +139,23 @@ impl Pair {
         changed
     }
 
+    /// Fences a master of a standby that has got its slots by hand, and so takes writes.
+    pub fn fence_stray(&mut self, side: usize) -> Result<()> {
+        // Before the first copy, such a master is one that another service is about to close.
+        let Some(model) =
+            self.in_phase(side, Phase::Following).find(|it| !it.state.progress.shards.is_empty())
+        else {
+            return Ok(());
+        };
+        let (own, Role { standing, peer, peer_name, .. }) = (&self.sides[side], &model.state.role);
+        let standing = Standing { phase: Phase::Fenced, term: standing.term, ..Standing::default() };
+        let role = Role { standing, peer: *peer, peer_name: peer_name.clone(), ..Role::default() };
+        let is_due = |it: &Master| it.standing().takes_writes() && it.state.role.peer == Id::default();
+        let due = own.masters.iter().enumerate().filter(|(_, it)| own.stray().is_some() && is_due(it));
+        let changes = due.map(|(index, _)| (index, role.clone(), Vec::new())).collect();
+        self.sides[side].change(changes, CHANGE_TIMEOUT)
+    }
+
     /// Ends the alarm at a promoted cluster, once all masters of the other one have given way to it.
     pub fn note_fenced(&mut self, side: usize) -> Result<()> {
         let other = &self.sides[1 - side];
@@ -205,7 +221,8 @@ impl Pair {
                 .map(|progress| progress.shards.get(&state.shard).map(|it| it.complete).unwrap_or_default());
             // If the other cluster was no standby, this one was, and has from it all that it had when it
             // opened.
-            let from = had.min().or(state.opened.map(|it| it.position)).unwrap_or_default();
+            let from = had.min().or(state.opened.map(|it| it.position));
+            let from = from.filter(|_| other.has_opened_whole()).unwrap_or_default();
             let (login, role) = (self.sides[side].login.clone(), state.role);
             let work = move || {
                 let done = connect(&address, &login, CHANGE_TIMEOUT).and_then(|mut client| {
@@ -222,10 +239,10 @@ impl Pair {
                     print_line(format!(
                         "the writes that only {address} has are not quarantined yet: {error:#}"
                     ));
-                    std::thread::sleep(CHANGE_TIMEOUT);
+                    sleep(CHANGE_TIMEOUT);
                 }
             };
-            self.keeping.insert(state.shard, std::thread::spawn(work));
+            self.keeping.insert(state.shard, spawn(work));
         }
     }
 
@@ -266,10 +283,10 @@ impl Pair {
         let fenced = || standby.all().filter(is_fenced).map(|it| it.state.role.kept_at(it.state.node));
         ensure!(fenced().all(|kept| kept.is_some()), "{to} is quarantining the writes that only it has");
         // Otherwise the source may have lost data that it had got from the fenced cluster.
-        let opened = source.all().filter_map(|it| it.state.opened.as_ref());
-        let has_all = opened.map(|it| it.slots.count()).sum::<usize>() >= SLOT_COUNT.into();
+        let has_all = source.has_opened_whole();
         ensure!(
-            copies_again || fenced().flatten().all(|kept| kept.is_empty() && has_all),
+            copies_again
+                || fenced().flatten().all(|kept| kept.is_empty() && (has_all || standby.stray().is_some())),
             "{to} is fenced, and may have data that {from} lacks. To keep those in its quarantine, and make it the standby: {again}"
         );
         let is_open = due().any(|(_, it)| it.standing().takes_writes());

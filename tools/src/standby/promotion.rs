@@ -9,8 +9,8 @@ use super::lag::Lag;
 use super::pair::reset;
 use super::rules;
 use super::side::{CHANGE_TIMEOUT, Master, Side};
+use crate::client::servers::Servers;
 use crate::import::control::open_without_source;
-use crate::import::servers::Servers;
 use crate::print::{confirm, confirm_by, print_line};
 
 /// A promotion raises fencing tokens by this much above the highest one that is known. The source may have
@@ -44,9 +44,27 @@ fn may_tear(side: &Side, lag: &Lag) -> bool {
     lag.is_torn || lag.is_source_alive() && shards.any(|it| it.spread_lsn > 0)
 }
 
+/// `None` if the cluster is no standby.
+fn lag_of(side: &Side) -> Option<Lag> {
+    (side.masters.iter().all(|it| it.standing().phase == Phase::Following) || side.stray().is_some())
+        .then(|| Lag::of(side))
+}
+
+fn is_complete(side: &Side, lag: &Lag) -> bool {
+    lag.is_complete() && side.stray().is_none() && !may_tear(side, lag)
+}
+
+fn check_complete(is_complete: bool, partial: bool) -> Result<()> {
+    ensure!(
+        is_complete || partial,
+        "nothing was changed, because its copy is not complete. To open it all the same: --partial"
+    );
+    Ok(())
+}
+
 /// Makes the cluster independent of the other one: it takes writes, and neither fences the other nor keeps
 /// log for it.
-pub fn end(mut side: Side, yes: bool) -> Result<()> {
+pub fn end(mut side: Side, yes: bool, partial: bool) -> Result<()> {
     look_at_all(&mut side)?;
     let name = side.name.clone();
     if side.masters.iter().all(|it| it.standing().takes_writes()) {
@@ -57,8 +75,9 @@ pub fn end(mut side: Side, yes: bool) -> Result<()> {
         print_line(format!(
             "{name} begins to take writes. The other cluster is NOT FENCED, and may take writes, too."
         ));
-        if side.masters.iter().all(|it| it.standing().phase == Phase::Following) {
-            print_line(Lag::of(&side).line(&name));
+        if let Some(lag) = lag_of(&side) {
+            print_line(lag.line(&name));
+            check_complete(is_complete(&side, &lag), partial)?;
         }
     }
     confirm(yes, &mut std::io::stdin().lock(), &mut std::io::stdout())?;
@@ -82,13 +101,7 @@ pub fn end(mut side: Side, yes: bool) -> Result<()> {
 /// Says what the cluster has, asks, and opens it.
 pub fn promote(mut side: Side, yes: bool, partial: bool, is_dry: bool) -> Result<()> {
     let name = side.name.clone();
-    let check = |is_complete: bool| {
-        ensure!(
-            is_complete || partial,
-            "nothing was changed, because its copy is not complete. To open it all the same: --partial"
-        );
-        Ok(())
-    };
+    let check = |is_complete| check_complete(is_complete, partial);
     let ask = |answer: &str| confirm_by(answer, yes, &mut std::io::stdin().lock(), &mut std::io::stdout());
     let look = |side: &mut Side| match look_at_all(side) {
         Err(error) if side.masters.is_empty() => Err(error),
@@ -115,8 +128,7 @@ pub fn promote(mut side: Side, yes: bool, partial: bool, is_dry: bool) -> Result
         return Ok(());
     };
     let Role { peer, peer_name: source, .. } = &closed.state.role;
-    let is_standby = side.masters.iter().all(|it| it.standing().phase == Phase::Following);
-    let lag = is_standby.then(|| Lag::of(&side));
+    let lag = lag_of(&side);
     match (&lag, closed.standing().phase) {
         (Some(lag), _) => {
             print_line(format!("{}.\n\n{}", lag.line(&name), lag.table()));
@@ -153,7 +165,6 @@ pub fn promote(mut side: Side, yes: bool, partial: bool, is_dry: bool) -> Result
     print_line(format!(
         "{source} may still take writes. {is_fenced}; until then, only you can keep clients away from it."
     ));
-    let is_complete = |side: &Side, lag: &Lag| lag.is_complete() && !may_tear(side, lag);
     check(lag.as_ref().is_none_or(|lag| is_complete(&side, lag)))?;
     if is_dry {
         first_token(&side)?;

@@ -1,7 +1,7 @@
 //! Reads one shard of the source: its log, images of the slots that the standby wants, and its functions. All
 //! on one connection and in turn, so an image is never older than the records that were delivered before it.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use holdfast_ids::{DatabaseId, SLOT_COUNT};
@@ -16,7 +16,8 @@ use holdfast_storage::standby::format::{
 
 use super::follower::{Delivery, ImagePart, News};
 use super::side::ask;
-use crate::nodes::NodeClient;
+use crate::client::nodes::NodeClient;
+use crate::runtime::{Instant, sleep};
 
 /// The least time between two requests while the standby keeps up. Fewer answers cost the source less.
 const PERIOD: Duration = Duration::from_millis(20);
@@ -121,7 +122,7 @@ impl Reader<'_> {
                 wanted.drain(..done.min(wanted.len()));
                 copied_at = Instant::now();
             } else if is_at_head {
-                std::thread::sleep(PERIOD.saturating_sub(asked.elapsed()));
+                sleep(PERIOD.saturating_sub(asked.elapsed()));
             }
         }
     }

@@ -1,16 +1,17 @@
 //! `holdfast standby follow`: the service. Several times a second it looks at the clusters, applies the
 //! rules, and keeps a session running from whichever of them takes writes. It waits out every fault.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use holdfast_storage::standby::format::{Asked, Phase, Standing, State};
 
 use super::pair::{Pair, Refused};
 use super::session::Session;
-use super::side::{Master, Side, in_parallel};
+use super::side::{Master, Side};
 use super::{rules, switch, users};
 use crate::print::print_line;
+use crate::runtime::{Instant, in_parallel, sleep};
 
 const TICK: Duration = Duration::from_millis(100);
 /// How often the clusters are asked while all is well. The standby has the operator's requests.
@@ -105,7 +106,7 @@ pub fn follow(sides: [Side; 2], task: Task) -> Result<()> {
             print_line(format!("holdfast standby follow makes the copy. To see how far it is: {status}"));
             return Ok(());
         }
-        std::thread::sleep(TICK);
+        sleep(TICK);
     }
 }
 
@@ -167,6 +168,19 @@ impl Service {
                 *due = now + if standby == Some(1 - index) { LOOK_AT_SOURCE } else { LOOK_AT_STANDBY };
             }
         });
+        for side in 0..2 {
+            // `cluster recover` gives a cluster a new id. The roles say whether it is one of the pair.
+            let (own, other) = self.pair.split(side);
+            let is_paired = |it: &mut State| {
+                Some(it.role.peer) == other.cluster
+                    || other.all().any(|other| other.state.role.peer == it.cluster)
+            };
+            if let Some(state) = own.stranger.take_if(is_paired) {
+                own.cluster = Some(state.cluster);
+                own.look();
+                self.session = None;
+            }
+        }
         for side in (0..2).filter(|_| !self.copies_again) {
             let (own, other) = self.pair.split(side);
             let knows = other.masters.iter().map(|it| &it.state).find(|it| it.role.peer_name == own.name);
@@ -190,7 +204,7 @@ impl Service {
         }
         let first = self.pair.winner().map_or(0, |(side, _)| side);
         for side in [first, 1 - first] {
-            done.push(self.pair.settle(side));
+            done.extend([self.pair.settle(side), self.pair.fence_stray(side)]);
             self.pair.keep_unsent(side);
         }
         done.push(self.pair.note_fenced(first));
@@ -214,11 +228,15 @@ impl Service {
                 "{to} {how}. Until all of {from} is reached and fenced, keep clients away from it ({error:#})"
             );
         }
+        let again = old.command_from("copy-again", to, Some(&self.pair.sides[side].login));
+        if let Some(stray) = old.stray().filter(|it| it.standing().phase == Phase::Fenced) {
+            bail!(
+                "{} is fenced, and may have data that {to} lacks. To let it follow again: {again}",
+                stray.address
+            );
+        }
         ensure!(self.pair.in_phase(1 - side, Phase::Fenced).count() == old.masters.len(), "{to} {how}");
-        Ok(format!(
-            "{to} {how}, and {from} is fenced. To make it the standby: {}",
-            old.command_from("copy-again", to, Some(&self.pair.sides[side].login))
-        ))
+        Ok(format!("{to} {how}, and {from} is fenced. To make it the standby: {again}"))
     }
 
     fn run_session(&mut self, side: usize, names: &[String; 2]) -> Result<String> {
@@ -278,7 +296,7 @@ impl Service {
                 };
                 if LASTING.iter().any(|code| text.contains(code)) {
                     self.lasting = Some((text.clone(), Instant::now()));
-                    std::thread::sleep(ATTEMPT_PAUSE);
+                    sleep(ATTEMPT_PAUSE);
                 }
                 self.session = None;
                 bail!(text);

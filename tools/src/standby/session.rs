@@ -7,9 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
-use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail, ensure};
 use holdfast_protocol::resp::as_client::write_request;
@@ -19,9 +18,10 @@ use redis::Value;
 
 use super::follower::{Batch, Delivery, Follower, Lacking, News};
 use super::reader::{Outlet, Reader};
-use super::side::{Master, Side, ask, connect, in_parallel};
-use crate::import::connections::text_of;
-use crate::nodes::NodeClient;
+use super::side::{Master, Side, ask, connect};
+use crate::client::connections::text_of;
+use crate::client::nodes::NodeClient;
+use crate::runtime::{Instant, JoinHandle, in_parallel, receive, send, sleep, spawn};
 
 /// An idle master stores its progress this often.
 const HEARTBEAT: Duration = Duration::from_millis(400);
@@ -76,10 +76,7 @@ impl Outlet for Queues {
     fn deliver(&self, delivery: Delivery) -> Result<()> {
         self.shared.unstored_losses.fetch_add(losses_in(&delivery) * self.senders.len(), Relaxed);
         let delivery = Arc::new(delivery);
-        ensure!(
-            self.senders.iter().all(|sender| sender.send(delivery.clone()).is_ok()),
-            "the session has ended"
-        );
+        ensure!(self.senders.iter().all(|sender| send(sender, delivery.clone())), "the session has ended");
         Ok(())
     }
 
@@ -108,22 +105,16 @@ impl Outlet for Queues {
 
 /// Readers that start together wait until each knows whether its shard has gone back in time. Otherwise a
 /// migration could replace a slot whose writes its old owner has lost.
-#[derive(Clone)]
-struct Start {
-    /// The receiver returns when all of these are dropped.
-    own: Sender<()>,
-    all: Arc<Mutex<Receiver<()>>>,
-}
+#[derive(Clone, Default)]
+struct Start(Arc<()>);
 
 impl Start {
-    fn new() -> Self {
-        let (own, all) = channel();
-        Self { own, all: Arc::new(Mutex::new(all)) }
-    }
-
     fn wait_for_others(self) {
-        drop(self.own);
-        self.all.lock().recv().ok();
+        let others = Arc::downgrade(&self.0);
+        drop(self);
+        while others.strong_count() > 0 {
+            sleep(Duration::from_millis(5));
+        }
     }
 }
 
@@ -180,7 +171,7 @@ impl Session {
         for (index, (client, follower)) in attached.into_iter().enumerate() {
             let ((sender, receiver), shared) = (sync_channel(QUEUE_LENGTH), shared.clone());
             senders.push(sender);
-            std::thread::spawn(move || {
+            spawn(move || {
                 if let Err(error) = write(client, follower, &receiver, &shared, index) {
                     shared.failure.lock().get_or_insert(error);
                 }
@@ -205,7 +196,7 @@ impl Session {
             let mut report = shared.report.lock();
             (report.addresses, report.shards) = (source.addresses(), Some(source.shards.clone()));
         }
-        let start = Start::new();
+        let start = Start::default();
         let is_copied = self.progress().iter().all(|progress| progress.uncopied == 0);
         for Master { address, state, .. } in source.masters.iter().chain(&source.idle) {
             let position = match self.readers.remove(&state.shard) {
@@ -266,7 +257,7 @@ impl Session {
             troubles.lock().insert(shard, format!("{error:#}"));
             position
         };
-        self.readers.insert(shard, Reading::Running(std::thread::spawn(read)));
+        self.readers.insert(shard, Reading::Running(spawn(read)));
     }
 
     /// What each master of the standby has stored.
@@ -372,7 +363,7 @@ fn write(
         *shared.stored[index].lock() =
             Stored { progress: follower.progress.clone(), lacking: follower.lacking.clone() };
         shared.unstored_losses.fetch_sub(losses, Relaxed);
-        first = match deliveries.recv_timeout(due.saturating_duration_since(Instant::now())) {
+        first = match receive(deliveries, due.saturating_duration_since(Instant::now())) {
             Err(RecvTimeoutError::Disconnected) => break,
             received => received.ok(),
         };

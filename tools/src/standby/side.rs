@@ -3,16 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use holdfast_ids::SLOT_COUNT;
-use holdfast_storage::standby::format::{Id, Role, Standing, State, Survey, decode, encode};
+use holdfast_storage::standby::format::{Id, Phase, Role, Standing, State, Survey, decode, encode};
 use parking_lot::Mutex;
 
-use crate::import::servers::Servers;
-use crate::login::Login;
-use crate::nodes::{NodeClient, parse_address};
+use crate::client::login::Login;
+use crate::client::nodes::{NodeClient, parse_address};
+use crate::client::servers::Servers;
+use crate::runtime::{Instant, in_parallel};
 
 /// How long a node may take to connect and to tell its state.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,18 +30,6 @@ pub fn connect(address: &str, login: &Login, timeout: Duration) -> Result<NodeCl
 /// Sends a subcommand of HF.STANDBY, and decodes its answer.
 pub fn ask<T: serde::de::DeserializeOwned>(client: &mut NodeClient, name: &str, args: &[&[u8]]) -> Result<T> {
     Ok(decode(&client.call_with::<Vec<u8>>(&["HF.STANDBY", name], args)?)?)
-}
-
-/// Runs `work` for all items at once.
-pub fn in_parallel<I: Send, T: Send>(
-    items: impl IntoIterator<Item = I>,
-    work: impl Fn(I) -> T + Sync,
-) -> Vec<T> {
-    std::thread::scope(|scope| {
-        let threads = Vec::from_iter(items.into_iter().map(|item| scope.spawn(|| work(item))));
-        let results = threads.into_iter().map(|thread| thread.join());
-        results.map(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
-    })
 }
 
 /// The master of a shard, as it was seen last.
@@ -82,6 +71,8 @@ pub struct Side {
     pub idle: Vec<Master>,
     /// All of its shards, also those that have not answered.
     pub shards: Vec<Id>,
+    /// A master of another cluster that has answered, if no node of this one has.
+    pub stranger: Option<State>,
     /// Why a node has not answered.
     error: Option<String>,
     seeds: Vec<String>,
@@ -98,7 +89,18 @@ impl Side {
         login.client(&seeds[0])?;
         let links = seeds.iter().map(|seed| (seed.clone(), Mutex::default())).collect();
         let (masters, idle, shards) = Default::default();
-        Ok(Self { name, login, cluster: None, masters, idle, shards, error: None, seeds, links })
+        Ok(Self {
+            name,
+            login,
+            cluster: None,
+            masters,
+            idle,
+            shards,
+            stranger: None,
+            error: None,
+            seeds,
+            links,
+        })
     }
 
     /// The command `holdfast standby VERB` for this cluster, with its login.
@@ -159,7 +161,8 @@ impl Side {
 
     /// Asks all nodes for their states.
     pub fn look(&mut self) {
-        let (mut asked, mut answers, mut error) = (BTreeSet::new(), Vec::new(), None);
+        let (mut asked, mut answers, mut strangers, mut error) =
+            (BTreeSet::new(), Vec::new(), Vec::new(), None);
         loop {
             let mut new = self.addresses();
             new.retain(|address| asked.insert(address.clone()));
@@ -174,7 +177,12 @@ impl Side {
                         self.remember(state.cluster, &members);
                         answers.push((Master { address, state, asked }, members));
                     }
-                    Ok(_) => error = Some(format!("another cluster answers at {address}")),
+                    Ok((state, _)) => {
+                        error = Some(format!(
+                            "another cluster answers at {address}. If it was recovered or rebuilt: holdfast standby copy-again"
+                        ));
+                        strangers.push(state);
+                    }
                     Err(failure) => error = error.or(Some(format!("{failure:#}"))),
                 }
             }
@@ -186,6 +194,7 @@ impl Side {
             self.links.retain(|it, _| members.contains(it) || self.seeds.contains(it) || answered(it));
             self.shards.clone_from(&newest.state.shards);
         }
+        self.stranger = strangers.into_iter().filter(|_| answers.is_empty()).max_by_key(|it| it.role.peer);
         let mut leaders = Vec::from_iter(answers.into_iter().map(|(it, _)| it).filter(|it| it.state.leads));
         // Of two addresses of one node, use the one that was named: it may be the only way across.
         leaders.sort_by_key(|it| (it.state.end.epoch, self.seeds.contains(&it.address)));
@@ -206,6 +215,22 @@ impl Side {
     /// All masters; those without slots come last.
     pub fn all(&self) -> impl Iterator<Item = &Master> {
         self.masters.iter().chain(&self.idle)
+    }
+
+    /// Whether the masters that have opened with their slots have had all of them. Otherwise the cluster may
+    /// lack data that it had as a standby.
+    pub fn has_opened_whole(&self) -> bool {
+        let opened = self.all().filter_map(|it| it.state.opened.as_ref());
+        opened.map(|it| it.slots.count()).sum::<usize>() >= SLOT_COUNT.into()
+    }
+
+    /// A master that does not follow, although others do and no switch or promotion is under way. It has got
+    /// its slots by hand, or has missed a change of the roles.
+    pub fn stray(&self) -> Option<&Master> {
+        let term = self.masters.iter().map(Master::standing).find(|it| it.phase == Phase::Following)?.term;
+        let is_opening = self.all().any(|it| it.standing().phase == Phase::Open && it.standing().term > term);
+        let is_stray = |it: Standing| it.phase != Phase::Following && !it.is_switching;
+        self.masters.iter().find(|it| !is_opening && is_stray(it.standing()))
     }
 
     /// The master of slot 0, which decides a switch to this cluster.

@@ -1,6 +1,6 @@
 //! The service's part of a planned switch. `rules` has its steps.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_storage::standby::format::Role;
@@ -10,6 +10,7 @@ use super::session::Session;
 use super::side::{CHANGE_TIMEOUT, Master, total};
 use super::{rules, users};
 use crate::print::grouped;
+use crate::runtime::{Instant, sleep};
 
 /// How long the attempts for one switch have stopped the writes. After a failed attempt that goes on until
 /// the service reaches the source again.
@@ -94,7 +95,7 @@ pub fn attempt(
     source.check_whole()?;
     while !source.masters.iter().all(|it| session.has_all_of(it.state.shard, it.state.end.lsn)) {
         ensure!(Instant::now() < deadline, "the standby has not caught up within --max-pause");
-        std::thread::sleep(Duration::from_millis(2));
+        sleep(Duration::from_millis(2));
     }
     let (theirs, ours) =
         (total(source.masters.iter().filter_map(|it| it.state.survey)), standby.survey(left())?);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 
 use super::side::{Side, connect};
-use crate::nodes::NodeClient;
+use crate::client::nodes::NodeClient;
 use crate::print::print_line;
 
 const DEFAULT: &str = "default";

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::login::Login;
+use crate::client::login::Login;
 
 /// Arguments of `holdfast up`.
 #[derive(Args)]

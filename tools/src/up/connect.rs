@@ -4,8 +4,8 @@ use std::sync::OnceLock;
 
 use anyhow::Result;
 
-use crate::login::Login;
-use crate::nodes::NodeClient;
+use crate::client::login::Login;
+use crate::client::nodes::NodeClient;
 
 static LOGIN: OnceLock<Login> = OnceLock::new();
 

@@ -28,9 +28,9 @@ use std::sync::atomic::Ordering;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 
+use crate::client::nodes::address_text;
 use crate::cluster::forming::{NodeToJoin, form};
 use crate::interrupt::{INTERRUPTED, handle_interrupt};
-use crate::nodes::address_text;
 use crate::print::print_line;
 use cluster_file::{LocalClusterConfig, config_for};
 use connect::{is_member, login, set_login};

@@ -10,9 +10,9 @@ use super::cluster_file::LocalClusterConfig;
 use super::connect::connect;
 use super::processes::{LocalCluster, TIMEOUT};
 use super::terminal::Progress;
+use crate::client::nodes::NodeLine;
 use crate::cluster::forming::voters_known_to_all;
 use crate::interrupt::check_interrupted;
-use crate::nodes::NodeLine;
 
 /// How long the cluster may take to serve when some nodes do not answer: without them it may never serve.
 const TIMEOUT_WITHOUT_ALL: Duration = Duration::from_secs(20);

@@ -7,7 +7,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use super::arguments::UpArguments;
 use super::cluster_file::LocalClusterConfig;
-use crate::nodes::address_text;
+use crate::client::nodes::address_text;
 use crate::print::{Colour, Painter, print_line};
 
 pub(super) struct Progress {

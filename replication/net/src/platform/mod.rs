@@ -58,6 +58,14 @@ pub fn runtime() -> io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
 
+/// Runs `work` in a program that has no runtime.
+///
+/// # Errors
+/// As [`runtime`].
+pub fn run_alone<T>(work: impl Future<Output = T>) -> io::Result<T> {
+    if threads::are_real() { Ok(runtime()?.block_on(work)) } else { block_on(work) }
+}
+
 /// Returns after `ms` milliseconds.
 pub async fn sleep_ms(ms: u64) {
     tokio::time::sleep(Duration::from_millis(ms)).await;

@@ -101,6 +101,32 @@ pub async fn run<T: 'static>(work: impl FnOnce() -> T + 'static) -> T {
     result.take().expect("a job that has ended has a result")
 }
 
+/// Runs these as jobs beside each other, while the calling job waits for all of them.
+///
+/// # Panics
+/// When the caller is not a job.
+#[expect(unsafe_code, reason = "a coroutine cannot borrow, and these stand for scoped threads")]
+pub fn run_scoped<'scope>(all: impl IntoIterator<Item = Box<dyn FnOnce() + 'scope>>) {
+    let world = world().filter(|_| is_job()).expect("only a job can wait");
+    let start = |work: Box<dyn FnOnce() + 'scope>| {
+        // SAFETY: only `jobs` keeps a job alive. It is dropped before this function returns or unwinds, and
+        // dropping a coroutine unwinds its stack. So nothing is used after the scope has ended.
+        let work = unsafe { std::mem::transmute::<Box<dyn FnOnce() + 'scope>, Box<dyn FnOnce()>>(work) };
+        (Job::start(work), 0)
+    };
+    let mut jobs = Vec::from_iter(all.into_iter().map(start));
+    loop {
+        let now_us = world.monotonic_us();
+        jobs.retain_mut(|(job, due_us)| {
+            *due_us > now_us || job.resume().map(|rest| *due_us = now_us + rest.as_micros() as u64).is_some()
+        });
+        if jobs.is_empty() {
+            return;
+        }
+        suspend(CHECK_INTERVAL);
+    }
+}
+
 async fn yield_once() {
     let mut has_yielded = false;
     poll_fn(|context| {

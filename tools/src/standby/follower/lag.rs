@@ -2,9 +2,11 @@
 //! that jumps cannot hide it.
 
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use holdfast_storage::standby::format::Head;
+
+use crate::runtime::Instant;
 
 /// Most ends of the log that are remembered. With more, the lag only falls in larger steps.
 const ENDS_MAX: usize = 4096;

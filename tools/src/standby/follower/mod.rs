@@ -14,7 +14,7 @@ mod replacing;
 mod comparison;
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use holdfast_ids::SLOT_COUNT;
@@ -22,6 +22,7 @@ use holdfast_lua::function_libraries::library_name;
 use holdfast_lua::library_format::encode_dump;
 use holdfast_storage::log::{MORE_FOLLOWS, RECORD_HEADER_SIZE};
 use holdfast_storage::migration::changes_keys;
+use holdfast_storage::platform::sabotage::{self, Switch};
 use holdfast_storage::slots::writers::WriterNumber;
 use holdfast_storage::standby::format::{
     Arrival, Chunk, Head, Id, Link, NO_SLOT, Origin, Position, Progress, ShardProgress, SlotDigest, SlotList,
@@ -32,6 +33,8 @@ use holdfast_storage::standby::steps::MigrationEvent;
 use comparison::{Round, Sent};
 use lag::{Lag, Moment};
 use replacing::{Evidence, Stopped};
+
+use crate::runtime::Instant;
 
 /// A batch of images ends at this length.
 const BATCH_BYTES: usize = 256 << 10;
@@ -153,7 +156,7 @@ impl Follower {
                 Some(Moment { wall_ms: own.moment_ms, age, at: Instant::now() });
         }
         let loss_epoch = progress.loss_epoch.filter(|epoch| *epoch != WENT_BACK).unwrap_or(0);
-        Self { slots, progress, lags, loss_epoch, ..Self::default() }
+        Self { slots, progress, lags, loss_epoch, is_stopped_due: true, ..Self::default() }
     }
 
     /// Deletes the keys that only wait to be replaced by images, for a master that cannot hold both.
@@ -257,6 +260,7 @@ impl Follower {
 
     /// Forgets the shards that the source no longer has, once no slot comes from them.
     pub fn keep_only(&mut self, shards: &[Id]) {
+        self.evidence.gone = self.progress.shards.keys().filter(|id| !shards.contains(id)).copied().collect();
         let known = self.progress.shards.iter().filter(|(id, it)| it.slots == 0 && !shards.contains(id));
         for gone in Vec::from_iter(known.map(|(id, _)| *id)) {
             (0..SLOT_COUNT).for_each(|slot| self.discard(slot, gone));
@@ -278,6 +282,9 @@ impl Follower {
                 return self.take_records(*shard, *asked, *from, head, chunks);
             }
             News::Gap(position) => self.skip_to(*shard, *position, Link::Skipped),
+            News::WentBack(position) if sabotage::is_on(Switch::SlotsReplacedUnasked) => {
+                self.skip_to(*shard, *position, Link::Skipped)
+            }
             News::WentBack(position) => {
                 self.skip_to(*shard, *position, Link::Lost);
                 (self.progress.loss_epoch, self.evidence.has_losses) = (Some(WENT_BACK), true);

@@ -17,6 +17,8 @@ pub struct Evidence {
     pub has_losses: bool,
     /// The shards whose logs have been read to their ends since the newest loss.
     pub read_since: BTreeSet<Id>,
+    /// Shards that were removed from the source. Nobody can tell any more whether one had gone back in time.
+    pub gone: BTreeSet<Id>,
 }
 
 impl Evidence {
@@ -24,6 +26,7 @@ impl Evidence {
     pub fn allows_image(&self, state: &SlotState, owner: Id) -> bool {
         state.origin.is_none_or(|origin| match origin.link {
             Link::Lost | Link::Differs => false,
+            Link::Follows | Link::Skipped if self.gone.contains(&origin.shard) => false,
             Link::Skipped if origin.shard == owner => true,
             Link::Follows | Link::Skipped | Link::Left => !self.has_losses,
         })
@@ -33,6 +36,7 @@ impl Evidence {
     pub fn allows_migration(&self, state: &SlotState, from: Id) -> bool {
         state.origin.is_none_or(|origin| match origin.link {
             Link::Lost | Link::Differs => false,
+            Link::Follows | Link::Skipped if self.gone.contains(&origin.shard) => false,
             _ => !self.has_losses || origin.shard == from && self.read_since.contains(&from),
         })
     }
@@ -50,7 +54,10 @@ impl Stopped {
     /// What has happened, and what the operator can do; empty if no slot has stopped.
     pub fn text(self) -> String {
         let reasons = [
-            ("the source has lost writes that the standby has, in the slots", self.lost),
+            (
+                "the source has lost writes that the standby has, or can no longer show that it has them, in the slots",
+                self.lost,
+            ),
             ("the source has reassigned slots without their keys, which the standby has:", self.reassigned),
             ("the standby differs from the source in the slots", self.differing),
         ];

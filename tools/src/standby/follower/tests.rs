@@ -332,6 +332,22 @@ fn the_keys_of_a_lost_shard_stay_whatever_its_successors_do() {
 }
 
 #[test]
+fn a_slot_stops_if_its_shard_was_removed_before_the_standby_saw_it_leave() {
+    for has_seen in [false, true] {
+        let root = tempfile::tempdir().unwrap();
+        let (mut source, mut standby) = followed(&root);
+        source.migrate(1, true);
+        source.write();
+        if has_seen {
+            catch_up(&mut standby, &source, 0);
+        }
+        standby.1.keep_only(&[id(1), id(2)]);
+        assert!(!catch_up(&mut standby, &source, 1));
+        assert_eq!((standby.list().len() > 3, standby.1.progress.stopped.is_empty()), (has_seen, has_seen));
+    }
+}
+
+#[test]
 fn a_slot_whose_shard_has_gone_back_is_not_replaced_after_a_gap_or_a_migration() {
     let root = tempfile::tempdir().unwrap();
     let (mut source, mut standby) = followed(&root);

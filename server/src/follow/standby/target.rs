@@ -13,14 +13,14 @@ use holdfast_storage::standby::format::{Needs, Opened, Phase, Role, State, Step}
 use holdfast_storage::standby::source::position_at;
 use holdfast_storage::standby::steps::{self, Notes};
 
-use super::state::{check_space, failed, is_attached, led_slots, reply_with, state, survey, text};
+use super::state::{failed, is_attached, led_slots, reply_with, state, survey};
 use crate::admin::context::{Next, encoded};
 use crate::admin::wait::when_durable;
 use crate::blocking::Answer;
 use crate::client::session::Session;
+use crate::follow::target::{check_may_begin, check_not_moving, check_space, text, under_locks};
 use crate::node::Node;
 use crate::node::standby_state::Attached;
-use crate::request::import::{libraries, under_locks};
 use crate::{platform, scripting};
 
 /// Upper bound for the fencing tokens of a role, which leaves them room to grow without overflow.
@@ -67,13 +67,10 @@ fn check_change(node: &Node, data: &mut LockedSlots<'_>, from: &Role, to: &Role)
         Err(text("ERR no fencing token has this value"))
     } else if was.takes_writes() && data.is_import_target() {
         Err(text("ERR This node is the target of holdfast import: switch or cancel that first"))
-    } else if (begins_to_follow || begins_to_switch) && data.has_moving() {
-        Err(text("TRYAGAIN Slots are moving"))
-    } else if begins_to_follow
-        && was.takes_writes()
-        && (node.store.slots().key_count() > 0 || !libraries(data).is_empty())
-    {
-        Err(text("ERR This node is not empty: it has keys or functions"))
+    } else if begins_to_follow && was.takes_writes() {
+        check_may_begin(node, data)
+    } else if begins_to_follow || begins_to_switch {
+        check_not_moving(data)
     } else {
         Ok(())
     }
@@ -117,6 +114,7 @@ pub fn change(
         Ok((data.era(), slots, survey))
     })?;
     node.keep_log_for_standbys();
+    node.save_standby_role();
     if was != is {
         tracing::warn!(from = ?was, to = ?is, peer = to.peer_name, "this shard's role in its pair of clusters has changed");
     }

@@ -1,26 +1,35 @@
-//! Connections to the source and to the target of an import.
+//! Connections for batches of commands with keys: to the source and to the target of an import or a restore.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::io;
+use std::sync::mpsc;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use redis::cluster::{ClusterConnection, cluster_pipe};
 use redis::{Cmd, FromRedisValue, RedisError, RedisResult, ServerError, Value, cmd};
 
-use crate::login::Login;
-use crate::nodes::{NodeClient, address_text, writable_node};
+use super::login::Login;
+use super::nodes::{NodeClient, address_text, writable_node};
 
 /// Context for the error of a failed command on the target.
 pub(crate) const REFUSED: &str = "the target refused a command; keys that were copied before stay there";
 
+/// A master of the target that does not answer a batch within this time has hung, and may have a successor.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// A connection to one database of a lone node, of the master of a replica set, or of a cluster.
-pub(crate) enum Connection {
+/// It is `None` after a timeout.
+pub(crate) struct Connection(Option<Link>);
+
+enum Link {
     Alone(redis::Connection),
     Cluster(Box<ClusterConnection>),
 }
 
 impl Connection {
-    pub(super) fn connect(address: &str, login: &Login, database: i64) -> Result<Self> {
+    pub(crate) fn connect(address: &str, login: &Login, database: i64) -> Result<Self> {
         let (host, port) = writable_node(address, login)?;
         let cannot = || {
             format!(
@@ -32,11 +41,12 @@ impl Connection {
         if node.replica_set()?.is_some() || !node.is_in_cluster_mode()? {
             let mut connection = connect(&host, port, login)?;
             cmd("SELECT").arg(database).query::<()>(&mut connection).with_context(cannot)?;
-            return Ok(Self::Alone(connection));
+            return Ok(Self(Some(Link::Alone(connection))));
         }
         let builder = login.cluster_client(address)?.database_id(database);
+        let builder = builder.connection_timeout(ANSWER_TIMEOUT).response_timeout(ANSWER_TIMEOUT);
         let connection = builder.build().with_context(cannot)?.get_connection().with_context(cannot)?;
-        Ok(Self::Cluster(Box::new(connection)))
+        Ok(Self(Some(Link::Cluster(Box::new(connection)))))
     }
 
     /// Runs the commands as one batch. Each command has one key. When one of them fails, the others have run
@@ -45,16 +55,25 @@ impl Connection {
         if commands.is_empty() {
             return Ok(Vec::new());
         }
-        match self {
-            Self::Alone(connection) => batch(commands).query(connection),
-            Self::Cluster(connection) => {
-                let mut pipe = cluster_pipe();
-                commands.iter().for_each(|command| {
-                    pipe.add_command(command.clone());
-                });
-                pipe.query(connection)
-            }
-        }
+        let timed_out = || io::Error::new(io::ErrorKind::TimedOut, "a master does not answer");
+        let (mut link, commands) = (self.0.take().ok_or_else(timed_out)?, commands.to_vec());
+        // The client library would wait a whole timeout for each command of the batch. So another thread
+        // waits, and is left behind.
+        let (sender, receiver) = mpsc::channel();
+        std::thread::spawn(move || {
+            let answers = match &mut link {
+                Link::Alone(connection) => batch(commands).query(connection),
+                Link::Cluster(connection) => {
+                    let mut pipe = cluster_pipe();
+                    commands.into_iter().for_each(|command| _ = pipe.add_command(command));
+                    pipe.query(connection)
+                }
+            };
+            sender.send((link, answers)).ok();
+        });
+        let (link, answers) = receiver.recv_timeout(ANSWER_TIMEOUT).map_err(|_| timed_out())?;
+        self.0 = Some(link);
+        answers
     }
 }
 
@@ -104,11 +123,9 @@ fn connect(host: &str, port: u16, login: &Login) -> Result<redis::Connection> {
     Ok(connection)
 }
 
-fn batch(commands: &[Cmd]) -> redis::Pipeline {
+fn batch(commands: Vec<Cmd>) -> redis::Pipeline {
     let mut pipe = redis::pipe();
-    commands.iter().for_each(|command| {
-        pipe.add_command(command.clone());
-    });
+    commands.into_iter().for_each(|command| _ = pipe.add_command(command));
     pipe
 }
 
@@ -130,48 +147,48 @@ pub(crate) fn command(name: &str, key: &[u8]) -> Cmd {
 }
 
 /// One node whose keys are copied.
-pub(super) struct Source {
+pub(crate) struct Source {
     connection: redis::Connection,
     address: String,
     /// The source is a node without a cluster.
-    pub(super) is_alone: bool,
+    pub(crate) is_alone: bool,
     /// The source's error reply to the last call of [`Self::ask`].
     refusal: Option<ServerError>,
 }
 
 impl Source {
-    pub(super) fn connect(host: &str, port: u16, login: &Login, is_alone: bool) -> Result<Self> {
+    pub(crate) fn connect(host: &str, port: u16, login: &Login, is_alone: bool) -> Result<Self> {
         let connection = connect(host, port, login)?;
         Ok(Self { connection, address: address_text(host, port), is_alone, refusal: None })
     }
 
     /// Runs the commands as one batch.
-    pub(super) fn ask<T: FromRedisValue>(&mut self, commands: &[Cmd]) -> Result<T> {
-        let answer = batch(commands).query(&mut self.connection);
+    pub(crate) fn ask<T: FromRedisValue>(&mut self, commands: &[Cmd]) -> Result<T> {
+        let answer = batch(commands.to_vec()).query(&mut self.connection);
         self.refusal = answer.as_ref().err().and_then(answer_of);
         answer.with_context(|| format!("{} did not answer as expected", self.address))
     }
 
     /// The source's error reply to the last call of [`Self::ask`]; `None` when the call succeeded or got no
     /// reply.
-    pub(super) fn refusal(&self) -> Option<&ServerError> {
+    pub(crate) fn refusal(&self) -> Option<&ServerError> {
         self.refusal.as_ref()
     }
 
     /// As [`Self::ask`], but error replies to single commands are returned among the answers.
-    pub(super) fn ask_each(&mut self, commands: &[Cmd]) -> Result<Vec<RedisResult<Value>>> {
-        let answers = batch(commands).ignore_errors().query(&mut self.connection);
+    pub(crate) fn ask_each(&mut self, commands: &[Cmd]) -> Result<Vec<RedisResult<Value>>> {
+        let answers = batch(commands.to_vec()).ignore_errors().query(&mut self.connection);
         answers.with_context(|| format!("{} did not answer as expected", self.address))
     }
 
     /// The databases that have keys.
-    pub(super) fn databases(&mut self) -> Result<Vec<i64>> {
+    pub(crate) fn databases(&mut self) -> Result<Vec<i64>> {
         let (keyspace,): (String,) = self.ask(&[cmd("INFO").arg("keyspace").clone()])?;
         let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
         Ok(keyspace.lines().filter_map(number).collect())
     }
 
-    pub(super) fn select(&mut self, database: i64) -> Result<()> {
+    pub(crate) fn select(&mut self, database: i64) -> Result<()> {
         self.ask::<((),)>(&[cmd("SELECT").arg(database).clone()]).map(|_| ())
     }
 }

@@ -11,14 +11,14 @@ use holdfast_protocol::glob;
 use redis::{RedisResult, ServerError, Value, cmd};
 
 use super::connections::{Connection, REFUSED, Source, Target, answer_of, command, text_of};
-use crate::nodes::NodeClient;
+use super::nodes::NodeClient;
 
 /// Members that are copied at once.
 pub(crate) const AT_ONCE: usize = 500;
 
 /// The directory of the partitioned sorted set at key `name` in a backup; `None` if the key holds something
 /// else, or the source is not holdfast.
-pub(super) fn directory_of(source: &mut Source, name: &[u8]) -> Result<Option<Vec<u8>>> {
+pub(crate) fn directory_of(source: &mut Source, name: &[u8]) -> Result<Option<Vec<u8>>> {
     let answer = source.ask_each(&[cmd("HF.ZPARTS").arg("FIND").arg(name).clone()])?.pop();
     let directory = answer.and_then(Result::ok).map(redis::from_redis_value::<Option<Vec<u8>>>);
     Ok(directory.and_then(Result::ok).flatten())
@@ -124,16 +124,16 @@ impl Listed {
 
 /// The result of copying a backup's parts.
 #[derive(Default, Debug)]
-pub(super) struct Outcome {
+pub(crate) struct Outcome {
     /// A line for each set of which parts were copied or are missing.
-    pub(super) lines: Vec<String>,
+    pub(crate) lines: Vec<String>,
     /// Number of members in the backup whose sets have no key in the target.
-    pub(super) without_key: u64,
+    pub(crate) without_key: u64,
 }
 
 /// Copies the parts that a backup has and the target lacks; with `replace`, also those that both have.
 /// `pattern` is matched against the names of the sets in the target.
-pub(super) fn copy_parts(
+pub(crate) fn copy_parts(
     source: &mut Source,
     target: &mut Target,
     pattern: &str,

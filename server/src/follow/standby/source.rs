@@ -19,15 +19,16 @@ use holdfast_storage::standby::steps::{Notes, set_needs};
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::state::{failed, led_slots, owns, reply_with, survey, text};
+use super::state::{failed, led_slots, owns, reply_with, survey};
 use crate::admin::context::{Next, encoded};
 use crate::client::session::Session;
+use crate::follow::target::{text, under_locks};
 use crate::node::Node;
 use crate::node::standby_state::STANDBYS_MAX;
 use crate::platform;
 use crate::psync::host::Host as _;
 use crate::psync::safe_lsn;
-use crate::request::import::under_locks;
+use crate::scripting;
 
 /// How long READ waits for new records, and COPY for images. An idle standby is this far behind.
 const WAIT_MS: u64 = 250;
@@ -305,10 +306,13 @@ pub fn keep(node: &Arc<Node>, session: &Session, from: Position) -> CommandResul
     if !node.store.slots().is_import_target() {
         return Err(text("ERR This node takes writes"));
     }
-    let node = node.clone();
+    scripting::functions::refresh(node);
+    let (known, node) = (node.libraries.now(), node.clone());
     Ok(later(session.protocol, async move {
         off_worker(&node, move |node| {
-            let Some(kept) = keep_unsent(&node.store, from, is_partitioned).map_err(failed)? else { return Ok(String::new()) };
+            let libraries = Vec::from_iter(known.libraries.iter().map(|(name, library)| (name.as_bytes(), &library.code[..])));
+            let kept = keep_unsent(&node.store, from, is_partitioned, &libraries).map_err(failed)?;
+            let Some(kept) = kept else { return Ok(String::new()) };
             let kept = platform::absolute(&kept).display().to_string();
             tracing::warn!(
                 kept,

@@ -13,16 +13,13 @@ use holdfast_storage::standby::steps::Notes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::follow::target::{check_space, text};
 use crate::node::Node;
 use crate::platform;
 use crate::psync::safe_lsn;
 
 /// A service that has sent nothing for this long may be replaced by another.
 const SILENCE_MS: u64 = 5000;
-
-pub fn text(text: impl Into<std::borrow::Cow<'static, str>>) -> CommandError {
-    CommandError::Text(text.into())
-}
 
 pub fn failed(error: impl std::fmt::Display) -> CommandError {
     text(format!("ERR {error}"))
@@ -59,17 +56,6 @@ pub fn owns(node: &Node, slot: SlotId) -> bool {
     node.cluster.as_ref().is_none_or(|cluster| matches!(cluster.view().owner(slot), Owner::Me(_)))
 }
 
-/// Checks that the log can take this many bytes now.
-pub fn check_space(node: &Node, bytes: usize) -> CommandResult {
-    match node.store.log().health() {
-        LogHealth::Good if node.store.log().has_space_for(bytes as u64) && !node.store.must_writes_wait() => {
-            Ok(())
-        }
-        LogHealth::Good => Err(CommandError::misconf(&LogHealth::NoSpace)),
-        health => Err(CommandError::misconf(&health)),
-    }
-}
-
 /// Whether a service may be sending batches.
 pub fn is_attached(node: &Node) -> bool {
     let attached = *node.standby.attached.lock();
@@ -86,6 +72,11 @@ pub fn look(node: &Node, request: &mut LockedSlots<'_>, is_full: bool) -> Comman
     let wanted: Vec<SlotId> = if is_full { SlotId::all().collect() } else { vec![SlotId::default()] };
     if node.scripts.has_long_running() && !node.store.slots().are_unlocked(&wanted, false) {
         return Err(CommandError::SlotClosed);
+    }
+    // The reply would wait for as long as the disk is full.
+    let (log, health) = (node.store.log(), node.store.log().health());
+    if health != LogHealth::Good && log.positions().reached(node.ack_level()) < log.end().lsn {
+        return Err(CommandError::misconf(&health));
     }
     request.select(DatabaseId::SYSTEM);
     let (notes, notes_bytes) =

@@ -1,4 +1,4 @@
-//! The servers on one side of an import, as `--from` or `--to` names them, and their slots.
+//! The servers that `--from`, `--to` or `--into` names, and their masters.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,8 +7,8 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_ids::{SLOT_COUNT, SlotId};
 use parking_lot::Mutex;
 
-use crate::login::Login;
-use crate::nodes::{NodeClient, address_text, parse_address};
+use super::login::Login;
+use super::nodes::{NodeClient, NodeLine, address_text, masters, parse_address};
 
 /// Timeout for one server when others could give the same answer.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,7 +44,7 @@ impl Layout {
 }
 
 /// The databases that have keys, with the fields of their line in INFO keyspace.
-pub(super) fn keyspace(node: &mut NodeClient) -> Result<BTreeMap<u64, BTreeMap<String, u64>>> {
+pub(crate) fn keyspace(node: &mut NodeClient) -> Result<BTreeMap<u64, BTreeMap<String, u64>>> {
     let stat = |pair: &str| {
         pair.split_once('=').and_then(|(name, count)| Some((name.to_owned(), count.parse().ok()?)))
     };
@@ -132,16 +132,30 @@ impl Servers {
 
     /// Asks the servers in turn until one knows a live master for each slot.
     pub fn layout(&self) -> Result<Layout> {
-        let mut first_error = None;
-        let known = self.known.lock().clone();
-        for (index, address) in known.iter().enumerate() {
-            match self.ask(address) {
-                Ok((layout, others)) => {
+        self.ask_any(|address| self.ask(address))
+    }
+
+    /// The first server that answers, and the masters that it knows. They may have failed, and need
+    /// not have all slots.
+    pub fn masters(&self) -> Result<(String, Vec<(String, u16)>)> {
+        self.ask_any(|address| {
+            let (all, mut node) = (masters(address, &self.login)?, self.connect(address)?);
+            let members = if all.1 { node.cluster_nodes()? } else { Vec::new() };
+            Ok(((address.to_owned(), all.0), members.iter().map(NodeLine::address).collect()))
+        })
+    }
+
+    /// The first answer of a server. With it `ask` returns all nodes, if that server is in a cluster.
+    fn ask_any<T>(&self, ask: impl Fn(&str) -> Result<(T, Vec<String>)>) -> Result<T> {
+        let (known, mut first_error) = (self.addresses(), None);
+        for address in &known {
+            match ask(address) {
+                Ok((answer, others)) => {
                     let mut all = self.known.lock();
                     *all = if others.is_empty() { known.clone() } else { others };
-                    all.retain(|other| *other != known[index]);
+                    all.retain(|other| other != address);
                     all.insert(0, address.clone());
-                    return Ok(layout);
+                    return Ok(answer);
                 }
                 Err(error) => first_error = first_error.or(Some(error)),
             }

@@ -10,7 +10,8 @@ use holdfast_server::config::secrets;
 use holdfast_server::health::node_line::parse_fields;
 pub use holdfast_server::health::node_line::{NodeLine, address_text, parse_nodes};
 
-use crate::login::Login;
+use super::login::Login;
+use crate::runtime;
 
 /// How long a node may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,7 +39,7 @@ impl std::fmt::Display for ConnectionLost {
 
 /// A connection to one node.
 pub struct NodeClient {
-    connection: redis::Connection,
+    connection: runtime::Connection,
     host: String,
     port: u16,
     uses_tls: bool,
@@ -62,11 +63,9 @@ impl NodeClient {
     pub fn connect_within(timeout: Duration, host: &str, port: u16, login: &Login) -> Result<Self> {
         let address = address_text(host, port);
         let client = login.client(&address)?;
-        let connection = client.get_connection_with_timeout(timeout).map_err(|error| {
+        let connection = runtime::connect(&client, timeout).map_err(|error| {
             anyhow!("{address} does not answer ({error}); check the address, and whether the node runs")
         })?;
-        connection.set_read_timeout(Some(timeout))?;
-        connection.set_write_timeout(Some(timeout))?;
         let mut client =
             Self { connection, host: host.to_owned(), port, uses_tls: login.uses_tls(), address };
         match login.auth_command().map(|args| client.call::<()>(&args)) {

@@ -24,14 +24,14 @@ use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_protocol::command_table::{Category, CommandId, Flag, resolve};
 use holdfast_protocol::help;
 use holdfast_protocol::resp::{Arguments, ReplyWriter};
+use holdfast_storage::IMPORT_NOTE;
 use holdfast_storage::keyspace::Keyspace;
-use holdfast_storage::log::{KEY_BYTES_MAX, LogHealth};
+use holdfast_storage::log::KEY_BYTES_MAX;
 use holdfast_storage::mutation::{DeleteReason, Expiry, Mutation};
-use holdfast_storage::slots::{LockedSlots, Scratch};
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::ValueRef;
-use holdfast_storage::{IMPORT_NOTE, is_note};
 
-use crate::acl::lines::STORED_KEY;
+use super::target::{check_may_begin, check_space, libraries, text, under_locks};
 use crate::call::Call;
 use crate::call::dispatch::Handler;
 use crate::client::audit::AuditedCommand;
@@ -39,7 +39,7 @@ use crate::client::session::Session;
 use crate::cluster::route;
 use crate::node::Node;
 use crate::node::permission::{self, Place};
-use crate::{blocking, scripting};
+use crate::scripting;
 
 const STATE: &[u8] = b":fill";
 /// A source has at most one stream for each slot, and the import has a few of its own.
@@ -49,10 +49,6 @@ const TEXT_BYTES_MAX: usize = 256 << 10;
 
 /// The state's fields.
 type State = BTreeMap<Vec<u8>, Vec<u8>>;
-
-fn text(text: impl Into<std::borrow::Cow<'static, str>>) -> CommandError {
-    CommandError::Text(text.into())
-}
 
 fn state_in(keys: &Keyspace) -> State {
     let Some(ValueRef::Hash(state)) = keys.peek(STATE, 0) else { return State::new() };
@@ -100,45 +96,11 @@ fn begin(data: &mut LockedSlots<'_>, run: &[u8], source: &[u8]) {
     note(data, &Mutation::SetString { key: IMPORT_NOTE.into(), value: source.into(), expiry: Expiry::Clear });
 }
 
-/// The slots and names of all libraries of functions. All slots are held.
-pub(super) fn libraries(data: &mut LockedSlots<'_>) -> Vec<(SlotId, Vec<u8>)> {
-    let mut found = Vec::new();
-    data.select(DatabaseId::SYSTEM);
-    for slot in SlotId::all() {
-        data.visit(slot, |keys| keys.for_each(|name, _, _| found.push((slot, name.to_vec()))));
-    }
-    found.retain(|(_, name)| !is_note(name) && name != STORED_KEY);
-    found
-}
-
 fn delete_everything(data: &mut LockedSlots<'_>) {
     for (slot, name) in libraries(data) {
         data.mutate_in(slot, &deletion(&name));
     }
     SlotId::all().for_each(|slot| data.flush_all_databases(slot));
-}
-
-/// Runs `work` under the locks of `slots`, which must begin with slot 0, and commits. The reply to `request`
-/// waits for that commit.
-pub(super) fn under_locks<T>(
-    node: &Node,
-    request: &LockedSlots<'_>,
-    slots: &[SlotId],
-    work: impl FnOnce(&mut LockedSlots<'_>) -> CommandResult<T>,
-) -> CommandResult<T> {
-    node.may_append(&node.config.snapshot())?;
-    if node.scripts.has_long_running() && !node.store.slots().are_unlocked(slots, false) {
-        return Err(CommandError::SlotClosed);
-    }
-    let mut scratch = Scratch::for_import();
-    let mut data = node.store.lock(slots, request.now_ms(), &mut scratch);
-    if !data.may_change() {
-        return Err(CommandError::SlotClosed);
-    }
-    let done = work(&mut data);
-    let committed = blocking::commit_and_serve(node, data, None);
-    request.note_shown_lsn(committed.map_err(|error| CommandError::misconf(&error))?);
-    done
 }
 
 /// As [`under_locks`]; `work` gets the import's state.
@@ -205,11 +167,7 @@ fn change_phase(
         (b"begin", _) if data.is_import_target() => {
             return Err(text("ERR This node is a standby, or fenced"));
         }
-        (b"begin", _) if node.store.slots().key_count() > 0 || !libraries(data).is_empty() => {
-            return Err(text("ERR This node is not empty: it has keys or functions"));
-        }
-        (b"begin", _) if data.has_moving() => return Err(text("TRYAGAIN Slots are moving")),
-        (b"begin", [run, source]) => begin(data, run, source),
+        (b"begin", [run, source]) => check_may_begin(node, data).map(|()| begin(data, run, source))?,
         (b"restart", [run]) => {
             check_run(state, run, true)?;
             delete_everything(data);
@@ -330,9 +288,7 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
         return Err(CommandError::Syntax);
     };
     let (batch, stream) = (Batch::read(node, session, commands)?, [b"at ", *stream].concat());
-    if !node.store.log().has_space_for(commands.iter().map(|word| word.len() as u64).sum()) {
-        return Err(CommandError::misconf(&LogHealth::NoSpace));
-    }
+    check_space(node, commands.iter().map(|word| word.len()).sum())?;
     if node.is_over_memory(&node.config.snapshot())
         && batch.calls.iter().any(|(_, call, _)| call.spec.has(Flag::DenyOom))
     {

@@ -1,0 +1,9 @@
+//! The commands by which a tool makes this master follow another server: HF.IMPORT for Redis and Valkey,
+//! HF.STANDBY for another holdfast. Modules in layer order, lowest first.
+
+/// What both do at the master that they write to.
+mod target;
+/// FORMAT: HF.IMPORT, by which an import writes to this node.
+pub mod import;
+/// HF.STANDBY, by which a standby is read from one cluster and written to another.
+pub mod standby;

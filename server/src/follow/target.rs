@@ -1,0 +1,75 @@
+//! A *target*: a master that is closed to clients' writes, and gets another server's data from a tool. The
+//! rules here hold for an import and for a standby. Each batch is one group of records, which also has the
+//! position up to which the source was read.
+
+use holdfast_ids::{DatabaseId, SlotId};
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+use holdfast_storage::is_note;
+use holdfast_storage::log::LogHealth;
+use holdfast_storage::slots::{LockedSlots, Scratch};
+
+use crate::acl::lines::STORED_KEY;
+use crate::blocking;
+use crate::node::Node;
+
+pub fn text(text: impl Into<std::borrow::Cow<'static, str>>) -> CommandError {
+    CommandError::Text(text.into())
+}
+
+/// The slots and names of all libraries of functions. All slots are held.
+pub fn libraries(data: &mut LockedSlots<'_>) -> Vec<(SlotId, Vec<u8>)> {
+    let mut found = Vec::new();
+    data.select(DatabaseId::SYSTEM);
+    for slot in SlotId::all() {
+        data.visit(slot, |keys| keys.for_each(|name, _, _| found.push((slot, name.to_vec()))));
+    }
+    found.retain(|(_, name)| !is_note(name) && name != STORED_KEY);
+    found
+}
+
+/// Checks that no slot migrates, which none can while the node is closed. All slots are held.
+pub fn check_not_moving(data: &LockedSlots<'_>) -> CommandResult {
+    if data.has_moving() { Err(text("TRYAGAIN Slots are moving")) } else { Ok(()) }
+}
+
+/// Checks that a master which takes writes may become a target. All slots are held.
+pub fn check_may_begin(node: &Node, data: &mut LockedSlots<'_>) -> CommandResult {
+    if node.store.slots().key_count() > 0 || !libraries(data).is_empty() {
+        return Err(text("ERR This node is not empty: it has keys or functions"));
+    }
+    check_not_moving(data)
+}
+
+/// Checks that the log can take a batch of this many bytes now.
+pub fn check_space(node: &Node, bytes: usize) -> CommandResult {
+    match node.store.log().health() {
+        LogHealth::Good if node.store.log().has_space_for(bytes as u64) && !node.store.must_writes_wait() => {
+            Ok(())
+        }
+        LogHealth::Good => Err(CommandError::misconf(&LogHealth::NoSpace)),
+        health => Err(CommandError::misconf(&health)),
+    }
+}
+
+/// Runs `work` under the locks of `slots`, which must begin with slot 0, and commits. The reply to `request`
+/// waits for that commit.
+pub fn under_locks<T>(
+    node: &Node,
+    request: &LockedSlots<'_>,
+    slots: &[SlotId],
+    work: impl FnOnce(&mut LockedSlots<'_>) -> CommandResult<T>,
+) -> CommandResult<T> {
+    node.may_append(&node.config.snapshot())?;
+    if node.scripts.has_long_running() && !node.store.slots().are_unlocked(slots, false) {
+        return Err(CommandError::SlotClosed);
+    }
+    let mut scratch = Scratch::for_import();
+    let mut data = node.store.lock(slots, request.now_ms(), &mut scratch);
+    if !data.may_change() {
+        return Err(CommandError::SlotClosed);
+    }
+    let done = work(&mut data);
+    let committed = blocking::commit_and_serve(node, data, None);
+    request.note_shown_lsn(committed.map_err(|error| CommandError::misconf(&error))?);
+    done
+}

@@ -1,0 +1,72 @@
+//! A second copy of a node's [`Role`], in the file `standby-role` of its directory. The role is a note in
+//! slot 0, which a salvage may lose or set back. Without this copy a standby or a fenced node would then take
+//! writes.
+
+use std::io;
+use std::path::Path;
+
+use holdfast_ids::{DatabaseId, SlotId};
+
+use super::format::{Id, Link, Origin, Phase, Role, SlotState, decode, encode};
+use super::steps::{Notes, role_notes, slot_note, slot_states_in};
+use crate::platform::files;
+use crate::repair::salvage::Salvage;
+
+const FILE: &str = "standby-role";
+const FILE_NEW: &str = "standby-role.new";
+
+/// The role that was saved in this directory; the default one if none was.
+///
+/// # Errors
+/// When the file cannot be read or understood.
+pub fn load(root: &Path) -> io::Result<Role> {
+    match files::read(&root.join(FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Role::default()),
+        read => {
+            decode(&read?).map_err(|_| io::Error::other(format!("{} is damaged", root.join(FILE).display())))
+        }
+    }
+}
+
+/// Saves the role, durably.
+///
+/// # Errors
+/// When it cannot be written. The earlier one stays then.
+pub fn save(root: &Path, role: &Role) -> io::Result<()> {
+    let file = files::open_read_write(&root.join(FILE_NEW))?;
+    file.set_len(0)?;
+    file.write_all_at(&encode(role), 0)?;
+    file.sync_all()?;
+    files::rename(&root.join(FILE_NEW), &root.join(FILE))?;
+    files::sync_directory(root)
+}
+
+/// Gives the salvaged data the saved role, if they have an older one. At a standby, the slots that have keys
+/// and have lost their notes stop: they may be the only copy.
+///
+/// # Errors
+/// As [`load`].
+pub fn put_back(salvage: &Salvage) -> io::Result<()> {
+    let (saved, slots) = (load(salvage.directory().root())?, salvage.slots());
+    let with_keys = Vec::from_iter(SlotId::all().filter(|id| slots.with(*id, |slot| slot.holds_keys())));
+    slots.with(SlotId::default(), |slot| {
+        let notes = slot.keyspace(DatabaseId::SYSTEM);
+        let (own, states) = (Notes::read(notes), slot_states_in(notes));
+        let (own, states) = (own.map_err(io::Error::other)?.role, states.map_err(io::Error::other)?);
+        let is_first_lost = own.peer == Id::default() && !saved.standing.takes_writes();
+        let is_older = (saved.standing.term, is_first_lost) > (own.standing.term, false);
+        let mut changes = Vec::from_iter(role_notes(&saved).into_iter().filter(|_| is_older));
+        let role = if is_older { saved } else { own };
+        if role.standing.phase == Phase::Following {
+            let origin = Some(Origin { shard: Id::default(), image_lsn: 0, token: 0, link: Link::Differs });
+            let state = encode(&SlotState { origin, ..SlotState::default() });
+            let is_unknown =
+                |id: &SlotId| states.get(&id.number()).is_none_or(|state| state.origin.is_none());
+            changes.extend(with_keys.into_iter().filter(is_unknown).map(|id| slot_note(id, state.clone())));
+        }
+        changes.iter().try_for_each(|note| {
+            slot.mark_not_imaged();
+            slot.replay_mutation(DatabaseId::SYSTEM, note).map(drop).map_err(io::Error::other)
+        })
+    })
+}

@@ -1,0 +1,17 @@
+//! How the tools talk to servers: they log in, find the masters, and repeat what may succeed later. Modules
+//! in layer order, lowest first.
+
+/// Credentials and TLS options.
+pub(crate) mod login;
+/// A connection to one node.
+pub mod nodes;
+/// The servers that an operator has named, and their masters.
+pub(crate) mod servers;
+/// Connections for batches of commands with keys.
+pub(crate) mod connections;
+/// Which errors pass, and how long a tool waits for that.
+pub(crate) mod retry;
+/// Reads and loads function libraries.
+pub(crate) mod libraries;
+/// Reads and writes partitioned sorted sets, part by part.
+pub(crate) mod partitioned;

@@ -1,0 +1,55 @@
+//! Which errors pass, and how long a tool waits for that.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use redis::ServerError;
+
+/// How long a shard may take no writes.
+const TIMEOUT: Duration = Duration::from_secs(120);
+const PAUSE: Duration = Duration::from_millis(50);
+const PASSING: [&str; 9] =
+    ["MOVED", "ASK", "READONLY", "CLUSTERDOWN", "MASTERDOWN", "TRYAGAIN", "LOADING", "NOREPLICAS", "MISCONF"];
+
+/// Whether the same request may succeed later, at whichever node is the master then.
+pub(crate) fn is_passing(error: &ServerError) -> bool {
+    // A standby, a fenced node and the target of an import stay closed until an operator acts.
+    let is_closed =
+        error.code() == "READONLY" && error.details().is_some_and(|it| it.starts_with("this node is"));
+    PASSING.contains(&error.code()) && !is_closed
+}
+
+/// The attempts to send one request.
+pub(crate) struct Attempts(Instant);
+
+impl Attempts {
+    pub(crate) fn begin() -> Self {
+        Self(Instant::now())
+    }
+
+    /// Waits before the next attempt. When the time is over, fails with the reason of the last one.
+    pub(crate) fn pause(&self, why: anyhow::Error) -> Result<()> {
+        if self.0.elapsed() > TIMEOUT {
+            return Err(why.context(format!("the target has taken nothing for {} s", TIMEOUT.as_secs())));
+        }
+        std::thread::sleep(PAUSE);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_former_master_is_waited_for_and_a_standby_is_not() {
+        for (reply, passes) in [
+            ("-READONLY You can't write against a read only replica.\r\n", true),
+            ("-READONLY this node is a standby of a:1\r\n", false),
+            ("-OOM no memory\r\n", false),
+        ] {
+            let Ok(redis::Value::ServerError(error)) = redis::parse_redis_value(reply.as_bytes()) else {
+                panic!()
+            };
+            assert_eq!(super::is_passing(&error), passes, "{reply}");
+        }
+    }
+}

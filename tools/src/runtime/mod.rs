@@ -1,0 +1,16 @@
+//! Threads, time, connections and output of the standby's service and commands, so that a simulation can
+//! replace them. There each thread is a job (`storage/src/platform/simulation/jobs.rs`), which must wait only
+//! through this module, and hold no lock meanwhile that another thread takes.
+
+/// Those of the operating system.
+#[cfg(not(feature = "simulation"))]
+mod real;
+/// Those of a simulated world.
+#[cfg(feature = "simulation")]
+mod simulated;
+
+pub use holdfast_storage::platform::threads::sleep;
+#[cfg(not(feature = "simulation"))]
+pub use real::*;
+#[cfg(feature = "simulation")]
+pub use simulated::*;
