@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use holdfast_harness::simulation::coverage::Coverage;
 use holdfast_harness::simulation::layout::Layout;
 use holdfast_harness::simulation::processes::{parallel_runs, run, run_in_parallel, run_in_this_process};
+use holdfast_harness::simulation::regions;
 use holdfast_harness::simulation::sabotage::{ALL, Sabotage};
 use holdfast_harness::simulation::scripted::{SCRIPTED_SCENARIOS, ScriptedScenario};
 use holdfast_test_support::long_run::setting;
@@ -25,6 +26,7 @@ const RANDOM_FAULTS: &str = "random-faults";
 const REPLICA_SET_FAULTS: &str = "replica-set-faults";
 const VOCABULARY: &str = "SetVocabulary-all-rules-kept";
 const FORKS: &str = "SetFork-all-rules-kept";
+const REGIONS: &str = "TwoRegions-all-rules-kept";
 /// The first seed of an ordinary run, and its number of seeds.
 const FIRST_SEED: u64 = 1;
 const SEEDS: u64 = 40;
@@ -124,6 +126,11 @@ fn the_whole_vocabulary_is_answered_as_by_a_lone_node_under_faults() {
 #[test]
 fn a_fork_of_the_history_is_noticed_and_repeats_no_token() {
     run_seeds_of(FORKS, "a_fork", REPLICA_SET_SEEDS, |_| Vec::new());
+}
+
+#[test]
+fn a_standby_keeps_the_last_copy_and_its_ok_is_true_whatever_operators_do() {
+    run_seeds_of(REGIONS, "a_standby", 4, |coverage| coverage.missing_of(&regions::COUNTED));
 }
 
 /// Runs the seeds that the environment asks for. Otherwise runs the `usual` number, and more while something

@@ -147,7 +147,12 @@ impl Coverage {
 
     /// As [`Self::missing`], for runs of replica sets.
     pub fn missing_in_replica_sets(&self) -> Vec<&'static str> {
-        IN_REPLICA_SETS.into_iter().filter(|name| self.count(name) == 0).collect()
+        self.missing_of(&IN_REPLICA_SETS)
+    }
+
+    /// Those of these counts that are zero.
+    pub fn missing_of(&self, names: &[&'static str]) -> Vec<&'static str> {
+        names.iter().copied().filter(|name| self.count(name) == 0).collect()
     }
 
     /// Parses the line that `Display` writes.

@@ -70,6 +70,12 @@ pub enum Finding {
     StaleRead,
     /// A fork of the cluster's history went unnoticed, or the cluster has not recovered from it.
     Fork,
+    /// Writes that one of two regions has not lost itself are in neither cluster, and in no quarantine.
+    LastCopy,
+    /// A standby's status was OK, but its data were not its source's as of the moment named.
+    FalseOk,
+    /// Both regions took writes, and neither said so.
+    NoAlarm,
 }
 
 impl Finding {
@@ -107,6 +113,9 @@ impl Finding {
             Self::Forgotten => "what a client reads has changed",
             Self::StaleRead => "a read without keys is stale",
             Self::Fork => "a fork of the history",
+            Self::LastCopy => "the last copy of writes is gone",
+            Self::FalseOk => "a standby's OK is false",
+            Self::NoAlarm => "two regions take writes without an alarm",
         }
     }
 

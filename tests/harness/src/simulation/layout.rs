@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 /// Number of nodes in every simulated cluster. A replica set has fewer.
 pub const NODES: usize = 6;
+/// Number of nodes in each of two regions.
+pub const REGION_NODES: usize = 4;
 
 /// How the nodes are spread over shards and machines. No machine has two nodes of a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -18,6 +20,8 @@ pub enum Layout {
     ThreeCopies,
     /// A replica set of two members with data and a witness.
     TwoCopiesAndWitness,
+    /// Two clusters of [`REGION_NODES`] nodes, each node on a machine of its own. Their shards change.
+    TwoRegions,
 }
 
 impl Layout {
@@ -34,7 +38,11 @@ impl Layout {
 
     /// Number of nodes.
     pub fn nodes(self) -> usize {
-        if self.is_replica_set() { 3 } else { NODES }
+        match self {
+            Self::TwoRegions => 2 * REGION_NODES,
+            _ if self.is_replica_set() => 3,
+            _ => NODES,
+        }
     }
 
     /// Whether a node only votes.
@@ -48,7 +56,7 @@ impl Layout {
             Self::Pairs => [0, 1, 2, 1, 2, 0][node],
             Self::Triples => [0, 1, 1, 2, 2, 0][node],
             Self::FourAndTwo => [0, 1, 1, 2, 3, 3][node],
-            Self::ThreeCopies | Self::TwoCopiesAndWitness => node,
+            Self::ThreeCopies | Self::TwoCopiesAndWitness | Self::TwoRegions => node,
         }
     }
 
@@ -58,7 +66,7 @@ impl Layout {
             Self::Pairs => [0, 1, 2, 0, 1, 2][node],
             Self::Triples => [0, 1, 0, 1, 0, 1][node],
             Self::FourAndTwo => [0, 1, 0, 0, 1, 0][node],
-            Self::ThreeCopies | Self::TwoCopiesAndWitness => 0,
+            Self::ThreeCopies | Self::TwoCopiesAndWitness | Self::TwoRegions => 0,
         }
     }
 

@@ -57,6 +57,8 @@ pub mod checkers;
 pub mod handovers;
 /// Whole runs with random faults.
 pub mod scenario;
+/// Two clusters, of which one is the standby of the other.
+pub mod regions;
 /// Directed runs: the events are given, the seed chooses the moments.
 pub mod scripted;
 /// A replica set, and clients that take it for one Redis.

@@ -102,11 +102,12 @@ pub async fn lines(address: SocketAddr) -> Result<Vec<Line>, String> {
     }
 }
 
-/// Checks whether the cluster is whole, as this node sees it.
+/// Checks whether the cluster is whole, as this node sees it: with `count` nodes, and `replicas_min` for each
+/// master.
 ///
 /// # Errors
 /// What is missing.
-pub async fn complaint(address: SocketAddr, count: usize) -> Result<(), String> {
+pub async fn complaint(address: SocketAddr, count: usize, replicas_min: usize) -> Result<(), String> {
     let lines = lines(address).await?;
     if lines.len() != count {
         return Err(format!("it knows {} nodes", lines.len()));
@@ -135,7 +136,7 @@ pub async fn complaint(address: SocketAddr, count: usize) -> Result<(), String> 
     if text.contains("role:master") {
         let replicas = lines.iter().filter(|line| me.is_some_and(|me| line.master == me.id)).count();
         let in_sync = text.matches("in_sync=1").count();
-        if in_sync < replicas.max(1) {
+        if in_sync < replicas.max(replicas_min) {
             return Err(format!("{in_sync} of its {replicas} replicas are in sync"));
         }
     }
@@ -190,7 +191,7 @@ impl Simulation {
             'again: loop {
                 sleep(Duration::from_millis(100)).await;
                 for address in &addresses {
-                    if let Err(text) = complaint(*address, addresses.len()).await {
+                    if let Err(text) = complaint(*address, addresses.len(), 1).await {
                         *last.borrow_mut() = format!("{address}: {text}");
                         continue 'again;
                     }

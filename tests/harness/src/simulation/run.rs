@@ -165,6 +165,32 @@ impl Simulation {
         node.ip.set(Some(self.sim.lookup(node.name.as_str())));
     }
 
+    /// Starts a program on a new host, which has no disk.
+    pub fn start_program<F: Future<Output = ()> + 'static>(
+        &mut self,
+        host: &str,
+        program: impl Fn() -> F + 'static,
+    ) {
+        self.sim.host(host, move || {
+            let run = program();
+            async move {
+                run.await;
+                Ok(())
+            }
+        });
+    }
+
+    /// Kills the program of such a host, or starts it again.
+    pub fn set_running(&mut self, host: &str, is_running: bool) {
+        note(format_args!("FAULT {} {host}", if is_running { "over: start" } else { "kill -9" }));
+        if is_running { self.sim.bounce(host) } else { self.sim.crash(host) }
+    }
+
+    /// Makes each message between two hosts take this long.
+    pub fn set_distance(&mut self, a: &str, b: &str, way: Duration) {
+        self.sim.set_link_latency(a, b, way);
+    }
+
     /// Simulated time since the beginning.
     pub fn elapsed(&self) -> Duration {
         self.sim.elapsed()

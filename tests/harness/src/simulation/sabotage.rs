@@ -27,7 +27,7 @@ const fn broken(switch: Switch, scripted: ScriptedScenario, seeds: u64, finding:
 /// All rules whose breaking shows in runs of whole nodes. [`Switch::SequenceCheckSkipped`] shows only in the
 /// simulation of storage, and [`Switch::DeltaLeftOut`] only in `replication/raft/tests/simulated_sync.rs`:
 /// this cluster is too small for it. Those that need real threads are in `tests/integration/atomicity.rs`.
-pub const ALL: [Sabotage; 57] = [
+pub const ALL: [Sabotage; 58] = [
     broken(Switch::AckBeforeReplica, ScriptedScenario::IsolatedMaster, 3, Finding::Acknowledged),
     broken(Switch::ShrinkBeforeCommit, ScriptedScenario::IsolatedMaster, 6, Finding::Acknowledged),
     broken(Switch::LeaseIgnored, ScriptedScenario::IsolatedMaster, 24, Finding::TwoMasters),
@@ -100,4 +100,5 @@ pub const ALL: [Sabotage; 57] = [
     broken(Switch::GatesOutliveBuffer, ScriptedScenario::SetVocabulary, 6, Finding::Panic),
     broken(Switch::KeylessReadsUnleased, ScriptedScenario::SetFailovers, 12, Finding::StaleRead),
     broken(Switch::ForksIgnored, ScriptedScenario::SetFork, 6, Finding::Fork),
+    broken(Switch::SlotsReplacedUnasked, ScriptedScenario::TwoRegions, 16, Finding::LastCopy),
 ];

@@ -66,6 +66,11 @@ impl Trace {
         self.text.borrow()[length..].contains(what)
     }
 
+    /// The text after its first `length` bytes.
+    pub fn since(&self, length: usize) -> String {
+        self.text.borrow()[length..].to_owned()
+    }
+
     /// All lines so far.
     pub fn text(&self) -> String {
         self.text.borrow().clone()

@@ -81,6 +81,11 @@ impl SimulatedWorld {
         *self.committed.borrow_mut().entry(node).and_modify(|known| *known = now.max(*known)).or_insert(now)
     }
 
+    /// Gives a node clocks that run at the true rate. Its wall clock is off by this much.
+    pub fn set_clock(&self, node: usize, wall_offset_us: i64) {
+        self.clocks.borrow_mut()[node] = Clock { drift_ppm: 0, wall_offset_us };
+    }
+
     /// Lets a node's wall clock jump.
     pub fn jump(&self, node: usize, by_us: i64) {
         self.clocks.borrow_mut()[node].wall_offset_us += by_us;

@@ -134,10 +134,12 @@ pub enum ScriptedScenario {
     SetVocabulary,
     /// The witness of a replica set comes back from a snapshot, and elects the replica that was away.
     SetFork,
+    /// A source and its standby, with random faults and remedies on either side.
+    TwoRegions,
 }
 
 /// All scenarios.
-pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 43] = [
+pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 44] = [
     ScriptedScenario::IsolatedMaster,
     ScriptedScenario::PatientClients,
     ScriptedScenario::LoneMaster,
@@ -181,6 +183,7 @@ pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 43] = [
     ScriptedScenario::SetInterruptedLinks,
     ScriptedScenario::SetVocabulary,
     ScriptedScenario::SetFork,
+    ScriptedScenario::TwoRegions,
 ];
 
 impl ScriptedScenario {
@@ -195,6 +198,7 @@ impl ScriptedScenario {
                 Layout::ThreeCopies
             }
             Self::SetHandoversWithWitness | Self::SetFailovers | Self::SetFork => Layout::TwoCopiesAndWitness,
+            Self::TwoRegions => Layout::TwoRegions,
             _ => Layout::Pairs,
         }
     }
@@ -211,6 +215,9 @@ impl Simulation {
         }
         if self.layout.is_replica_set() {
             return self.play_on_replica_set(scripted);
+        }
+        if scripted == ScriptedScenario::TwoRegions {
+            return super::regions::play(self);
         }
         let may_lose = scripted == ScriptedScenario::ArchivedLoss;
         if may_lose
@@ -316,8 +323,9 @@ impl Simulation {
             | ScriptedScenario::SetFailovers
             | ScriptedScenario::SetInterruptedLinks
             | ScriptedScenario::SetVocabulary
-            | ScriptedScenario::SetFork => {
-                unreachable!("a replica set has played it")
+            | ScriptedScenario::SetFork
+            | ScriptedScenario::TwoRegions => {
+                unreachable!("it has been played above")
             }
             ScriptedScenario::ArchivedLoss => {
                 self.ask(master, "CONFIG SET write-ack local")?;
