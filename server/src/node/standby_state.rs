@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use holdfast_storage::standby::format::Role;
+use holdfast_ids::LogPoint;
+use holdfast_storage::standby::format::{Position, Role};
 use holdfast_storage::standby::saved_role;
 use holdfast_storage::standby::steps::Notes;
 use parking_lot::Mutex;
@@ -27,12 +28,17 @@ pub struct Attached {
     pub heard_ms: u64,
 }
 
+/// The positions of a HF.STANDBY KEEP, and the end of the log at that time.
+type KeepRequest = (Vec<Position>, LogPoint);
+
 /// A node's state for standbys.
 pub struct StandbyState {
     /// The notes, as they were read last.
     pub notes: Mutex<Notes>,
     /// The role that the directory has a copy of; `None` if that cannot be read. Held while it is written.
     pub saved_role: Arc<tokio::sync::Mutex<Option<Role>>>,
+    /// The last HF.STANDBY KEEP that has made a quarantine, and its path. Held while one is made.
+    pub kept: Arc<tokio::sync::Mutex<Option<(KeepRequest, String)>>>,
     /// Changed only under the lock of slot 0.
     pub attached: Mutex<Option<Attached>>,
     /// The highest next fencing token, and until when it is reused (monotonic clock, ms).
@@ -50,6 +56,7 @@ impl StandbyState {
         Self {
             notes: Mutex::default(),
             saved_role: Arc::new(saved_role::load(root).ok().into()),
+            kept: Arc::default(),
             attached: Mutex::default(),
             tokens: Mutex::default(),
             threads,

@@ -43,12 +43,16 @@ pub fn is_in_history(log: &Log, position: Position) -> bool {
     lsn <= log.end().lsn && position_at(&log.epoch_history(), lsn) == position && !is_salvaged
 }
 
-/// How far a log with this history and this end is known to have the same records as one that has `position`.
-fn common_end(history: &EpochHistory, end: Lsn, position: Position) -> Lsn {
-    // A power cut may have taken the end of that epoch. An older directory may never have had the epoch.
-    let next = history.iter().position(|(epoch, _)| epoch.0 == position.epoch).map(|index| index + 1);
-    let next = next.or((position.epoch == 0).then_some(0));
-    next.map_or(Lsn::ZERO, |next| history.get(next).map_or(end, |(_, first)| *first).min(Lsn(position.lsn)))
+/// How far a log with this history and this end is known to have the same records as all of these positions.
+/// If it has gone back in time, the lowest position need not be the one that decides.
+fn common_end(history: &EpochHistory, end: Lsn, positions: &[Position]) -> Lsn {
+    let with = |position: &Position| {
+        // A power cut may have taken the end of that epoch. An older directory may never have had the epoch.
+        let next = history.iter().position(|(epoch, _)| epoch.0 == position.epoch).map(|index| index + 1);
+        let next = next.or((position.epoch == 0).then_some(0))?;
+        Some(history.get(next).map_or(end, |(_, first)| *first).min(Lsn(position.lsn)))
+    };
+    positions.iter().map(with).min().flatten().unwrap_or_default()
 }
 
 /// The records from `from` on that end by `up_to`. The result is void if the log was truncated meanwhile.
@@ -72,22 +76,23 @@ pub fn read(log: &Log, from: Lsn, up_to: Lsn, bytes_max: u64) -> Result<Vec<Chun
     Ok(chunks)
 }
 
-/// Copies the log from `from` on into a folder in `quarantine/`, durably, where `holdfast wal` can read it
-/// and no size limit removes it. The keys that have changed since then go into [`KEYS_FILE`] there; if the
-/// log does not go back so far, all keys of the slots that have changed. Returns the folder; `None` if there
-/// are no such writes. Clients must not be able to write. `is_partitioned` recognises the key of a
-/// partitioned sorted set. `libraries` are the names and texts of all libraries of functions.
+/// Copies the log after what all of these `positions` have, or without any the whole log, into a folder in
+/// `quarantine/`, durably, where `holdfast wal` can read it and no size limit removes it. The keys that have
+/// changed since then go into [`KEYS_FILE`] there; if the log does not go back so far, all keys of the slots
+/// that have changed. Returns the folder; `None` if there are no such writes. Clients must not be able to
+/// write. `is_partitioned` recognises the key of a partitioned sorted set. `libraries` are the names and
+/// texts of all libraries of functions.
 ///
 /// # Errors
 /// When the log cannot be read, the copy cannot be written, or it would take space that the node needs.
 pub fn keep_unsent(
     store: &Store,
-    from: Position,
+    positions: &[Position],
     is_partitioned: fn(Option<ValueRef<'_>>) -> bool,
     libraries: &[(&[u8], &[u8])],
 ) -> io::Result<Option<PathBuf>> {
     let log = store.log();
-    let from = common_end(&log.epoch_history(), log.end().lsn, from);
+    let from = common_end(&log.epoch_history(), log.end().lsn, positions);
     let (first_lsn, end) = (from.max(log.first_lsn()), log.positions().written_lsn());
     check_space(store, end.since(first_lsn))?;
     let folder = unused_directory(&store.directory().quarantine_dir(), NAME)?;
@@ -214,7 +219,13 @@ mod tests {
             (7, 250, 0),
             (11, 250, 0),
         ] {
-            assert_eq!(common_end(&history, Lsn(300), Position { lsn, epoch }), Lsn(common), "{epoch} {lsn}");
+            assert_eq!(
+                common_end(&history, Lsn(300), &[Position { lsn, epoch }]),
+                Lsn(common),
+                "{epoch} {lsn}"
+            );
         }
+        let positions = [Position { lsn: 220, epoch: 9 }, Position { lsn: 250, epoch: 5 }];
+        assert_eq!(common_end(&history, Lsn(300), &positions), Lsn(200));
     }
 }

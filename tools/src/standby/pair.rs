@@ -39,8 +39,9 @@ pub struct Pair {
     keeping: BTreeMap<Id, JoinHandle<()>>,
 }
 
-/// Has a master quarantine its writes from `from` on, says where they are, and returns the path.
-fn keep(address: &str, login: &Login, from: Position) -> Result<String> {
+/// Has a master quarantine the writes that any of these positions lacks, or without any all of them. Says
+/// where they are, and returns the path.
+fn keep(address: &str, login: &Login, from: &[Position]) -> Result<String> {
     let path: String = ask(&mut connect(address, login, KEEP_TIMEOUT)?, "KEEP", &[&encode(&from)])?;
     if !path.is_empty() {
         print_line(format!(
@@ -221,8 +222,9 @@ impl Pair {
                 .map(|progress| progress.shards.get(&state.shard).map(|it| it.complete).unwrap_or_default());
             // If the other cluster was no standby, this one was, and has from it all that it had when it
             // opened.
-            let from = had.min().or(state.opened.map(|it| it.position));
-            let from = from.filter(|_| other.has_opened_whole()).unwrap_or_default();
+            let mut from = Vec::from_iter(had);
+            from.extend(state.opened.map(|it| it.position).filter(|_| from.is_empty()));
+            from.retain(|_| other.has_opened_whole());
             let (login, role) = (self.sides[side].login.clone(), state.role);
             let work = move || {
                 let done = connect(&address, &login, CHANGE_TIMEOUT).and_then(|mut client| {
@@ -230,12 +232,13 @@ impl Pair {
                     if ask::<State>(&mut client, "STATE", &[])?.role != role {
                         return Ok(());
                     }
-                    let kept = Some(keep(&address, &login, from)?);
+                    let kept = Some(keep(&address, &login, &from)?);
                     let args =
                         [encode(&role), encode(&Role { kept, kept_by: state.node, ..role }), Vec::new()];
                     client.call_with::<()>(&["HF.STANDBY", "CHANGE"], &args.each_ref().map(Vec::as_slice))
                 });
-                if let Err(error) = done {
+                // STALE: the other service has done it.
+                if let Some(error) = done.err().filter(|error| !error.to_string().contains("STALE")) {
                     print_line(format!(
                         "the writes that only {address} has are not quarantined yet: {error:#}"
                     ));
@@ -295,7 +298,7 @@ impl Pair {
         }
         let closed = due().filter(|(_, it)| copies_again && !it.standing().takes_writes());
         let closed = closed.filter(|(_, it)| !(is_fenced(it) && has_all));
-        let kept = in_parallel(closed, |(_, it)| keep(&it.address, &standby.login, Position::default()));
+        let kept = in_parallel(closed, |(_, it)| keep(&it.address, &standby.login, &[]));
         kept.into_iter().try_for_each(|kept| kept.map(drop))?;
         let term =
             source.masters.iter().chain(&standby.masters).map(|it| it.standing().term).max().unwrap_or(0);

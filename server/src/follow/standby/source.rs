@@ -10,6 +10,7 @@ use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_protocol::resp::Protocol;
 use holdfast_storage::checkpoint::image_format::{Compression, ImageBuilder};
 use holdfast_storage::log::{LogHealth, ReadError};
+use holdfast_storage::platform::files;
 use holdfast_storage::slots::{MigrationPhase, Scratch, Slot};
 use holdfast_storage::standby::format::{
     Copied, Head, Id, Needs, Piece, Position, Read, ReadReply, SlotDigest,
@@ -300,25 +301,33 @@ pub fn copy_more(node: &Arc<Node>, session: &Session) -> CommandResult<Next> {
     }))
 }
 
-/// HF.STANDBY KEEP position: quarantines the writes from there on. Answers with the path, which is
+/// HF.STANDBY KEEP positions: quarantines the writes that any of them lacks. Answers with the path, which is
 /// empty if there are none.
-pub fn keep(node: &Arc<Node>, session: &Session, from: Position) -> CommandResult<Next> {
+pub fn keep(node: &Arc<Node>, session: &Session, positions: Vec<Position>) -> CommandResult<Next> {
     if !node.store.slots().is_import_target() {
         return Err(text("ERR This node takes writes"));
     }
     scripting::functions::refresh(node);
     let (known, node) = (node.libraries.now(), node.clone());
+    let request = (positions, node.store.log().end());
     Ok(later(session.protocol, async move {
+        // Both services ask at the same moment, and get the same quarantine.
+        let mut last = node.standby.kept.clone().lock_owned().await;
         off_worker(&node, move |node| {
+            if let Some((_, kept)) = last.as_ref().filter(|(known, _)| *known == request)
+                && files::exists(kept.as_ref()).map_err(failed)?
+            {
+                return Ok(kept.clone());
+            }
             let libraries = Vec::from_iter(known.libraries.iter().map(|(name, library)| (name.as_bytes(), &library.code[..])));
-            let kept = keep_unsent(&node.store, from, is_partitioned, &libraries).map_err(failed)?;
+            let kept = keep_unsent(&node.store, &request.0, is_partitioned, &libraries).map_err(failed)?;
             let Some(kept) = kept else { return Ok(String::new()) };
             let kept = platform::absolute(&kept).display().to_string();
             tracing::warn!(
                 kept,
                 "writes that the other cluster lacks are quarantined: holdfast wal diff lists them, and holdfast restore --quarantine brings them back"
             );
-            Ok(kept)
+            Ok(last.insert((request, kept)).1.clone())
         })
         .await
     }))
