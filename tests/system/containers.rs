@@ -179,7 +179,12 @@ fn compose_replica_set(podman: &Podman) {
     assert_eq!(code, "0", "{}", podman.run(&["podman", "logs", "set_create_1"]));
     wait_for_keys(&[([127, 0, 0, 1], port).into()], &[], "SET before:# kept", "OK");
     let status = ["--env=HOLDFAST_PASSWORD", "set_b_1", "holdfast", "status", "--host=c"];
-    podman.run(&[&["podman", "exec"], &status[..]].concat());
+    // podman's name server can fail a lookup. Any other error fails the test at once.
+    wait_for("the name of c", TIMEOUT, || {
+        let error = podman.try_run(&[&["podman", "exec"], &status[..]].concat()).err()?;
+        assert!(error.contains("Temporary failure in name resolution"), "{error}");
+        Some(error)
+    });
     podman.run(&["podman", "rm", "--force", "--time", "0", "set_a_1"]);
     let other = podman.addresses(&["set_b_1".to_owned()])[0].ip();
     wait_for_keys(&[(other, 6379).into()], &[], "GET before:#", "kept");

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use redis::cluster::{ClusterConnection, cluster_pipe};
-use redis::{Cmd, FromRedisValue, RedisError, RedisResult, ServerError, Value, cmd};
+use redis::{Arg, Cmd, FromRedisValue, RedisError, RedisResult, ServerError, Value, cmd};
 
 use super::login::Login;
 use super::nodes::{NodeClient, address_text, writable_node};
@@ -18,6 +18,8 @@ pub(crate) const REFUSED: &str = "the target refused a command; keys that were c
 
 /// A master of the target that does not answer a batch within this time has hung, and may have a successor.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+/// A batch gets one more second for this many bytes, because the link may be slow.
+const BYTES_PER_SECOND: usize = 64 << 10;
 
 /// A connection to one database of a lone node, of the master of a replica set, or of a cluster.
 /// It is `None` after a timeout.
@@ -57,6 +59,9 @@ impl Connection {
         }
         let timed_out = || io::Error::new(io::ErrorKind::TimedOut, "a master does not answer");
         let (mut link, commands) = (self.0.take().ok_or_else(timed_out)?, commands.to_vec());
+        let length = |argument| if let Arg::Simple(bytes) = argument { <[u8]>::len(bytes) } else { 0 };
+        let bytes: usize = commands.iter().flat_map(Cmd::args_iter).map(length).sum();
+        let timeout = ANSWER_TIMEOUT + Duration::from_secs((bytes / BYTES_PER_SECOND) as u64);
         // The client library would wait a whole timeout for each command of the batch. So another thread
         // waits, and is left behind.
         let (sender, receiver) = mpsc::channel();
@@ -71,7 +76,7 @@ impl Connection {
             };
             sender.send((link, answers)).ok();
         });
-        let (link, answers) = receiver.recv_timeout(ANSWER_TIMEOUT).map_err(|_| timed_out())?;
+        let (link, answers) = receiver.recv_timeout(timeout).map_err(|_| timed_out())?;
         self.0 = Some(link);
         answers
     }

@@ -17,7 +17,7 @@ pub struct Evidence {
     pub has_losses: bool,
     /// The shards whose logs have been read to their ends since the newest loss.
     pub read_since: BTreeSet<Id>,
-    /// Shards that were removed from the source. Nobody can tell any more whether one had gone back in time.
+    /// Shards that were removed from the source. The service can no longer check their logs for losses.
     pub gone: BTreeSet<Id>,
 }
 

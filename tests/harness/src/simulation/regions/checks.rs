@@ -1,5 +1,5 @@
 //! The writers, and what must hold for their data. Each region has a client that always tries to write there.
-//! A write pushes a new number to one of a few lists, and nobody ever deletes one.
+//! A write pushes a new number to one of a few lists. The clients delete nothing.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -95,7 +95,7 @@ impl Pair<'_> {
         (self.repaired_ms[region], self.is_unguarded) = (u64::MAX, true);
     }
 
-    /// Notes that it is whole again. It does not have to keep what it has lost itself.
+    /// Notes that the region is whole again. The checks no longer expect it to have the writes that it lost.
     pub fn end_loss(&mut self, region: usize) -> Result<(), String> {
         self.held[region] = self.elements(region)?;
         self.repaired_ms[region] = wall_clock_ms();
