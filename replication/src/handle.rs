@@ -138,6 +138,17 @@ impl Handle {
         self.status.replicas_changed().await;
     }
 
+    /// Changes when this master drops `node` from the in-sync set, before the replies that have waited for
+    /// that node are released.
+    pub fn drops_of(&self, node: NodeId) -> watch::Receiver<()> {
+        self.cluster.replicas.drops_of(node)
+    }
+
+    /// Asks every replica to sync the log up to its present end.
+    pub fn request_sync_of_replicas(&self) {
+        self.cluster.replicas.request_sync();
+    }
+
     /// What a write waits for, and which replicas are in sync.
     pub fn sync_state(&self) -> SyncState {
         self.cluster.replicas.sync_state()

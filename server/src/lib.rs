@@ -25,6 +25,8 @@ pub mod client;
 pub mod node;
 /// Clients that wait in a blocking command, such as BLPOP.
 mod blocking;
+/// Puts back popped elements that their client has not got.
+mod delivery;
 /// Handlers of the commands about the node, the cluster and connections.
 mod admin;
 /// One command with its arguments, and how it runs under the locks of its slots.

@@ -22,7 +22,7 @@ use holdfast_archive::ArchiveError;
 use holdfast_archive::catalog::Catalog;
 use holdfast_archive::records::Records;
 use holdfast_archive::timeline::{Chunk, Timeline};
-use holdfast_ids::{Lsn, ShardId};
+use holdfast_ids::{DatabaseId, Lsn, ShardId};
 use holdfast_server::platform::{replace_file, time};
 use holdfast_storage::log::MORE_FOLLOWS;
 use holdfast_storage::platform::clock::wall_clock_ms;
@@ -336,11 +336,9 @@ impl ShardReader {
             let is_wanted = record.lsn.0 >= position.1
                 && header.wall_clock_ms >= since_ms
                 && !WriterNumber::of(&header).is_migration();
-            for (database, mutation) in changes
-                .mutations
-                .iter()
-                .filter(|(database, _)| is_wanted && *database != holdfast_ids::DatabaseId::SYSTEM)
-            {
+            for (database, mutation) in changes.mutations.iter().filter(|(database, _)| {
+                is_wanted && ![DatabaseId::SYSTEM, DatabaseId::IN_FLIGHT].contains(database)
+            }) {
                 let mut line = json::of(mutation);
                 line["shard"] = shard.to_string().into();
                 line["lsn"] = record.lsn.0.into();

@@ -435,7 +435,16 @@ impl Stream<'_> {
         let heartbeat_ms = self.sender.node_timeout_ms / 5;
         let mut repaired = None;
         let mut cursor = Cursor::new(at);
+        let (mut sync_requests, mut sync_at) = (self.sender.replicas.sync_requests(), None);
         loop {
+            if sync_at.is_none() && sync_requests.has_changed().unwrap_or(false) {
+                sync_requests.mark_unchanged();
+                sync_at = Some(self.log().end().lsn);
+            }
+            if sync_at.take_if(|lsn| *lsn <= cursor.lsn()).is_some() {
+                self.send(writer, &Message::Sync { epoch: self.mastership.epoch.0 }).await?;
+                continue;
+            }
             // Registered before the position is read, so that nothing written in between goes unnoticed.
             let more = self.sender.written.notified();
             tokio::pin!(more);
@@ -454,8 +463,13 @@ impl Stream<'_> {
                 let committed_lsn = self.sender.replicas.acknowledged_lsn().0;
                 let (epoch, bytes) = (self.mastership.epoch.0, Cow::Borrowed(cursor.records().bytes));
                 self.send(writer, &Message::Chunk { epoch, at: at.0, committed_lsn, bytes }).await?;
-            } else if platform::within_ms(heartbeat_ms, more).await.is_none() {
-                self.heartbeat(writer).await?;
+                continue;
+            }
+            tokio::select! {
+                biased;
+                () = more => {}
+                Ok(()) = sync_requests.changed(), if sync_at.is_none() => sync_requests.mark_changed(),
+                () = platform::sleep_ms(heartbeat_ms) => self.heartbeat(writer).await?,
             }
         }
     }

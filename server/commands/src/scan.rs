@@ -5,6 +5,7 @@ use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::glob;
 use holdfast_protocol::resp::{Arguments, ReplyWriter};
 use holdfast_storage::types::ValueRef;
+use holdfast_storage::types::key_hash::{cursor_of, position_of};
 
 use crate::context::CommandResult;
 
@@ -99,6 +100,19 @@ impl<'a> ScanOptions<'a> {
 /// and returns the cursor.
 pub fn reply_page(reply: &mut ReplyWriter<'_>, elements: impl FnOnce(&mut Page<'_>) -> u64) {
     reply_page_with_text(reply, |page| elements(page).to_string());
+}
+
+/// Bits of a cursor. JavaScript and Lua keep it in a double.
+pub const BITS: u32 = f64::MANTISSA_DIGITS;
+
+/// As [`reply_page`], for the elements of one key. `elements` also gets the position that `cursor` stands for,
+/// and returns the next position.
+pub fn reply_elements(
+    reply: &mut ReplyWriter<'_>,
+    cursor: u64,
+    elements: impl FnOnce(&mut Page<'_>, u64) -> u64,
+) {
+    reply_page(reply, |page| cursor_of(elements(page, position_of(cursor, BITS)), BITS));
 }
 
 /// As [`reply_page`], for a cursor that is not a number.

@@ -1,9 +1,9 @@
-//! The script cache, keyed by the SHA1 of each script's text, and the list of running scripts. The cache is
-//! in this node's memory only, as in Redis. A client that gets NOSCRIPT loads its script again.
+//! The script cache, keyed by the SHA1 of each script's text, and the list of running scripts. The server
+//! also keeps the scripts of SCRIPT LOAD in its log, and fills the cache from there.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use holdfast_protocol::resp::Arguments;
@@ -96,6 +96,8 @@ struct KnownScripts {
     evaluated: VecDeque<Sha>,
     /// The bytes of their texts.
     evaluated_bytes: usize,
+    /// See [`Scripts::is_first_overflow`].
+    has_overflowed: bool,
 }
 
 /// What kind of code runs.
@@ -306,6 +308,10 @@ pub struct Scripts {
     known: Mutex<KnownScripts>,
     /// See [`Self::generation`].
     removals: AtomicU64,
+    /// See [`Self::stored_version`].
+    stored_version: AtomicU64,
+    /// The number of the last SCRIPT FLUSH in the log that this cache has followed.
+    last_flush: AtomicI64,
     /// Scripts from EVAL that were removed because there were too many.
     pub evicted: AtomicU64,
     running: Mutex<Vec<Arc<RunningScript>>>,
@@ -392,6 +398,28 @@ impl Scripts {
         let mut known = self.known.lock();
         *known = KnownScripts::default();
         self.removals.fetch_add(1, Ordering::Release);
+    }
+
+    /// The version of the stored scripts that the cache has.
+    pub fn stored_version(&self) -> u64 {
+        self.stored_version.load(Ordering::Acquire)
+    }
+
+    /// Sets [`Self::stored_version`].
+    pub fn set_stored_version(&self, version: u64) {
+        self.stored_version.store(version, Ordering::Release);
+    }
+
+    /// Removes all scripts, unless the SCRIPT FLUSH with this number has done that already.
+    pub fn follow_flush(&self, number: i64) {
+        if self.last_flush.swap(number, Ordering::Relaxed) != number {
+            self.flush();
+        }
+    }
+
+    /// Notes that the log has no room for a script. `true` the first time since the last flush.
+    pub fn is_first_overflow(&self) -> bool {
+        !std::mem::replace(&mut self.known.lock().has_overflowed, true)
     }
 
     /// How many scripts are kept, and the bytes of their texts.

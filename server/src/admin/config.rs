@@ -16,6 +16,8 @@ use crate::client::session::Session;
 use crate::cluster::bus_address;
 use crate::config::{Caller, SetError};
 use crate::node::Node;
+use crate::node::shared_settings::{self, VALUE_BYTES_MAX};
+use crate::platform;
 
 fn caller(node: &Node, session: &Session) -> Caller {
     let (id, args): (_, &[&[u8]]) = (CommandId::Acl, &[b"acl", b"setuser", DEFAULT.as_bytes()]);
@@ -46,7 +48,28 @@ pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             if changes_user && context.in_transaction {
                 return Err(CommandError::NotInTransaction);
             }
+            let stored = stored_names(node, context.session, pairs)?;
             set(node, pairs, caller)?;
+            let storing = node.cluster.clone().filter(|_| !stored.is_empty()).map(|cluster| {
+                let values = stored.into_iter().filter_map(|name| Some((name, node.config.value(name)?)));
+                let change = shared_settings::change(&cluster.view().registry, values);
+                async move { cluster.propose(change).await.map(drop) }
+            });
+            match storing {
+                Some(storing) if !changes_user && !context.in_transaction => {
+                    let stored = async { storing.await.map_err(|why| CommandError::Text(why.into())) };
+                    return Ok(Next::ok_later(context.session.protocol, stored));
+                }
+                Some(storing) => drop(platform::spawn(async {
+                    if let Err(why) = storing.await {
+                        tracing::warn!(
+                            why,
+                            "the settings of a CONFIG SET may hold only on this node; set them again"
+                        );
+                    }
+                })),
+                None => {}
+            }
             if changes_user {
                 return acl::set_default_password(context, &node.config.snapshot().requirepass);
             }
@@ -74,6 +97,22 @@ pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         _ => return Err(CommandError::unknown_subcommand(arguments)),
     }
     Ok(Next::Reply)
+}
+
+/// The directives among `pairs` that are to be stored for all nodes.
+fn stored_names(node: &Node, session: &Session, pairs: &[&[u8]]) -> CommandResult<Vec<&'static str>> {
+    let mut names = Vec::new();
+    for [name, value] in pairs.as_chunks::<2>().0.iter().filter(|_| node.cluster.is_some()) {
+        let Some(name) = shared_settings::stored_name(name, session.info.is_of_service_port) else {
+            continue;
+        };
+        if value.len() > VALUE_BYTES_MAX {
+            let text = format!("ERR CONFIG SET failed - {name} takes at most {VALUE_BYTES_MAX} bytes");
+            return Err(CommandError::Text(text.into()));
+        }
+        names.push(name);
+    }
+    Ok(names)
 }
 
 fn get(node: &Node, patterns: &[&[u8]], caller: Caller, reply: &mut ReplyWriter<'_>) {

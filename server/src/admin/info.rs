@@ -413,6 +413,9 @@ fn stats(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
         "sync_full": catch_ups.full,
         "sync_partial_ok": catch_ups.partial,
         "sync_partial_err": catch_ups.partial_refused,
+        "elements_in_flight": crate::client::delivery::count_in_flight(&node.store),
+        "elements_redelivered": stats.redelivered_elements.get(),
+        "elements_undone": stats.undone_elements.get(),
         "expired_keys": stats.expired_keys.get(),
         // The same counter under Redis's name and under Valkey's.
         "expired_subkeys": slots.expired_fields(),

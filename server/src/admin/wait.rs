@@ -76,6 +76,9 @@ pub fn waitaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let client = context.session.info.clone();
     Ok(Next::ReplyAfterWait(Box::pin(async move {
         node.request_sync();
+        if let (Some(cluster), 1..) = (node.replication(), replicas) {
+            cluster.request_sync_of_replicas();
+        }
         let look = || {
             let (durable, count) = counts(&node);
             ((durable, count), durable >= local && count >= replicas)

@@ -18,13 +18,17 @@ use tokio::sync::watch::Receiver;
 use super::wait::{Answer, BlockedClient};
 use crate::acl::Subject;
 use crate::client::clients::{ClientInfo, Unblock};
-use crate::client::session::{Login, QueuePosition, Session};
+use crate::client::delivery::{self, Unclaimed};
+use crate::client::session::{Login, QueuePosition, ReplyMode, Session};
 use crate::node::Node;
 use crate::platform;
 use crate::stats::cost::Cost;
 
 /// The longest wait, ms: a hundred years.
 const WAIT_MS_MAX: u64 = 100 * 365 * 24 * 3600 * 1000;
+
+/// Shared by the worker that serves a client and the client's own, either of which may let go of it last.
+type Popped = Arc<Mutex<Option<Unclaimed>>>;
 
 /// A blocked client, as the slots of its keys hold it.
 struct QueueEntry {
@@ -41,6 +45,8 @@ struct QueueEntry {
     ready_at_ms: Option<u64>,
     /// Between `serve` and `finish`: its reply, and how many nanoseconds it took to serve it.
     taken: Mutex<(Vec<u8>, u64)>,
+    /// Receives the popped elements, unless the client's pop is final.
+    popped: Option<Popped>,
 }
 
 impl QueueEntry {
@@ -85,8 +91,7 @@ impl QueuedClient for QueueEntry {
             self.blocked.recheck();
             return Serving::Gone;
         }
-        // Checked before anything is taken, because an element that was taken for a client that has left is
-        // lost.
+        // Checked before anything is taken, because a reply can still be sent to a client that has left.
         if self.client.has_left() || !self.blocked.begin_serving() {
             return Serving::Gone;
         }
@@ -100,7 +105,13 @@ impl QueuedClient for QueueEntry {
         let (began_ns, args, mut bytes) = (platform::monotonic_ns(), self.args(), Vec::new());
         let mut reply = ReplyWriter::new(&mut bytes, self.protocol);
         data.begin(&args);
+        self.popped.iter().for_each(|_| data.expect_pop());
         let taken = (self.command.take)(data, &mut reply, &args, Some(key));
+        if let Some(popped) = &self.popped {
+            let deliveries = &self.node.deliveries;
+            let elements = deliveries.take_pop(data, &self.client, &self.node.config.snapshot());
+            *popped.lock() = elements.map(|elements| Unclaimed::new(deliveries, elements));
+        }
         // If the log refuses the change, as when its disk is full, the element stays in the key and the
         // client gets the error.
         match data.take_refusal().map_or(taken, |why| Err(CommandError::refused(why))) {
@@ -155,6 +166,7 @@ pub struct BlockedRequest {
     /// When the request is run again, on the monotonic clock.
     again_at_ms: Option<u64>,
     roles: Option<Receiver<()>>,
+    popped: Option<Popped>,
     /// Whether the client gets the reply at all (CLIENT REPLY).
     pub is_wanted: bool,
 }
@@ -167,7 +179,7 @@ impl BlockedRequest {
 
     /// Queues the client on the keys at the argument indexes `keys`, whose slots must be locked. A client
     /// that was blocked before keeps its position. Once the slots are unlocked, another worker may pop an
-    /// element for the client; that element is lost if the returned value is dropped. `roles` must have been
+    /// element for the client; that element goes back if the returned value is dropped. `roles` must have been
     /// created before the check whether this node serves the slots.
     ///
     /// # Errors
@@ -185,7 +197,7 @@ impl BlockedRequest {
         let id = CommandId::lookup(args[0]).ok_or_else(|| CommandError::unknown_command(args))?;
         let mut queue_position = match session.queue_position.take() {
             Some(position) => position,
-            None => last_position(node, (command.timeout_ms)(args)?.unwrap_or(0)),
+            None => last_position(node, session, (command.timeout_ms)(args)?.unwrap_or(0)),
         };
         let (protocol, mut bytes) = (session.protocol, Vec::new());
         // As in Redis, this is the reply after every timeout, even if the command has another one for a
@@ -210,6 +222,7 @@ impl BlockedRequest {
             platform::monotonic_ms() + at_ms.saturating_sub(data.now_ms()).clamp(1, WAIT_MS_MAX)
         });
         let (node, client, database) = (node.clone(), session.info.clone(), data.database());
+        let popped = (delivery::is_pop(id) && session.reply_mode == ReplyMode::On).then(Popped::default);
         let entry: QueuedClientRef = Arc::new(QueueEntry {
             node: node.clone(),
             client: client.clone(),
@@ -221,6 +234,7 @@ impl BlockedRequest {
             protocol,
             ready_at_ms,
             taken: Mutex::default(),
+            popped: popped.clone(),
         });
         keys.iter().for_each(|key| data.enqueue_client(key, queue_position.number, &entry));
         *client.blocked.lock() = Some(blocked.clone());
@@ -235,6 +249,7 @@ impl BlockedRequest {
             queue_position,
             again_at_ms,
             roles,
+            popped,
             is_wanted: true,
         }))
     }
@@ -279,6 +294,11 @@ impl BlockedRequest {
         self.blocked.raise_shown_lsn(lsn);
     }
 
+    /// Takes over the elements that were popped for the answer.
+    pub fn claim(&self) -> Option<delivery::Taken> {
+        self.popped.as_ref()?.lock().take()?.claim()
+    }
+
     /// The client's position in the queue, for running the request again.
     pub fn queue_position(&self) -> QueuePosition {
         self.queue_position.clone()
@@ -304,7 +324,7 @@ impl Drop for BlockedRequest {
 }
 
 /// A position behind all other clients.
-fn last_position(node: &Node, timeout_ms: u64) -> QueuePosition {
+fn last_position(node: &Node, session: &Session, timeout_ms: u64) -> QueuePosition {
     let deadline_ms = (timeout_ms > 0).then(|| platform::monotonic_ms() + timeout_ms.min(WAIT_MS_MAX));
-    QueuePosition { number: node.next_queue_number(), deadline_ms, arguments: None }
+    QueuePosition { number: node.next_queue_number(&session.info), deadline_ms, arguments: None }
 }

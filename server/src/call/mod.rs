@@ -9,6 +9,7 @@ pub mod group_limit;
 
 use std::sync::Arc;
 
+use holdfast_commands::blocking::BlockingCommand;
 use holdfast_commands::context::{CommandResult, DataContext};
 use holdfast_commands::locks;
 use holdfast_ids::DatabaseId;
@@ -245,8 +246,14 @@ fn call_any_handler(
         Handler::Blocking(command) => {
             let DataContext { arguments, data, reply, .. } = context;
             // Invalid arguments are refused whether or not there is something to take.
-            let taken = (command.timeout_ms)(arguments)
-                .and_then(|timeout_ms| Ok((timeout_ms, (command.take)(data, reply, arguments, None)?)));
+            let taken = (command.timeout_ms)(arguments).and_then(|timeout_ms| {
+                match (command.take)(data, reply, arguments, None) {
+                    Err(CommandError::WrongType) if session.queue_position.is_some() => {
+                        Ok((timeout_ms, take_as_served(command, data, reply, arguments)?))
+                    }
+                    taken => Ok((timeout_ms, taken?)),
+                }
+            });
             taken.map(|taken| match taken {
                 (Some(_), false) => Next::Blocked,
                 (None, false) => {
@@ -266,6 +273,27 @@ fn call_any_handler(
             Ok(Next::Reply)
         }
     }
+}
+
+/// Takes something for a client that was blocked already, and whose request runs again. As while it was
+/// queued, a key of another type does not end its wait.
+#[cold]
+fn take_as_served(
+    command: &BlockingCommand,
+    data: &mut LockedSlots<'_>,
+    reply: &mut ReplyWriter<'_>,
+    arguments: Arguments<'_>,
+) -> CommandResult<bool> {
+    let sources = key_indexes_with_spec(resolve(arguments)?.1, arguments)
+        .filter(|index| command.destination != Some(*index));
+    for key in sources.map(|index| arguments[index]) {
+        if command.can_take(data.keyspace(key).peek(key, data.now_ms()))
+            && (command.take)(data, reply, arguments, Some(key))?
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The error for a command whose change was refused.

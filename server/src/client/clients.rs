@@ -12,6 +12,7 @@ use holdfast_protocol::command_table::RowNumber;
 use parking_lot::Mutex;
 
 use super::mailbox::Mailbox;
+use super::receipts::Receipts;
 use crate::platform::{self, SocketObserver};
 use crate::stats::counters::Counter;
 
@@ -116,6 +117,11 @@ pub struct ClientInfo {
     pub gets_no_jobs: AtomicBool,
     /// The master has confirmed [`Self::gets_no_jobs`] for this forwarded client, and holds no job back.
     pub has_last_job: AtomicBool,
+    /// The member that the client is connected to is about to close the connection. The client may complete its
+    /// transaction; other requests wait.
+    pub is_closing: AtomicBool,
+    /// The tickets of its elements in flight.
+    pub receipts: Receipts,
     /// It gets another client's invalidations (CLIENT TRACKING … REDIRECT).
     pub is_redirect_target: AtomicBool,
     /// Its socket, once a worker has the connection.
@@ -203,16 +209,22 @@ impl ClientInfo {
             || self.socket.get().is_some_and(SocketObserver::is_closed)
     }
 
-    /// Whether its session can move to another master. A client with CLIENT TRACKING or MONITOR cannot: it
-    /// would miss notifications during the move, and only a closed connection tells the client so.
-    pub fn can_move(&self) -> bool {
-        let ties = [&self.is_monitor, &self.is_tracking, &self.is_redirect_target];
-        !ties.into_iter().any(|tie| tie.load(Ordering::Relaxed))
+    /// Whether the next master waits for this session in a handover, because the client would notice what
+    /// happens before it arrives.
+    pub fn is_awaited(&self) -> bool {
+        self.is_subscriber()
+            || self.is_tracking.load(Ordering::Relaxed)
+            || self.watched.load(Ordering::Relaxed) > 0
     }
 
     /// Whether the next master will get its session in a handover. A member that stops closes it instead.
     pub fn will_arrive(&self) -> bool {
-        self.can_move() && !self.gets_no_jobs.load(Ordering::Acquire)
+        !self.gets_no_jobs.load(Ordering::Acquire)
+    }
+
+    /// Whether it has a WATCH or a MULTI open. Only the node that runs its session knows that.
+    pub fn is_in_transaction(&self) -> bool {
+        self.watched.load(Ordering::Relaxed) + self.queued.load(Ordering::Relaxed) > 0
     }
 
     /// Whether its session is leaving a master, or waits for one.
@@ -491,6 +503,8 @@ impl Clients {
             has_hung_up: AtomicBool::new(false),
             gets_no_jobs: AtomicBool::new(false),
             has_last_job: AtomicBool::new(false),
+            is_closing: AtomicBool::new(false),
+            receipts: Receipts::default(),
             is_redirect_target: AtomicBool::new(false),
             socket: OnceLock::new(),
             wake: WakeSignal::default(),

@@ -3,8 +3,12 @@
 
 /// Messages that wait for a client's own task.
 pub(crate) mod mailbox;
+/// The tickets of one client's elements in flight.
+pub(crate) mod receipts;
 /// The connected clients.
 pub(crate) mod clients;
+/// What is to become of popped elements.
+pub(crate) mod delivery;
 /// Clients' connections between two members of a replica set.
 pub mod forwarding;
 /// A client's socket, or its channel from another member.

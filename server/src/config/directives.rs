@@ -107,6 +107,11 @@ pub fn find(name: &str) -> Option<usize> {
     DIRECTIVES.iter().position(|directive| directive.has_name(name))
 }
 
+/// The main name of the directive that has this name or alias.
+pub fn main_name(name: &str) -> Option<&'static str> {
+    find(name).map(|index| DIRECTIVES[index].name)
+}
+
 /// Whether the directive of this name holds a password. Also true for an unknown name that could be a
 /// misspelling of such a directive, or a tool's password option.
 pub fn is_secret(name: &str) -> bool {
@@ -360,6 +365,8 @@ pub static DIRECTIVES: &[Directive] = &[
         .not_needed("a checkpoint is taken when the log has grown by checkpoint-log-size"),
     text("dbfilename", "dump.rdb").fixed().not_needed(LOG_INSTEAD),
     flag("stop-writes-on-bgsave-error", "yes").not_needed("writes stop when they cannot be logged"),
+    row("at-least-once-keys", ValueKind::Words, ""),
+    count("at-least-once-confirm-time", "250"),
     row("rdb-format", ValueKind::OneOf(RdbFormat::NAMES), "redis"),
     flag("rdbcompression", "yes").not_needed(LOG_INSTEAD),
     flag("rdbchecksum", "yes").fixed().not_needed(LOG_INSTEAD),

@@ -32,6 +32,7 @@ pub mod secrets;
 #[cfg(test)]
 mod reference;
 
+pub use directives::main_name;
 pub use directives::{has_credentials, is_secret};
 pub use file::{ConfigError, ConfigErrors, Invocation, Line, Source};
 pub use key_events::KeyEvents;

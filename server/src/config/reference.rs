@@ -209,6 +209,8 @@ const NOTES: &[(&str, &str)] = &[
         "shutdown-timeout",
         "How long a stopping master waits for a replica to take over; Redis: for its replicas to catch up.",
     ),
+    ("at-least-once-keys", "holdfast's own. It holds for all nodes: see [job queues](job-queues.md)."),
+    ("at-least-once-confirm-time", "holdfast's own. It holds for all nodes."),
     ("tracking-table-max-keys", "A key counts once more for each KB of its name."),
     (
         "latency-tracking",

@@ -114,6 +114,11 @@ settings! {
     log_format: LogFormat = "log-format",
     /// Which messages about keys are sent.
     notify_keyspace_events: KeyEvents = "notify-keyspace-events",
+    /// Patterns of the lists whose elements return if their receipt is not confirmed.
+    at_least_once_keys: Vec<String> = "at-least-once-keys",
+    /// Milliseconds after which a client that has such an element and stays connected has confirmed it; 0 for
+    /// never.
+    at_least_once_confirm_time: u64 = "at-least-once-confirm-time",
     /// Most keys in the table for CLIENT TRACKING; 0 for any number.
     tracking_table_max_keys: usize = "tracking-table-max-keys",
     /// Databases without a cluster.

@@ -90,6 +90,8 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
     let node = Node::new(store, config, cluster, standalone, parts, 1, checkpoint_wanted);
     tokio::task::spawn_local(run_worker(node.clone(), accepted));
     tokio::task::spawn_local(housekeeping::expire_keys(node.clone()));
+    tokio::task::spawn_local(crate::delivery::run(node.clone()));
+    tokio::task::spawn_local(crate::node::shared_settings::follow(node.clone()));
     for listener in listeners {
         let accept = listener::accept(node.clone(), listener, None, vec![sender.clone()]);
         tokio::task::spawn_local(async move {

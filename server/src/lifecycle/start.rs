@@ -4,6 +4,7 @@
 use std::ffi::OsString;
 use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::num::NonZeroU32;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use holdfast_storage::data_dir::DataDirError;
 use holdfast_storage::log::{LogConfig, OpenError};
 use holdfast_storage::platform::{files, panics, threads};
 use holdfast_storage::store::{Damage, NewDirectory, Restart, Store, StoreConfig, StoreError};
+use ring::pbkdf2;
 use tokio::sync::mpsc::{self, UnboundedSender};
 
 use super::systemd::{self, Watchdog};
@@ -28,11 +30,13 @@ use crate::archive::upload;
 use crate::client::pause::Pause;
 use crate::cluster::{bus_address, bus_settings};
 use crate::config::{Config, Invocation, SharedConfig, file_limit, secrets};
+use crate::delivery;
 use crate::logging;
 use crate::metrics::{self, Endpoints};
 use crate::net::listener;
 use crate::net::tls::Tls;
 use crate::net::worker::Accepted;
+use crate::node::shared_settings;
 use crate::node::shutdown::ShutdownRequest;
 use crate::node::{BusParts, Node};
 use crate::platform::{self, huge_pages};
@@ -89,6 +93,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     let config = SharedConfig::load(source.as_ref(), &options).map_err(|error| error.to_string())?;
     let snapshot = config.snapshot().clone();
     snapshot.check_replica_set()?;
+    share_scan_order(&snapshot);
     let users = Users::from_files(&config)?;
     logging::start(&snapshot)?;
     for line in config.not_needed() {
@@ -139,6 +144,23 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
         tracing::warn!(%error, path, "the pidfile could not be removed");
     }
     result
+}
+
+/// Derives the seed of the hash tables from `cluster-secret`, so that a scan goes on at any member. Clients see
+/// the order of scans, so the derivation is slow: testing guesses of the secret against that order is costly.
+fn share_scan_order(config: &Config) {
+    const ROUNDS: NonZeroU32 = NonZeroU32::new(20_000).expect("not 0");
+    if !config.cluster_secret.is_empty() {
+        let (secret, mut seed) = (config.cluster_secret.as_bytes(), [[0; 8]; 2]);
+        pbkdf2::derive(
+            pbkdf2::PBKDF2_HMAC_SHA256,
+            ROUNDS,
+            b"holdfast: order of scans",
+            secret,
+            seed.as_flattened_mut(),
+        );
+        holdfast_storage::types::key_hash::set_seed(seed.map(u64::from_le_bytes));
+    }
 }
 
 /// Serves `metrics-port`, if there is one, on a thread of its own, so that it delays no client.
@@ -314,6 +336,7 @@ fn serve(
     }
     let (checkpoint_wanted, checkpoints) = mpsc::unbounded_channel();
     let node = Node::new(store, config, cluster, standalone, parts, workers, checkpoint_wanted);
+    delivery::return_at_start(&node);
     let mut watchdog = Watchdog::new(snapshot);
     for (index, accepted) in receivers.into_iter().enumerate() {
         let node = node.clone();
@@ -323,7 +346,11 @@ fn serve(
         threads::spawn(&name, work).map_err(|error| format!("cannot start a worker: {error}"))?;
     }
     let (expiry, heartbeat) = (node.clone(), watchdog.watch_thread("expiry"));
-    let work = move || block_on(heartbeat.run(housekeeping::expire_keys(expiry)));
+    let work = async move {
+        tokio::spawn(delivery::run(expiry.clone()));
+        housekeeping::expire_keys(expiry).await;
+    };
+    let work = move || block_on(heartbeat.run(work));
     threads::spawn("expiry", work).map_err(|error| format!("cannot start the expiry thread: {error}"))?;
     if let Some(listeners) = sentinel_listeners {
         // A thread of its own, so that unauthenticated Sentinel clients cannot delay data clients.
@@ -337,6 +364,7 @@ fn serve(
         .map_err(|error| format!("cannot start the watchdog's thread: {error}"))?;
     block_on(heartbeat.run(async {
         tokio::spawn(service::watch_master(node.clone()));
+        tokio::spawn(shared_settings::follow(node.clone()));
         if snapshot.service_port != 0 {
             let tls = tls.clone().filter(|_| snapshot.tls_port != 0);
             tokio::spawn(listener::accept_on_service_port(node.clone(), tls, senders.clone()));
@@ -443,6 +471,7 @@ pub(crate) async fn stop(node: &Arc<Node>, request: ShutdownRequest) -> Result<(
         graceful_stop::hand_over(node).await;
     }
     service::close_clients(node).await;
+    delivery::finish(node).await;
     if request.checkpoint {
         graceful_stop::take_last_checkpoint(node).await;
     }

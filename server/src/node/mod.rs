@@ -9,6 +9,8 @@ mod costs;
 mod replicas;
 /// Applies changed settings.
 mod settings;
+/// Settings that hold on all nodes.
+pub(crate) mod shared_settings;
 /// The node's interfaces for the archive and psync.
 mod hosts;
 /// What it keeps in memory for standbys.
@@ -26,6 +28,7 @@ pub(crate) mod permission;
 /// Stores changes of the users.
 pub(crate) mod user_changes;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
@@ -48,8 +51,9 @@ use crate::acl::Users;
 use crate::acl::denials::Denials;
 use crate::archive::state::ArchiveState;
 use crate::client::audit::RefusalLog;
-use crate::client::clients::Clients;
+use crate::client::clients::{ClientInfo, Clients};
 use crate::client::command_log::CommandLogs;
+use crate::client::delivery::Deliveries;
 use crate::client::key_event_queue::KeyEventQueue;
 use crate::client::monitors::Monitors;
 use crate::client::pause::Pause;
@@ -105,6 +109,8 @@ pub struct Node {
     pub clients: Clients,
     /// The target of `service-port`.
     pub service: ServiceState,
+    /// What is to become of popped elements.
+    pub deliveries: Arc<Deliveries>,
     /// The users.
     pub users: Arc<Users>,
     /// Recent denials (ACL LOG).
@@ -162,6 +168,8 @@ pub struct Node {
     /// Number of workers.
     pub worker_count: usize,
     is_sharded: bool,
+    /// The stored settings that this node has applied last.
+    shared_settings: parking_lot::Mutex<Arc<BTreeMap<String, String>>>,
     queue_numbers: AtomicU64,
     active_expiry: AtomicBool,
     /// Scripts may call commands that are normally denied to scripts.
@@ -189,6 +197,8 @@ impl Node {
         let is_sharded = cluster.is_some() && !snapshot.is_replica_set();
         let standby = StandbyState::new(store.directory().root());
         let node = Self {
+            deliveries: Arc::new(Deliveries::new(&store)),
+            shared_settings: Default::default(),
             is_sharded,
             command_logs: CommandLogs::default(),
             slot_costs: SlotCosts::default(),
@@ -330,10 +340,13 @@ impl Node {
         }
     }
 
-    /// Returns the next number of an increasing sequence. The blocked client with the lowest number is served
-    /// first.
-    pub fn next_queue_number(&self) -> u64 {
-        self.queue_numbers.fetch_add(1, Ordering::Relaxed)
+    /// The number of a client that begins to block. The one with the lowest number is served first. A client
+    /// of `service-port` keeps its number in a handover, so that begins with the epoch; the lowest bit keeps it
+    /// apart from those of the successor's other clients.
+    pub fn next_queue_number(&self, client: &ClientInfo) -> u64 {
+        let (epoch, count) =
+            (self.store.log().epoch().number(), self.queue_numbers.fetch_add(1, Ordering::Relaxed));
+        epoch.0 << 44 | (count << 1) % (1 << 44) | u64::from(client.is_of_service_port)
     }
 
     /// Whether this node is a replica, or only reads a member's directory.

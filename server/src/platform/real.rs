@@ -132,11 +132,35 @@ impl SocketObserver {
     /// Whether the client has closed the connection or its sending side, or the connection has ended. What
     /// the client sent before that may still be unread. This is one system call, which never waits.
     pub fn is_closed(&self) -> bool {
+        self.ask(is_closed_by_peer).unwrap_or(true)
+    }
+
+    /// How many of the bytes that were written the client's TCP has not acknowledged yet.
+    pub fn unacknowledged_bytes(&self) -> usize {
+        self.ask(unacknowledged_bytes).unwrap_or(usize::MAX)
+    }
+
+    /// Whether the connection has not been reset. TCP resets it when a client closes it with unread bytes, or
+    /// gets bytes after its close.
+    pub fn is_intact(&self) -> bool {
+        self.ask(|socket| socket.peer_addr().is_ok()).unwrap_or(false)
+    }
+
+    fn ask<R>(&self, question: impl FnOnce(&TcpStream) -> R) -> Option<R> {
         match self {
-            Self::Plain(half) => half.upgrade().is_none_or(|half| is_closed_by_peer(socket_of(&half))),
-            Self::Tls(socket) => socket.upgrade().is_none_or(|socket| is_closed_by_peer(&socket)),
+            Self::Plain(half) => half.upgrade().map(|half| question(socket_of(&half))),
+            Self::Tls(socket) => socket.upgrade().map(|socket| question(&socket)),
         }
     }
+}
+
+/// 0 on a system that does not tell.
+#[expect(unsafe_code, reason = "neither rustix nor socket2 has SIOCOUTQ")]
+fn unacknowledged_bytes(socket: &TcpStream) -> usize {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: the descriptor is open while `socket` is borrowed, and this request writes one int to `bytes`.
+    let result = unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+    usize::try_from(bytes).ok().filter(|_| result == 0).unwrap_or(0)
 }
 
 fn is_closed_by_peer(socket: &TcpStream) -> bool {

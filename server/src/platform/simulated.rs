@@ -35,6 +35,16 @@ impl SocketObserver {
     pub fn is_closed(&self) -> bool {
         false
     }
+
+    /// Always 0: the simulated network has no acknowledgements.
+    pub fn unacknowledged_bytes(&self) -> usize {
+        0
+    }
+
+    /// Always `false`: a simulated close does not show whether the client has read everything.
+    pub fn is_intact(&self) -> bool {
+        false
+    }
 }
 
 impl OwnedWriteHalf {

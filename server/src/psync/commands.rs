@@ -353,6 +353,7 @@ pub fn translate(group: &[u8], lsn: holdfast_ids::Lsn, out: &mut Vec<u8>) -> Res
                 _ if matches!(mutation, Mutation::Database { .. }) => commands.change(&mutation, &record),
                 DatabaseId::SYSTEM => commands.change_system(&mutation, &mut libraries),
                 DatabaseId::PARTS => Err(PARTITIONED),
+                DatabaseId::IN_FLIGHT => Ok(()),
                 _ => commands.change(&mutation, &record),
             });
         });

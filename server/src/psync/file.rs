@@ -65,7 +65,8 @@ pub fn make_file(
                 // if it cannot load the file.
                 if wishes.is_file_only { writer.library(&code) } else { completing.load_library(&code) }
             }
-            _ if database == DatabaseId::SYSTEM || wishes.is_functions_only => {}
+            (DatabaseId::SYSTEM | DatabaseId::IN_FLIGHT, _) => {}
+            _ if wishes.is_functions_only => {}
             _ if is_partitioned(Some(value)) => {
                 return Err(format!("{PARTITIONED}: \"{}\"", key.escape_ascii()).into());
             }

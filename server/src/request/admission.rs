@@ -50,6 +50,13 @@ pub(super) fn admit(
         .is_some_and(|routes| waits_for_handover(node, routes.refresh(), session, call));
     if let (true, Some(routes)) = (session.info.is_of_service_port, &scratch.routes) {
         check_serves(node, routes.known(), session)?;
+        if session.info.is_closing.load(Ordering::Acquire) && !session.info.is_in_transaction() {
+            return Err(Stop::Wait(Box::pin(std::future::pending())));
+        }
+        // In a handover the successor has been told to wait for this client, if it watches keys.
+        if matches!(call.handler, Handler::Transaction) && !node.store.slots().are_open_to_commands() {
+            return Err(Stop::TryAgain);
+        }
         if matches!(call.handler, Handler::Blocking(_)) && session.transaction.is_none() {
             if session.info.gets_no_jobs.load(Ordering::Acquire) {
                 return Err(Stop::Wait(Box::pin(std::future::pending())));

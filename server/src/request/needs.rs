@@ -169,6 +169,11 @@ impl Needs {
         match handler {
             Handler::Script(ScriptCommand::Call { .. }) => scripting::functions::prepare(node, args),
             Handler::Script(ScriptCommand::Functions) => scripting::functions::refresh(node),
+            // SCRIPT KILL must not wait for a slot.
+            Handler::Script(_) if spec.name != "script|kill" => {
+                scripting::stored::refresh(node);
+                self.locks_more |= scripting::changes_scripts(call);
+            }
             _ => {}
         }
         self.locks_more |= scripting::changes_libraries(call);

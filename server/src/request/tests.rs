@@ -24,11 +24,12 @@ fn a_client_is_queued_only_when_the_lease_covers_that_there_was_nothing_to_take(
     let mut client = cluster.client();
     assert!(matches!(client.request("BLPOP list 0"), Outcome::Blocked(_)));
     cluster.end_lease();
-    let before = cluster.node.next_queue_number();
+    let other = cluster.client().session.info;
+    let before = cluster.node.next_queue_number(&other);
     assert!(matches!(client.request("BLPOP list 0"), Outcome::RetryAfter(_)));
     // The client must not be queued: another worker could pop an element for it after the slot is unlocked
     // and before the request is retried.
-    assert_eq!(cluster.node.next_queue_number(), before + 1, "the client was queued");
+    assert_eq!(cluster.node.next_queue_number(&other), before + 2, "the client was queued");
 }
 
 #[test]

@@ -21,6 +21,7 @@ use crate::admin::wait;
 use crate::blocking::{self, BlockedRequest};
 use crate::call::Call;
 use crate::call::dispatch::Handler;
+use crate::client::delivery;
 use crate::client::key_events::Recorder;
 use crate::client::session::{ReplyMode, Session};
 use crate::node::Node;
@@ -92,8 +93,19 @@ pub(super) fn run_under_locks(
     let mut context =
         DataContext { arguments: call.args, data: &mut data, reply, rng, databases: node.databases };
     turn.is_called = true;
+    let is_pop = delivery::is_pop(call.id) && session.reply_mode == ReplyMode::On;
+    if is_pop {
+        context.data.expect_pop();
+    }
     let mut next = work(session, &request, &mut context, turn);
     let bytes_max = context.reply.bytes_max();
+    if is_pop {
+        if let Some(taken) = node.deliveries.take_pop(&mut data, &session.info, config) {
+            output.carry(start, taken, data.now_ms(), &node.deliveries, &session.info);
+        }
+    } else if needs.writes && (data.has_changes() || !matches!(next, Ok(Next::Reply) | Err(_))) {
+        output.make_pops_final();
+    }
     if let Err(error @ (CommandError::SlotClosed | CommandError::Aborted(_))) = &mut next {
         roll_back(node, session, &mut data, events, error)?;
     }

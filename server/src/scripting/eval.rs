@@ -9,16 +9,20 @@ use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::help;
 
 use super::limited_run::run_limited;
-use super::vm;
+use super::{stored, vm};
 use crate::client::session::Session;
 use crate::node::Node;
 
 /// SCRIPT LOAD, EXISTS, SHOW, FLUSH, KILL, DEBUG, HELP
-pub fn manage(node: &Node, context: &mut DataContext<'_, '_>) -> CommandResult {
-    let DataContext { arguments, reply, .. } = context;
+pub fn manage(node: &Node, session: &Session, context: &mut DataContext<'_, '_>) -> CommandResult {
+    let DataContext { arguments, data, reply, .. } = context;
     let text = |text: &'static str| CommandError::Text(text.into());
     match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
-        (b"load", [text]) => reply.bulk(load(node, text)?.to_string().as_bytes()),
+        (b"load", [text]) => {
+            let sha = compile(node, text)?;
+            stored::load(node, session, data, sha, text)?;
+            reply.bulk(sha.to_string().as_bytes());
+        }
         (b"exists", names @ [_, ..]) => {
             reply.array(names.len());
             for name in names {
@@ -36,7 +40,7 @@ pub fn manage(node: &Node, context: &mut DataContext<'_, '_>) -> CommandResult {
             if how.len() > 1 || !how.iter().all(is_mode) {
                 return Err(text("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
             }
-            node.scripts.flush();
+            stored::flush(node, session, data)?;
             reply.ok();
         }
         (b"kill", []) => {
@@ -81,15 +85,14 @@ pub fn run(
     })
 }
 
-/// Compiles a script and keeps it for EVALSHA.
+/// Compiles a script, and returns its name.
 ///
 /// # Errors
-/// When its flags are not valid or its text does not compile. It is not kept then.
-fn load(node: &Node, text: &[u8]) -> CommandResult<Sha> {
+/// When its flags are not valid or its text does not compile.
+fn compile(node: &Node, text: &[u8]) -> CommandResult<Sha> {
     let sha = Sha::of(text);
     ScriptFlags::from_script(text)?;
     vm::with(node, |vm| vm.compile(&sha, text).map(drop))?;
-    node.scripts.keep_loaded(sha, text);
     Ok(sha)
 }
 

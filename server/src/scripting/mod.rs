@@ -14,6 +14,8 @@ mod random;
 mod vm;
 /// Runs a script or a function within its limits.
 mod limited_run;
+/// Keeps the scripts of SCRIPT LOAD in the log.
+pub mod stored;
 /// EVAL and SCRIPT.
 mod eval;
 /// FCALL and FUNCTION.
@@ -44,7 +46,7 @@ pub fn command(
 ) -> CommandResult {
     match command {
         ScriptCommand::Run { by_sha, read_only } => eval::run(node, session, context, by_sha, read_only),
-        ScriptCommand::Manage => eval::manage(node, context),
+        ScriptCommand::Manage => eval::manage(node, session, context),
         ScriptCommand::Call { read_only } => functions::call(node, session, context, read_only),
         ScriptCommand::Functions => functions::manage(node, session, context),
     }
@@ -68,6 +70,11 @@ pub fn changes_libraries(call: &Call<'_>) -> bool {
     matches!(call.handler, Handler::Script(ScriptCommand::Functions)) && call.spec.has(Flag::Write)
 }
 
+/// Whether a request is SCRIPT LOAD or SCRIPT FLUSH.
+pub fn changes_scripts(call: &Call<'_>) -> bool {
+    matches!(call.spec.name, "script|load" | "script|flush")
+}
+
 /// The flags of the script or function that a request runs; `None`: it has none, or is not known.
 fn flags_of(node: &Node, command: ScriptCommand, request: Arguments<'_>) -> Option<ScriptFlags> {
     let name = request.get(1).copied().unwrap_or_default();
@@ -75,6 +82,7 @@ fn flags_of(node: &Node, command: ScriptCommand, request: Arguments<'_>) -> Opti
     match command {
         ScriptCommand::Run { by_sha: false, .. } => of_text(name),
         ScriptCommand::Run { by_sha: true, .. } => {
+            stored::refresh(node);
             Sha::parse(name).and_then(|sha| node.scripts.get(&sha)).and_then(|text| of_text(&text))
         }
         ScriptCommand::Call { .. } => {

@@ -251,6 +251,10 @@ pub struct Stats {
     pub over_memory_now_ms: Counter,
     /// Expired keys that were deleted.
     pub expired_keys: Counter,
+    /// Popped elements that were put back because their reply was never sent.
+    pub undone_elements: Counter,
+    /// Elements in flight that have returned to their lists.
+    pub redelivered_elements: Counter,
     /// Keys that were evicted because memory was needed.
     pub evicted_keys: Counter,
     /// Reads that found their key.
@@ -349,6 +353,8 @@ impl Stats {
             &self.over_memory_total_ms,
             &self.over_memory_now_ms,
             &self.expired_keys,
+            &self.undone_elements,
+            &self.redelivered_elements,
             &self.evicted_keys,
             &self.keyspace_hits,
             &self.keyspace_misses,

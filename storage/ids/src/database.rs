@@ -1,7 +1,7 @@
 //! Databases: separate keyspaces of one node, chosen by SELECT. A key's slot does not depend on its database.
 
 /// Number of databases that clients can use.
-pub const DATABASE_COUNT_MAX: usize = DatabaseId::PARTS.0 as usize;
+pub const DATABASE_COUNT_MAX: usize = DatabaseId::IN_FLIGHT.0 as usize;
 
 /// The number of a database.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
@@ -16,9 +16,12 @@ impl DatabaseId {
     /// Holds the parts of partitioned sorted sets. They are clients' data and move with their slots, but no
     /// client can select this database.
     pub const PARTS: Self = Self(254);
+    /// Holds the elements that were popped from lists of `at-least-once-keys` and whose receipt is not
+    /// confirmed yet. They move with their slots like [`Self::PARTS`].
+    pub const IN_FLIGHT: Self = Self(253);
 
     /// Whether clients can select it.
     pub const fn is_selectable(self) -> bool {
-        self.0 < Self::PARTS.0
+        self.0 < Self::IN_FLIGHT.0
     }
 }

@@ -147,6 +147,8 @@ pub enum Switch {
     WalksInterrupted,
     /// A standby copies every slot anew that the source's logs do not explain.
     SlotsReplacedUnasked,
+    /// A pop from a list of `at-least-once-keys` is like any other.
+    PopsNotKeptInFlight,
 }
 
 /// Whether the rule is broken on this thread.

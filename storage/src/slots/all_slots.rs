@@ -388,6 +388,17 @@ impl Slots {
         self.undecided.load(Ordering::Relaxed) > 0
     }
 
+    /// Continues a watch that began on another member of the shard, where `key` was unchanged up to the slot's
+    /// record `sequence`. If the slot has another newest record here, the key counts as changed.
+    pub fn watch_since(&self, database: DatabaseId, key: &[u8], flag: &WatchFlag, sequence: SlotSequence) {
+        let id = SlotId::from_key(key);
+        self.with(id, |slot| {
+            self.has_watchers[id.index()].store(true, Ordering::Relaxed);
+            slot.add_watcher(database).watch(key, flag);
+            flag.fetch_or(slot.sequence() != sequence, Ordering::AcqRel);
+        });
+    }
+
     /// Ends [`super::LockedSlots::watch`] of the database's `key` for this flag.
     pub fn unwatch(&self, database: DatabaseId, key: &[u8], flag: &WatchFlag) {
         self.with(SlotId::from_key(key), |slot| slot.unwatch(database, key, flag));

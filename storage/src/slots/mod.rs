@@ -11,6 +11,8 @@ mod observer;
 mod lookups;
 /// Counts of keys: of one slot, and in total.
 mod counts;
+/// Pops that can be undone.
+mod pops;
 /// Clients that watch the keys of one slot or are blocked on them.
 mod watch;
 /// Copies a slot as of one moment, step by step, while commands change it.
@@ -23,6 +25,8 @@ mod recent_changes;
 mod replay_error;
 /// One slot.
 mod slot;
+/// FORMAT: elements in flight.
+pub mod in_flight;
 /// Finds expired keys and fields.
 pub mod expiry;
 /// Keeps commands out of all slots at once.
@@ -55,6 +59,7 @@ pub use counts::{DatabaseCounts, SlotCounts};
 pub use defrag::DefragPass;
 pub use lookups::Lookups;
 pub use observer::{ChangeObserver, KeyEventListener};
+pub use pops::Pop;
 pub use replay_error::ReplayError;
 pub use set::{LockedSlots, NotHeld, Refusal, Scratch, SlotSize, held_slots_walked};
 pub use slot::{MigrationPhase, Slot};

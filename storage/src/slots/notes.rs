@@ -12,6 +12,8 @@
 //! :arrival  integer, as text    only in the log, with "whole": the slot's next fencing token at that shard
 //! :filling  text                only in slot 0: the node is the target of an import from this source; no slot migrates
 //!           TAB sentence        the same, for a standby or its source: why the node takes no writes
+//! :scripts  a hash              only in slot 0: the texts of SCRIPT LOAD, by their SHA1 in hexadecimal digits
+//! :scripts-flushed  integer     only in slot 0: a random number, new with each SCRIPT FLUSH
 //! ```
 //!
 //! [`DatabaseId::SYSTEM`]: holdfast_ids::DatabaseId::SYSTEM
@@ -37,6 +39,11 @@ pub(crate) const ARRIVAL_TOKEN: &[u8] = b":arrival";
 pub const IMPORT_NOTE: &[u8] = b":filling";
 /// Begins an [`IMPORT_NOTE`] that `standby::steps` has written. No source of an import has it in its name.
 pub const STANDBY_MARK: char = '\t';
+
+/// Key of the hash with the scripts of SCRIPT LOAD (`server/src/scripting/stored.rs`).
+pub const SCRIPTS: &[u8] = b":scripts";
+/// Key of the number that changes with each SCRIPT FLUSH.
+pub const SCRIPTS_FLUSHED: &[u8] = b":scripts-flushed";
 
 /// Key prefix of the notes about the shard's psync replicas (`server/src/psync/replicas.rs`).
 pub const PSYNC_NOTE: &str = ":follower ";

@@ -44,8 +44,8 @@ impl RecentChanges {
     /// Notes a mutation before it is applied. After `false` the caller must drop `self`: the mutation may
     /// concern any key, or there were too many.
     pub(super) fn note(&mut self, database: DatabaseId, mutation: &Mutation<'_>) -> bool {
-        // An internal database holds the notes that decide whether the slot's keys are shown.
-        let Some(key) = mutation.key().filter(|_| database.is_selectable()) else { return false };
+        // The system's database holds the notes that decide whether the slot's keys are shown.
+        let Some(key) = mutation.key().filter(|_| database <= DatabaseId::IN_FLIGHT) else { return false };
         if !sabotage::is_on(Switch::ChangedKeysForgotten) {
             self.changes.push_back((hash_of(key), UNLOGGED));
         }

@@ -609,7 +609,9 @@ impl Database {
 
 /// Whether the mutation is about a note that concerns only its slot, and not the whole node.
 fn is_note(mutation: &Mutation<'_>) -> bool {
-    mutation.key().is_some_and(|key| notes::is_note(key) && key != notes::IMPORT_NOTE)
+    mutation.key().is_some_and(|key| {
+        notes::is_note(key) && ![notes::IMPORT_NOTE, notes::SCRIPTS, notes::SCRIPTS_FLUSHED].contains(&key)
+    })
 }
 
 /// Applies a mutation to a keyspace that has watched keys or blocked clients.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::QueuedClient;
+use super::pops::PoppedKeys;
 
 /// Set to true when a key that the client watches has changed. One flag serves all keys that a client
 /// watches.
@@ -33,6 +34,8 @@ pub struct Watchers {
     queues: HashMap<Box<[u8]>, ClientQueue>,
     /// Keys with blocked clients that have changed since the last [`Watchers::take_changed_keys`].
     changed_keys: Vec<Box<[u8]>>,
+    /// Keys whose pops may be undone.
+    pub(super) popped: PoppedKeys,
 }
 
 impl Watchers {
@@ -123,9 +126,9 @@ impl Watchers {
         self.queues.values().map(|queue| queue.want_deletion > 0)
     }
 
-    /// Whether no client watches a key here or is blocked on one.
+    /// Whether no client watches a key here, is blocked on one, or may have a pop undone.
     pub fn is_empty(&self) -> bool {
-        self.keys.is_empty() && self.queues.is_empty()
+        self.keys.is_empty() && self.queues.is_empty() && self.popped.is_empty()
     }
 
     /// The key has changed: sets the flags of its watchers and reports it for its blocked clients.

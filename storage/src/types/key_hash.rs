@@ -1,7 +1,7 @@
 //! Hashes of keys, and the order in which scans walk.
 
 use std::hash::{BuildHasher, Hasher};
-use std::sync::LazyLock;
+use std::sync::{LazyLock, OnceLock};
 
 use foldhash::SharedSeed;
 use foldhash::fast::SeedableRandomState;
@@ -9,20 +9,43 @@ use smallvec::SmallVec;
 
 use crate::platform::random;
 
-/// Bits of a scan's cursor. With the 14 bits of a slot's number beside it, a cursor is still exact as a
-/// double, in which JavaScript and Lua keep it.
-pub const CURSOR_BITS: u32 = 39;
+/// Bits of a position in scan order.
+pub const CURSOR_BITS: u32 = 27;
+
+static SEED: OnceLock<[u64; 2]> = OnceLock::new();
 
 static HASHER: LazyLock<SeedableRandomState> = LazyLock::new(|| {
-    if cfg!(feature = "simulation") {
-        // Images and scans follow the order of the hashes, which must be the same in every simulated run.
-        static SHARED: SharedSeed = SharedSeed::from_u64(1);
-        return SeedableRandomState::with_seed(1, &SHARED);
-    }
-    SeedableRandomState::with_seed(random::seed(), SharedSeed::global_random())
+    // Images and scans follow the order of the hashes, which must be the same in every simulated run.
+    let own = || if cfg!(feature = "simulation") { [1, 1] } else { [random::seed(), random::seed()] };
+    let [first, second] = *SEED.get_or_init(own);
+    static SHARED: OnceLock<SharedSeed> = OnceLock::new();
+    SeedableRandomState::with_seed(first, SHARED.get_or_init(|| SharedSeed::from_u64(second)))
 });
 
-/// The hash of a key. The seed is random for each process, so that clients cannot choose keys that collide.
+/// Sets the seed of [`hash_of`], so that processes with the same one scan in the same order. It has no effect
+/// once a key was hashed.
+pub fn set_seed(seed: [u64; 2]) {
+    SEED.get_or_init(|| seed);
+}
+
+/// A position in scan order as a client's cursor of `bits` bits. The bits above the position identify the
+/// seed. Position 0 stays 0.
+pub fn cursor_of(position: u64, bits: u32) -> u64 {
+    if position == 0 {
+        0
+    } else {
+        hash_of(b"order of scans") >> (64 - bits + CURSOR_BITS) << CURSOR_BITS | position
+    }
+}
+
+/// Reads what [`cursor_of`] has returned. A cursor that was made under another seed gives 0: to go on from its
+/// position would skip elements.
+pub fn position_of(cursor: u64, bits: u32) -> u64 {
+    let position = cursor % (1 << CURSOR_BITS);
+    if cursor_of(position, bits) == cursor { position } else { 0 }
+}
+
+/// The hash of a key. The seed is secret, so that clients cannot choose keys that collide.
 pub fn hash_of(key: &[u8]) -> u64 {
     let mut hasher = HASHER.build_hasher();
     hasher.write(key);
@@ -38,7 +61,7 @@ pub(crate) fn hashes_of<'k>(keys: impl Iterator<Item = &'k [u8]>) -> SmallVec<[u
     keys.map(hash_of).collect()
 }
 
-/// The position of a hash in scan order: bits 47 to 9 of the hash. Within a segment, the home line depends
+/// The position of a hash in scan order: bits 47 to 21 of the hash. Within a segment, the home line depends
 /// mainly on the lowest bits, and the tag on the highest 8.
 pub(super) fn scan_position(hash: u64) -> u64 {
     hash.rotate_left(16) >> (64 - CURSOR_BITS)

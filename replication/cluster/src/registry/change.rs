@@ -2,7 +2,7 @@
 //! Data only; the rules are in `registry` and `shard_config`.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -338,6 +338,11 @@ pub enum Change {
     NoteLoss {
         /// Nothing changes if a loss has been noted after this epoch.
         after: Epoch,
+    },
+    /// Sets some of [`Registry::settings`](crate::Registry::settings).
+    SetSettings {
+        /// Their new values, by name.
+        settings: BTreeMap<String, String>,
     },
     /// The leader wraps each proposed change in this before it writes the change to the group's log.
     Stamped {

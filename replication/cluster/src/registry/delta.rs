@@ -158,6 +158,7 @@ impl RegistryHistory {
             users,
             lineage,
             token_base,
+            settings,
         } = &*self.newest;
         let (owned, freed_slots) = all_slots.part(slots);
         let changed = Registry {
@@ -181,6 +182,7 @@ impl RegistryHistory {
             learners: learners.clone(),
             lineage: lineage.clone(),
             token_base: *token_base,
+            settings: settings.clone(),
             users: match steps().any(|step| step.changes_users) {
                 true => users.clone(),
                 false => StoredUsers { version: users.version, ..StoredUsers::default() },

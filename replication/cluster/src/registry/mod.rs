@@ -32,6 +32,8 @@ pub mod voters;
 pub mod recover;
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use holdfast_ids::{ClusterId, Epoch, NodeId, ShardId, TokenBase};
@@ -96,6 +98,8 @@ pub struct Registry {
     pub lineage: Lineage,
     /// The base of the fencing tokens of a master that begins to lead now.
     pub token_base: TokenBase,
+    /// Settings that hold on all nodes, by name. Only the server understands them.
+    pub settings: Arc<BTreeMap<String, String>>,
 }
 
 /// A shard, and its shard config as a proposer has seen it.
@@ -290,6 +294,13 @@ impl Registry {
             Change::NoteLoss { after } if self.token_base.epoch > *after => Ok(Outcome::Unchanged),
             Change::NoteLoss { .. } => {
                 self.current_epoch = self.current_epoch.next();
+                Ok(Outcome::Done)
+            }
+            Change::SetSettings { settings } => {
+                if settings.iter().all(|(name, value)| self.settings.get(name) == Some(value)) {
+                    return Ok(Outcome::Unchanged);
+                }
+                Arc::make_mut(&mut self.settings).extend(settings.clone());
                 Ok(Outcome::Done)
             }
             // A leader stamps a change only once.

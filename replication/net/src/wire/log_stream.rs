@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! replica → master   Follow, then Ack whenever a position moves, Heartbeat when nothing does, Leaves before it goes away
-//! master → replica   Refused, or: [CutTo] Chunk…, or: CopyBegins Image… CopyEnds Chunk…; Heartbeat when idle
+//! master → replica   Refused, or: [CutTo] Chunk…, or: CopyBegins Image… CopyEnds Chunk…; Heartbeat when idle; Sync
 //!
 //! member → member    AskLog, repeatedly: asks for records that are damaged in its own log
 //! member → member    LogBytes to each AskLog, or OtherHistory or Refused, which end the connection
@@ -168,6 +168,11 @@ pub enum Message<'a> {
         /// The slot.
         slot: u16,
     },
+    /// A client waits in WAITAOF. The replica syncs what it has, and acknowledges that.
+    Sync {
+        /// The master's epoch.
+        epoch: u64,
+    },
 }
 
 /// How far a full copy has come.
@@ -217,6 +222,7 @@ impl<'a> Message<'a> {
             | Self::CopyEnds { epoch }
             | Self::Ack { epoch, .. }
             | Self::Heartbeat { epoch, .. }
+            | Self::Sync { epoch }
             | Self::Leaves { epoch } => Some(epoch),
             Self::Follow { .. }
             | Self::Refused { .. }
@@ -264,6 +270,7 @@ mod tests {
             },
             Message::LogBytes { at: 600, bytes: vec![0, 255, 3] },
             Message::Leaves { epoch: 4 },
+            Message::Sync { epoch: 4 },
             Message::OtherHistory { epoch: 4, same: 500 },
             Message::AskImage {
                 shard: vec![7; 20],

@@ -251,6 +251,9 @@ enum ChangeDef {
         #[serde(with = "super::pack")]
         after: Epoch,
     },
+    SetSettings {
+        settings: BTreeMap<String, String>,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -267,6 +270,16 @@ impl Pack for StoredUsers {
 
     fn unpack<'de, D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         <(u64, UserRules)>::deserialize(from).map(|(version, rules)| Self { version, rules: Arc::new(rules) })
+    }
+}
+
+impl Pack for Arc<BTreeMap<String, String>> {
+    fn pack<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        (**self).serialize(to)
+    }
+
+    fn unpack<'de, D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        BTreeMap::deserialize(from).map(Arc::new)
     }
 }
 
@@ -376,6 +389,8 @@ struct RegistryDef {
     lineage: Lineage,
     #[serde(with = "super::pack", default)]
     token_base: TokenBase,
+    #[serde(with = "super::pack", default, skip_serializing_if = "BTreeMap::is_empty")]
+    settings: Arc<BTreeMap<String, String>>,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -86,6 +86,7 @@ fn one_of_each() -> Vec<Change> {
         Change::LeaveCluster { node: id(1), shard, expected },
         Change::SkipEpochs { shard, above: Epoch(5) },
         Change::NoteLoss { after: Epoch(5) },
+        Change::SetSettings { settings: BTreeMap::from([("timeout".into(), "60".into())]) },
         Change::Stamped { leader: 77, clock_ms: 5, change: Box::new(Change::BumpEpoch { node: id(1) }) },
         Change::SetUsers(UsersChange {
             based_on: 3,

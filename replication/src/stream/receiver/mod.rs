@@ -494,6 +494,10 @@ impl FollowTask {
                 self.append(Lsn(at), body.slice_ref(&bytes)).await?;
                 self.trust_if_complete(Lsn(committed_lsn)).await
             }
+            Message::Sync { .. } => {
+                self.store().log().request_sync();
+                Ok(())
+            }
             Message::CutTo { lsn, .. } => self.truncate_at(Lsn(lsn)).await,
             Message::CopyBegins { start_lsn, history, resume_slot, .. } => {
                 self.begin_copy(Lsn(start_lsn), history, resume_slot).await

@@ -16,6 +16,7 @@ use holdfast_net::platform::sabotage::{self, Switch};
 use holdfast_storage::log::FsyncPolicy;
 use holdfast_storage::store::{NeededByReplicas, Store};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use crate::status::Status;
 use crate::status::replication::ReplicaInfo;
@@ -143,6 +144,8 @@ pub struct Replicas {
     status: Arc<Status>,
     book: AddressBook,
     state: Mutex<State>,
+    sync_requests: watch::Sender<()>,
+    drop_signals: Mutex<BTreeMap<NodeId, watch::Sender<()>>>,
 }
 
 impl Replicas {
@@ -161,7 +164,8 @@ impl Replicas {
             next_connection: 0,
             migrations_need: BTreeMap::new(),
         };
-        let this = Self { store, status, book, state: Mutex::new(state) };
+        let (sync_requests, drop_signals) = Default::default();
+        let this = Self { store, status, book, state: Mutex::new(state), sync_requests, drop_signals };
         this.update(&mut this.state.lock());
         Arc::new(this)
     }
@@ -194,11 +198,32 @@ impl Replicas {
             if let Some(replica) = state.replicas.get_mut(&node) {
                 replica.since_ms = platform::now_ms();
             }
+            if let (ReplicationRole::Master(_), Some(signal)) =
+                (state.role, self.drop_signals.lock().get(&node))
+            {
+                signal.send_replace(());
+            }
         }
+        self.drop_signals.lock().retain(|_, signal| !signal.is_closed());
         state.note_set_change(&dropped, &members, in_sync);
         state.keeper.follow(in_sync, *write_ack, *generation);
         state.members = members;
         self.update(&mut state);
+    }
+
+    /// Changes when this master drops `node` from the in-sync set, before anything is committed without it.
+    pub fn drops_of(&self, node: NodeId) -> watch::Receiver<()> {
+        self.drop_signals.lock().entry(node).or_default().subscribe()
+    }
+
+    /// Asks every replica to sync the log up to its present end.
+    pub fn request_sync(&self) {
+        self.sync_requests.send_replace(());
+    }
+
+    /// Changes with each [`Self::request_sync`].
+    pub fn sync_requests(&self) -> watch::Receiver<()> {
+        self.sync_requests.subscribe()
     }
 
     /// Sets this node's role. Unless it is `Undecided`, replicas' earlier acknowledgements are forgotten.

@@ -3,7 +3,7 @@
 use holdfast_protocol::command_table::arguments;
 
 use crate::context::{CommandResult, DataContext, TypedValues};
-use crate::scan::{ScanOptions, Scanned, reply_page};
+use crate::scan::{ScanOptions, Scanned, reply_elements, reply_page};
 
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
 pub fn hscan(context: &mut DataContext<'_, '_>) -> CommandResult {
@@ -14,8 +14,8 @@ pub fn hscan(context: &mut DataContext<'_, '_>) -> CommandResult {
         return Ok(());
     };
     let options = ScanOptions::parse(arguments, 3, Scanned::Hash)?;
-    reply_page(reply, |page| {
-        hash.scan(cursor, options.count, |field, value| {
+    reply_elements(reply, cursor, |page, position| {
+        hash.scan(position, options.count, |field, value| {
             if options.wants(field) {
                 page.push(field);
                 if !options.only_names {

@@ -13,6 +13,8 @@ pub fn del(context: &mut DataContext<'_, '_>) -> CommandResult {
         if data.get(key).is_some() {
             data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
             deleted += 1;
+        } else {
+            data.make_pops_final(key);
         }
     }
     reply.count(deleted);

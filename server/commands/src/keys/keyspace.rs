@@ -11,10 +11,10 @@ use holdfast_protocol::glob;
 use holdfast_protocol::resp::Arguments;
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::ValueRef;
-use holdfast_storage::types::key_hash::CURSOR_BITS;
+use holdfast_storage::types::key_hash::{cursor_of, position_of};
 
 use crate::context::{CommandResult, DataContext};
-use crate::scan::{ScanOptions, Scanned, reply_page};
+use crate::scan::{self, ScanOptions, Scanned, reply_page};
 
 /// DBSIZE
 pub fn dbsize(context: &mut DataContext<'_, '_>) -> CommandResult {
@@ -161,18 +161,21 @@ struct ScanPosition {
 
 impl ScanPosition {
     const SLOT_BITS: u32 = SLOT_COUNT.trailing_zeros();
+    const INNER_BITS: u32 = scan::BITS - Self::SLOT_BITS;
 
     /// The slot is in the lowest bits, so that a scan of few keys has short cursors. As in Redis, a cursor
     /// that no scan has returned still leads to some position.
     fn from_cursor(cursor: u64) -> Self {
-        Self { slot: (cursor % u64::from(SLOT_COUNT)) as u16, inner: cursor >> Self::SLOT_BITS }
+        Self {
+            slot: (cursor % u64::from(SLOT_COUNT)) as u16,
+            inner: position_of(cursor >> Self::SLOT_BITS, Self::INNER_BITS),
+        }
     }
 
     /// The cursor for clients. It is 0 at the beginning of a scan and at its end.
     fn cursor(self) -> u64 {
-        // Clients may keep the cursor as a double.
-        const { assert!(CURSOR_BITS + Self::SLOT_BITS <= f64::MANTISSA_DIGITS) };
-        if self.slot == SLOT_COUNT { 0 } else { self.inner << Self::SLOT_BITS | u64::from(self.slot) }
+        let inner = cursor_of(self.inner, Self::INNER_BITS);
+        if self.slot == SLOT_COUNT { 0 } else { inner << Self::SLOT_BITS | u64::from(self.slot) }
     }
 }
 
@@ -208,6 +211,7 @@ fn walk(
 #[cfg(test)]
 mod tests {
     use holdfast_protocol::resp::Protocol;
+    use holdfast_storage::types::key_hash::CURSOR_BITS;
 
     use super::*;
     use crate::testing::CommandTester;
@@ -236,6 +240,8 @@ mod tests {
             let cursor = position.cursor();
             assert!(cursor > 0 && cursor < 1 << 53);
             assert_eq!(ScanPosition::from_cursor(cursor), position);
+            let of_other_seed = ScanPosition::from_cursor(cursor ^ 1 << 52);
+            assert_eq!(of_other_seed, ScanPosition { inner: 0, ..position });
         }
         assert_eq!(ScanPosition::from_cursor(0), ScanPosition { slot: 0, inner: 0 });
         assert_eq!(ScanPosition { slot: SLOT_COUNT, inner: 0 }.cursor(), 0);

@@ -1,8 +1,10 @@
 //! Commands that read lists: LLEN LINDEX LRANGE LPOS.
 
+use holdfast_ids::SlotId;
 use holdfast_protocol::command_table::arguments::{OptionReader, at_least, integer, within};
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::Arguments;
+use holdfast_storage::slots::in_flight;
 use holdfast_storage::types::List;
 
 use crate::context::{CommandResult, DataContext, TypedValues};
@@ -123,4 +125,15 @@ fn matches(list: &List, wanted: &[u8], options: &LposOptions) -> Vec<usize> {
         let found = elements.filter(|(_, element)| *element == wanted).map(|(index, _)| index);
         found.skip(skipped).take(count).collect()
     }
+}
+
+/// HF.INFLIGHT key: the elements that were popped from a list of `at-least-once-keys`, and whose receipt is not
+/// confirmed yet
+pub fn in_flight(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let DataContext { arguments, data, reply, .. } = context;
+    let elements =
+        in_flight::elements(data.slot(SlotId::from_key(arguments[1])), data.database(), arguments[1]);
+    reply.array(elements.len());
+    elements.into_iter().for_each(|element| reply.bulk(element));
+    Ok(())
 }

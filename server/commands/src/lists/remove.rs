@@ -48,7 +48,7 @@ pub fn pop_one(data: &mut LockedSlots<'_>, reply: &mut ReplyWriter<'_>, key: &[u
         ListEnd::Right => list.get(list.len() - 1),
     };
     reply.bulk(element.expect("a list is never empty"));
-    data.mutate(&Mutation::ListPop { key: key.into(), end, count: 1 });
+    data.pop_elements(key, end, 1);
 }
 
 /// Removes up to `count` elements from an existing list and replies with them.
@@ -67,7 +67,7 @@ pub fn pop_into_array(
         ListEnd::Right => list.iter_rev().take(count as usize).for_each(|element| reply.bulk(element)),
     }
     if count > 0 {
-        data.mutate(&Mutation::ListPop { key: key.into(), end, count });
+        data.pop_elements(key, end, count);
     }
 }
 

@@ -3,7 +3,7 @@
 use holdfast_protocol::command_table::arguments::cursor;
 
 use crate::context::{CommandResult, DataContext, TypedValues};
-use crate::scan::{ScanOptions, Scanned, reply_page};
+use crate::scan::{ScanOptions, Scanned, reply_elements, reply_page};
 
 /// `SSCAN key cursor [MATCH pattern] [COUNT count]`
 pub fn sscan(context: &mut DataContext<'_, '_>) -> CommandResult {
@@ -15,8 +15,8 @@ pub fn sscan(context: &mut DataContext<'_, '_>) -> CommandResult {
         return Ok(());
     };
     let options = ScanOptions::parse(arguments, 3, Scanned::Set)?;
-    reply_page(reply, |page| {
-        set.scan(cursor, options.count, |member| {
+    reply_elements(reply, cursor, |page, position| {
+        set.scan(position, options.count, |member| {
             if options.wants(member) {
                 page.push(member);
             }

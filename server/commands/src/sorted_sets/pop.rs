@@ -6,7 +6,6 @@ use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::{Arguments, ReplyWriter};
 use holdfast_storage::slots::LockedSlots;
 
-use super::remove::remove_ranks;
 use crate::blocking::{AwaitedValue, BlockingCommand, keys_to_check, seconds};
 use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::pop_arguments::MultiPop;
@@ -53,24 +52,21 @@ fn take(
     nested: bool,
 ) {
     let Ok(Some(set)) = data.sorted_set(key) else { return };
-    let mut show = |(member, score): (&[u8], f64)| {
+    let show = |(member, score): (&[u8], f64)| {
         if nested {
             reply.array(2);
         }
         reply.bulk(member);
         reply.double(score);
+        (score, member.to_vec().into())
     };
-    let ranks = match end {
-        End::Lowest => {
-            set.iter_from(0).take(count).for_each(&mut show);
-            0..count
-        }
-        End::Highest => {
-            set.iter_rev_from(set.len() - 1).take(count).for_each(&mut show);
-            set.len() - count..set.len()
-        }
+    let entries = match end {
+        End::Lowest => set.iter_from(0).take(count).map(show).collect(),
+        End::Highest => set.iter_rev_from(set.len() - 1).take(count).map(show).collect(),
     };
-    remove_ranks(data, key, ranks);
+    if count > 0 {
+        data.pop_members(key, entries);
+    }
 }
 
 fn end_of(word: &[u8]) -> CommandResult<End> {

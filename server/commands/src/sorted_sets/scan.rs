@@ -4,7 +4,7 @@ use holdfast_protocol::command_table::arguments::cursor;
 use holdfast_storage::number::format_f64;
 
 use crate::context::{CommandResult, DataContext, TypedValues};
-use crate::scan::{ScanOptions, Scanned, reply_page};
+use crate::scan::{ScanOptions, Scanned, reply_elements, reply_page};
 
 /// `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]`
 pub fn zscan(context: &mut DataContext<'_, '_>) -> CommandResult {
@@ -16,8 +16,8 @@ pub fn zscan(context: &mut DataContext<'_, '_>) -> CommandResult {
         return Ok(());
     };
     let options = ScanOptions::parse(arguments, 3, Scanned::SortedSet)?;
-    reply_page(reply, |page| {
-        set.scan(cursor, options.count, |member, score| {
+    reply_elements(reply, cursor, |page, position| {
+        set.scan(position, options.count, |member, score| {
             if options.wants(member) {
                 page.push(member);
                 if !options.only_names {

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
+use holdfast_net::wire::body;
 use holdfast_net::wire::frame::FrameKind;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::messages::{CREDIT_BYTES, HEADER_BYTES, Kind, Message, WINDOW_BYTES};
 use crate::client::clients::ClientInfo;
@@ -25,9 +26,17 @@ pub struct Outbox {
     /// The buffer of the last frame that was sent, kept for reuse.
     spare: RefCell<Vec<u8>>,
     filled: Notify,
+    /// On the master: changes when the other member leaves the in-sync set. The link takes no data after that,
+    /// because the member may be silent, and a pop whose reply is not sent can be undone.
+    drops: Option<watch::Receiver<()>>,
 }
 
 impl Outbox {
+    /// An outbox that takes no data once `drops` has changed.
+    pub fn until(drops: watch::Receiver<()>) -> Self {
+        Self { drops: Some(drops), ..Self::default() }
+    }
+
     /// Queues a message.
     pub fn put(&self, message: Message<'_>) {
         let mut frames = self.frames.borrow_mut();
@@ -210,6 +219,17 @@ impl Channel {
         Ok(count)
     }
 
+    /// How many bytes have arrived and are not taken yet.
+    pub fn received_bytes(&self) -> usize {
+        self.state.borrow().received.len()
+    }
+
+    /// Sends a message whose body is `value`.
+    pub fn send_value(&self, kind: Kind, value: &impl serde::Serialize) {
+        // Encoding into memory does not fail.
+        body::encode(value).iter().for_each(|bytes| self.send(kind, bytes));
+    }
+
     /// Takes all bytes that have arrived, at the end of the channel.
     pub fn take_rest(&self) -> Vec<u8> {
         std::mem::take(&mut self.state.borrow_mut().received).into()
@@ -224,9 +244,13 @@ impl Channel {
     /// Sends as much of `bytes` as the other side has room for, and returns how much that was.
     ///
     /// # Errors
-    /// `WouldBlock` when it has no room.
+    /// `WouldBlock` when it has no room, and `BrokenPipe` when the bytes would not reach the client.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         let mut state = self.state.borrow_mut();
+        let is_dropped = self.outbox.drops.as_ref().is_some_and(|drops| drops.has_changed().unwrap_or(false));
+        if is_dropped || state.last == Some(Last::Close) {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
         let count = bytes.len().min(state.credit);
         if count == 0 {
             return Err(io::ErrorKind::WouldBlock.into());

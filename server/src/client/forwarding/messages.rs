@@ -40,7 +40,7 @@ pub enum Kind {
     Recall = 5,
     /// The answer to `Recall`, sent after the last reply. The body is a [`Carried`]. The channel has ended.
     Return = 6,
-    /// The connection has ended.
+    /// The connection has ended. The body is not empty if the client has been sent all its replies.
     Close = 7,
     /// To the successor in a handover: the text of a script from SCRIPT LOAD.
     LoadedScript = 8,
@@ -56,6 +56,13 @@ pub enum Kind {
     /// To the master: the forwarding member stops. The client's blocking commands must take no more elements.
     /// The master sends it back when it runs commands, and the last element is on its way to the client.
     Stopping = 13,
+    /// To the master: the forwarding member wants to close the connection. The master sends it back when the
+    /// client has no transaction open, and runs no request of the client after that.
+    Closing = 14,
+    /// From the master: the data so far complete a reply with elements in flight. The body is their `Ticket`.
+    Ticket = 15,
+    /// To a master, from any node: the body is a `Fate` and a `Ticket`.
+    Fate = 16,
 }
 
 /// One message.
@@ -82,7 +89,7 @@ impl<'a> Message<'a> {
     /// Takes the first message off a frame's body. `None`: it is cut short, or of an unknown kind.
     pub fn read(frame: &mut &'a [u8]) -> Option<Self> {
         use Kind::*;
-        const KINDS: [Kind; 13] = [
+        const KINDS: [Kind; 16] = [
             Open,
             Data,
             Credit,
@@ -96,6 +103,9 @@ impl<'a> Message<'a> {
             Alive,
             ReadAhead,
             Stopping,
+            Closing,
+            Ticket,
+            Fate,
         ];
         let (number, rest) = frame.split_first()?;
         let kind = *KINDS.get(usize::from(*number).checked_sub(1)?)?;
@@ -122,6 +132,9 @@ pub struct Opening {
     pub epoch: u64,
     /// How its session begins.
     pub start: Start,
+    /// The forwarding process, as tickets name it.
+    #[serde(default)]
+    pub holder: u32,
 }
 
 /// How a session begins on a member.
@@ -167,12 +180,43 @@ pub struct MovedSession {
     pub no_evict: bool,
     /// Its open MULTI.
     pub transaction: Option<MovedTransaction>,
-    /// The client was watching keys. After the move they are treated as changed.
-    pub has_watched: bool,
+    /// A watched key has changed.
+    pub has_watched_key_changed: bool,
     /// Channels, patterns, shard channels.
     pub subscriptions: [Vec<ByteBuf>; 3],
     /// Set if the first request in `Carried::unread` was blocked when the session moved.
     pub blocked: Option<MovedWait>,
+    /// What the client is to be told of; `None`: nothing but its subscriptions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub observed: Option<MovedObservations>,
+}
+
+/// WATCH, CLIENT TRACKING and MONITOR.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct MovedObservations {
+    /// Each watched key with its database, and the sequence of its slot up to which it was watched.
+    pub watched: Vec<(u8, ByteBuf, u64)>,
+    /// `None`: the client has no cache.
+    pub tracking: Option<MovedTracking>,
+    /// It gets another client's invalidations.
+    pub is_redirect_target: bool,
+    /// It runs MONITOR.
+    pub is_monitor: bool,
+}
+
+/// CLIENT TRACKING
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MovedTracking {
+    /// 0 keys that are read, 1 OPTIN, 2 OPTOUT, 3 BCAST.
+    pub mode: u8,
+    /// NOLOOP
+    pub no_loop: bool,
+    /// REDIRECT
+    pub redirect: Option<u64>,
+    /// PREFIX
+    pub prefixes: Vec<ByteBuf>,
+    /// CLIENT CACHING applies to the next request.
+    pub is_caching_set: bool,
 }
 
 /// The login of a moved client.
@@ -203,6 +247,8 @@ pub struct MovedWait {
     pub left_ms: Option<u64>,
     /// Its arguments, if they were fixed when it began to wait (XREAD from `$` on).
     pub arguments: Option<Vec<ByteBuf>>,
+    /// Its place among the blocked clients.
+    pub number: u64,
 }
 
 /// The last message of a master that hands over. It runs no command after this.
@@ -210,7 +256,7 @@ pub struct MovedWait {
 pub struct Handover {
     /// Its epoch.
     pub epoch: u64,
-    /// How many sessions with subscriptions are going to move. The message is sent again when one of them
+    /// How many sessions are going to move that the successor has to wait for. The message is sent again when one of them
     /// disconnects.
     pub subscribers: u64,
 }
@@ -224,7 +270,8 @@ mod tests {
     #[test]
     fn known_messages_have_the_bytes_that_they_had_in_version_1() {
         let handover = body::encode(&Handover { epoch: 7, subscribers: 2 }).unwrap();
-        let session = MovedSession { epoch: 7, database: 3, has_watched: true, ..MovedSession::default() };
+        let session =
+            MovedSession { epoch: 7, database: 3, has_watched_key_changed: true, ..MovedSession::default() };
         let carried = Carried { start: Start::Moved(Box::new(session)), unread: b"PING".to_vec() };
         let carried = body::encode(&carried).unwrap();
         let messages = [

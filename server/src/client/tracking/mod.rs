@@ -194,6 +194,11 @@ impl Tracking {
         }
     }
 
+    /// Tells a client that all keys have changed.
+    pub fn invalidate_all(&self, client: u64) {
+        self.state.lock().trackers.get(&client).inspect(|tracker| self.notify(tracker, None));
+    }
+
     /// What a client has asked for; `None`: it has no cache.
     pub fn of(&self, client: u64) -> Option<Tracker> {
         self.state.lock().trackers.get(&client).cloned()

@@ -38,7 +38,6 @@ pub struct Caller {
 
 impl Caller {
     /// A client without restrictions.
-    #[cfg(test)]
     pub const ADMINISTRATOR: Self = Self { manages_users: true, may_set_protected: true };
 
     fn may_see(self, directive: &Directive) -> bool {
@@ -168,6 +167,17 @@ impl SharedConfig {
     /// The lines of all directives that differ from their defaults, without secrets.
     pub fn public_lines(&self) -> Vec<String> {
         self.values.lock().lines_that_differ(&Values::default())
+    }
+
+    /// The present value of a directive, as CONFIG GET shows it.
+    pub fn value(&self, name: &str) -> Option<String> {
+        Some(self.values.lock().text(find(name)?).to_owned())
+    }
+
+    /// The value with which the node was started, unless that is the default.
+    pub fn configured_value(&self, name: &str) -> Option<&str> {
+        let index = find(name)?;
+        Some(self.first.text(index)).filter(|text| *text != DIRECTIVES[index].default)
     }
 
     /// CONFIG GET: all names that match one of the patterns, older names included, with their values.

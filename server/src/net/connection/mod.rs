@@ -38,6 +38,8 @@ mod turn;
 mod waiting;
 /// Sends the psync stream to a psync replica.
 mod psync;
+/// Moves what a session observes: WATCH, CLIENT TRACKING and MONITOR.
+mod observations;
 /// A session that moves between the members of a replica set.
 mod moving;
 
@@ -61,7 +63,8 @@ const CLUSTER_DOWN: &[u8] = b"-CLUSTERDOWN ";
 /// Serves a client until it disconnects, is killed or breaks the protocol.
 pub async fn serve(worker: Rc<Worker>, stream: ClientStream, client: ConnectedClient) {
     if let Some((input, outlet, start)) = accept(&worker, stream, &client).await {
-        run_session(worker, input, outlet, Carried { start, unread: Vec::new() }).await;
+        run_session(worker.clone(), input, outlet.clone(), Carried { start, unread: Vec::new() }).await;
+        worker.node.deliveries.end_connection(&outlet.info).await;
     }
 }
 
@@ -109,8 +112,17 @@ pub async fn run_session(
 ) -> Option<(FromClient, Carried)> {
     let session = Session::new(outlet.info.clone(), worker.node.new_login());
     let (parser, unread) = (RequestParser::default(), Unread::of(unread));
-    let mut connection = Connection { worker, input, outlet, session, parser, unread, input_is_over: false };
-    let ended = match connection.begin(start) {
+    let mut connection = Connection {
+        worker,
+        input,
+        outlet,
+        session,
+        parser,
+        unread,
+        input_is_over: false,
+        has_closed_its_side: false,
+    };
+    let ended = match Box::pin(connection.begin(start)).await {
         Ok(()) => connection.run().await,
         Err(error) => Err(error),
     };
@@ -127,13 +139,14 @@ pub async fn run_session(
     if info.is_over_output_limit.load(Ordering::Relaxed) {
         node.stats.output_limit_disconnections.add(1);
     }
-    outlet.close();
+    outlet.close(&node.deliveries);
     session.transaction = None;
     session.unwatch_all(node.store.slots());
     session.unsubscribe_all(&node.channels);
     if let Ok(Some(carried)) = ended {
         return Some((input, *carried));
     }
+    info.receipts.has_ended_in_order.store(ended.is_ok(), Ordering::Relaxed);
     outlet.hang_up();
     node.monitors.remove(info);
     info.killed.store(true, Ordering::Relaxed);
@@ -152,6 +165,8 @@ struct Connection {
     unread: Unread,
     /// Nothing more is read: the client has closed its side, or is being disconnected.
     input_is_over: bool,
+    /// The end of the input was read.
+    has_closed_its_side: bool,
 }
 
 /// What woke the connection's task.
@@ -183,8 +198,14 @@ impl Connection {
         while !self.input_is_over {
             self.take_in_mail().await?;
             let count = match self.event().await? {
-                Event::Read(0) => break,
-                Event::Read(count) => count,
+                Event::Read(0) => {
+                    self.on_end_of_input()?;
+                    break;
+                }
+                Event::Read(count) => {
+                    self.worker.node.deliveries.on_request(&self.session.info);
+                    count
+                }
                 Event::Recalled => return Box::pin(self.leave()).await,
                 Event::Woken if !self.session.follow_users(&self.worker.node.users) => break,
                 Event::Woken => {
@@ -328,7 +349,17 @@ impl Connection {
                             waiting.count_error(&answer.bytes);
                             if waiting.is_wanted {
                                 let mut output = self.outlet.output.borrow_mut();
+                                let start = output.bytes.len();
                                 output.bytes.extend_from_slice(&answer.bytes);
+                                if let Some(taken) = waiting.claim() {
+                                    output.carry(
+                                        start,
+                                        taken,
+                                        0,
+                                        &self.worker.node.deliveries,
+                                        &self.session.info,
+                                    );
+                                }
                                 let is_ungated = sabotage::is_on(Switch::BlockedClientsNotGated);
                                 output.gate(if is_ungated { Lsn::ZERO } else { answer.point.lsn });
                                 self.worker.gate.submit_first(&self.outlet);

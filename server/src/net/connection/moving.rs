@@ -8,7 +8,7 @@ use holdfast_protocol::command_table::resolve;
 use holdfast_protocol::resp::Protocol;
 use serde_bytes::ByteBuf;
 
-use super::{Connection, disconnected};
+use super::{Connection, disconnected, observations};
 use crate::acl::User;
 use crate::client::forwarding::messages::{
     Carried, MovedLogin, MovedSession, MovedTransaction, MovedWait, Start,
@@ -16,6 +16,7 @@ use crate::client::forwarding::messages::{
 use crate::client::pubsub::SubscriptionKind;
 use crate::client::session::{Proof, QueuePosition, QueuedCommand, ReplyMode, Session, Transaction};
 use crate::client::stream::FromClient;
+use crate::client::tracking::TrackingMode;
 use crate::node::{Node, permission};
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
@@ -30,13 +31,13 @@ impl Connection {
     ///
     /// # Errors
     /// When a moved session cannot be restored.
-    pub(super) fn begin(&mut self, start: Start) -> io::Result<()> {
+    pub(super) async fn begin(&mut self, start: Start) -> io::Result<()> {
         let (node, session) = (&self.worker.node, &mut self.session);
         match start {
             Start::New(names) => {
                 names.iter().for_each(|it| permission::log_in_by_certificate(node, session, it))
             }
-            Start::Moved(moved) => resume(node, session, *moved).map_err(|why| {
+            Start::Moved(moved) => resume(node, session, *moved).await.map_err(|why| {
                 tracing::debug!(client = session.info.id, why, "a connection that has moved is closed");
                 disconnected()
             })?,
@@ -58,10 +59,12 @@ impl Connection {
             platform::sleep_ms(CHECK_PERIOD_MS).await;
             self.check_connected()?;
         }
-        let mut moved = save(&self.session);
-        if self.session.subscriptions.count() > 0 && info.will_arrive() {
-            node.service.departures.record(Epoch(moved.epoch), info.id);
+        if info.is_awaited() && info.will_arrive() && self.session.backup.is_none() {
+            node.service.departures.record(info.session_epoch.epoch().unwrap_or_default(), info.id);
         }
+        let observed = observations::take(&node, &mut self.session);
+        let mut moved = save(&self.session);
+        self.session.unwatch_all(node.store.slots());
         self.session.unsubscribe_all(&node.channels);
         self.take_in_mail().await?;
         if !sabotage::is_on(Switch::RepliesLeftBehind) {
@@ -72,8 +75,13 @@ impl Connection {
                 self.check_connected()?;
             }
         }
-        if !info.can_move() || self.session.backup.is_some() || !self.session.follow_users(&node.users) {
+        if observed.is_none() || self.session.backup.is_some() || !self.session.follow_users(&node.users) {
             return Ok(None);
+        }
+        moved.observed = observed.filter(|observed| *observed != Default::default());
+        if sabotage::is_on(Switch::WatchForgottenInMove) {
+            moved.has_watched_key_changed = false;
+            moved.observed = None;
         }
         moved.login = login_of(&self.session);
         let mut unread = self.unread.as_slice().to_vec();
@@ -107,7 +115,6 @@ fn login_of(Session { login, .. }: &Session) -> Option<MovedLogin> {
 fn save(session: &Session) -> MovedSession {
     let info = &session.info;
     let library = info.library.lock().clone();
-    let is_watching = !session.watching.keys.is_empty() || session.watching.flag.load(Acquire);
     MovedSession {
         epoch: info.session_epoch.epoch().unwrap_or_default().0,
         login: None,
@@ -123,16 +130,18 @@ fn save(session: &Session) -> MovedSession {
             failed: transaction.failed,
             selected: transaction.selected.map(|database| database.0),
         }),
-        has_watched: is_watching && !sabotage::is_on(Switch::WatchForgottenInMove),
+        has_watched_key_changed: session.watching.flag.load(Acquire),
+        observed: None,
         subscriptions: SubscriptionKind::ALL.map(|kind| args(session.subscriptions.of(kind))),
         blocked: session.queue_position.as_ref().map(|position| MovedWait {
             left_ms: position.deadline_ms.map(|at_ms| at_ms.saturating_sub(platform::monotonic_ms())),
             arguments: position.arguments.as_deref().map(args),
+            number: position.number,
         }),
     }
 }
 
-fn resume(node: &Node, session: &mut Session, moved: MovedSession) -> Result<(), &'static str> {
+async fn resume(node: &Node, session: &mut Session, moved: MovedSession) -> Result<(), &'static str> {
     let info = session.info.clone();
     if let Some(login) = &moved.login {
         log_in(node, session, login)?;
@@ -149,10 +158,10 @@ fn resume(node: &Node, session: &mut Session, moved: MovedSession) -> Result<(),
     info.no_touch.store(moved.no_touch, Relaxed);
     info.no_evict.store(moved.no_evict, Relaxed);
     session.transaction = moved.transaction.map(transaction_of).transpose()?;
-    session.watching.flag.store(moved.has_watched, Release);
+    session.watching.flag.store(moved.has_watched_key_changed, Release);
     session.share_transaction_size();
     session.queue_position = moved.blocked.map(|wait| QueuePosition {
-        number: node.next_queue_number(),
+        number: wait.number,
         deadline_ms: wait.left_ms.map(|ms| platform::monotonic_ms().saturating_add(ms)),
         arguments: wait.arguments.map(boxed),
     });
@@ -167,10 +176,14 @@ fn resume(node: &Node, session: &mut Session, moved: MovedSession) -> Result<(),
         }
     }
     session.share_subscription_counts();
-    let is_late =
-        session.subscriptions.count() > 0 && !node.service.arrivals.count_subscriber(Epoch(moved.epoch));
-    if is_late && !sabotage::is_on(Switch::ArrivalsNotAwaited) {
+    observations::resume(node, session, moved.observed.unwrap_or_default()).await?;
+    let is_late = info.is_awaited() && !node.service.arrivals.count_subscriber(Epoch(moved.epoch));
+    if is_late && info.is_subscriber() && !sabotage::is_on(Switch::ArrivalsNotAwaited) {
         return Err("the subscriber may have missed a message");
+    }
+    // The keys that a client has read do not move.
+    if session.tracking_mode.is_some_and(|mode| is_late || mode != TrackingMode::Broadcast) {
+        node.tracking.invalidate_all(info.id);
     }
     Ok(())
 }

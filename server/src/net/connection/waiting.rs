@@ -20,8 +20,25 @@ use crate::request::reply_gate::Output;
 /// A client that sends no more (it closed its side, or is being disconnected) must take some of its last
 /// output within this time.
 const LAST_OUTPUT_TIMEOUT_MS: u64 = 5000;
+/// A client that closes its side within this many ms of a pop may still be reading, as `nc` is. One that does
+/// so later has given up waiting.
+const HALF_CLOSE_MS: u64 = 50;
+/// How long the reply to such an early pop may be held before its client is taken to have left, too.
+const HALF_CLOSED_POP_MS: u64 = 1000;
 
 impl Connection {
+    /// Call this when the client has closed its side.
+    ///
+    /// # Errors
+    /// When it has given up waiting for a pop. A reply would still be sent, and its elements would be lost.
+    pub(super) fn on_end_of_input(&mut self) -> io::Result<()> {
+        (self.input_is_over, self.has_closed_its_side) = (true, true);
+        match self.outlet.output.borrow().held_pop_ms() {
+            Some(at_ms) if platform::wall_clock_ms().abs_diff(at_ms) > HALF_CLOSE_MS => Err(disconnected()),
+            _ => Ok(()),
+        }
+    }
+
     /// Waits for `work`. Ends early with [`Then::Close`] if `ends_with_client` is set and the client has
     /// closed its side, now or earlier; with [`Then::Leave`] if `ends_with_recall` is set and the session is
     /// recalled. A recall also withdraws a blocked request, unless it is being served.
@@ -88,10 +105,12 @@ impl Connection {
         self.outlet.output.borrow_mut().wake_when_sent = true;
         while must_wait(&self.outlet.output.borrow()) {
             let is_last = self.input_is_over;
+            let holds_pop = self.has_closed_its_side && self.outlet.output.borrow().held_pop_ms().is_some();
+            let left_ms = if holds_pop { HALF_CLOSED_POP_MS } else { LAST_OUTPUT_TIMEOUT_MS };
             tokio::select! {
                 biased;
                 happened = self.next_while_waiting() => happened?,
-                () = platform::sleep_ms(LAST_OUTPUT_TIMEOUT_MS), if is_last => return Err(disconnected()),
+                () = platform::sleep_ms(left_ms), if is_last => return Err(disconnected()),
             }
         }
         self.outlet.output.borrow_mut().wake_when_sent = false;
@@ -112,7 +131,8 @@ impl Connection {
             !self.session.login.is_authenticated && self.session.info.is_waiting.load(Ordering::Relaxed);
         let reads =
             !(self.input_is_over || may_log_in && self.unread.len() >= UNAUTHENTICATED_QUERY_BYTES_MAX);
-        let Self { input, unread, outlet, session, input_is_over, worker, .. } = self;
+        let Self { input, unread, outlet, session, worker, .. } = self;
+        let mut has_ended = false;
         tokio::select! {
             biased;
             () = session.info.wake.received() => {}
@@ -124,10 +144,16 @@ impl Connection {
             }
             read = read_ahead(worker, input, unread), if reads => {
                 let count = read?;
-                *input_is_over = count == 0;
+                has_ended = count == 0;
+                if !has_ended {
+                    worker.node.deliveries.on_request(&session.info);
+                }
                 worker.node.stats.count_read(count);
                 session.info.query_buffer_bytes.store(unread.len(), Ordering::Relaxed);
             }
+        }
+        if has_ended {
+            self.on_end_of_input()?;
         }
         // Recheck the user only of a blocked client. Other waits end by themselves, and a client that deletes
         // its own user must still get the reply.

@@ -15,6 +15,7 @@ use tokio::io::AsyncReadExt;
 
 use super::links::{Dialed, Links};
 use crate::client::clients::ClientInfo;
+use crate::client::delivery::{Deliveries, Fate};
 use crate::client::forwarding::channel::{Channel, Last};
 use crate::client::forwarding::messages::{Carried, Kind, Opening, Start};
 use crate::client::stream::{FromClient, ToClient};
@@ -56,11 +57,16 @@ pub async fn serve(worker: Rc<Worker>, links: Rc<Links>, stream: ClientStream, c
                 left.map(|carried| (input, carried))
             }
         };
-        let Some(left) = left else { return };
+        let Some(left) = left else { return worker.node.deliveries.end_connection(info).await };
         (input, carried) = left;
         info.session_epoch.set(None);
         info.is_logged_in.store(true, Ordering::Relaxed);
     }
+    let is_stopping = worker.node.service.service_route.borrow().target == ServiceTarget::STOPPING;
+    info.receipts
+        .has_ended_in_order
+        .store(is_stopping || info.has_left() && !info.killed.load(Ordering::Acquire), Ordering::Relaxed);
+    worker.node.deliveries.end_connection(info).await;
     if let ToClient::Socket(socket) = &outlet.stream {
         socket.shut_down();
     }
@@ -123,7 +129,12 @@ async fn find_master(
                     return None;
                 }
             }
-            read = input.read_buf(&mut carried.unread), if may_read => has_hung_up = read.unwrap_or(0) == 0,
+            read = input.read_buf(&mut carried.unread), if may_read => {
+                has_hung_up = read.unwrap_or(0) == 0;
+                if !has_hung_up {
+                    node.deliveries.on_request(info);
+                }
+            }
         }
     }
 }
@@ -138,8 +149,9 @@ async fn forward(
     Carried { start, unread }: Carried,
 ) -> Option<Carried> {
     let ClientInfo { id, address, local_address, connected_at_ms, .. } = *outlet.info;
+    let holder = worker.node.deliveries.process.load(Ordering::Relaxed);
     let opening =
-        body::encode(&Opening { id, address, local_address, connected_at_ms, epoch: epoch.0, start });
+        body::encode(&Opening { id, address, local_address, connected_at_ms, epoch: epoch.0, start, holder });
     if !opening.is_ok_and(|bytes| channel.send_session(Kind::Open, &bytes)) {
         return None;
     }
@@ -152,6 +164,7 @@ async fn forward(
         ahead,
         is_over: false,
         has_told_of_stop: false,
+        has_told_of_close: false,
         sent_last: None,
     };
     let killed_or_sent = poll_fn(|context| requests.poll_send(context));
@@ -182,6 +195,8 @@ struct Requests<'a> {
     is_over: bool,
     /// Whether [`Kind::Stopping`] has been sent.
     has_told_of_stop: bool,
+    /// Whether [`Kind::Closing`] has been sent.
+    has_told_of_close: bool,
     /// [`Kind::End`] or [`Kind::Recall`], once that is sent.
     sent_last: Option<Kind>,
 }
@@ -198,6 +213,10 @@ impl Requests<'_> {
         {
             channel.send(Kind::Stopping, &[]);
         }
+        if client.is_closing.load(Ordering::Acquire) && !std::mem::replace(&mut self.has_told_of_close, true)
+        {
+            channel.send(Kind::Closing, &[]);
+        }
         if client.session_epoch.is_recalled() && self.sent_last != Some(Kind::Recall) {
             self.send_last(Kind::Recall);
         }
@@ -212,6 +231,12 @@ impl Requests<'_> {
             shared.reserve(READ_BYTES);
             let mut limited = (&mut *shared).limit(room);
             let read = std::task::ready!(pin!(self.input.read_buf(&mut limited)).poll(context));
+            if !shared.is_empty() {
+                // Before the request, so that its pop can settle them.
+                for ticket in Deliveries::take_confirmed(client) {
+                    channel.send_value(Kind::Fate, &(Fate::Received, ticket));
+                }
+            }
             // Input sent before the connection broke still runs, as on a direct connection to the master.
             if read.and_then(|_| channel.try_write(&shared)).is_err() {
                 self.send_last(Kind::End);
@@ -235,6 +260,9 @@ impl Requests<'_> {
             shared.reserve(READ_BYTES);
             let read = std::task::ready!(pin!(self.input.read_buf(&mut *shared)).poll(context));
             self.is_over = read.unwrap_or(0) == 0;
+            if !self.is_over {
+                self.worker.node.deliveries.on_request(&self.channel.client);
+            }
             self.ahead.extend_from_slice(&shared);
             shared.clear();
         }
@@ -257,7 +285,10 @@ async fn send_replies(outlet: &Outlet, channel: &Channel) -> Option<Bytes> {
             None => {}
         }
         match channel.take(|bytes| outlet.stream.try_write(bytes)) {
-            Ok(1..) => outlet.info.note_activity(),
+            Ok(count @ 1..) => {
+                outlet.info.receipts.on_written(count);
+                outlet.info.note_activity();
+            }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 let writable =
                     Box::pin(platform::within_ms(LAST_OUTPUT_TIMEOUT_MS, outlet.stream.writable()));

@@ -11,7 +11,7 @@ use holdfast_net::wire::body;
 
 use super::link::Link;
 use crate::client::clients::ClientInfo;
-use crate::client::forwarding::channel::{Channel, Last};
+use crate::client::forwarding::channel::{Channel, Last, Outbox};
 use crate::client::forwarding::messages::{Carried, Kind, Message, Opening, Start};
 use crate::client::stream::{FromClient, ToClient};
 use crate::net::connection;
@@ -19,6 +19,7 @@ use crate::net::worker::{ConnectedClient, Worker};
 use crate::node::Node;
 use crate::platform;
 use crate::request::reply_gate::Outlet;
+use crate::scripting;
 
 /// Interval between two checks whether a client has its last job, ms.
 const CHECK_PERIOD_MS: u64 = 10;
@@ -30,20 +31,29 @@ const JOBS_HELD_MS: u64 = 1000;
 pub async fn host(worker: Rc<Worker>, connection: BusConnection) {
     let (node, member) = (&worker.node, connection.peer);
     // Only members may forward: a forwarded client's address and login are taken on trust.
-    if node.replica_set().is_none_or(|set| set.view().node(member).is_none()) {
+    let Some(cluster) = node.replication().filter(|cluster| cluster.view().node(member).is_some()) else {
         return tracing::debug!(%member, "a node that is no member of a replica set with this one forwards clients");
-    }
+    };
     let connection = match adopt(connection) {
         Ok(connection) => connection,
         Err(error) => {
             return tracing::warn!(%error, %member, "a link that forwards clients could not be registered");
         }
     };
-    let link = Rc::new(Link::default());
-    let why = link.run(node, connection, |message, _| on_message(&worker, &link, message)).await;
+    let mut drops = cluster.drops_of(member);
+    let link = Rc::new(Link::with(Outbox::until(drops.clone())));
+    let why = tokio::select! {
+        biased;
+        Ok(()) = drops.changed() => "it has left the in-sync set".to_owned(),
+        why = link.run(node, connection, |message, _| on_message(&worker, &link, message)) => why,
+    };
     let channels = link.channels.take();
-    channels.values().for_each(|channel| channel.client.kill());
+    for channel in channels.values() {
+        channel.on_last(Last::Close);
+        channel.client.kill();
+    }
     if !channels.is_empty() {
+        node.deliveries.note_failure();
         tracing::info!(%member, why, clients = channels.len(), "the clients that a member has forwarded are gone");
     }
 }
@@ -51,6 +61,11 @@ pub async fn host(worker: Rc<Worker>, connection: BusConnection) {
 fn on_message(worker: &Rc<Worker>, link: &Rc<Link>, message: Message<'_>) -> Result<(), String> {
     let (node, unreadable) = (&worker.node, |error: body::BodyError| error.to_string());
     match (message.kind, link.channel_of(message)) {
+        (Kind::Fate, _) => {
+            let (fate, ticket) = body::decode(message.body).map_err(unreadable)?;
+            node.deliveries.post(fate, [ticket]);
+        }
+        _ if node.is_sharded() => return Err("it forwards clients, and this is no replica set".to_owned()),
         (Kind::Open, None) => {
             open(worker, link, message.channel, body::decode(message.body).map_err(unreadable)?)
         }
@@ -73,15 +88,32 @@ fn on_message(worker: &Rc<Worker>, link: &Rc<Link>, message: Message<'_>) -> Res
             channel.client.withhold_jobs();
             tokio::task::spawn_local(hold_jobs(node.clone(), channel));
         }
-        (Kind::End | Kind::Recall | Kind::Close | Kind::Stopping, None) => {}
-        (Kind::LoadedScript, _) => node.scripts.keep_loaded(Sha::of(message.body), message.body),
-        (Kind::EvaluatedScript, _) => node.scripts.keep_evaluated(Sha::of(message.body), message.body),
+        (Kind::Closing, Some(channel)) => drop(tokio::task::spawn_local(end_transaction(channel))),
+        (Kind::End | Kind::Recall | Kind::Close | Kind::Stopping | Kind::Closing, None) => {}
+        (Kind::LoadedScript | Kind::EvaluatedScript, _) => {
+            // An earlier SCRIPT FLUSH in the log must not remove this script later.
+            scripting::stored::refresh(node);
+            match message.kind {
+                Kind::LoadedScript => node.scripts.keep_loaded(Sha::of(message.body), message.body),
+                _ => node.scripts.keep_evaluated(Sha::of(message.body), message.body),
+            }
+        }
         (Kind::Handover, _) => {
             node.service.arrivals.announce(Some(body::decode(message.body).map_err(unreadable)?))
         }
         (kind, _) => return Err(format!("it has sent an unexpected message ({kind:?})")),
     }
     Ok(())
+}
+
+/// Answers [`Kind::Closing`].
+async fn end_transaction(channel: Rc<Channel>) {
+    let client = &channel.client;
+    client.is_closing.store(true, Ordering::Release);
+    while client.is_in_transaction() && channel.last().is_none() {
+        platform::sleep_ms(1).await;
+    }
+    channel.send(Kind::Closing, &[]);
 }
 
 /// Answers [`Kind::Stopping`], and gives no job to any client until the member has closed this connection and
@@ -118,7 +150,7 @@ pub(super) async fn wait_for_last_job(node: &Node, client: &ClientInfo) {
 }
 
 fn open(worker: &Rc<Worker>, link: &Rc<Link>, number: u64, opening: Opening) {
-    let Opening { id, address, local_address, connected_at_ms, epoch, start } = opening;
+    let Opening { id, address, local_address, connected_at_ms, epoch, start, holder } = opening;
     let node = &worker.node;
     if let Start::New(_) = start
         && let Err(line) = ConnectedClient::admit(node, address, true)
@@ -128,6 +160,7 @@ fn open(worker: &Rc<Worker>, link: &Rc<Link>, number: u64, opening: Opening) {
     }
     let info = node.clients.connect_to_service(Some(id), address, local_address, connected_at_ms);
     info.session_epoch.set(Some(Epoch(epoch)));
+    info.receipts.holder.store(holder, Ordering::Relaxed);
     let channel = Channel::new(number, link.outbox.clone(), info.clone());
     link.channels.borrow_mut().insert(number, channel.clone());
     let (worker, link, client) = (worker.clone(), link.clone(), ConnectedClient::new(node, info.clone()));
@@ -135,7 +168,9 @@ fn open(worker: &Rc<Worker>, link: &Rc<Link>, number: u64, opening: Opening) {
         let input = FromClient::Forwarded(channel.clone());
         let outlet = Outlet::new(ToClient::Forwarded(channel.clone()), info);
         let left =
-            connection::run_session(worker, input, outlet, Carried { start, unread: Vec::new() }).await;
+            connection::run_session(worker.clone(), input, outlet, Carried { start, unread: Vec::new() })
+                .await;
+        worker.node.deliveries.end_connection(&client.info).await;
         // Free the client's id first, because the session may come back to this node.
         drop(client);
         link.channels.borrow_mut().remove(&number);
@@ -143,7 +178,8 @@ fn open(worker: &Rc<Worker>, link: &Rc<Link>, number: u64, opening: Opening) {
         let returned = left.filter(|_| channel.last() == Some(Last::Recall));
         let returned = returned.and_then(|(_, carried)| body::encode(&carried).ok());
         if !returned.is_some_and(|bytes| channel.send_session(Kind::Return, &bytes)) {
-            channel.send(Kind::Close, &[]);
+            let is_in_order = channel.client.receipts.has_ended_in_order.load(Ordering::Relaxed);
+            channel.send(Kind::Close, if is_in_order { &[1] } else { &[] });
         }
     });
 }

@@ -37,6 +37,11 @@ pub(super) struct Link {
 }
 
 impl Link {
+    /// A link without channels.
+    pub fn with(outbox: Outbox) -> Self {
+        Self { outbox: Rc::new(outbox), ..Self::default() }
+    }
+
     /// Runs until the link breaks, or the link or its member falls silent, and returns the reason.
     /// `on_message` gets every message but `Data`, `Credit` and `Alive`, with its frame. Ends all channels.
     pub async fn run(

@@ -8,11 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use holdfast_ids::NodeId;
+use holdfast_net::wire::body;
 use holdfast_net::wire::frame::FrameKind;
 use tokio::sync::watch;
 
 use super::link::Link;
 use crate::client::clients::ClientInfo;
+use crate::client::delivery::Fate;
 use crate::client::forwarding::channel::{Channel, Last};
 use crate::client::forwarding::messages::Kind;
 use crate::net::worker::Worker;
@@ -118,7 +120,31 @@ impl Links {
         let ended = link.run(&self.node, connection, |message, frame| {
             let last = match message.kind {
                 Kind::Return => Last::Return(frame.slice_ref(message.body)),
-                Kind::Close => Last::Close,
+                Kind::Close => {
+                    if let Some(channel) = link.channel_of(message) {
+                        channel
+                            .client
+                            .receipts
+                            .has_ended_in_order
+                            .store(!message.body.is_empty(), Ordering::Relaxed);
+                    }
+                    Last::Close
+                }
+                Kind::Ticket => {
+                    let ticket = body::decode(message.body).map_err(|error| error.to_string())?;
+                    let deliveries = &self.node.deliveries;
+                    match link.channel_of(message) {
+                        Some(channel) => {
+                            deliveries.add_ticket(&channel.client, ticket, Some(channel.received_bytes()))
+                        }
+                        None => deliveries.post(Fate::NotReceived, [ticket]),
+                    }
+                    return Ok(());
+                }
+                Kind::Closing => {
+                    link.channel_of(message).inspect(|channel| channel.client.recall(|_| true));
+                    return Ok(());
+                }
                 Kind::ReadAhead => {
                     if let Some(channel) = link.channel_of(message) {
                         channel.may_read_ahead.set(true);

@@ -5,7 +5,7 @@
 //! | another epoch, after a handover | go to the new master | move |
 //! | an election, or a master that does not answer | wait | are closed |
 //! | no majority, or no master for a long time | are refused | are closed |
-//! | it stops | are refused | are closed between two commands |
+//! | it stops | are refused | are closed between two commands, outside a transaction |
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -41,6 +41,9 @@ const QUIET_HALVING_MS: u64 = 400;
 /// A stopping member waits this long for sessions that are moving, and as long again for connections to go
 /// idle.
 const QUIET_TIMEOUT_MS: u64 = 2000;
+/// After that, it waits this long for transactions to end. JuiceFS stands still for half a minute if its
+/// connection is closed between WATCH and EXEC.
+const TRANSACTION_MS_MAX: u64 = 2000;
 /// Interval between two checks of a time limit.
 const CHECK_PERIOD_MS: u64 = 100;
 
@@ -55,6 +58,8 @@ pub async fn watch_master(node: Arc<Node>) {
         opening: JoinSet::new(),
     };
     loop {
+        // Before a new master runs commands.
+        node.follow_shared_settings();
         watch.follow(&set.view());
         let is_waiting = node.service.service_route.borrow().target == ServiceTarget::Waiting;
         tokio::select! {
@@ -295,7 +300,17 @@ pub async fn close_clients(node: &Node) {
             };
             for client in of_service_port() {
                 let is_quiet = now_ms.abs_diff(client.last_command_at_ms.load(Ordering::Relaxed)) >= quiet_ms;
-                if is_quiet && is_to_close(&client) {
+                if !is_to_close(&client) {
+                    continue;
+                }
+                if is_quiet && !client.is_closing.swap(true, Ordering::SeqCst) {
+                    client.wake.send();
+                }
+                // The master recalls a forwarded session, by its answer to `Kind::Closing`.
+                let is_between_transactions = client.is_closing.load(Ordering::Relaxed)
+                    && !client.is_forwarded.load(Ordering::Relaxed)
+                    && !client.is_in_transaction();
+                if is_between_transactions || waited_ms >= QUIET_TIMEOUT_MS + TRANSACTION_MS_MAX {
                     client.recall(|_| true);
                 }
             }

@@ -1,5 +1,5 @@
-//! Briefs the successor in a handover before it runs a command. It gets the scripts, because a client that
-//! has kept its connection expects no NOSCRIPT. It also gets the number of subscribers that will arrive.
+//! Briefs the successor in a handover before it runs a command. It gets the scripts that are not in the log,
+//! because a client that has kept its connection expects no NOSCRIPT. It also gets the number of sessions to wait for.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -49,7 +49,7 @@ async fn try_to_brief(node: &Node, successor: NodeId, epoch: Epoch) -> Result<()
         let will_move = |client: &Arc<ClientInfo>| {
             let is_here =
                 client.session_epoch.epoch() == Some(epoch) && !client.is_forwarded.load(Ordering::Relaxed);
-            is_here && client.is_subscriber() && client.will_arrive()
+            is_here && client.is_awaited() && client.will_arrive()
         };
         let here: Vec<_> = node.clients.all().into_iter().filter(will_move).collect();
         (node.service.departures.count_others(epoch, here.iter().map(|client| client.id)), here)

@@ -8,12 +8,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use holdfast_ids::Lsn;
+use holdfast_storage::slots::Pop;
 
 use crate::client::clients::ClientInfo;
+use crate::client::delivery::{Deliveries, Taken};
+use crate::client::forwarding::messages::Kind;
 use crate::client::key_event_queue::Publication;
 use crate::client::stream::ToClient;
 use crate::platform::probe::SocketProbe;
 use crate::platform::sabotage::{self, Switch};
+
+/// An idle connection keeps memory for at most this many pops.
+const POPS_KEPT: usize = 16;
 
 /// A place in a connection's output, as the number of bytes before it since the connection began. Unlike an
 /// index into the buffer, it stays right when sent bytes are freed.
@@ -66,6 +72,12 @@ pub struct Output {
     pub awaits_own_message: bool,
     /// Memory of the published messages that are still held back, bytes.
     pub unpublished_bytes: usize,
+    /// The pops that are undone if the connection ends now, each with the beginning of its reply.
+    pops: VecDeque<(Position, Pop)>,
+    /// Where each unsent reply with elements in flight ends. Their tickets are in the client's receipts.
+    ticket_ends: VecDeque<Position>,
+    /// When the newest of all these pops was made, wall clock, ms; 0 for a client that was blocked.
+    popped_at_ms: u64,
     probe: SocketProbe,
 }
 
@@ -94,6 +106,41 @@ impl Output {
             }
             _ => self.gates.push_back((end, lsn)),
         }
+    }
+
+    /// Notes that the reply from `start` on has popped elements. `at_ms` is the time of the pop, or 0 if the
+    /// client was blocked.
+    pub fn carry(
+        &mut self,
+        start: usize,
+        taken: Taken,
+        at_ms: u64,
+        deliveries: &Deliveries,
+        client: &Arc<ClientInfo>,
+    ) {
+        self.popped_at_ms = at_ms;
+        match taken {
+            Taken::Plain(pop) => self.pops.push_back((self.freed.after(start), pop)),
+            Taken::InFlight(ticket) => {
+                self.ticket_ends.push_back(self.end());
+                deliveries.add_ticket(client, ticket, None);
+            }
+        }
+    }
+
+    /// The client has written something else, which may rely on its earlier pops. They are not undone any more.
+    #[inline]
+    pub fn make_pops_final(&mut self) {
+        if !self.pops.is_empty() {
+            self.pops.clear();
+        }
+    }
+
+    /// If a reply with popped elements waits for the log: `at_ms` of the newest [`Self::carry`].
+    pub fn held_pop_ms(&self) -> Option<u64> {
+        let is_held = self.pops.back().is_some_and(|(start, _)| *start >= self.open)
+            || self.ticket_ends.back().is_some_and(|end| *end > self.open);
+        is_held.then_some(self.popped_at_ms)
     }
 
     /// Queues the bytes appended since the last call, which show no slot's state. They only wait for the
@@ -228,6 +275,9 @@ impl Output {
 
     /// Takes the buffer out when it is empty, so that an idle connection keeps no memory.
     pub(super) fn take_empty_buffer(&mut self) -> Option<Vec<u8>> {
+        if self.pops.capacity() > POPS_KEPT && self.pops.is_empty() {
+            self.pops = VecDeque::new();
+        }
         (self.bytes.is_empty() && self.bytes.capacity() > 0).then(|| std::mem::take(&mut self.bytes))
     }
 }
@@ -263,7 +313,23 @@ impl Outlet {
         let mut output = self.output.borrow_mut();
         let count = output.send(sent_already, |bytes| self.stream.try_write(bytes));
         self.info.output_buffer_bytes.store(output.pending(), Ordering::Relaxed);
+        let sent = output.sent;
+        while output.pops.pop_front_if(|(start, _)| *start < sent).is_some() {}
+        self.info.receipts.on_written(count);
+        while output.ticket_ends.pop_front_if(|end| *end <= sent).is_some() {
+            self.pass_ticket_on();
+        }
         count
+    }
+
+    /// The oldest reply with elements in flight has been sent.
+    fn pass_ticket_on(&self) {
+        match &self.stream {
+            ToClient::Socket(_) => self.info.receipts.on_reply_written(),
+            ToClient::Forwarded(channel) => {
+                self.info.receipts.take_oldest().inspect(|ticket| channel.send_value(Kind::Ticket, ticket));
+            }
+        }
     }
 
     /// Continues sending once a full socket is writable again. Called by the connection's task.
@@ -286,9 +352,14 @@ impl Outlet {
         }
     }
 
-    /// Drops all output at the end of the connection. Replies that are still held are never sent.
-    pub fn close(&self) {
-        self.output.borrow_mut().discard();
+    /// Drops all output at the end of the connection. Replies that are still held are never sent, and their pops are undone.
+    pub fn close(&self, deliveries: &Deliveries) {
+        let mut output = self.output.borrow_mut();
+        if !output.pops.is_empty() {
+            deliveries.undo(output.pops.drain(..).map(|(_, pop)| pop));
+        }
+        output.ticket_ends.clear();
+        output.discard();
     }
 }
 

@@ -156,7 +156,7 @@ fn a_connection_that_ends_drops_its_held_replies_and_closes_its_socket() {
         rig.reply(0, b"held", lsn);
         rig.turn(Lsn::ZERO);
         rig.outlets[0].hang_up();
-        rig.outlets[0].close();
+        rig.outlets[0].close(&Default::default());
         assert_eq!(rig.outlets[0].output.borrow().pending(), 0);
         assert_eq!((&rig.sockets[0]).read(&mut [0]).unwrap(), 0);
     });

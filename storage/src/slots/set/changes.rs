@@ -50,6 +50,9 @@ impl LockedSlots<'_> {
     /// Removes all keys of the selected database from a held slot.
     pub fn flush_slot(&mut self, id: SlotId) -> Applied {
         let position = self.position(id).expect("a command touches only the slots it holds");
+        if !self.is_arriving_among_others(position) {
+            self.make_all_pops_final(position, self.database);
+        }
         // Applying the mutation would create the database in each of the 16384 slots.
         let has_nothing = self.may_change && self.held[position].slot.keyspace(self.database).is_empty();
         if has_nothing || self.is_arriving_among_others(position) {
@@ -66,7 +69,7 @@ impl LockedSlots<'_> {
 
     /// Removes all keys from a held slot, in all databases that clients can select.
     pub fn flush_all_databases(&mut self, id: SlotId) {
-        self.flush_databases(id, DatabaseId::is_selectable);
+        self.flush_databases(id, |database| database.is_selectable() || database == DatabaseId::IN_FLIGHT);
     }
 
     /// Removes from a held slot all data that a migration carries to another shard.
@@ -86,6 +89,7 @@ impl LockedSlots<'_> {
         let selected = self.database;
         for database in databases {
             self.database = database;
+            self.make_all_pops_final(position, database);
             self.mutate_at(position, &Mutation::FlushSlot);
         }
         self.database = selected;
@@ -95,6 +99,9 @@ impl LockedSlots<'_> {
     pub fn swap_databases(&mut self, id: SlotId, one: DatabaseId, other: DatabaseId) {
         let position = self.position(id).expect("a command touches only the slots it holds");
         if !self.is_arriving_among_others(position) {
+            if one != other {
+                [one, other].into_iter().for_each(|database| self.make_all_pops_final(position, database));
+            }
             self.mutate_at(position, &Mutation::SwapDatabases { one, other });
         }
     }
@@ -111,7 +118,13 @@ impl LockedSlots<'_> {
         change: impl FnOnce(&mut Keyspace) -> Result<Applied, ApplyError>,
     ) -> Applied {
         match self.try_mutate_by(position, mutation, change) {
-            Ok(applied) => applied,
+            Ok(applied) => {
+                // Not for mutations from another node, whose records have these effects already.
+                if self.held[position].slot.may_have_watchers() && applied.changed > 0 {
+                    self.follow_pops(position, mutation);
+                }
+                applied
+            }
             Err(error) => panic!("a command made a mutation that contradicts the state: {error}"),
         }
     }
@@ -146,7 +159,10 @@ impl LockedSlots<'_> {
         }
         let held = &mut self.held[position];
         self.scratch.uncommitted.before_change(&held.slot);
-        let applied = match self.listener.filter(|_| self.database != DatabaseId::SYSTEM) {
+        let applied = match self
+            .listener
+            .filter(|_| ![DatabaseId::SYSTEM, DatabaseId::IN_FLIGHT].contains(&self.database))
+        {
             None => held.slot.apply_by(self.database, mutation, change)?,
             Some(listener) => apply_and_notify(&mut held.slot, self.database, mutation, change, listener)?,
         };

@@ -8,6 +8,8 @@ mod locking;
 mod room;
 /// How a command changes its slots.
 mod changes;
+/// Pops whose elements may come back.
+mod popping;
 /// Changes of whole values.
 mod whole_values;
 /// The locks under which a replica applies a group of records.
@@ -25,6 +27,7 @@ use super::copy::CopyNumber;
 use super::lookups::Lookups;
 use super::notes;
 use super::observer::KeyEventListener;
+use super::pops::Pop;
 use super::recent_changes::RecentChanges;
 use super::records::SlotRecords;
 use super::slot::{MigrationPhase, Slot};
@@ -59,6 +62,9 @@ pub struct Scratch {
     /// Keys may be changed although the node is an import target.
     is_of_import: bool,
     stripe: Stripe,
+    /// See [`LockedSlots::expect_pop`].
+    expects_pop: bool,
+    pop: Option<Pop>,
 }
 
 impl Scratch {

@@ -66,6 +66,7 @@ impl LockedSlots<'_> {
             (false, Some(creating)) => drop(self.mutate(&creating)),
             (false, None) => {}
         }
+        self.make_pops_final(key);
     }
 
     /// Whether both keys are in the same slot and database, so that one mutation can name both.

@@ -1,0 +1,286 @@
+//! What is to become of popped elements. Connections note that here, and `crate::delivery` carries it out.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU32, AtomicU64};
+
+use holdfast_ids::DatabaseId;
+use holdfast_ids::{Incarnation, SlotId};
+use holdfast_protocol::command_table::CommandId;
+use holdfast_protocol::glob;
+use holdfast_storage::slots::in_flight::{self, Ticket};
+use holdfast_storage::slots::{LockedSlots, Pop};
+use holdfast_storage::store::Store;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+
+use super::clients::ClientInfo;
+use crate::config::Config;
+use crate::platform;
+use crate::platform::sabotage::{self, Switch};
+
+/// A connection that has ended in order waits this long for TCP's acknowledgement of its last replies, ms.
+const LAST_ACKNOWLEDGEMENT_MS: u64 = 5000;
+/// Interval between two checks for that acknowledgement, ms.
+const CHECK_PERIOD_MS: u64 = 10;
+/// For this long after a member has failed, a client's close confirms nothing, ms. A Celery worker that loses
+/// one connection closes its others, and forgets what it has just read from them.
+const AFTER_FAILURE_MS: u64 = 5000;
+/// A pop settles the confirmed tickets of at most this many of the slots that its request holds.
+const SETTLED_SLOTS_MAX: usize = 32;
+
+/// Whether this command's pop can be undone, or kept in flight.
+#[inline]
+pub fn is_pop(id: CommandId) -> bool {
+    use CommandId::{
+        Blmpop, Blpop, Brpop, Bzmpop, Bzpopmax, Bzpopmin, Lmpop, Lpop, Rpop, Zmpop, Zpopmax, Zpopmin,
+    };
+    matches!(
+        id,
+        Lpop | Rpop
+            | Lmpop
+            | Blpop
+            | Brpop
+            | Blmpop
+            | Zpopmin
+            | Zpopmax
+            | Zmpop
+            | Bzpopmin
+            | Bzpopmax
+            | Bzmpop
+    )
+}
+
+/// How a process is named in a ticket.
+pub fn process_of(incarnation: Incarnation) -> u32 {
+    incarnation.0 as u32
+}
+
+/// Popped elements on their way to a client.
+pub enum Taken {
+    /// They go back if no byte of the reply is sent.
+    Plain(Pop),
+    /// They go back unless their receipt is confirmed.
+    InFlight(Ticket),
+}
+
+/// Elements that were popped for a blocked client. They go back if this is dropped before its connection has
+/// taken them.
+pub struct Unclaimed(Arc<Deliveries>, Option<Taken>);
+
+impl Unclaimed {
+    /// Guards `taken`.
+    pub fn new(deliveries: &Arc<Deliveries>, taken: Taken) -> Self {
+        Self(deliveries.clone(), Some(taken))
+    }
+
+    /// The connection takes the elements over.
+    pub fn claim(mut self) -> Option<Taken> {
+        self.1.take()
+    }
+}
+
+impl Drop for Unclaimed {
+    fn drop(&mut self) {
+        match self.1.take() {
+            Some(Taken::Plain(pop)) => self.0.undo([pop]),
+            Some(Taken::InFlight(ticket)) => self.0.post(Fate::NotReceived, [ticket]),
+            None => {}
+        }
+    }
+}
+
+/// What the holder of a ticket tells the master of its slot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Fate {
+    /// The client has the elements.
+    Received,
+    /// TCP has acknowledged the reply, and then the connection has ended in order.
+    Closed,
+    /// The connection has ended otherwise.
+    NotReceived,
+    /// It is not decided yet.
+    Held,
+}
+
+/// Work that waits for `crate::delivery`.
+#[derive(Default)]
+pub struct Pending {
+    /// Pops to undo.
+    pub pops: Vec<Pop>,
+    /// Tickets that are not in `received`.
+    pub notices: Vec<(Fate, Ticket)>,
+    /// Confirmed tickets by slot, and when the first of them came. The slot's next pop deletes their elements
+    /// in its own record, which saves a round of replication for each job. It also means that a crash repeats
+    /// at most the last pop of a connection.
+    pub received: BTreeMap<SlotId, (u64, Vec<Ticket>)>,
+    /// Clients that may have tickets.
+    watched: Vec<Arc<ClientInfo>>,
+}
+
+/// The node's state of deliveries.
+#[derive(Default)]
+pub struct Deliveries {
+    /// See [`process_of`].
+    pub process: AtomicU32,
+    /// Work that waits. Do not lock a slot while this is locked.
+    pub pending: Mutex<Pending>,
+    /// Notified when there is new work.
+    pub has_work: Notify,
+    /// How many batches of work have left `pending`, and are not done yet.
+    pub under_way: AtomicU64,
+    next_number: AtomicU64,
+    /// Until when a close confirms nothing, monotonic clock, ms.
+    doubts_until_ms: AtomicU64,
+}
+
+impl Deliveries {
+    /// The state at a start.
+    pub fn new(store: &Store) -> Self {
+        Self { process: process_of(store.directory().identity().incarnation).into(), ..Self::default() }
+    }
+
+    /// Takes what a command has just popped for `client` ([`LockedSlots::expect_pop`]). Elements of
+    /// `at-least-once-keys` are kept in flight.
+    #[inline(never)]
+    pub fn take_pop(
+        &self,
+        data: &mut LockedSlots<'_>,
+        client: &ClientInfo,
+        config: &Config,
+    ) -> Option<Taken> {
+        let pop = data.take_pop()?;
+        let matches = |pattern: &String| glob::matches(pattern.as_bytes(), pop.key());
+        if !pop.is_of_list()
+            || !config.at_least_once_keys.iter().any(matches)
+            || sabotage::is_on(Switch::PopsNotKeptInFlight)
+        {
+            return Some(Taken::Plain(pop));
+        }
+        let issuer = self.process.load(Relaxed);
+        let holder =
+            Some(client.receipts.holder.load(Relaxed)).filter(|holder| *holder != 0).unwrap_or(issuer);
+        let ticket =
+            data.keep_in_flight(&pop, holder, issuer, |count| self.next_number.fetch_add(count, Relaxed));
+        let mut pending = self.pending.lock();
+        let held = data.ids().take(SETTLED_SLOTS_MAX);
+        let received: Vec<_> = held.filter_map(|slot| pending.received.remove(&slot)).collect();
+        drop(pending);
+        received.iter().flat_map(|(_, tickets)| tickets).for_each(|ticket| data.settle(ticket));
+        Some(Taken::InFlight(ticket))
+    }
+
+    /// Gives `client` a ticket; see [`super::receipts::Receipts`]. `unwritten_bytes` remain to be written to
+    /// its socket until the reply is complete; `None` if the reply is held back.
+    pub fn add_ticket(&self, client: &Arc<ClientInfo>, ticket: Ticket, unwritten_bytes: Option<usize>) {
+        if client.receipts.add(ticket, unwritten_bytes) {
+            self.pending.lock().watched.push(client.clone());
+            self.has_work.notify_one();
+        }
+    }
+
+    /// Has these pops undone.
+    pub fn undo(&self, pops: impl IntoIterator<Item = Pop>) {
+        self.pending.lock().pops.extend(pops);
+        self.has_work.notify_one();
+    }
+
+    /// Notes the fate of tickets.
+    pub fn post(&self, fate: Fate, tickets: impl IntoIterator<Item = Ticket>) {
+        for ticket in tickets {
+            let mut pending = self.pending.lock();
+            match fate {
+                Fate::Received => {
+                    let of_slot = pending.received.entry(ticket.slot());
+                    of_slot.or_insert_with(|| (platform::monotonic_ms(), Vec::new())).1.push(ticket);
+                }
+                _ => pending.notices.push((fate, ticket)),
+            }
+            self.has_work.notify_one();
+        }
+    }
+
+    /// Takes the tickets that are confirmed because a request of `client` has just been read.
+    #[inline]
+    pub fn take_confirmed(client: &ClientInfo) -> Vec<Ticket> {
+        match client.socket.get() {
+            Some(socket) if client.receipts.has_tickets() => client.receipts.take_acknowledged(socket),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Call this when input of `client` has been read.
+    #[inline]
+    pub fn on_request(&self, client: &ClientInfo) {
+        if client.receipts.has_tickets() {
+            self.post(Fate::Received, Self::take_confirmed(client));
+        }
+    }
+
+    /// Decides the tickets that are left at the end of a connection, whose socket must still be open. A close
+    /// has to confirm them, or `redis-cli BRPOP` would get the same element for ever.
+    pub async fn end_connection(&self, client: &ClientInfo) {
+        let receipts = &client.receipts;
+        if let Some(socket) = client.socket.get().filter(|_| receipts.has_ended_in_order.load(Relaxed)) {
+            let until_ms = platform::monotonic_ms() + LAST_ACKNOWLEDGEMENT_MS;
+            while receipts.has_tickets() && socket.is_intact() && platform::monotonic_ms() < until_ms {
+                self.post(Fate::Closed, receipts.take_acknowledged(socket));
+                if receipts.has_tickets() {
+                    platform::sleep_ms(CHECK_PERIOD_MS).await;
+                }
+            }
+        }
+        self.post(Fate::NotReceived, receipts.take(usize::MAX));
+    }
+
+    /// Notes that a member has lost its clients.
+    pub fn note_failure(&self) {
+        self.doubts_until_ms.store(platform::monotonic_ms() + AFTER_FAILURE_MS, Relaxed);
+    }
+
+    /// Whether [`Fate::Closed`] counts as a receipt now.
+    pub fn does_close_confirm(&self) -> bool {
+        platform::monotonic_ms() >= self.doubts_until_ms.load(Relaxed)
+    }
+
+    /// Confirms the tickets whose time has come. With `renews`, posts [`Fate::Held`] for the others.
+    pub fn check_clients(&self, confirm_ms: u64, renews: bool) {
+        let watched = self.pending.lock().watched.clone();
+        for client in &watched {
+            if let Some(socket) = client.socket.get() {
+                self.post(Fate::Received, client.receipts.take_timed_out(socket, confirm_ms));
+            }
+            if renews {
+                self.post(Fate::Held, client.receipts.tickets());
+            }
+        }
+        self.pending.lock().watched.retain(|client| client.receipts.stays_watched());
+    }
+
+    /// Whether no work waits, and no client has a ticket.
+    pub fn is_idle(&self) -> bool {
+        let Pending { pops, notices, received, watched } = &*self.pending.lock();
+        pops.is_empty() && notices.is_empty() && received.is_empty() && watched.is_empty()
+    }
+}
+
+/// How many elements are in flight on this node. A slot that stays locked, as by a long script, is left out.
+pub fn count_in_flight(store: &Store) -> u64 {
+    const TRIES: usize = 1000;
+    let count_of = |id| {
+        (0..TRIES).find_map(|_| {
+            let mut count = None;
+            store.slots().with_if_unlocked(id, |slot| count = Some(in_flight::count(slot)));
+            count
+        })
+    };
+    slots_in_flight(store).filter_map(count_of).sum()
+}
+
+/// The slots that have elements in flight.
+pub fn slots_in_flight(store: &Store) -> impl Iterator<Item = SlotId> + '_ {
+    let counts = &store.slots().counts(DatabaseId::IN_FLIGHT).keys;
+    std::iter::successors(counts.next_slot(0), |slot| counts.next_slot(slot.number() + 1))
+}

@@ -1,0 +1,147 @@
+//! The tickets of one client's elements in flight, until its receipt of them is confirmed. Only the node that
+//! has the client's socket can tell that.
+//!
+//! TCP's acknowledgement alone proves too little: it comes although the client never reads. So a ticket is
+//! confirmed when TCP has acknowledged its reply, and one of these happens:
+//!
+//! 1. A request is read after the reply was written.
+//! 2. `at-least-once-confirm-time` has passed, and the connection is open.
+//! 3. The connection ends in order ([`super::delivery::Deliveries::end_connection`]).
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32};
+
+use holdfast_storage::slots::in_flight::Ticket;
+use parking_lot::Mutex;
+
+use crate::platform::{self, SocketObserver};
+
+/// Beyond this many tickets, TCP's acknowledgement confirms the older ones. This bounds the memory of a client
+/// that sends a long pipeline and then only reads.
+const TICKETS_MAX: usize = 1024;
+
+/// One client's tickets.
+#[derive(Debug, Default)]
+pub struct Receipts {
+    /// The process that has the socket, if that is another one; see [`Ticket::holder`].
+    pub holder: AtomicU32,
+    /// The session has ended after its last reply: by QUIT, a close, or the stop of its member.
+    pub has_ended_in_order: AtomicBool,
+    has_tickets: AtomicBool,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// In the order of their replies.
+    open: VecDeque<Open>,
+    /// Counts the bytes that were written to the socket while there were tickets.
+    written: u64,
+    is_watched: bool,
+}
+
+#[derive(Debug)]
+struct Open {
+    ticket: Ticket,
+    /// The value of `State::written` at which the whole reply is written. `None` while it is held back.
+    end: Option<u64>,
+    /// When the reply was first seen to be written, monotonic clock, ms.
+    written_ms: Option<u64>,
+}
+
+impl Receipts {
+    /// Whether there is a ticket.
+    #[inline]
+    pub fn has_tickets(&self) -> bool {
+        self.has_tickets.load(Relaxed)
+    }
+
+    /// Adds a ticket. `unwritten_bytes` remain to be written until its reply is complete; `None` if the reply is
+    /// held back. Returns whether the client has to be added to the watched ones.
+    pub(super) fn add(&self, ticket: Ticket, unwritten_bytes: Option<usize>) -> bool {
+        let mut state = self.state.lock();
+        let end = unwritten_bytes.map(|bytes| state.written + bytes as u64);
+        state.open.push_back(Open { ticket, end, written_ms: None });
+        self.has_tickets.store(true, Relaxed);
+        !std::mem::replace(&mut state.is_watched, true)
+    }
+
+    /// Counts bytes that were written to the socket.
+    #[inline]
+    pub fn on_written(&self, bytes: usize) {
+        if self.has_tickets() {
+            self.state.lock().written += bytes as u64;
+        }
+    }
+
+    /// The oldest reply that was held back is written to the socket.
+    pub fn on_reply_written(&self) {
+        let State { open, written, .. } = &mut *self.state.lock();
+        let held = open.partition_point(|open| open.end.is_some());
+        open.get_mut(held).into_iter().for_each(|open| open.end = Some(*written));
+    }
+
+    /// Takes the oldest ticket, whose reply has gone to the member that has the socket.
+    pub fn take_oldest(&self) -> Option<Ticket> {
+        self.take(1).pop()
+    }
+
+    pub(super) fn take(&self, count: usize) -> Vec<Ticket> {
+        self.take_from(&mut self.state.lock(), count)
+    }
+
+    fn take_from(&self, state: &mut State, count: usize) -> Vec<Ticket> {
+        let taken = state.open.drain(..count.min(state.open.len())).map(|open| open.ticket).collect();
+        if state.open.is_empty() {
+            state.open.shrink_to(4);
+            self.has_tickets.store(false, Relaxed);
+        }
+        taken
+    }
+
+    /// Takes the tickets whose replies TCP has acknowledged.
+    pub(super) fn take_acknowledged(&self, socket: &SocketObserver) -> Vec<Ticket> {
+        self.take_acknowledged_of(&mut self.state.lock(), usize::MAX, socket)
+    }
+
+    fn take_acknowledged_of(
+        &self,
+        state: &mut State,
+        count_max: usize,
+        socket: &SocketObserver,
+    ) -> Vec<Ticket> {
+        // Under TLS more bytes are unacknowledged than were counted, which only delays the confirmation.
+        let acknowledged = state.written.checked_sub(socket.unacknowledged_bytes() as u64);
+        let is_acknowledged = |open: &&Open| open.end.is_some() && open.end <= acknowledged;
+        let count = state.open.iter().take(count_max).take_while(is_acknowledged).count();
+        self.take_from(state, count)
+    }
+
+    /// Takes the tickets that the passing of time confirms. `confirm_ms` is `at-least-once-confirm-time`.
+    pub(super) fn take_timed_out(&self, socket: &SocketObserver, confirm_ms: u64) -> Vec<Ticket> {
+        let (state, now_ms) = (&mut *self.state.lock(), platform::monotonic_ms());
+        let mut due = 0;
+        for open in state.open.iter_mut().take_while(|open| open.end.is_some_and(|end| end <= state.written))
+        {
+            let written_ms = *open.written_ms.get_or_insert(now_ms);
+            due += usize::from(confirm_ms > 0 && now_ms - written_ms >= confirm_ms);
+        }
+        match due.max(state.open.len().saturating_sub(TICKETS_MAX)) {
+            due if due == 0 || socket.is_closed() => Vec::new(),
+            due => self.take_acknowledged_of(state, due, socket),
+        }
+    }
+
+    /// All tickets.
+    pub(super) fn tickets(&self) -> Vec<Ticket> {
+        self.state.lock().open.iter().map(|open| open.ticket.clone()).collect()
+    }
+
+    /// Whether the client is to stay among the watched ones.
+    pub(super) fn stays_watched(&self) -> bool {
+        let mut state = self.state.lock();
+        state.is_watched = !state.open.is_empty();
+        state.is_watched
+    }
+}

@@ -1,0 +1,82 @@
+//! Undoes pops, and settles or returns elements in flight, in one slot of this master.
+
+use std::cmp::Reverse;
+
+use holdfast_cluster::gossip::view::Owner;
+use holdfast_ids::SlotId;
+use holdfast_storage::slots::in_flight::Ticket;
+use holdfast_storage::slots::{LockedSlots, Pop, Scratch};
+
+use crate::blocking;
+use crate::client::delivery::Fate;
+use crate::client::key_events::Recorder;
+use crate::node::Node;
+use crate::platform;
+
+/// What is to be done in one slot.
+#[derive(Default)]
+pub struct SlotWork {
+    /// Pops to undo.
+    pub pops: Vec<Pop>,
+    /// Tickets whose client has the elements.
+    pub received: Vec<Ticket>,
+    /// Tickets whose elements return to their lists.
+    pub returning: Vec<Ticket>,
+}
+
+/// Whether this node may change data by itself now. After a handover it waits for the moving sessions, whose
+/// WATCH a change of the slot would abort.
+pub fn may_write(node: &Node) -> bool {
+    node.may_expire()
+        && node.pause.wait_if_held(true, platform::wall_clock_ms()).is_none()
+        && !node.service.arrivals.are_awaited()
+}
+
+impl SlotWork {
+    /// Does the work. If that is not possible now, the work is pending again.
+    pub fn apply(mut self, node: &Node, slot: SlotId, scratch: &mut Scratch) {
+        if may_write(node) {
+            let events = Recorder::new(&node.config.snapshot());
+            let mut data = node.store.lock(&[slot], platform::wall_clock_ms(), scratch);
+            events.iter().for_each(|events| data.set_listener(events));
+            // The slot may have migrated away since the work was sorted.
+            let is_own = node
+                .cluster
+                .as_ref()
+                .is_none_or(|cluster| matches!(cluster.view().routes.owner(slot), Owner::Me(_)));
+            if data.may_change() && is_own {
+                self.change(node, &mut data);
+            }
+            let has_changes = data.has_changes();
+            // After a failure the log keeps the error, and every write is answered with it.
+            if let Ok(lsn) = blocking::commit_and_serve(node, data, events.as_ref())
+                && has_changes
+                && let Err(error) = node.store.log().write_up_to(lsn)
+            {
+                tracing::warn!(%error, "popped elements are put back or settled in memory; their records wait for the log");
+            }
+        }
+        let Self { pops, received, returning } = self;
+        node.deliveries.pending.lock().pops.extend(pops);
+        node.deliveries.post(Fate::Received, received);
+        node.deliveries.post(Fate::NotReceived, returning);
+    }
+
+    /// Leaves in `self` what the log's disk has no space for.
+    fn change(&mut self, node: &Node, data: &mut LockedSlots<'_>) {
+        self.received.drain(..).for_each(|ticket| data.settle(&ticket));
+        // The newest pop goes back first, so that the list has its old order.
+        self.pops.sort_unstable_by_key(|pop| Reverse(pop.number()));
+        self.pops.retain(|pop| {
+            data.begin(&[if pop.is_of_list() { b"lpush" } else { b"zadd" }]);
+            node.stats.undone_elements.add(data.undo(pop) as u64);
+            data.take_refusal().is_some()
+        });
+        self.returning.sort_unstable_by_key(|ticket| Reverse((ticket.issuer, ticket.number)));
+        self.returning.retain(|ticket| {
+            data.begin(&[b"lpush"]);
+            node.stats.redelivered_elements.add(data.return_to_list(ticket) as u64);
+            data.take_refusal().is_some()
+        });
+    }
+}

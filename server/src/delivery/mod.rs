@@ -1,0 +1,145 @@
+//! Puts back popped elements that their client has not got (docs/job-queues.md, decision 0026).
+//!
+//! * Any pop is undone if its connection ends before a byte of the reply was sent.
+//! * A pop from a list of `at-least-once-keys` stays in flight, as data in the log. Its *ticket* travels with
+//!   the reply to the node that has the client's socket, the *holder*. That node tells the master of the slot
+//!   what has become of it, whichever node that is by then. So a handover or a migration moves no ticket.
+//! * A ticket that no holder speaks for any more returns, too. That covers every crash and every lost message.
+//!
+//! One task does all of this for the node. The modules are in layer order, lowest first.
+
+/// Changes the data.
+mod apply;
+/// Sends the fate of tickets to other masters.
+mod outboxes;
+/// Finds the elements in flight that no holder speaks for.
+mod sweep;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+
+use holdfast_cluster::gossip::view::Owner;
+use holdfast_ids::{DatabaseId, SlotId};
+use holdfast_storage::slots::Scratch;
+
+use self::apply::SlotWork;
+use self::outboxes::Outboxes;
+use self::sweep::Sweeper;
+use crate::client::delivery::Fate;
+use crate::node::Node;
+use crate::platform;
+
+/// Interval between two rounds while there is work, ms. A confirmed ticket waits at least this long for a pop
+/// that settles it.
+const PERIOD_MS: u64 = 20;
+/// Interval between two renewals of the tickets that are held, and between two sweeps, ms.
+const RENEWAL_MS: u64 = 1000;
+/// A node that stops waits at most this long for its clients' receipts, ms.
+const STOP_MS_MAX: u64 = 1000;
+
+/// Runs as long as the node does, on a thread that may wait for slots.
+pub async fn run(node: Arc<Node>) {
+    let (mut outboxes, mut sweeper, mut scratch) =
+        (Outboxes::default(), Sweeper::default(), Scratch::default());
+    let mut roles = node.replication().map(holdfast_replication::Handle::role_changes);
+    let (mut renewed_ms, mut known_version) = (0, 0);
+    loop {
+        let now_ms = platform::monotonic_ms();
+        let version = node.cluster.as_ref().map_or(0, |cluster| cluster.view().registry.version);
+        let is_due = now_ms >= renewed_ms + RENEWAL_MS;
+        if is_due {
+            renewed_ms = now_ms;
+        }
+        // A slot's next master has to hear of the tickets at once: their issuer may be about to stop.
+        let renews = std::mem::replace(&mut known_version, version) != version || is_due;
+        node.deliveries.check_clients(node.config.snapshot().at_least_once_confirm_time, renews);
+        let has_elements = node.store.slots().counts_of(DatabaseId::IN_FLIGHT).0 > 0;
+        let sweeps = sweeper.begin_round(&node, has_elements, is_due);
+        node.deliveries.under_way.fetch_add(1, SeqCst);
+        for (slot, work) in sort_pending(&node, sweeps, &mut outboxes, &mut sweeper) {
+            work.apply(&node, slot, &mut scratch);
+        }
+        node.deliveries.under_way.fetch_sub(1, SeqCst);
+        if sweeps {
+            sweeper.sweep(&node, &mut scratch);
+        }
+        if has_elements || !node.deliveries.is_idle() {
+            platform::sleep_ms(PERIOD_MS).await;
+            continue;
+        }
+        let role_changed = async {
+            match &mut roles {
+                Some(roles) => roles.changed().await.ok(),
+                None => None,
+            }
+        };
+        tokio::select! {
+            biased;
+            () = node.deliveries.has_work.notified() => {}
+            Some(()) = role_changed => {}
+            () = platform::sleep_ms(RENEWAL_MS) => {}
+        }
+    }
+}
+
+/// Takes the work that is due, or `all`. Returns that for this node's slots, and sends the rest on.
+fn sort_pending(
+    node: &Arc<Node>,
+    all: bool,
+    outboxes: &mut Outboxes,
+    sweeper: &mut Sweeper,
+) -> BTreeMap<SlotId, SlotWork> {
+    let now_ms = platform::monotonic_ms();
+    let mut pending = node.deliveries.pending.lock();
+    let (pops, mut notices) = (std::mem::take(&mut pending.pops), std::mem::take(&mut pending.notices));
+    let due = pending.received.extract_if(.., |_, (since_ms, _)| all || now_ms >= *since_ms + PERIOD_MS);
+    notices.extend(due.flat_map(|(_, (_, tickets))| tickets).map(|ticket| (Fate::Received, ticket)));
+    drop(pending);
+    let view = node.cluster.as_ref().map(|cluster| cluster.view());
+    let owner = |slot| view.as_ref().map(|view| view.routes.owner(slot));
+    let mut own = BTreeMap::<SlotId, SlotWork>::new();
+    for pop in pops {
+        let slot = SlotId::from_key(pop.key());
+        if matches!(owner(slot), None | Some(Owner::Me(_))) {
+            own.entry(slot).or_default().pops.push(pop);
+        }
+    }
+    for (fate, ticket) in notices {
+        let slot = ticket.slot();
+        match (owner(slot), fate) {
+            (Some(Owner::MyMaster(shard) | Owner::Other(shard)), _) => {
+                outboxes.add(shard.master, fate, ticket)
+            }
+            (Some(Owner::Unassigned), _) => {}
+            (_, Fate::Held) => sweeper.note_held(&ticket),
+            (_, Fate::Received) => own.entry(slot).or_default().received.push(ticket),
+            (_, Fate::Closed) if node.deliveries.does_close_confirm() => {
+                own.entry(slot).or_default().received.push(ticket)
+            }
+            (_, Fate::Closed | Fate::NotReceived) => own.entry(slot).or_default().returning.push(ticket),
+        }
+    }
+    outboxes.send(node);
+    own
+}
+
+/// Returns the elements that were in flight when a lone node ended, before its first client comes.
+pub fn return_at_start(node: &Node) {
+    let mut sweeper = Sweeper::default();
+    if node.cluster.is_none() && sweeper.begin_round(node, true, false) {
+        sweeper.sweep(node, &mut Scratch::default());
+    }
+}
+
+/// At a stop: waits until the clients' receipts are logged, or sent to the master. Otherwise their elements
+/// would be delivered again.
+pub async fn finish(node: &Node) {
+    let is_idle = || node.deliveries.is_idle() && node.deliveries.under_way.load(SeqCst) == 0;
+    let done = async {
+        while !is_idle() {
+            platform::sleep_ms(PERIOD_MS).await;
+        }
+    };
+    platform::within_ms(STOP_MS_MAX, done).await;
+}

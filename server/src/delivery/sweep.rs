@@ -1,0 +1,116 @@
+//! Returns the elements in flight that no holder speaks for. Holders renew their tickets once a second.
+//!
+//! | the ticket | its elements return |
+//! |---|---|
+//! | was renewed within `cluster-node-timeout`, and its holder runs | not yet |
+//! | names a holder or an issuer that does not run any more | at once |
+//! | otherwise | after `cluster-node-timeout` |
+//!
+//! A wrong guess delivers an element twice, and never loses one. Time is counted in sweeps, so that a stall of
+//! this node does not count against the holders.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
+
+use holdfast_cluster::gossip::view::{Health, Owner};
+use holdfast_storage::slots::Scratch;
+use holdfast_storage::slots::in_flight::{self, Ticket};
+
+use super::apply::{SlotWork, may_write};
+use crate::client::delivery::{process_of, slots_in_flight};
+use crate::node::Node;
+
+/// A ticket gets at least this many seconds for its renewal.
+const PATIENCE_S_MIN: u64 = 3;
+
+/// An issuer, and a number that it has given.
+type ElementId = (u32, u64);
+
+/// What the master knows about the tickets of its slots.
+#[derive(Default)]
+pub struct Sweeper {
+    /// Counts the seconds in which this node has looked.
+    seconds: u64,
+    /// For the first element of each renewed ticket: the count of its elements, and the second of the renewal.
+    held: BTreeMap<ElementId, (u64, u64)>,
+    /// The second in which each other element was first seen.
+    seen: BTreeMap<ElementId, u64>,
+    /// The processes that run.
+    running: BTreeSet<u32>,
+    /// The registry's version at the last complete sweep.
+    swept_version: Option<u64>,
+    version: u64,
+}
+
+impl Sweeper {
+    /// Whether a sweep is due: `is_next_second`, or the cluster has changed.
+    pub fn begin_round(&mut self, node: &Node, has_elements: bool, is_next_second: bool) -> bool {
+        if is_next_second {
+            self.seconds += 1;
+            let oldest = self.seconds.saturating_sub(patience_s(node));
+            self.held.retain(|_, (_, second)| *second >= oldest);
+            // A node gets another incarnation when it gives up its data.
+            node.deliveries.process.store(process_of(node.store.directory().identity().incarnation), Relaxed);
+        }
+        if !has_elements || !may_write(node) {
+            self.seen.clear();
+            self.swept_version = None;
+            return false;
+        }
+        let view = node.cluster.as_ref().map(|cluster| cluster.view());
+        let others = view.iter().flat_map(|view| &view.nodes);
+        let others = others.filter(|other| !other.myself && other.liveness.health == Health::Fine);
+        let mut running: BTreeSet<u32> = others.map(|other| process_of(other.record.incarnation)).collect();
+        running.insert(node.deliveries.process.load(Relaxed));
+        self.version = view.map_or(0, |view| view.registry.version);
+        let has_changed = running != self.running || self.swept_version != Some(self.version);
+        self.running = running;
+        is_next_second || has_changed
+    }
+
+    /// Notes that a holder has renewed this ticket.
+    pub fn note_held(&mut self, ticket: &Ticket) {
+        self.held.insert((ticket.issuer, ticket.number), (ticket.count, self.seconds));
+    }
+
+    fn is_held(&self, (issuer, number): ElementId) -> bool {
+        let first = self.held.range((issuer, 0)..=(issuer, number)).next_back();
+        first.is_some_and(|((_, first), (count, _))| number - first < *count)
+    }
+
+    /// Returns the elements of this master's slots whose time has come.
+    pub fn sweep(&mut self, node: &Node, scratch: &mut Scratch) {
+        let view = node.cluster.as_ref().map(|cluster| cluster.view());
+        let is_own =
+            |slot: &_| view.as_ref().is_none_or(|view| matches!(view.routes.owner(*slot), Owner::Me(_)));
+        let (seen_before, patience_s) = (std::mem::take(&mut self.seen), patience_s(node));
+        self.swept_version = Some(self.version);
+        for slot in slots_in_flight(&node.store).filter(is_own) {
+            let mut returning = node.store.slots().with(slot, |slot| in_flight::tickets(slot));
+            returning.retain(|ticket| {
+                let id = (ticket.issuer, ticket.number);
+                if !self.running.contains(&ticket.holder) {
+                    return true;
+                }
+                if self.is_held(id) {
+                    return false;
+                }
+                let since = *self.seen.entry(id).or_insert(*seen_before.get(&id).unwrap_or(&self.seconds));
+                !self.running.contains(&ticket.issuer) || self.seconds - since > patience_s
+            });
+            if !returning.is_empty() {
+                let elements = returning.len();
+                tracing::info!(
+                    slot = slot.number(),
+                    elements,
+                    "elements in flight return to their lists: no node has their client any more"
+                );
+                SlotWork { returning, ..SlotWork::default() }.apply(node, slot, scratch);
+            }
+        }
+    }
+}
+
+fn patience_s(node: &Node) -> u64 {
+    node.config.snapshot().cluster_node_timeout.div_ceil(1000).max(PATIENCE_S_MIN)
+}

@@ -1,0 +1,106 @@
+//! Moves what a session observes to the next master: WATCH, CLIENT TRACKING and MONITOR. That master waits for
+//! such sessions, as it does for subscribers, so that they miss nothing.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+
+use holdfast_ids::{DatabaseId, SlotId, SlotSequence};
+use serde_bytes::ByteBuf;
+
+use crate::client::clients::ClientInfo;
+use crate::client::forwarding::messages::{MovedObservations, MovedTracking};
+use crate::client::session::{Session, Watching};
+use crate::client::tracking::{Caching, Tracker, TrackingMode};
+use crate::node::Node;
+use crate::platform;
+
+/// In the order of their numbers in [`MovedTracking::mode`].
+const MODES: [TrackingMode; 4] =
+    [TrackingMode::Read, TrackingMode::OptIn, TrackingMode::OptOut, TrackingMode::Broadcast];
+/// How long a session waits for the one that gets its invalidations, and how often it looks, ms.
+const REDIRECT_MS_MAX: u64 = 5000;
+const CHECK_PERIOD_MS: u64 = 1;
+
+/// Ends the session's tracking and MONITOR on this node, and returns all that it observes. Read the flag of its
+/// watched keys after this. `None`: the client that gets its invalidations does not move.
+pub(super) fn take(node: &Node, session: &mut Session) -> Option<MovedObservations> {
+    let info = session.info.clone();
+    let watched = session.watching.keys.iter().map(|(database, key)| {
+        let sequence = node.store.slots().with(SlotId::from_key(key), |slot| slot.sequence());
+        (database.0, ByteBuf::from(key.to_vec()), sequence.0)
+    });
+    let tracker = node.tracking.of(info.id);
+    let stays = |tracker: &Tracker| {
+        tracker.is_broken() || tracker.redirect.as_ref().is_some_and(|to| !to.is_of_service_port)
+    };
+    if tracker.as_ref().is_some_and(stays) {
+        return None;
+    }
+    let tracking = tracker.map(|tracker| MovedTracking {
+        mode: (0..).zip(MODES).find(|(_, mode)| *mode == tracker.mode).map_or(0, |(number, _)| number),
+        no_loop: tracker.no_loop,
+        redirect: tracker.redirect.map(|to| to.id),
+        prefixes: tracker.prefixes.into_iter().map(|prefix| prefix.into_vec().into()).collect(),
+        is_caching_set: session.caching != Caching::Unset,
+    });
+    let [is_redirect_target, is_monitor] =
+        [&info.is_redirect_target, &info.is_monitor].map(|flag| flag.swap(false, Relaxed));
+    let observed = MovedObservations { watched: watched.collect(), tracking, is_redirect_target, is_monitor };
+    node.tracking.end(info.id);
+    session.set_tracking_mode(None);
+    node.monitors.remove(&info);
+    Some(observed)
+}
+
+/// Lets a session observe again. Its protocol and its subscriptions must be restored already.
+pub(super) async fn resume(
+    node: &Node,
+    session: &mut Session,
+    observed: MovedObservations,
+) -> Result<(), &'static str> {
+    let info = session.info.clone();
+    for (database, key, sequence) in observed.watched {
+        let (database, watching) = (DatabaseId(database), &mut session.watching);
+        node.store.slots().watch_since(database, &key, &watching.flag, SlotSequence(sequence));
+        watching.bytes += Watching::memory_bytes(&key);
+        watching.keys.insert((database, key.into_boxed_slice()));
+    }
+    session.share_transaction_size();
+    if observed.is_monitor {
+        node.monitors.add(&info);
+        info.is_monitor.store(true, Relaxed);
+    }
+    info.is_redirect_target.store(observed.is_redirect_target, Release);
+    let Some(tracking) = observed.tracking else { return Ok(()) };
+    let mode = *MODES.get(usize::from(tracking.mode)).ok_or("unknown tracking mode")?;
+    let redirect = match tracking.redirect {
+        Some(id) => Some(
+            platform::within_ms(REDIRECT_MS_MAX, arrival_of(node, id))
+                .await
+                .ok_or("the client that gets its invalidations has not arrived")?,
+        ),
+        None => None,
+    };
+    let prefixes = tracking.prefixes.into_iter().map(ByteBuf::into_boxed_slice).collect();
+    node.tracking.start(Tracker {
+        client: info,
+        mode,
+        no_loop: tracking.no_loop,
+        redirect,
+        prefixes,
+        users: node.users.clone(),
+    });
+    node.store.slots().observe();
+    session.set_tracking_mode(Some(mode));
+    session.caching = if tracking.is_caching_set { Caching::ThisRequest } else { Caching::Unset };
+    Ok(())
+}
+
+async fn arrival_of(node: &Node, id: u64) -> Arc<ClientInfo> {
+    loop {
+        match node.clients.get(id).filter(|client| client.is_redirect_target.load(Acquire)) {
+            Some(client) => return client,
+            None => platform::sleep_ms(CHECK_PERIOD_MS).await,
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Keeps the scripts of SCRIPT LOAD in the log, so that they survive a restart and a failover. Many libraries
+//! load their scripts once, and never handle NOSCRIPT.
+//!
+//! A node that takes no writes, such as a replica or a standby, changes only its own cache.
+
+use holdfast_commands::context::CommandResult;
+use holdfast_ids::{DatabaseId, SlotId};
+use holdfast_lua::scripts::Sha;
+use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_storage::keyspace::Keyspace;
+use holdfast_storage::mutation::{DeleteReason, Mutation, SmallList};
+use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::types::{Hash, StringRef, ValueRef};
+use holdfast_storage::{SCRIPTS, SCRIPTS_FLUSHED};
+
+use crate::client::session::Session;
+use crate::node::Node;
+use crate::platform;
+
+/// At most this many scripts are stored, with this many bytes of memory. Further ones are only cached.
+const COUNT_MAX: usize = 4096;
+const BYTES_MAX: usize = 32 << 20;
+
+fn scripts(notes: &Keyspace) -> Option<&Hash> {
+    match notes.peek(SCRIPTS, 0)? {
+        ValueRef::Hash(hash) => Some(hash),
+        _ => None,
+    }
+}
+
+fn last_flush(notes: &Keyspace) -> i64 {
+    match notes.peek(SCRIPTS_FLUSHED, 0) {
+        Some(ValueRef::String(StringRef::Int(number))) => number,
+        _ => 0,
+    }
+}
+
+/// Brings the cache up to date with the log. The caller must not hold a slot.
+pub fn refresh(node: &Node) {
+    let slots = node.store.slots();
+    let version = slots.system_version();
+    if node.scripts.stored_version() == version {
+        return;
+    }
+    slots.with(SlotId::default(), |slot| {
+        let notes = slot.keyspace(DatabaseId::SYSTEM);
+        node.scripts.follow_flush(last_flush(notes));
+        for (name, text) in scripts(notes).into_iter().flat_map(Hash::iter) {
+            Sha::parse(name).into_iter().for_each(|sha| node.scripts.keep_loaded(sha, text));
+        }
+        node.scripts.set_stored_version(version);
+    });
+}
+
+/// Locks the slot with the scripts. `false`: this node stores nothing.
+fn hold(node: &Node, session: &Session, data: &mut LockedSlots<'_>) -> CommandResult<bool> {
+    // A master that is cut off could not answer. On `service-port` the request waits for the next one.
+    let serves = |cluster: &holdfast_replication::Handle| {
+        let view = cluster.view();
+        view.registry.serves_slots(view.routes.me) && cluster.has_lease()
+    };
+    let stores = match node.may_write(&node.config.snapshot()) {
+        Ok(()) => session.info.is_of_service_port || node.cluster.as_ref().is_none_or(serves),
+        Err(CommandError::ReadOnly) => session.info.is_of_service_port,
+        Err(_) => false,
+    };
+    if stores && !(data.hold(SlotId::default()) && data.may_change()) {
+        return Err(CommandError::SlotClosed);
+    }
+    Ok(stores)
+}
+
+fn change(data: &mut LockedSlots<'_>, mutation: &Mutation<'_>) {
+    let selected = data.database();
+    data.select(DatabaseId::SYSTEM);
+    data.mutate_in(SlotId::default(), mutation);
+    data.select(selected);
+}
+
+/// SCRIPT LOAD of a script that compiles.
+///
+/// # Errors
+/// [`CommandError::SlotClosed`] if the request has to run again.
+pub fn load(
+    node: &Node,
+    session: &Session,
+    data: &mut LockedSlots<'_>,
+    sha: Sha,
+    text: &[u8],
+) -> CommandResult {
+    if hold(node, session, data)? {
+        let (name, stored) =
+            (sha.to_string(), scripts(data.slot(SlotId::default()).keyspace(DatabaseId::SYSTEM)));
+        let (count, bytes) = stored.map_or((0, 0), |stored| (stored.len(), stored.memory_bytes()));
+        if stored.is_some_and(|stored| stored.contains(name.as_bytes())) {
+            // The reply still waits for the record that has stored it.
+        } else if count < COUNT_MAX && bytes + text.len() <= BYTES_MAX {
+            let pairs = SmallList::one((name.as_bytes().into(), text.into()));
+            change(data, &Mutation::HashSet { key: SCRIPTS.into(), pairs });
+        } else if node.scripts.is_first_overflow() {
+            tracing::warn!(
+                count,
+                bytes,
+                "no more scripts are stored: further ones are lost in a restart or an election, until SCRIPT FLUSH makes room"
+            );
+        }
+    }
+    node.scripts.keep_loaded(sha, text);
+    Ok(())
+}
+
+/// SCRIPT FLUSH
+///
+/// # Errors
+/// As [`load`].
+pub fn flush(node: &Node, session: &Session, data: &mut LockedSlots<'_>) -> CommandResult {
+    if hold(node, session, data)? {
+        let number = platform::rng().i64(1..);
+        change(data, &Mutation::Delete { key: SCRIPTS.into(), reason: DeleteReason::Command });
+        change(data, &Mutation::SetInteger { key: SCRIPTS_FLUSHED.into(), value: number });
+        node.scripts.follow_flush(number);
+    }
+    node.scripts.flush();
+    Ok(())
+}

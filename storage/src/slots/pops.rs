@@ -1,0 +1,161 @@
+//! A pop that can be undone, and what has happened to its key since. This is only in the master's memory.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use holdfast_ids::{DatabaseId, Epoch};
+use parking_lot::Mutex;
+
+use crate::mutation::ListEnd;
+use crate::types::key_hash::hash_of;
+
+/// This many of a sorted set's newest additions are remembered. An older one prevents an undo only while its
+/// member is in the set.
+const ADDITIONS_KEPT: usize = 4096;
+
+/// The elements that one command has popped from one key.
+pub struct Pop {
+    pub(super) key: Arc<PoppedKey>,
+    /// The end of a list; `None` for a sorted set.
+    pub(super) end: Option<ListEnd>,
+    /// [`PoppedKey::next_number`] at the time of the pop.
+    pub(super) number: u64,
+    /// The log's epoch and era. Under others the pop may have been rolled back, and the key may have changed
+    /// unseen.
+    pub(super) made_in: (Epoch, u64),
+    /// For each element: a length as u32, and that many bytes of [`Self::entries`].
+    pub(super) bytes: Vec<u8>,
+}
+
+impl Pop {
+    /// The key.
+    pub fn key(&self) -> &[u8] {
+        &self.key.name
+    }
+
+    /// Whether the key holds a list.
+    pub fn is_of_list(&self) -> bool {
+        self.end.is_some()
+    }
+
+    /// Orders the pops of one key. They are undone in descending order.
+    pub fn number(&self) -> u64 {
+        self.number
+    }
+
+    /// Appends an entry to `bytes`.
+    pub(super) fn write_entry(bytes: &mut Vec<u8>, head: u64, element: &[u8]) {
+        let length = size_of::<u64>() + element.len();
+        bytes.reserve(size_of::<u32>() + length);
+        bytes.extend_from_slice(&u32::try_from(length).expect("no element is that long").to_le_bytes());
+        bytes.extend_from_slice(&head.to_le_bytes());
+        bytes.extend_from_slice(element);
+    }
+
+    /// The elements in the order of the pop, each behind a u64: the bits of a member's score, or the list's
+    /// expiry time.
+    pub(super) fn entries(&self) -> impl Iterator<Item = &[u8]> {
+        let mut rest = &self.bytes[..];
+        std::iter::from_fn(move || {
+            let (length, after) = rest.split_first_chunk()?;
+            let entry;
+            (entry, rest) = after.split_at(u32::from_le_bytes(*length) as usize);
+            Some(entry)
+        })
+    }
+}
+
+/// Splits one of [`Pop::entries`].
+pub(super) fn read_entry(entry: &[u8]) -> Option<(u64, &[u8])> {
+    entry.split_first_chunk().map(|(head, element)| (u64::from_le_bytes(*head), element))
+}
+
+/// A key with pops that can be undone. It is read and changed only under its slot's lock.
+pub(super) struct PoppedKey {
+    pub(super) database: DatabaseId,
+    pub(super) name: Box<[u8]>,
+    /// The key was deleted or replaced, so its pops are final.
+    pub(super) is_gone: AtomicBool,
+    /// Its expiry time in ms since 1970, also after its last element was popped; 0 for none.
+    pub(super) expiry_ms: AtomicU64,
+    numbers: AtomicU64,
+    /// The number of each addition to a sorted set, and the hash of its member.
+    additions: Mutex<VecDeque<(u64, u64)>>,
+}
+
+impl PoppedKey {
+    /// Counts pops and additions.
+    pub(super) fn next_number(&self) -> u64 {
+        let number = self.numbers.load(Relaxed);
+        self.numbers.store(number + 1, Relaxed);
+        number
+    }
+
+    /// Notes that a member was added to the sorted set.
+    pub(super) fn note_addition(&self, member: &[u8]) {
+        let mut additions = self.additions.lock();
+        if additions.len() == ADDITIONS_KEPT {
+            additions.pop_front();
+        }
+        additions.push_back((self.next_number(), hash_of(member)));
+    }
+
+    /// The hashes of the members that were added after the pop with this number.
+    pub(super) fn added_since(&self, number: u64) -> foldhash::HashSet<u64> {
+        let additions = self.additions.lock();
+        additions.iter().rev().take_while(|(added, _)| *added > number).map(|(_, hash)| *hash).collect()
+    }
+}
+
+/// The popped keys of one database in one slot, by their hashes. Dropping a [`Pop`] needs no lock, so entries
+/// that no pop refers to are removed later.
+#[derive(Default)]
+pub(super) struct PoppedKeys {
+    keys: foldhash::HashMap<u64, Arc<PoppedKey>>,
+    calls_since_pruning: usize,
+}
+
+impl PoppedKeys {
+    /// The entry of this key; it is made if there is none.
+    pub(super) fn enter(&mut self, database: DatabaseId, name: &[u8]) -> Arc<PoppedKey> {
+        let hash = hash_of(name);
+        if let Some(known) = self.keys.get(&hash).filter(|known| *known.name == *name) {
+            return known.clone();
+        }
+        self.forget(name);
+        let (is_gone, expiry_ms, numbers, additions) = Default::default();
+        let key = Arc::new(PoppedKey { database, name: name.into(), is_gone, expiry_ms, numbers, additions });
+        self.keys.insert(hash, key.clone());
+        key
+    }
+
+    /// The entry of this key, if a pop of it can still be undone.
+    pub(super) fn get(&self, name: &[u8]) -> Option<&PoppedKey> {
+        self.keys.get(&hash_of(name)).filter(|key| Arc::strong_count(key) > 1).map(|key| &**key)
+    }
+
+    /// Makes the pops of this key final.
+    pub(super) fn forget(&mut self, name: &[u8]) {
+        if let Some(key) = self.keys.remove(&hash_of(name)) {
+            key.is_gone.store(true, Relaxed);
+        }
+        self.calls_since_pruning += 1;
+        if 2 * self.calls_since_pruning >= self.keys.len() {
+            self.keys.retain(|_, key| Arc::strong_count(key) > 1);
+            self.keys.shrink_to(2 * self.keys.len() + 1);
+            self.calls_since_pruning = 0;
+        }
+    }
+
+    /// Makes all pops final.
+    pub(super) fn forget_all(&mut self) {
+        std::mem::take(&mut self.keys).values().for_each(|key| key.is_gone.store(true, Relaxed));
+    }
+
+    /// Whether there is no entry.
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+}

@@ -1,0 +1,229 @@
+//! Pops whose elements may come back: by an undo ([`Pop`]), or because they are in flight ([`Ticket`]).
+//!
+//! One rule holds for both. Whatever deletes or replaces the key as a whole makes its pops final, also when
+//! the key is missing because its last element was popped.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use holdfast_ids::DatabaseId;
+
+use super::LockedSlots;
+use crate::mutation::{Bin, DeleteReason, ListEnd, Mutation, SmallList};
+use crate::mutations_of;
+use crate::slots::in_flight::{self, Ticket};
+use crate::slots::pops::{Pop, read_entry};
+use crate::types::ValueRef;
+use crate::types::key_hash::hash_of;
+
+impl LockedSlots<'_> {
+    /// The next command's pop is to be kept for [`Self::take_pop`].
+    pub fn expect_pop(&mut self) {
+        self.scratch.expects_pop = true;
+    }
+
+    /// What the command has popped since [`Self::expect_pop`].
+    pub fn take_pop(&mut self) -> Option<Pop> {
+        self.scratch.expects_pop = false;
+        self.scratch.pop.take()
+    }
+
+    /// Removes `count` elements from an end of a list, which must have them.
+    pub fn pop_elements(&mut self, key: &[u8], end: ListEnd, count: u64) {
+        let mut pop = self.begin_pop(key, Some(end));
+        if let (Some(pop), Some(ValueRef::List(list))) = (&mut pop, self.keyspace(key).peek(key, 0)) {
+            let expiry_ms = pop.key.expiry_ms.load(Relaxed);
+            let keep = |element| Pop::write_entry(&mut pop.bytes, expiry_ms, element);
+            match end {
+                ListEnd::Left => list.iter().take(count as usize).for_each(keep),
+                ListEnd::Right => list.iter_rev().take(count as usize).for_each(keep),
+            }
+        }
+        let applied = self.mutate(&Mutation::ListPop { key: key.into(), end, count });
+        self.scratch.pop = pop.filter(|_| applied.changed > 0);
+    }
+
+    /// Removes these members, which have these scores, from a sorted set.
+    pub fn pop_members(&mut self, key: &[u8], entries: SmallList<(f64, Bin<'_>)>) {
+        let mut pop = self.begin_pop(key, None);
+        if let Some(pop) = &mut pop {
+            entries
+                .iter()
+                .for_each(|(score, member)| Pop::write_entry(&mut pop.bytes, score.to_bits(), member));
+        }
+        let members = entries.into_iter().map(|(_, member)| member).collect();
+        let applied = self.mutate(&Mutation::SortedSetRemove { key: key.into(), members });
+        self.scratch.pop = pop.filter(|_| applied.changed > 0);
+    }
+
+    fn begin_pop(&mut self, key: &[u8], end: Option<ListEnd>) -> Option<Pop> {
+        if !self.scratch.expects_pop || !self.database.is_selectable() {
+            return None;
+        }
+        let (database, expiry_ms) = (self.database, self.expiry_ms(key).unwrap_or(0));
+        let position = self.position_of_key(key);
+        let key = self.held[position].slot.add_watcher(database).popped.enter(database, key);
+        key.expiry_ms.store(expiry_ms, Relaxed);
+        let made_in = (self.log.epoch().number(), self.era());
+        Some(Pop { number: key.next_number(), key, end, made_in, bytes: Vec::new() })
+    }
+
+    /// Puts the elements of a pop back, unless it has become final. Returns how many are back. Selects the
+    /// pop's database.
+    pub fn undo(&mut self, pop: &Pop) -> usize {
+        let (key, expiry_ms) = (pop.key(), pop.key.expiry_ms.load(Relaxed));
+        let is_final = pop.key.is_gone.load(Relaxed)
+            || pop.made_in != (self.log.epoch().number(), self.era())
+            || (1..=self.now_ms).contains(&expiry_ms);
+        if is_final {
+            return 0;
+        }
+        self.select(pop.key.database);
+        let mut entries: Vec<_> = pop.entries().filter_map(read_entry).collect();
+        let Some(end) = pop.end else {
+            let (added, value) = (pop.key.added_since(pop.number), self.keyspace(key).peek(key, self.now_ms));
+            let is_there =
+                |member| matches!(value, Some(ValueRef::SortedSet(set)) if set.score(member).is_some());
+            entries.retain(|(_, member)| !added.contains(&hash_of(member)) && !is_there(member));
+            let entries =
+                entries.iter().map(|&(score, member)| (f64::from_bits(score), member.into())).collect();
+            return self.put_back(key, expiry_ms, &Mutation::SortedSetAdd { key: key.into(), entries });
+        };
+        let values = entries.iter().rev().map(|&(_, element)| element.into()).collect();
+        self.put_back(key, expiry_ms, &Mutation::ListPush { key: key.into(), end, values })
+    }
+
+    /// Applies a push or an addition, unless the key has expired or has another type. A key that is created
+    /// gets the expiry time `expiry_ms`, unless that is 0.
+    fn put_back(&mut self, key: &[u8], expiry_ms: u64, adding: &Mutation<'_>) -> usize {
+        let before = self.keyspace(key).peek(key, 0);
+        let fits = match (before, adding) {
+            (None, _) => !(1..=self.now_ms).contains(&expiry_ms),
+            (Some(ValueRef::List(_)), Mutation::ListPush { .. })
+            | (Some(ValueRef::SortedSet(_)), Mutation::SortedSetAdd { .. }) => {
+                !self.keyspace(key).is_expired(key, self.now_ms)
+            }
+            _ => false,
+        };
+        let is_new = before.is_none();
+        let added = if fits { self.mutate(adding).added } else { 0 };
+        if is_new && added > 0 && expiry_ms > 0 {
+            self.mutate(&Mutation::ExpireAt { key: key.into(), at_ms: expiry_ms });
+        }
+        added
+    }
+
+    /// Keeps the elements of a list's pop in flight. `numbers` gets their count, and returns the number of the
+    /// first.
+    pub fn keep_in_flight(
+        &mut self,
+        pop: &Pop,
+        holder: u32,
+        issuer: u32,
+        numbers: impl FnOnce(u64) -> u64,
+    ) -> Ticket {
+        let (count, is_from_right) = (pop.entries().count() as u64, pop.end == Some(ListEnd::Right));
+        let (key, database) = (pop.key().into(), pop.key.database.0);
+        let ticket = Ticket { key, database, is_from_right, holder, issuer, number: numbers(count), count };
+        let fields: SmallList<_> = ticket.fields().collect();
+        let pairs =
+            fields.iter().zip(pop.entries()).map(|(field, entry)| (field[..].into(), entry.into())).collect();
+        self.change_in_flight(&Mutation::HashSet { key: pop.key().into(), pairs });
+        ticket
+    }
+
+    /// Deletes the elements of a ticket, because their client has them.
+    pub fn settle(&mut self, ticket: &Ticket) {
+        let fields: SmallList<_> = ticket.fields().collect();
+        let fields = fields.iter().map(|field| field[..].into()).collect();
+        self.change_in_flight(&Mutation::HashDelete { key: (&*ticket.key).into(), fields });
+    }
+
+    /// Returns the elements of a ticket to their list, if they are still in flight. Returns how many are back.
+    /// Selects the list's database.
+    pub fn return_to_list(&mut self, ticket: &Ticket) -> usize {
+        let key = &*ticket.key;
+        let Some(hash) = in_flight::hash_of_list(self.slot(ticket.slot()), key) else { return 0 };
+        let found = ticket.fields().rev().filter_map(|field| read_entry(hash.get(&field)?));
+        let (expiries, values): (Vec<u64>, Vec<Bin<'_>>) =
+            found.map(|(expiry_ms, element)| (expiry_ms, element.to_vec().into())).unzip();
+        let Some(&expiry_ms) = expiries.first() else { return 0 };
+        let end = if ticket.is_from_right { ListEnd::Right } else { ListEnd::Left };
+        self.select(DatabaseId(ticket.database));
+        let values = values.into_iter().collect();
+        let count = self.put_back(key, expiry_ms, &Mutation::ListPush { key: key.into(), end, values });
+        self.settle(ticket);
+        count
+    }
+
+    fn change_in_flight(&mut self, mutation: &Mutation<'_>) {
+        let selected = std::mem::replace(&mut self.database, DatabaseId::IN_FLIGHT);
+        self.mutate(mutation);
+        self.database = selected;
+    }
+
+    /// Makes the pops of `key` final. Mutations do that by themselves, so this is for a command that deletes
+    /// or replaces a missing key.
+    #[inline]
+    pub fn make_pops_final(&mut self, key: &[u8]) {
+        let position = self.position_of_key(key);
+        if self.held[position].slot.may_have_watchers() && self.database.is_selectable() {
+            self.forget_pops(position, key);
+        }
+    }
+
+    fn forget_pops(&mut self, position: usize, key: &[u8]) {
+        let (database, slot) = (self.database, &mut self.held[position].slot);
+        if slot.watchers(database).is_some_and(|watchers| !watchers.popped.is_empty()) {
+            slot.change_watchers(database, |watchers| watchers.popped.forget(key));
+        }
+        self.delete_in_flight(position, database, key);
+    }
+
+    /// Makes the pops of all keys of a database in a held slot final.
+    pub(super) fn make_all_pops_final(&mut self, position: usize, database: DatabaseId) {
+        let slot = &mut self.held[position].slot;
+        if !slot.may_have_watchers() || !self.may_change {
+            return;
+        }
+        if slot.watchers(database).is_some() {
+            slot.change_watchers(database, |watchers| watchers.popped.forget_all());
+        }
+        let mut keys = Vec::new();
+        slot.keyspace(DatabaseId::IN_FLIGHT).for_each(|key, _, _| keys.push(key.to_vec()));
+        keys.iter().for_each(|key| self.delete_in_flight(position, database, key));
+    }
+
+    fn delete_in_flight(&mut self, position: usize, database: DatabaseId, key: &[u8]) {
+        let Some(hash) = in_flight::hash_of_list(&self.held[position].slot, key) else { return };
+        let own = hash.iter().filter(|(field, _)| field.first() == Some(&database.0));
+        let fields: SmallList<Bin<'_>> = own.map(|(field, _)| field.to_vec().into()).collect();
+        self.change_in_flight(&match fields.len() == hash.len() {
+            true => Mutation::Delete { key: key.into(), reason: DeleteReason::Command },
+            false => Mutation::HashDelete { key: key.into(), fields },
+        });
+    }
+
+    /// Notes what a command's mutation means for the pops of its keys.
+    #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+    pub(super) fn follow_pops(&mut self, position: usize, mutation: &Mutation<'_>) {
+        let Some(key) = mutation.key().filter(|_| self.database.is_selectable()) else { return };
+        let popped = || self.held[position].slot.watchers(self.database)?.popped.get(key);
+        match mutation {
+            mutations_of!(Replacing) => self.forget_pops(position, key),
+            Mutation::Rename { to, .. } => {
+                [key, to].into_iter().for_each(|key| self.forget_pops(position, key))
+            }
+            Mutation::Copy { to, .. } => self.forget_pops(position, to),
+            mutations_of!(Expiry) => {
+                let expiry_ms = self.keyspace(key).expiry_ms(key).unwrap_or(0);
+                popped().inspect(|popped| popped.expiry_ms.store(expiry_ms, Relaxed));
+            }
+            Mutation::SortedSetAdd { entries, .. } => {
+                popped()
+                    .inspect(|popped| entries.iter().for_each(|(_, member)| popped.note_addition(member)));
+            }
+            Mutation::SortedSetRemove { .. }
+            | mutations_of!(MoreItems, Databases, String, Hash, List, Set, Stream) => {}
+        }
+    }
+}
