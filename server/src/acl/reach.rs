@@ -56,7 +56,7 @@ fn listed(name: &str, args: Arguments<'_>) -> Option<Reach> {
     let has = |index: usize, word: &str| args.get(index).is_some_and(|found| is(found, word));
     let (needs, audit): (&[&str], _) = match name {
         // `check.rs` checks the command within HF.FENCED, and the name after HF.ZPARTITION's ALIAS.
-        "hf.lock" | "hf.extend" | "hf.unlock" | "hf.fenced" | "hf.zpartition" => (&[], No),
+        "hf.lock" | "hf.extend" | "hf.unlock" | "hf.fenced" | "hf.inflight" | "hf.zpartition" => (&[], No),
         // HF.PART refuses all clients.
         _ if name.starts_with("hf.part|") || name.ends_with("|help") => (&[], No),
         "hf.zparts|find" | "hf.zparts|list" | "hf.zparts|read" => (&[READ_KEYS], No),
@@ -150,7 +150,7 @@ mod tests {
         for rules in ["~own* +@all", "~own* %W~* +@all", "~* db=0 +@all"] {
             assert_eq!(
                 allowed(&format!("{rules} -acl|users")),
-                "hf.archive position, hf.archive repair, hf.archive upload, hf.extend, hf.fenced, hf.lock, \
+                "hf.archive position, hf.archive repair, hf.archive upload, hf.extend, hf.fenced, hf.inflight, hf.lock, \
                  hf.standby forget, hf.unlock, hf.zpartition",
                 "{rules}"
             );

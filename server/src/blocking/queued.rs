@@ -179,8 +179,8 @@ impl BlockedRequest {
 
     /// Queues the client on the keys at the argument indexes `keys`, whose slots must be locked. A client
     /// that was blocked before keeps its position. Once the slots are unlocked, another worker may pop an
-    /// element for the client; that element goes back if the returned value is dropped. `roles` must have been
-    /// created before the check whether this node serves the slots.
+    /// element for the client; that element goes back if the returned value is dropped. `roles` must have
+    /// been created before the check whether this node serves the slots.
     ///
     /// # Errors
     /// When the timeout cannot be read.

@@ -117,8 +117,8 @@ pub struct ClientInfo {
     pub gets_no_jobs: AtomicBool,
     /// The master has confirmed [`Self::gets_no_jobs`] for this forwarded client, and holds no job back.
     pub has_last_job: AtomicBool,
-    /// The member that the client is connected to is about to close the connection. The client may complete its
-    /// transaction; other requests wait.
+    /// The member that the client is connected to is about to close the connection. The client may complete
+    /// its transaction; other requests wait.
     pub is_closing: AtomicBool,
     /// The tickets of its elements in flight.
     pub receipts: Receipts,

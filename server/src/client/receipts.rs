@@ -17,8 +17,8 @@ use parking_lot::Mutex;
 
 use crate::platform::{self, SocketObserver};
 
-/// Beyond this many tickets, TCP's acknowledgement confirms the older ones. This bounds the memory of a client
-/// that sends a long pipeline and then only reads.
+/// Beyond this many tickets, TCP's acknowledgement confirms the older ones. This bounds the memory of a
+/// client that sends a long pipeline and then only reads.
 const TICKETS_MAX: usize = 1024;
 
 /// One client's tickets.
@@ -57,8 +57,8 @@ impl Receipts {
         self.has_tickets.load(Relaxed)
     }
 
-    /// Adds a ticket. `unwritten_bytes` remain to be written until its reply is complete; `None` if the reply is
-    /// held back. Returns whether the client has to be added to the watched ones.
+    /// Adds a ticket. `unwritten_bytes` remain to be written until its reply is complete; `None` if the reply
+    /// is held back. Returns whether the client has to be added to the watched ones.
     pub(super) fn add(&self, ticket: Ticket, unwritten_bytes: Option<usize>) -> bool {
         let mut state = self.state.lock();
         let end = unwritten_bytes.map(|bytes| state.written + bytes as u64);

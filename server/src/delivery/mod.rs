@@ -4,7 +4,8 @@
 //! * A pop from a list of `at-least-once-keys` stays in flight, as data in the log. Its *ticket* travels with
 //!   the reply to the node that has the client's socket, the *holder*. That node tells the master of the slot
 //!   what has become of it, whichever node that is by then. So a handover or a migration moves no ticket.
-//! * A ticket that no holder speaks for any more returns, too. That covers every crash and every lost message.
+//! * A ticket that no holder speaks for any more returns, too. That covers every crash and every lost
+//! message.
 //!
 //! One task does all of this for the node. The modules are in layer order, lowest first.
 

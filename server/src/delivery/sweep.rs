@@ -6,8 +6,8 @@
 //! | names a holder or an issuer that does not run any more | at once |
 //! | otherwise | after `cluster-node-timeout` |
 //!
-//! A wrong guess delivers an element twice, and never loses one. Time is counted in sweeps, so that a stall of
-//! this node does not count against the holders.
+//! A wrong guess delivers an element twice, and never loses one. Time is counted in sweeps, so that a stall
+//! of this node does not count against the holders.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
@@ -31,7 +31,8 @@ type ElementId = (u32, u64);
 pub struct Sweeper {
     /// Counts the seconds in which this node has looked.
     seconds: u64,
-    /// For the first element of each renewed ticket: the count of its elements, and the second of the renewal.
+    /// For the first element of each renewed ticket: the count of its elements, and the second of the
+    /// renewal.
     held: BTreeMap<ElementId, (u64, u64)>,
     /// The second in which each other element was first seen.
     seen: BTreeMap<ElementId, u64>,

@@ -146,8 +146,9 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     result
 }
 
-/// Derives the seed of the hash tables from `cluster-secret`, so that a scan goes on at any member. Clients see
-/// the order of scans, so the derivation is slow: testing guesses of the secret against that order is costly.
+/// Derives the seed of the hash tables from `cluster-secret`, so that a scan goes on at any member. Clients
+/// see the order of scans, so the derivation is slow: testing guesses of the secret against that order is
+/// costly.
 fn share_scan_order(config: &Config) {
     const ROUNDS: NonZeroU32 = NonZeroU32::new(20_000).expect("not 0");
     if !config.cluster_secret.is_empty() {

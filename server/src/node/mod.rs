@@ -341,8 +341,8 @@ impl Node {
     }
 
     /// The number of a client that begins to block. The one with the lowest number is served first. A client
-    /// of `service-port` keeps its number in a handover, so that begins with the epoch; the lowest bit keeps it
-    /// apart from those of the successor's other clients.
+    /// of `service-port` keeps its number in a handover, so that begins with the epoch; the lowest bit keeps
+    /// it apart from those of the successor's other clients.
     pub fn next_queue_number(&self, client: &ClientInfo) -> u64 {
         let (epoch, count) =
             (self.store.log().epoch().number(), self.queue_numbers.fetch_add(1, Ordering::Relaxed));

@@ -86,7 +86,8 @@ impl Node {
     pub fn follow_shared_settings(&self) {
         let Some(cluster) = &self.cluster else { return };
         let mut known = self.shared_settings.lock();
-        let stored = cluster.view().registry.settings.clone();
+        let registry = cluster.view().registry.clone();
+        let stored = registry.settings.clone();
         for name in OF_CLUSTER.into_iter().chain(OF_APPLICATIONS) {
             let Some(value) = stored.get(name).filter(|value| known.get(name) != Some(value)) else {
                 continue;
@@ -97,7 +98,10 @@ impl Node {
                     tracing::error!(name, value, %error, "a setting of the cluster cannot be applied")
                 }
             }
-            if let Some(configured) = self.config.configured_value(name).filter(|it| it != value) {
+            let is_new = |configured| OF_CLUSTER.contains(&name) && !was_stored(&registry, name, configured);
+            if let Some(configured) =
+                self.config.configured_value(name).filter(|it| it != value && !is_new(it))
+            {
                 tracing::warn!(
                     name,
                     configured,

@@ -97,6 +97,8 @@ impl TlsStream {
                     return Poll::Ready(Ok(()));
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                // Most clients close without TLS's own farewell. A request that is cut short does not run.
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Poll::Ready(Ok(())),
                 Err(error) => return Poll::Ready(Err(error)),
             }
             ready!(self.poll_advance(tls, context))?;

@@ -60,7 +60,11 @@ fn hold(node: &Node, session: &Session, data: &mut LockedSlots<'_>) -> CommandRe
         view.registry.serves_slots(view.routes.me) && cluster.has_lease()
     };
     let stores = match node.may_write(&node.config.snapshot()) {
-        Ok(()) => session.info.is_of_service_port || node.cluster.as_ref().is_none_or(serves),
+        Err(_) if node.store.slots().is_import_target() => false,
+        // Redis loads scripts whatever `min-replicas-to-write` says.
+        Ok(()) | Err(CommandError::NoReplicas) => {
+            session.info.is_of_service_port || node.cluster.as_ref().is_none_or(serves)
+        }
         Err(CommandError::ReadOnly) => session.info.is_of_service_port,
         Err(_) => false,
     };

@@ -388,8 +388,8 @@ impl Slots {
         self.undecided.load(Ordering::Relaxed) > 0
     }
 
-    /// Continues a watch that began on another member of the shard, where `key` was unchanged up to the slot's
-    /// record `sequence`. If the slot has another newest record here, the key counts as changed.
+    /// Continues a watch that began on another member of the shard, where `key` was unchanged up to the
+    /// slot's record `sequence`. If the slot has another newest record here, the key counts as changed.
     pub fn watch_since(&self, database: DatabaseId, key: &[u8], flag: &WatchFlag, sequence: SlotSequence) {
         let id = SlotId::from_key(key);
         self.with(id, |slot| {

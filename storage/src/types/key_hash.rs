@@ -38,8 +38,8 @@ pub fn cursor_of(position: u64, bits: u32) -> u64 {
     }
 }
 
-/// Reads what [`cursor_of`] has returned. A cursor that was made under another seed gives 0: to go on from its
-/// position would skip elements.
+/// Reads what [`cursor_of`] has returned. A cursor that was made under another seed gives 0: to go on from
+/// its position would skip elements.
 pub fn position_of(cursor: u64, bits: u32) -> u64 {
     let position = cursor % (1 << CURSOR_BITS);
     if cursor_of(position, bits) == cursor { position } else { 0 }

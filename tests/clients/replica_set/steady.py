@@ -18,6 +18,8 @@ HAS_TIMEOUTS = "TIMEOUTS" in os.environ
 KEEPALIVE = {socket.TCP_KEEPIDLE: 2, socket.TCP_KEEPINTVL: 1, socket.TCP_USER_TIMEOUT: 5000}
 TIMEOUTS = {"socket_connect_timeout": 1, "socket_keepalive": True, "socket_keepalive_options": KEEPALIVE} if HAS_TIMEOUTS else {}
 SENTINEL_TIMEOUTS = {**TIMEOUTS, "retry": Retry(NoBackoff(), 0)} if HAS_TIMEOUTS else {}
+# With this the workers are slower than the senders.
+BACKLOG = "BACKLOG" in os.environ
 LEDGER = os.open(os.environ["LEDGER"], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 
 
@@ -41,4 +43,4 @@ def send_steadily(enqueue, may_send=lambda: True):
         except Exception:
             traceback.print_exc()
             note("failed", number)
-        time.sleep(0.2)
+        time.sleep(0.05 if BACKLOG else 0.2)

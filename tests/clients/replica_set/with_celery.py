@@ -1,7 +1,9 @@
 """Celery on a replica set. As a program it sends tasks; the worker imports it."""
+import time
+
 from celery import Celery
 
-from steady import DATABASE, SENTINEL_TIMEOUTS, SENTINELS, TIMEOUTS, URL, connect, note, send_steadily
+from steady import BACKLOG, DATABASE, SENTINEL_TIMEOUTS, SENTINELS, TIMEOUTS, URL, connect, note, send_steadily
 
 app = Celery("with_celery", broker=";".join(f"sentinel://{host}:{port}/{DATABASE}" for host, port in SENTINELS) or URL)
 by_sentinel = {"master_name": "main", "sentinel_kwargs": SENTINEL_TIMEOUTS} if SENTINELS else {}
@@ -11,9 +13,10 @@ app.conf.broker_transport_options = {**by_sentinel, **TIMEOUTS}
 @app.task(name="numbered")
 def numbered(number):
     note("began", number)
+    time.sleep(0.2 if BACKLOG else 0)
 
 
 if __name__ == "__main__":
     # The worker needs three round trips for a task, and the sender one. The queue must not grow without end.
     server = connect()
-    send_steadily(numbered.delay, may_send=lambda: server.llen("celery") < 2)
+    send_steadily(numbered.delay, may_send=lambda: server.llen("celery") < (10 if BACKLOG else 2))

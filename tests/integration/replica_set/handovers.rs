@@ -21,7 +21,11 @@ struct Clients {
     reading_stream: Client,
     waiting: (String, Client),
     stranger: Client,
-    closed: [Client; 3],
+    overtaken: Client,
+    cache: Client,
+    target: Client,
+    broadcast: Client,
+    monitor: Client,
 }
 
 impl Clients {
@@ -58,7 +62,11 @@ impl Clients {
             reading_stream: waiting_in("XREAD BLOCK 0 STREAMS events $"),
             waiting: (waiting_id, waiting),
             stranger: set.service_client(member),
-            closed: [after(&[&redirect]), target, after(&["MONITOR"])],
+            overtaken: after(&["WATCH overtaken"]),
+            cache: after(&[&redirect, "EXISTS cached"]),
+            target,
+            broadcast: after(&["HELLO 3", "CLIENT TRACKING ON BCAST PREFIX over"]),
+            monitor: after(&["MONITOR"]),
         }
     }
 
@@ -70,7 +78,8 @@ impl Clients {
         for field in [&format!("id={} ", self.id), "name=mine ", "db=5 ", "user=app ", "resp=3"] {
             assert!(line.contains(field), "{field} in {line}");
         }
-        dialogue(&mut self.watching, &[("MULTI", "OK"), ("PING", "QUEUED"), ("EXEC", "Null")]);
+        dialogue(&mut self.watching, &[("MULTI", "OK"), ("PING", "QUEUED"), ("EXEC", "PONG")]);
+        dialogue(&mut self.overtaken, &[("MULTI", "OK"), ("PING", "QUEUED"), ("EXEC", "Null")]);
         assert_eq!(self.subscriber.read().unwrap().flat(), "message news after");
         assert_eq!(self.subscriber.read().unwrap().flat(), "pmessage n* news after");
         assert_eq!(self.blocked.read().unwrap().flat(), "job");
@@ -80,10 +89,14 @@ impl Clients {
         }
         assert_eq!(self.waiting.1.read().unwrap(), Reply::Integer(2));
         dialogue(&mut self.stranger, &[("PING", "NOAUTH")]);
-        for mut client in self.closed {
-            let end = std::iter::repeat_with(|| client.read()).find_map(Result::err).unwrap();
-            assert_ne!(end.kind(), std::io::ErrorKind::WouldBlock, "a cache or a monitor is not told");
-        }
+        assert_eq!(
+            self.target.read().unwrap().flat(),
+            "invalidate Null",
+            "the keys that were read do not move"
+        );
+        assert!(say(&mut self.cache, "CLIENT TRACKINGINFO").starts_with("flags on redirect"));
+        while self.broadcast.read().unwrap().flat() != "invalidate overtaken" {}
+        while !self.monitor.read().unwrap().flat().contains(r#""SET" "overtaken""#) {}
     }
 }
 
@@ -114,6 +127,7 @@ fn sessions_move_with_all_that_they_have() {
         &mut admin,
         &[("PUBLISH news after", "6"), ("RPUSH jobs job job job", "3"), ("XADD events 2-0 f v", "2-0")],
     );
+    dialogue(&mut admin, &[("SET overtaken 1", "OK")]);
     all.into_iter().for_each(|clients| clients.check(&script));
     set.assert_no_errors_logged();
 }

@@ -7,6 +7,8 @@ mod past;
 mod growing;
 mod one_redis;
 mod handovers;
+mod continuity;
+mod pops;
 mod failures;
 mod forks;
 mod failover_command;

@@ -93,3 +93,24 @@ fn a_slot_is_given_up_only_where_it_is_served() {
     assert!(refused.contains(&cluster.nodes[from].address().to_string()), "{refused}");
     assert_eq!(cluster.master_of_slot(other, 300), from);
 }
+
+#[test]
+fn elements_in_flight_move_with_their_slot_and_their_clients_still_decide() {
+    let cluster = CLUSTERS.lend();
+    let (slot, in_flight) = (slot_of("in-flight"), ["HF.INFLIGHT", "in-flight"]);
+    let (from, to) = two_masters(&cluster, slot);
+    let [mut confirms, mut dies] = [(); 2].map(|()| cluster.client(from));
+    confirms.run_all(&[
+        "CONFIG SET at-least-once-keys in-flight at-least-once-confirm-time 0",
+        "RPUSH in-flight a b",
+    ]);
+    let id = dies.say("CLIENT ID");
+    assert_eq!([confirms.say("LPOP in-flight"), dies.say("LPOP in-flight")], ["a", "b"]);
+    move_slots(&cluster, from, to, slot, slot);
+    assert_eq!(cluster.ask(to, &in_flight).flat(), "a b");
+    confirms.say(&format!("CLIENT KILL ID {id}"));
+    cluster.wait_until("both elements to be decided", TIMEOUT, || {
+        Some(cluster.ask(to, &in_flight).flat()).filter(|it| !it.is_empty())
+    });
+    assert_eq!(cluster.ask(to, &["LRANGE", "in-flight", "0", "-1"]).flat(), "b");
+}

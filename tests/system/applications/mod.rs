@@ -14,6 +14,8 @@ mod jobs;
 mod locks;
 /// What web servers keep: caches, sessions, counted requests.
 mod web;
+/// A producer and plain consumers of one list.
+mod consumers;
 /// Queues of jobs on a replica set.
 mod replica_set;
 /// Client libraries that ask Sentinels for the master.

@@ -11,12 +11,14 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use holdfast_harness::balancer::Balancer;
+use holdfast_harness::cluster::Suite;
 use holdfast_harness::network::Network;
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_test_support::needs::cannot_run;
 use holdfast_test_support::wait::TIMEOUT;
 
 use super::SUITE;
+use super::consumers::Consumers;
 use super::programs::{Application, Steady};
 
 struct Library {
@@ -29,7 +31,7 @@ struct Library {
     lost_max: usize,
 }
 
-const LIBRARIES: [Library; 4] = [
+static LIBRARIES: [Library; 4] = [
     // Each of its threads waits in BRPOP.
     Library {
         name: "Sidekiq",
@@ -131,26 +133,33 @@ impl Queue {
     }
 }
 
+fn behind_balancer(suite: Suite, name: &str, options: &[&str]) -> ReplicaSet {
+    let mut set = ReplicaSet::stopped(suite, name, 3, options);
+    Balancer::prepare(&mut set);
+    set.restart_all();
+    set.form();
+    set
+}
+
 struct Trial {
     queues: Vec<Queue>,
-    _balancer: Balancer,
+    balancer: Balancer,
     set: ReplicaSet,
 }
 
 impl Trial {
-    fn begin(set: ReplicaSet, has_timeouts: bool) -> Self {
-        let balancer = Balancer::over((0..3).map(|index| set.service_address(index)));
+    /// `variable` is set for the applications.
+    fn begin(set: ReplicaSet, libraries: &'static [Library], variable: Option<&'static str>) -> Self {
+        let balancer = Balancer::over(&set);
         let sentinels: Vec<_> = (0..3).map(|index| set.sentinel_address(index).to_string()).collect();
         let mut queues = Vec::new();
         for (way, sentinels) in [("one address", String::new()), ("Sentinel", sentinels.join(" "))] {
-            for library in &LIBRARIES {
+            for library in libraries {
                 let mut application = (library.install)();
                 application.set_variable("PORTS", balancer.port());
                 application.set_variable("SENTINELS", &sentinels);
                 application.set_variable("DATABASE", queues.len());
-                if has_timeouts {
-                    application.set_variable("TIMEOUTS", "yes");
-                }
+                variable.into_iter().for_each(|name| application.set_variable(name, "yes"));
                 queues.push(Queue {
                     name: format!("{} by {way}", library.name),
                     library,
@@ -162,7 +171,7 @@ impl Trial {
                 });
             }
         }
-        let mut trial = Self { queues, _balancer: balancer, set };
+        let mut trial = Self { queues, balancer, set };
         trial.await_new_jobs();
         // While sixteen programs start, a library may run into a timeout of its own.
         trial.judge("the start", |_, outcome| outcome.lost == 0);
@@ -250,7 +259,7 @@ impl Drop for Trial {
 /// A member that stops gives its clients fixed times to confirm their jobs (docs/design/timeouts.md).
 #[test]
 fn timed_job_queues_go_on_through_handovers_a_rolling_restart_and_a_kill() {
-    let mut trial = Trial::begin(ReplicaSet::formed(SUITE, "queues", &[]), false);
+    let mut trial = Trial::begin(behind_balancer(SUITE, "queues", &[]), &LIBRARIES, None);
     for round in 1..=20 {
         trial.set.hand_over_to(round % 3);
         trial.set.wait_until_promoted(round % 3);
@@ -274,6 +283,106 @@ fn timed_job_queues_go_on_through_handovers_a_rolling_restart_and_a_kill() {
     trial.kill_the_master();
 }
 
+impl Trial {
+    /// The acknowledged jobs that have not run, and how many more Celery has left in its own hash `unacked`.
+    fn missing_jobs(&mut self, counts: &[usize]) -> (Vec<(String, u64)>, usize) {
+        let (mut missing, mut stranded, mut client) = (Vec::new(), 0, self.set.service_client(0));
+        for (database, (queue, count)) in self.queues.iter_mut().zip(counts).enumerate() {
+            let unacked = client.run_all(&[&format!("SELECT {database}"), "HVALS unacked"]).flat();
+            let ledger = queue.ledger();
+            for number in ledger.queued[..*count].iter().filter(|number| !ledger.runs.contains_key(number)) {
+                match unacked.contains(&format!(r#""argsrepr": "({number},)""#)) {
+                    true => stranded += 1,
+                    false => missing.push((queue.name.clone(), *number)),
+                }
+            }
+        }
+        (missing, stranded)
+    }
+
+    /// Waits until all jobs so far have run. Returns how many have run twice.
+    fn assert_no_job_lost(&mut self, after: &str) -> usize {
+        let counts: Vec<_> = self.queues.iter_mut().map(|queue| queue.ledger().queued.len()).collect();
+        let mut stranded = 0;
+        holdfast_test_support::wait::wait_for(&format!("the jobs after {after}"), TIMEOUT, || {
+            std::thread::sleep(Duration::from_millis(200));
+            let missing;
+            (missing, stranded) = self.missing_jobs(&counts);
+            (!missing.is_empty()).then(|| format!("{missing:?}"))
+        });
+        let twice: Vec<_> = self.queues.iter_mut().map(|queue| queue.outcome(0).1.run_twice).collect();
+        println!(
+            "after {after}: {counts:?} jobs, none lost, {twice:?} ran twice, {stranded} in Celery's unacked"
+        );
+        twice.into_iter().sum()
+    }
+}
+
+/// Sidekiq and Celery with a backlog, and plain consumers, on lists of `at-least-once-keys`. In a power cut a
+/// member stands still, and then its process ends.
+fn lose_no_job(name: &str, kills: usize, power_cuts: usize) {
+    let shipped = include_str!("../../../configs/replica-set/holdfast.conf");
+    let patterns =
+        shipped.lines().find_map(|line| line.strip_prefix("#at-least-once-keys ")).expect("patterns");
+    let options = ["--at-least-once-keys", patterns, "--cluster-node-timeout", "4000"];
+    let mut trial = Trial::begin(
+        behind_balancer(SUITE.with_short_timers(), name, &options),
+        &LIBRARIES[..2],
+        Some("BACKLOG"),
+    );
+    let consumers = Consumers::start(trial.balancer.port());
+    for successor in [1, 2] {
+        trial.set.hand_over_to(successor);
+        trial.set.wait_until_promoted(successor);
+        consumers.await_new_jobs();
+    }
+    for member in [2, 0, 1] {
+        trial.set.stop(member);
+        trial.set.restart(member);
+        trial.set.wait_until_settled();
+        trial.await_new_jobs();
+    }
+    trial.queues.iter_mut().for_each(|queue| queue.worker.ask_to_end());
+    trial.set.wait_until("the workers to end", TIMEOUT, {
+        let mut workers: Vec<_> = trial.queues.iter_mut().map(|queue| &mut queue.worker).collect();
+        move || (!workers.iter_mut().all(|worker| worker.has_ended())).then(String::new)
+    });
+    assert_eq!(trial.assert_no_job_lost("planned changes"), 0, "{}", trial.set.logs());
+    assert_eq!(consumers.judge(), 0, "{}", trial.set.logs());
+    for round in 0..kills + power_cuts {
+        let master = trial.set.wait_until_settled();
+        // The first two rounds are sure to hit the master.
+        let member = if round < 2 { master } else { fastrand::usize(..3) };
+        if round % (kills / power_cuts + 1) == 1 {
+            trial.set.pause(member);
+            // The length of the fault: until the others have given the member up.
+            std::thread::sleep(Duration::from_secs(5));
+        }
+        trial.set.kill9(member);
+        consumers.await_new_jobs();
+        trial.set.restart(member);
+        trial.set.wait_until_settled();
+        consumers.judge();
+        trial.queues.iter_mut().for_each(|queue| drop(queue.ledger()));
+        if round % 25 == 24 {
+            trial.assert_no_job_lost(&format!("{} faults", round + 1));
+        }
+    }
+    trial.assert_no_job_lost("all faults");
+    println!("plain consumers: {} jobs, none lost, {} repeats", consumers.count(), consumers.judge());
+}
+
+#[test]
+fn timed_no_job_is_lost_when_members_die_and_none_is_repeated_when_they_stop() {
+    lose_no_job("at-least-once", 2, 1);
+}
+
+#[test]
+#[ignore = "takes a quarter of an hour: .ci/stress runs it"]
+fn timed_no_job_is_lost_in_200_kills_and_50_power_cuts() {
+    lose_no_job("at-least-once-long", 200, 50);
+}
+
 /// With `has_timeouts` the queues must go on while the machine is silent. With their defaults some wait until
 /// it is back.
 fn through_faults_of_the_network(has_timeouts: bool) {
@@ -292,9 +401,10 @@ fn through_faults_of_the_network(has_timeouts: bool) {
         node.move_to(namespace, host);
         node.add_options(&["--cluster-announce-ip", &host.to_string()]);
     }
+    Balancer::prepare(&mut set);
     set.restart_all();
     set.form();
-    let mut trial = Trial::begin(set, has_timeouts);
+    let mut trial = Trial::begin(set, &LIBRARIES, has_timeouts.then_some("TIMEOUTS"));
 
     // The silent machine has the master, and the first Sentinel in the applications' lists.
     network.unplug(0).expect("the kernel allows it");

@@ -77,6 +77,8 @@ struct Sender {
     /// Number of missing keys that were written again after the accident, and then deleted or expired.
     ended_again: u64,
     locks: u64,
+    /// Elements of `at-least-once-keys` that were on their way to a client.
+    in_flight: u64,
     /// The keys that exist, and that stay in spite of `--replace`, because their old values are partial.
     unmerged: Vec<String>,
     /// Some of the keys that exist.
@@ -159,6 +161,7 @@ pub(super) fn restore(
         expired: 0,
         ended_again: 0,
         locks: 0,
+        in_flight: 0,
         unmerged: Vec::new(),
         examples: Vec::new(),
         kept,
@@ -202,6 +205,9 @@ pub(super) fn restore(
 impl Sender {
     fn take(&mut self, key: &Key<'_>) -> Result<()> {
         let (database, name, now_ms) = (i64::from(key.database.0), key.name.to_vec(), wall_clock_ms());
+        if let (DatabaseId::IN_FLIGHT, ValueRef::Hash(elements)) = (key.database, key.value) {
+            self.in_flight += elements.len() as u64;
+        }
         if !key.database.is_selectable() {
             return Ok(());
         }
@@ -485,6 +491,12 @@ impl Sender {
             "{all} keys match: {missing} {come}, {existing} {exist}, {expired} have expired since"
         ));
         print_locks(self.locks);
+        if self.in_flight > 0 {
+            print_line(format!(
+                "Left out: {} of at-least-once-keys that were on their way to a worker. A node that is started on a restore with --dir has them in their lists",
+                counted(self.in_flight, "element")
+            ));
+        }
         if self.ended_again > 0 {
             print_line(format!(
                 "Left out: {} that clients wrote again since, and that are gone again; --replace brings the old values",

@@ -45,6 +45,9 @@ cluster-enabled yes
 # When all pods come back with new addresses, they find each other here.
 cluster-seeds {{ include "holdfast.nodes" . }}
 maxmemory {{ if kindIs "float64" .Values.maxmemory }}{{ int64 .Values.maxmemory }}{{ else }}{{ .Values.maxmemory }}{{ end }}
+{{- with .Values.atLeastOnceKeys }}
+at-least-once-keys {{ . }}
+{{- end }}
 {{- if .Values.tlsSecret }}
 port 0
 tls-auth-clients no

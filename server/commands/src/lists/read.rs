@@ -127,8 +127,8 @@ fn matches(list: &List, wanted: &[u8], options: &LposOptions) -> Vec<usize> {
     }
 }
 
-/// HF.INFLIGHT key: the elements that were popped from a list of `at-least-once-keys`, and whose receipt is not
-/// confirmed yet
+/// HF.INFLIGHT key: the elements that were popped from a list of `at-least-once-keys`, and whose receipt is
+/// not confirmed yet
 pub fn in_flight(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let elements =

@@ -105,6 +105,9 @@ pub fn ltrim(context: &mut DataContext<'_, '_>) -> CommandResult {
             data.disturb_watchers(arguments[1]);
             data.report_needless(&Mutation::ListTrim { key, start: 0, length: length as u64 });
         }
+    } else if (0..start).contains(&stop) {
+        // This empties a list of any length, and is a common way to purge a queue.
+        data.make_pops_final(key);
     }
     reply.ok();
     Ok(())

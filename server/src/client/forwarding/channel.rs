@@ -26,8 +26,8 @@ pub struct Outbox {
     /// The buffer of the last frame that was sent, kept for reuse.
     spare: RefCell<Vec<u8>>,
     filled: Notify,
-    /// On the master: changes when the other member leaves the in-sync set. The link takes no data after that,
-    /// because the member may be silent, and a pop whose reply is not sent can be undone.
+    /// On the master: changes when the other member leaves the in-sync set. The link takes no data after
+    /// that, because the member may be silent, and a pop whose reply is not sent can be undone.
     drops: Option<watch::Receiver<()>>,
 }
 

@@ -256,8 +256,8 @@ pub struct MovedWait {
 pub struct Handover {
     /// Its epoch.
     pub epoch: u64,
-    /// How many sessions are going to move that the successor has to wait for. The message is sent again when one of them
-    /// disconnects.
+    /// How many sessions are going to move that the successor has to wait for. The message is sent again when
+    /// one of them disconnects.
     pub subscribers: u64,
 }
 

@@ -194,9 +194,9 @@ impl Tracking {
         }
     }
 
-    /// Tells a client that all keys have changed.
-    pub fn invalidate_all(&self, client: u64) {
-        self.state.lock().trackers.get(&client).inspect(|tracker| self.notify(tracker, None));
+    /// Tells a client, or its REDIRECT target, that all keys have changed.
+    pub fn invalidate_all(&self, tracker: &Tracker) {
+        self.notify(tracker, None);
     }
 
     /// What a client has asked for; `None`: it has no cache.

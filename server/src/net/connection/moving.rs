@@ -182,8 +182,10 @@ async fn resume(node: &Node, session: &mut Session, moved: MovedSession) -> Resu
         return Err("the subscriber may have missed a message");
     }
     // The keys that a client has read do not move.
-    if session.tracking_mode.is_some_and(|mode| is_late || mode != TrackingMode::Broadcast) {
-        node.tracking.invalidate_all(info.id);
+    if let Some(tracker) =
+        node.tracking.of(info.id).filter(|it| is_late || it.mode != TrackingMode::Broadcast)
+    {
+        node.tracking.invalidate_all(&tracker);
     }
     Ok(())
 }

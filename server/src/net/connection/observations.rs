@@ -1,5 +1,5 @@
-//! Moves what a session observes to the next master: WATCH, CLIENT TRACKING and MONITOR. That master waits for
-//! such sessions, as it does for subscribers, so that they miss nothing.
+//! Moves what a session observes to the next master: WATCH, CLIENT TRACKING and MONITOR. That master waits
+//! for such sessions, as it does for subscribers, so that they miss nothing.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -21,8 +21,8 @@ const MODES: [TrackingMode; 4] =
 const REDIRECT_MS_MAX: u64 = 5000;
 const CHECK_PERIOD_MS: u64 = 1;
 
-/// Ends the session's tracking and MONITOR on this node, and returns all that it observes. Read the flag of its
-/// watched keys after this. `None`: the client that gets its invalidations does not move.
+/// Ends the session's tracking and MONITOR on this node, and returns all that it observes. Read the flag of
+/// its watched keys after this. `None`: the client that gets its invalidations does not move.
 pub(super) fn take(node: &Node, session: &mut Session) -> Option<MovedObservations> {
     let info = session.info.clone();
     let watched = session.watching.keys.iter().map(|(database, key)| {
@@ -69,6 +69,18 @@ pub(super) async fn resume(
     if observed.is_monitor {
         node.monitors.add(&info);
         info.is_monitor.store(true, Relaxed);
+    }
+    if observed.is_redirect_target {
+        // The client whose invalidations it gets may never arrive.
+        let (client, redirect, users) = (info.clone(), Some(info.clone()), node.users.clone());
+        node.tracking.invalidate_all(&Tracker {
+            client,
+            mode: MODES[0],
+            no_loop: false,
+            redirect,
+            prefixes: Vec::new(),
+            users,
+        });
     }
     info.is_redirect_target.store(observed.is_redirect_target, Release);
     let Some(tracking) = observed.tracking else { return Ok(()) };

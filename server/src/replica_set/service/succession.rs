@@ -1,5 +1,6 @@
 //! Briefs the successor in a handover before it runs a command. It gets the scripts that are not in the log,
-//! because a client that has kept its connection expects no NOSCRIPT. It also gets the number of sessions to wait for.
+//! because a client that has kept its connection expects no NOSCRIPT. It also gets the number of sessions to
+//! wait for.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

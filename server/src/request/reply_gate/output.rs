@@ -128,7 +128,8 @@ impl Output {
         }
     }
 
-    /// The client has written something else, which may rely on its earlier pops. They are not undone any more.
+    /// The client has written something else, which may rely on its earlier pops. They are not undone any
+    /// more.
     #[inline]
     pub fn make_pops_final(&mut self) {
         if !self.pops.is_empty() {
@@ -352,7 +353,8 @@ impl Outlet {
         }
     }
 
-    /// Drops all output at the end of the connection. Replies that are still held are never sent, and their pops are undone.
+    /// Drops all output at the end of the connection. Replies that are still held are never sent, and their
+    /// pops are undone.
     pub fn close(&self, deliveries: &Deliveries) {
         let mut output = self.output.borrow_mut();
         if !output.pops.is_empty() {

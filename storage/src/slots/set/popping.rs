@@ -71,10 +71,7 @@ impl LockedSlots<'_> {
     /// pop's database.
     pub fn undo(&mut self, pop: &Pop) -> usize {
         let (key, expiry_ms) = (pop.key(), pop.key.expiry_ms.load(Relaxed));
-        let is_final = pop.key.is_gone.load(Relaxed)
-            || pop.made_in != (self.log.epoch().number(), self.era())
-            || (1..=self.now_ms).contains(&expiry_ms);
-        if is_final {
+        if pop.key.is_gone.load(Relaxed) || pop.made_in != (self.log.epoch().number(), self.era()) {
             return 0;
         }
         self.select(pop.key.database);
@@ -97,7 +94,8 @@ impl LockedSlots<'_> {
     fn put_back(&mut self, key: &[u8], expiry_ms: u64, adding: &Mutation<'_>) -> usize {
         let before = self.keyspace(key).peek(key, 0);
         let fits = match (before, adding) {
-            (None, _) => !(1..=self.now_ms).contains(&expiry_ms),
+            _ if (1..=self.now_ms).contains(&expiry_ms) => false,
+            (None, _) => true,
             (Some(ValueRef::List(_)), Mutation::ListPush { .. })
             | (Some(ValueRef::SortedSet(_)), Mutation::SortedSetAdd { .. }) => {
                 !self.keyspace(key).is_expired(key, self.now_ms)
@@ -112,8 +110,8 @@ impl LockedSlots<'_> {
         added
     }
 
-    /// Keeps the elements of a list's pop in flight. `numbers` gets their count, and returns the number of the
-    /// first.
+    /// Keeps the elements of a list's pop in flight. `numbers` gets their count, and returns the number of
+    /// the first.
     pub fn keep_in_flight(
         &mut self,
         pop: &Pop,
@@ -138,8 +136,8 @@ impl LockedSlots<'_> {
         self.change_in_flight(&Mutation::HashDelete { key: (&*ticket.key).into(), fields });
     }
 
-    /// Returns the elements of a ticket to their list, if they are still in flight. Returns how many are back.
-    /// Selects the list's database.
+    /// Returns the elements of a ticket to their list, if they are still in flight. Returns how many are
+    /// back. Selects the list's database.
     pub fn return_to_list(&mut self, ticket: &Ticket) -> usize {
         let key = &*ticket.key;
         let Some(hash) = in_flight::hash_of_list(self.slot(ticket.slot()), key) else { return 0 };
@@ -203,6 +201,17 @@ impl LockedSlots<'_> {
         });
     }
 
+    /// The list may be gone when its elements return, so they carry its expiry time.
+    fn set_expiry_in_flight(&mut self, position: usize, key: &[u8], expiry_ms: u64) {
+        let Some(hash) = in_flight::hash_of_list(&self.held[position].slot, key) else { return };
+        let own = hash.iter().filter(|(field, _)| field.first() == Some(&self.database.0));
+        let with_expiry = |(field, value): (&[u8], &[u8])| {
+            Some((field.to_vec().into(), [&expiry_ms.to_le_bytes(), read_entry(value)?.1].concat().into()))
+        };
+        let pairs = own.filter_map(with_expiry).collect();
+        self.change_in_flight(&Mutation::HashSet { key: key.into(), pairs });
+    }
+
     /// Notes what a command's mutation means for the pops of its keys.
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     pub(super) fn follow_pops(&mut self, position: usize, mutation: &Mutation<'_>) {
@@ -217,6 +226,7 @@ impl LockedSlots<'_> {
             mutations_of!(Expiry) => {
                 let expiry_ms = self.keyspace(key).expiry_ms(key).unwrap_or(0);
                 popped().inspect(|popped| popped.expiry_ms.store(expiry_ms, Relaxed));
+                self.set_expiry_in_flight(position, key, expiry_ms);
             }
             Mutation::SortedSetAdd { entries, .. } => {
                 popped()

@@ -148,6 +148,9 @@ impl NodeHost {
         option("io-threads", "1");
         option("enable-debug-command", "yes");
         option("notify-keyspace-events", "E$");
+        option("at-least-once-keys", "guarded");
+        // The simulated network cannot tell whether a reply has arrived, so only a request confirms it.
+        option("at-least-once-confirm-time", "0");
         arguments.extend(self.options.borrow().iter().cloned());
         arguments
     }

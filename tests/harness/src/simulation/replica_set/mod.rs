@@ -6,6 +6,8 @@ mod plain_client;
 mod transactions;
 /// Workers that wait for jobs.
 mod jobs;
+/// Consumers that take jobs with BRPOP.
+mod consumers;
 /// Publishers and subscribers.
 mod messages;
 /// Readers that name no key.

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use holdfast_ids::SlotId;
+use holdfast_ids::{DatabaseId, SlotId};
 
 use super::super::checkers::WHOLE_AFTER;
 use super::super::conditions::Conditions;
@@ -18,6 +18,7 @@ use super::super::operators::{args, ask};
 use super::super::run::Simulation;
 use super::super::scenario::Report;
 use super::super::trace::note;
+use super::consumers::{self, Consumers};
 use super::jobs::{self, Jobs};
 use super::keyless::{self, Versions};
 use super::messages::{CHANNELS, Messages};
@@ -42,6 +43,7 @@ struct PlainLoad {
     clients: Rc<Clients>,
     transactions: Rc<Transactions>,
     jobs: Rc<Jobs>,
+    consumers: Rc<Consumers>,
     messages: Rc<Messages>,
     versions: Rc<Versions>,
 }
@@ -188,8 +190,8 @@ impl Simulation {
             running: Cell::new(0),
             findings: RefCell::default(),
         });
-        let (transactions, jobs, messages, versions) = Default::default();
-        let load = PlainLoad { clients, transactions, jobs, messages, versions };
+        let (transactions, jobs, consumers, messages, versions) = Default::default();
+        let load = PlainLoad { clients, transactions, jobs, consumers, messages, versions };
         self.watched = KEYS.iter().map(|key| SlotId::from_key(key.as_bytes())).collect();
         let (mut rng, members) = (self.rng.fork(), self.nodes.len());
         let first = rng.usize(..members);
@@ -205,6 +207,10 @@ impl Simulation {
                 load.jobs.clone().work(client("worker", number, jobs::DATABASE), false),
             );
             self.start_client(number, load.jobs.clone().work(client("idle", number, jobs::DATABASE), true));
+            self.start_client(
+                number,
+                load.consumers.clone().consume(client("consumer", number, consumers::DATABASE)),
+            );
             self.start_client(number, load.messages.clone().listen(client("subscriber", number, 0)));
             self.start_client(
                 number,
@@ -224,6 +230,10 @@ impl Simulation {
         }
         self.start_client(1, load.versions.clone().write(client("versions", first + 1, 0)));
         self.start_client(0, load.jobs.clone().produce(client("producer", first, jobs::DATABASE)));
+        self.start_client(
+            2,
+            load.consumers.clone().produce(client("supplier", first + 2, consumers::DATABASE)),
+        );
         load
     }
 
@@ -283,12 +293,19 @@ impl Simulation {
             lists.extend(read.into_iter().map(|(key, values)| (list_name(database, &key), values)));
         }
         let job_lists = self.read_lists(jobs::DATABASE, load.jobs.lists())?;
+        let is_settled = |this: &Self| {
+            let mut stores = this.nodes.iter().filter_map(|node| node.store());
+            stores.all(|store| store.slots().counts_of(DatabaseId::IN_FLIGHT).0 == 0)
+        };
+        self.run_until(WHOLE_AFTER, |this| is_settled(this));
+        let queues = self.read_lists(consumers::DATABASE, consumers::LISTS.map(str::to_owned).into())?;
         let verdicts = [
             (
                 "transactions",
                 load.transactions.judge(&lists, trouble).map(|()| load.transactions.committed()),
             ),
             ("jobs-handed-out", load.jobs.judge(&job_lists, trouble)),
+            ("jobs-popped", load.consumers.judge(&queues, trouble)),
             ("messages-heard", load.messages.judge(trouble)),
             ("keyless-reads", Ok(load.versions.checked.get())),
         ];

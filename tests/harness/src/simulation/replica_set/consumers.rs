@@ -1,0 +1,80 @@
+//! Consumers that take jobs with BRPOP: from a list of `at-least-once-keys`, and from a plain one.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::super::findings::Finding;
+use super::plain_client::{PlainClient, Trouble};
+use crate::client::{Reply, encode};
+
+/// The database of both lists.
+pub(super) const DATABASE: usize = 10;
+/// The list that every member has as `at-least-once-keys`.
+const GUARDED: &str = "guarded";
+/// Both lists.
+pub(super) const LISTS: [&str; 2] = [GUARDED, "plain"];
+
+/// What the producer and the consumers have seen. A job is its list and a number.
+#[derive(Default)]
+pub(super) struct Consumers {
+    sent: RefCell<u64>,
+    acknowledged: RefCell<BTreeSet<String>>,
+    received: RefCell<Vec<String>>,
+}
+
+impl Consumers {
+    /// Adds jobs to both lists until the run is over.
+    pub(super) async fn produce(self: Rc<Self>, mut client: PlainClient) {
+        while client.connect().await {
+            while client.goes_on() {
+                let (list, number) =
+                    (LISTS[usize::from(client.rng.u8(..4) == 0)], self.sent.replace_with(|sent| *sent + 1));
+                let job = format!("{list}{number}");
+                let Ok(Reply::Integer(_)) = client.call(&["LPUSH", list, &job]).await else { break };
+                self.acknowledged.borrow_mut().insert(job);
+                client.pause().await;
+            }
+        }
+    }
+
+    /// Takes jobs until the run is over.
+    pub(super) async fn consume(self: Rc<Self>, mut client: PlainClient) {
+        while client.connect().await {
+            while client.send(&encode(&["BRPOP", LISTS[0], LISTS[1], "1"])).await.is_ok() {
+                match client.read(Duration::from_secs(1)).await {
+                    Ok(Reply::Array(reply)) => self.received.borrow_mut().push(reply[1].text()),
+                    Ok(_) => {}
+                    Err(_) => break,
+                }
+                if !client.goes_on() {
+                    // This confirms the last job.
+                    client.call(&["PING"]).await.ok();
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Judges the lists at the end, when nothing is in flight. Returns the number of jobs that consumers got.
+    pub(super) fn judge(
+        &self,
+        lists: &BTreeMap<String, Vec<String>>,
+        trouble: Trouble,
+    ) -> Result<u64, String> {
+        let (received, mut found) = (self.received.borrow(), BTreeSet::new());
+        // A crash may repeat a guarded job and lose a plain one. Nothing else may do either.
+        let is_excused = |job: &str, list| trouble == Trouble::Faults && job.starts_with(list);
+        for job in received.iter().chain(lists.values().flatten()) {
+            if !found.insert(job) && !is_excused(job, LISTS[0]) {
+                return Err(format!("{}: {job} is delivered twice", Finding::Jobs));
+            }
+        }
+        match self.acknowledged.borrow().iter().find(|job| !found.contains(job) && !is_excused(job, LISTS[1]))
+        {
+            Some(job) => Err(format!("{}: {job} is lost", Finding::Jobs)),
+            None => Ok(received.len() as u64),
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Popped elements that do not reach their client: undone pops, and `at-least-once-keys`.
+
+use std::net::Shutdown;
+
+use holdfast_harness::client::Client;
+use holdfast_harness::cluster_view::info_number;
+use holdfast_harness::process::Node;
+use holdfast_harness::replica_set::ReplicaSet;
+use holdfast_test_support::wait::{TIMEOUT, wait_for};
+
+use super::SUITE;
+use super::one_redis::{assert_closed, dialogue, say, send, wait_for_blocked};
+
+/// Only a request or a close confirms a receipt.
+const GUARDED: [&str; 4] = ["--at-least-once-keys", "jobs*", "--at-least-once-confirm-time", "0"];
+
+fn await_reply(client: &mut Client, command: &str, expected: &str) {
+    wait_for(command, TIMEOUT, || Some(say(client, command)).filter(|reply| reply != expected));
+}
+
+/// Runs commands on a new connection to the master, without waiting for their replies. Returns its id.
+fn run_unanswered(set: &ReplicaSet, commands: &[&str]) -> (String, Client) {
+    let (mut client, mut observer) = (set.client(0), set.client(0));
+    let id = say(&mut client, "CLIENT ID");
+    commands.iter().chain(&["CLIENT SETNAME done"]).for_each(|command| send(&mut client, command));
+    wait_for("the commands to run", TIMEOUT, || {
+        Some(say(&mut observer, &format!("CLIENT LIST ID {id}"))).filter(|it| !it.contains("name=done"))
+    });
+    (id, client)
+}
+
+#[test]
+fn a_pop_whose_reply_is_not_sent_is_undone_unless_its_key_or_its_client_has_gone_on() {
+    let members = ReplicaSet::formed(SUITE, "undo", &[]);
+    let mut other = members.client(0);
+    let (list, set) = ("LRANGE k 0 -1", "ZRANGE z 0 -1 WITHSCORES");
+    for (pops, meanwhile, read, expected) in [
+        (&["LPOP k", "RPOP k", "LMPOP 1 k LEFT COUNT 9"][..], &[][..], list, "a b c"),
+        (&["BRPOP none k 0", "BLMPOP 0 1 k RIGHT COUNT 9"], &[], "PEXPIRETIME k", "99999999999999"),
+        (&["RPOP k 3"], &["LPUSH k new"], list, "new a b c"),
+        (&["ZPOPMIN z", "BZPOPMAX z 0"], &[], set, "a 1 b 2.5"),
+        (&["ZMPOP 1 z MIN COUNT 2"], &["ZADD z 7 a"], set, "b 2.5 a 7"),
+        (&["ZPOPMIN z 2"], &["ZADD z 7 a", "ZREM z a"], set, "b 2.5"),
+        (&["LPOP k 3"], &["DEL k"], list, ""),
+        (&["LPOP k"], &["DEL k", "RPUSH k new"], list, "new"),
+        (&["LPOP k"], &["RENAME k other"], list, ""),
+        (&["LPOP k 3"], &["SET k text", "DEL k"], list, ""),
+        (&["LPOP k 3"], &["SADD k member"], "TYPE k", "set"),
+        (&["LPOP k 3"], &["SWAPDB 0 1", "SWAPDB 0 1"], list, ""),
+        (&["LPOP k", "SET written 1"], &[], list, "b c"),
+        (&["MULTI", "LPOP k", "EXEC"], &[], list, "b c"),
+        (&["CLIENT REPLY SKIP", "LPOP k"], &[], list, "b c"),
+        (&["LPOP k 3"], &["FLUSHDB"], list, ""),
+    ] {
+        other.run_all(&["DEL k z last", "RPUSH k a b c", "PEXPIREAT k 99999999999999", "ZADD z 1 a 2.5 b"]);
+        println!("{pops:?}, then {meanwhile:?}");
+        members.pause(1);
+        let (id, _client) = run_unanswered(&members, pops);
+        let _meanwhile = run_unanswered(&members, meanwhile);
+        // A second client's pop shows when the node has dealt with the first one's.
+        let _push = run_unanswered(&members, &["RPUSH last x"]);
+        let (last, _last) = run_unanswered(&members, &["LPOP last"]);
+        for id in [id, last] {
+            dialogue(&mut other, &[(&format!("CLIENT KILL ID {id}"), "1")]);
+            await_reply(&mut other, &format!("CLIENT LIST ID {id}"), "");
+        }
+        members.resume(1);
+        await_reply(&mut other, "LLEN last", "1");
+        assert_eq!(say(&mut other, read), expected);
+    }
+}
+
+#[test]
+fn timed_a_silent_replica_and_a_client_that_gives_up_cost_no_job() {
+    let set = ReplicaSet::formed(SUITE.with_medium_timers(), "silent-replica", &[]);
+    let mut workers = [1, 1, 0].map(|member| set.service_client(member));
+    workers.iter_mut().for_each(|worker| send(worker, "BRPOP jobs 0"));
+    wait_for_blocked(&set, 0, 3);
+    let mut producer = set.service_client(0);
+    set.pause(1);
+    send(&mut producer, "LPUSH jobs a b c");
+    wait_for_blocked(&set, 0, 0);
+    let [_first, _second, impatient] = workers;
+    impatient.disconnect();
+    assert_eq!(producer.read().unwrap().flat(), "3");
+    await_reply(&mut producer, "LLEN jobs", "3");
+    assert_eq!(info_number(set.nodes[0].address(), "elements_undone").unwrap(), 3);
+    set.resume(1);
+}
+
+#[test]
+fn an_element_is_in_flight_until_a_request_a_close_or_the_time_confirms_it() {
+    let mut node = Node::temporary(SUITE.binary, &GUARDED);
+    let mut other = node.client();
+    let pop = |node: &Node, other: &mut Client, command: &str, expected: &str| {
+        let mut worker = node.client();
+        let id = say(&mut worker, "CLIENT ID");
+        assert!(say(&mut worker, command).ends_with(expected));
+        assert_eq!(say(other, "HF.INFLIGHT jobs"), expected);
+        (format!("CLIENT KILL ID {id}"), worker)
+    };
+    other.say("RPUSH jobs a b c d e f g");
+    let (kill, _worker) = pop(&node, &mut other, "RPOP jobs 2", "g f");
+    assert_eq!((other.info::<u64>("elements_in_flight"), say(&mut other, "DBSIZE")), (2, "1".into()));
+    other.say(&kill);
+    await_reply(&mut other, "LRANGE jobs 0 -1", "a b c d e f g");
+    assert_eq!(other.info::<u64>("elements_redelivered"), 2);
+
+    pop(&node, &mut other, "BLPOP jobs 0", "a").1.say("PING");
+    await_reply(&mut other, "HF.INFLIGHT jobs", "");
+    drop(pop(&node, &mut other, "LPOP jobs", "b"));
+    await_reply(&mut other, "HF.INFLIGHT jobs", "");
+    let mut piped = std::net::TcpStream::connect(node.address()).unwrap();
+    std::io::Write::write_all(&mut piped, b"LPOP jobs\r\n")
+        .and_then(|()| piped.shutdown(Shutdown::Write))
+        .unwrap();
+    assert_eq!(std::io::read_to_string(piped).unwrap(), "$1\r\nc\r\n");
+    await_reply(&mut other, "HF.INFLIGHT jobs", "");
+    let _worker = pop(&node, &mut other, "LPOP jobs", "d");
+    other.say("CONFIG SET at-least-once-confirm-time 1");
+    await_reply(&mut other, "HF.INFLIGHT jobs", "");
+    other.say("CONFIG SET at-least-once-confirm-time 0");
+
+    let _worker = pop(&node, &mut other, "LPOP jobs 9", "e f g");
+    node.kill();
+    node.start();
+    let mut other = node.client();
+    assert_eq!(say(&mut other, "LRANGE jobs 0 -1"), "e f g");
+    other.say("PEXPIREAT jobs 99999999999999");
+    let (kill, _worker) = pop(&node, &mut other, "LPOP jobs", "e");
+    other.run_all(&["PERSIST jobs", "LMOVE jobs done LEFT LEFT", "LMOVE jobs done LEFT LEFT", &kill]);
+    await_reply(&mut other, "PTTL jobs", "-1");
+    for deletion in ["DEL jobs", "LTRIM jobs 1 0", "FLUSHDB", "FLUSHALL", "SWAPDB 0 1", "SET jobs text"] {
+        other.run_all(&["DEL jobs", "RPUSH jobs a"]);
+        let _worker = pop(&node, &mut other, "LPOP jobs", "a");
+        other.say(deletion);
+        assert_eq!(other.info::<u64>("elements_in_flight"), 0, "{deletion}");
+    }
+}
+
+#[test]
+fn timed_elements_in_flight_stay_so_through_a_handover_and_return_when_a_member_dies() {
+    let mut set = ReplicaSet::formed(SUITE.with_medium_timers(), "in-flight", &GUARDED);
+    let mut workers = [0, 1, 2].map(|member| set.service_client(member));
+    let mut other = set.service_client(1);
+    other.say("RPUSH jobs a b c");
+    workers.iter_mut().for_each(|worker| drop(worker.say("LPOP jobs")));
+    set.hand_over_to(1);
+    set.wait_until_settled();
+    dialogue(&mut workers[0], &[("PING", "PONG")]);
+    await_reply(&mut other, "HF.INFLIGHT jobs", "b c");
+    set.stop(0);
+    set.restart(0);
+    set.wait_until_settled();
+    assert_eq!(say(&mut other, "HF.INFLIGHT jobs"), "b c", "their issuer has gone, but their holders run");
+    set.kill9(2);
+    await_reply(&mut other, "LRANGE jobs 0 -1", "c");
+    set.restart(2);
+    set.wait_until_settled();
+    set.kill9(1);
+    assert_closed(&mut workers[1]);
+    await_reply(&mut set.service_client(set.master()), "LRANGE jobs 0 -1", "b c");
+}
