@@ -346,7 +346,7 @@ impl Node {
     pub fn next_queue_number(&self, client: &ClientInfo) -> u64 {
         let (epoch, count) =
             (self.store.log().epoch().number(), self.queue_numbers.fetch_add(1, Ordering::Relaxed));
-        epoch.0 << 44 | (count << 1) % (1 << 44) | u64::from(client.is_of_service_port)
+        (epoch.0 << 44) | ((count << 1) % (1 << 44)) | u64::from(client.is_of_service_port)
     }
 
     /// Whether this node is a replica, or only reads a member's directory.

@@ -13,7 +13,7 @@ const TEMPLATES: [&str; 5] = [
 ];
 
 /// Commands that no conversation has, and why.
-const EXCUSED: [(&str, &str); 7] = [
+const EXCUSED: [(&str, &str); 8] = [
     ("QUIT SHUTDOWN MONITOR PSYNC SYNC REPLCONF", "the connection ends, or answers no more requests"),
     ("FAILOVER REPLICAOF SLAVEOF ROLE", "they change or show the layout, in which the servers differ"),
     ("ASKING CLUSTER CLUSTERSCAN READONLY READWRITE RESTORE-ASKING", "only a sharded cluster has them"),
@@ -21,6 +21,7 @@ const EXCUSED: [(&str, &str); 7] = [
         "HF.PART HF.ZPARTITION HF.ZPARTS HF.ZRESTORE",
         "partitioned sorted sets have a simulated client of their own",
     ),
+    ("HF.INFLIGHT", "its answer depends on when a client reads its replies"),
     ("MIGRATE HF.ARCHIVE HF.IMPORT HF.STANDBY", "they need another server or an archive"),
     (
         "SAVE BGSAVE BGREWRITEAOF CONFIG DEBUG MODULE",

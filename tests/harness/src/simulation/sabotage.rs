@@ -27,7 +27,7 @@ const fn broken(switch: Switch, scripted: ScriptedScenario, seeds: u64, finding:
 /// All rules whose breaking shows in runs of whole nodes. [`Switch::SequenceCheckSkipped`] shows only in the
 /// simulation of storage, and [`Switch::DeltaLeftOut`] only in `replication/raft/tests/simulated_sync.rs`:
 /// this cluster is too small for it. Those that need real threads are in `tests/integration/atomicity.rs`.
-pub const ALL: [Sabotage; 58] = [
+pub const ALL: [Sabotage; 59] = [
     broken(Switch::AckBeforeReplica, ScriptedScenario::IsolatedMaster, 3, Finding::Acknowledged),
     broken(Switch::ShrinkBeforeCommit, ScriptedScenario::IsolatedMaster, 6, Finding::Acknowledged),
     broken(Switch::LeaseIgnored, ScriptedScenario::IsolatedMaster, 24, Finding::TwoMasters),

@@ -43,6 +43,11 @@ impl Consumers {
     pub(super) async fn consume(self: Rc<Self>, mut client: PlainClient) {
         while client.connect().await {
             while client.send(&encode(&["BRPOP", LISTS[0], LISTS[1], "1"])).await.is_ok() {
+                if client.all.trouble == Trouble::Faults && client.rng.u8(..50) == 0 {
+                    // The consumer dies before it reads the reply.
+                    client.pause().await;
+                    break;
+                }
                 match client.read(Duration::from_secs(1)).await {
                     Ok(Reply::Array(reply)) => self.received.borrow_mut().push(reply[1].text()),
                     Ok(_) => {}

@@ -305,7 +305,7 @@ impl Simulation {
                 load.transactions.judge(&lists, trouble).map(|()| load.transactions.committed()),
             ),
             ("jobs-handed-out", load.jobs.judge(&job_lists, trouble)),
-            ("jobs-popped", load.consumers.judge(&queues, trouble)),
+            ("jobs-handed-out", load.consumers.judge(&queues, trouble)),
             ("messages-heard", load.messages.judge(trouble)),
             ("keyless-reads", Ok(load.versions.checked.get())),
         ];
