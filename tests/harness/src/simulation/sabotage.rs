@@ -99,7 +99,7 @@ pub const ALL: [Sabotage; 59] = [
     broken(Switch::WitnessUnmarked, ScriptedScenario::SetHandoversWithWitness, 2, Finding::WitnessHasData),
     broken(Switch::GatesOutliveBuffer, ScriptedScenario::SetVocabulary, 6, Finding::Panic),
     broken(Switch::KeylessReadsUnleased, ScriptedScenario::SetFailovers, 12, Finding::StaleRead),
-    broken(Switch::PopsNotKeptInFlight, ScriptedScenario::SetFailovers, 12, Finding::Jobs),
+    broken(Switch::PopsNotKeptInFlight, ScriptedScenario::SetFailovers, 6, Finding::Jobs),
     broken(Switch::ForksIgnored, ScriptedScenario::SetFork, 6, Finding::Fork),
     broken(Switch::SlotsReplacedUnasked, ScriptedScenario::TwoRegions, 16, Finding::LastCopy),
 ];

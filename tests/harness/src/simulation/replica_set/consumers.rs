@@ -45,7 +45,7 @@ impl Consumers {
             while client.send(&encode(&["BRPOP", LISTS[0], LISTS[1], "1"])).await.is_ok() {
                 if client.all.trouble == Trouble::Faults && client.rng.u8(..50) == 0 {
                     // The consumer dies before it reads the reply.
-                    client.pause().await;
+                    tokio::time::sleep(Duration::from_millis(500)).await;
                     break;
                 }
                 match client.read(Duration::from_secs(1)).await {
