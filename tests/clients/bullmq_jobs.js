@@ -42,7 +42,8 @@ const addJobs = async queue => {
 
 // The children run first, then their parent. An event reports the parent's end.
 const runFamily = async () => {
-  const events = new QueueEvents('jobs', options);
+  // By default it reads from `$` on, and misses the event if its first XREAD comes after the parent's end.
+  const events = new QueueEvents('jobs', { ...options, lastEventId: '0' });
   await events.waitUntilReady();
   const of = (name, number) => ({ name, queueName: 'jobs', data: { number } });
   const family = { ...of('parent', 'NaN'), children: [of('child', -1), of('child', -2)] };

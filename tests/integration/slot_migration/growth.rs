@@ -178,8 +178,12 @@ fn a_shard_joins_nodes_are_killed_at_any_step_of_a_migration_and_the_shard_leave
     assert_eq!(only_server(&cluster, &moving), new[0]);
     for (step, victim) in rounds() {
         kill_during_migration(&mut cluster, step, victim);
+        // Node 0 may learn of the migration's end after its source.
+        cluster.wait_until("node 0 to name the server", TIMEOUT, || {
+            let (named, server) = (two_masters(&cluster, MOVING.0).0, only_server(&cluster, &moving));
+            (named != server).then(|| format!("it names {named}, and {server} serves"))
+        });
         let (from, to) = two_masters(&cluster, MOVING.0);
-        assert_eq!(only_server(&cluster, &moving), from, "node 0 has other routes");
         move_slots(&cluster, from, to, MOVING.0, MOVING.1);
         assert_eq!(only_server(&cluster, &moving), to);
         print_longest_wait(&clients, &format!("{victim:?} was killed at {step}"));
