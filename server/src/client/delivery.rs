@@ -26,7 +26,7 @@ const LAST_ACKNOWLEDGEMENT_MS: u64 = 5000;
 /// Interval between two checks for that acknowledgement, ms.
 const CHECK_PERIOD_MS: u64 = 10;
 /// For this long after a member has failed, a client's close confirms nothing, ms. A Celery worker that loses
-/// one connection closes its others, and forgets what it has just read from them.
+/// one connection closes its others, and drops the tasks that it has just read from them.
 const AFTER_FAILURE_MS: u64 = 5000;
 /// A pop settles the confirmed tickets of at most this many of the slots that its request holds.
 const SETTLED_SLOTS_MAX: usize = 32;

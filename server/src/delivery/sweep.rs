@@ -21,7 +21,7 @@ use crate::client::delivery::{process_of, slots_in_flight};
 use crate::node::Node;
 
 /// A ticket gets at least this many seconds for its renewal.
-const PATIENCE_S_MIN: u64 = 3;
+const TIMEOUT_S_MIN: u64 = 3;
 
 /// An issuer, and a number that it has given.
 type ElementId = (u32, u64);
@@ -48,7 +48,7 @@ impl Sweeper {
     pub fn begin_round(&mut self, node: &Node, has_elements: bool, is_next_second: bool) -> bool {
         if is_next_second {
             self.seconds += 1;
-            let oldest = self.seconds.saturating_sub(patience_s(node));
+            let oldest = self.seconds.saturating_sub(timeout_s(node));
             self.held.retain(|_, (_, second)| *second >= oldest);
             // A node gets another incarnation when it gives up its data.
             node.deliveries.process.store(process_of(node.store.directory().identity().incarnation), Relaxed);
@@ -84,7 +84,7 @@ impl Sweeper {
         let view = node.cluster.as_ref().map(|cluster| cluster.view());
         let is_own =
             |slot: &_| view.as_ref().is_none_or(|view| matches!(view.routes.owner(*slot), Owner::Me(_)));
-        let (seen_before, patience_s) = (std::mem::take(&mut self.seen), patience_s(node));
+        let (seen_before, timeout_s) = (std::mem::take(&mut self.seen), timeout_s(node));
         self.swept_version = Some(self.version);
         for slot in slots_in_flight(&node.store).filter(is_own) {
             let mut returning = node.store.slots().with(slot, |slot| in_flight::tickets(slot));
@@ -97,7 +97,7 @@ impl Sweeper {
                     return false;
                 }
                 let since = *self.seen.entry(id).or_insert(*seen_before.get(&id).unwrap_or(&self.seconds));
-                !self.running.contains(&ticket.issuer) || self.seconds - since > patience_s
+                !self.running.contains(&ticket.issuer) || self.seconds - since > timeout_s
             });
             if !returning.is_empty() {
                 let elements = returning.len();
@@ -112,6 +112,6 @@ impl Sweeper {
     }
 }
 
-fn patience_s(node: &Node) -> u64 {
-    node.config.snapshot().cluster_node_timeout.div_ceil(1000).max(PATIENCE_S_MIN)
+fn timeout_s(node: &Node) -> u64 {
+    node.config.snapshot().cluster_node_timeout.div_ceil(1000).max(TIMEOUT_S_MIN)
 }

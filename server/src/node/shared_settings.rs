@@ -1,4 +1,4 @@
-//! Settings that hold on all nodes. The registry stores them, and what it has counts before a node's files.
+//! Settings that hold on all nodes. The registry stores them. A stored value overrides a node's files.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
