@@ -3,6 +3,7 @@
 
 use std::cell::Cell;
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -32,7 +33,8 @@ const UNANSWERED_MAX: usize = 40;
 /// What the writer and the readers have seen.
 #[derive(Default)]
 pub(super) struct Versions {
-    acknowledged: Cell<u64>,
+    /// The newest version whose write was acknowledged.
+    pub(super) acknowledged: Cell<u64>,
     /// The number of replies that were checked.
     pub(super) checked: Cell<u64>,
 }
@@ -81,16 +83,26 @@ impl Versions {
     /// from a pause finds requests that were sent after it was replaced.
     pub(super) async fn read(self: Rc<Self>, mut client: PlainClient) {
         while client.connect().await {
+            // A reply that waits for the log hides all later ones, so most connections keep to one kind.
+            let kinds = match client.rng.usize(..=READS.len()) {
+                kind if kind < READS.len() => kind..kind + 1,
+                _ => 0..READS.len(),
+            };
             let mut asked = VecDeque::new();
             while client.goes_on()
                 && asked.len() < UNANSWERED_MAX
-                && self.ask(&mut client, &mut asked).await.is_ok()
+                && self.ask(&mut client, kinds.clone(), &mut asked).await.is_ok()
             {}
         }
     }
 
-    async fn ask(&self, client: &mut PlainClient, asked: &mut VecDeque<(usize, u64)>) -> Result<(), Closed> {
-        let (read, oldest) = (client.rng.usize(..READS.len()), self.acknowledged.get());
+    async fn ask(
+        &self,
+        client: &mut PlainClient,
+        kinds: Range<usize>,
+        asked: &mut VecDeque<(usize, u64)>,
+    ) -> Result<(), Closed> {
+        let (read, oldest) = (client.rng.usize(kinds), self.acknowledged.get());
         if oldest > 0 {
             asked.push_back((read, oldest));
             client.send(&encode(READS[read])).await?;

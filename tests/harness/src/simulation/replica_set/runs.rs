@@ -111,7 +111,7 @@ impl Simulation {
             Trouble::Handovers => (0..HANDOVERS).try_for_each(|_| self.hand_over_to_a_replica())?,
             Trouble::Stops => (0..self.nodes.len()).try_for_each(|node| self.stop_and_start(node))?,
             Trouble::Faults if scripted == ScriptedScenario::SetInterruptedLinks => self.interrupt_links()?,
-            Trouble::Faults => self.lose_masters()?,
+            Trouble::Faults => self.lose_masters(&load.versions)?,
         }
         self.check_available()?;
         self.check_every_member_leads_to_the_master()?;
@@ -161,13 +161,19 @@ impl Simulation {
 
     /// Cuts the master off from the other members while clients reach it. Then pauses its successor, and
     /// kills the next one.
-    fn lose_masters(&mut self) -> Result<(), String> {
+    fn lose_masters(&mut self, versions: &Versions) -> Result<(), String> {
         let faults: [fn(usize) -> Fault; 3] =
             [Fault::IsolateFromNodes, Fault::Pause, |node| Fault::Kill(vec![node])];
         for fault in faults {
             let fault = fault(self.master_and_replicas()?.0);
             self.set_fault(&fault, true);
             self.run_for_a_moment(3000..4000);
+            if matches!(fault, Fault::Pause(_)) {
+                // The master is to wake to reads that were sent after its successor had acknowledged a write.
+                let seen = versions.acknowledged.get();
+                self.run_until(2 * TIMEOUT, |_| versions.acknowledged.get() > seen);
+                self.run_for_a_moment(600..800);
+            }
             self.set_fault(&fault, false);
             self.check_available()?;
             self.run_for_a_moment(300..600);
@@ -212,10 +218,10 @@ impl Simulation {
                 load.consumers.clone().consume(client("consumer", number, consumers::DATABASE)),
             );
             self.start_client(number, load.messages.clone().listen(client("subscriber", number, 0)));
-            self.start_client(
-                number,
-                load.versions.clone().read(client("reader", number, keyless::DATABASE)),
-            );
+        }
+        for number in 0..2 * members {
+            let reader = client("reader", number, keyless::DATABASE);
+            self.start_client(number, load.versions.clone().read(reader));
         }
         // These clients connect and disconnect all the time, also in the middle of a handover.
         let writer = client("brief-writer", first, 0).brief();
