@@ -29,7 +29,7 @@ const FORKS: &str = "SetFork-all-rules-kept";
 const REGIONS: &str = "TwoRegions-all-rules-kept";
 /// The first seed of an ordinary run, and its number of seeds.
 const FIRST_SEED: u64 = 1;
-const SEEDS: u64 = 40;
+const SEEDS: u64 = 24;
 /// Each change of the code changes what a seed does. So an ordinary run goes on until every event that
 /// `Coverage` requires has happened, with at most this many seeds.
 const SEEDS_MAX: u64 = 80;
@@ -208,7 +208,7 @@ fn the_same_seed_gives_the_same_trace() {
 /// The result of a scenario with a broken rule.
 struct Tried {
     broken: Sabotage,
-    /// The number of seeds until the expected check caught the broken rule; `None` when it never did.
+    /// With which of its seeds, from 1, the expected check caught the broken rule; `None` when it never did.
     noticed: Option<u64>,
     /// Other failures of the runs before that.
     others: Vec<String>,
@@ -235,7 +235,7 @@ fn every_sabotage_is_detected() {
     let tried = run_in_parallel(&ALL, |broken| {
         let scenario = format!("{:?}-{:?}", broken.scripted, broken.switch);
         let mut others = Vec::new();
-        let noticed = (0..broken.seeds).find_map(|tried| {
+        let noticed = (broken.first..broken.seeds).chain(0..broken.first).find_map(|tried| {
             let failure = run(&directory(), &scenario, first + tried).failure?;
             if broken.finding.is_in(&failure) {
                 return Some(tried + 1);

@@ -13,16 +13,25 @@ pub struct Sabotage {
     pub switch: Switch,
     /// What happens to the cluster meanwhile.
     pub scripted: ScriptedScenario,
-    /// Number of seeds that are tried. One of them must show the broken rule, and the test stops there. Any
-    /// change of the code changes what a seed does, so this is several times the number that is usually needed.
+    /// Number of seeds that are tried. One of them must show the broken rule, and the test stops there. A
+    /// change of the code can change what a seed does, so this is several times what is usually needed.
     pub seeds: u64,
+    /// Which of these seeds is tried first, from 0: the one that showed the rule when it was last looked for.
+    /// It only saves time.
+    pub first: u64,
     /// The finding that shows it. A run that fails in another way, or never ends, proves nothing about the
     /// rule.
     pub finding: Finding,
 }
 
 const fn broken(switch: Switch, scripted: ScriptedScenario, seeds: u64, finding: Finding) -> Sabotage {
-    Sabotage { switch, scripted, seeds, finding }
+    Sabotage { switch, scripted, seeds, first: 0, finding }
+}
+
+impl Sabotage {
+    const fn last_seen_at(self, seed: u64) -> Self {
+        Self { first: seed - 1, ..self }
+    }
 }
 
 /// All rules whose breaking shows in runs of whole nodes. [`Switch::SequenceCheckSkipped`] shows only in the
@@ -30,7 +39,8 @@ const fn broken(switch: Switch, scripted: ScriptedScenario, seeds: u64, finding:
 /// this cluster is too small for it. Those that need real threads are in `tests/integration/atomicity.rs`.
 pub const ALL: [Sabotage; 59] = [
     broken(Switch::AckBeforeReplica, ScriptedScenario::IsolatedMaster, 3, Finding::Acknowledged),
-    broken(Switch::ShrinkBeforeCommit, ScriptedScenario::IsolatedMaster, 24, Finding::Acknowledged),
+    broken(Switch::ShrinkBeforeCommit, ScriptedScenario::IsolatedMaster, 24, Finding::Acknowledged)
+        .last_seen_at(5),
     broken(Switch::LeaseIgnored, ScriptedScenario::IsolatedMaster, 24, Finding::TwoMasters),
     broken(Switch::RepliesSentAfterDemotion, ScriptedScenario::PatientClients, 6, Finding::Acknowledged),
     broken(Switch::LoneMasterAcksUndurable, ScriptedScenario::LoneMaster, 6, Finding::Acknowledged),
@@ -40,7 +50,8 @@ pub const ALL: [Sabotage; 59] = [
     broken(Switch::FsyncSkipped, ScriptedScenario::AllWithoutPower, 6, Finding::DoesNotStart),
     broken(Switch::BootIdIgnored, ScriptedScenario::QuickPowerCut, 6, Finding::Acknowledged),
     broken(Switch::TornTailKept, ScriptedScenario::QuickPowerCut, 12, Finding::DoesNotStart),
-    broken(Switch::MetadataNotFlushed, ScriptedScenario::PowerCutAfterMigration, 96, Finding::Acknowledged),
+    broken(Switch::MetadataNotFlushed, ScriptedScenario::PowerCutAfterMigration, 96, Finding::Acknowledged)
+        .last_seen_at(22),
     broken(Switch::FenceIgnored, ScriptedScenario::TakeOver, 12, Finding::TwoMasters),
     broken(
         Switch::TruncatedBelowImages,
@@ -51,14 +62,17 @@ pub const ALL: [Sabotage; 59] = [
     broken(Switch::EarlierEpochsForgotten, ScriptedScenario::Laggard, 6, Finding::Acknowledged),
     broken(Switch::IncompleteCopyTrusted, ScriptedScenario::LeftAloneWithoutData, 12, Finding::Acknowledged),
     broken(Switch::IncarnationIgnored, ScriptedScenario::CopyBesideMaster, 3, Finding::CopyTakesPart),
-    broken(Switch::BlockedClientsNotGated, ScriptedScenario::IsolatedApplications, 160, Finding::Jobs),
+    broken(Switch::BlockedClientsNotGated, ScriptedScenario::IsolatedApplications, 160, Finding::Jobs)
+        .last_seen_at(40),
     broken(Switch::BlockedClientsNotGated, ScriptedScenario::IsolatedApplications, 24, Finding::Events),
     broken(Switch::TokensUnsafe, ScriptedScenario::IsolatedApplications, 12, Finding::Tokens),
-    broken(Switch::MessagesNotGated, ScriptedScenario::IsolatedApplications, 48, Finding::Messages),
+    broken(Switch::MessagesNotGated, ScriptedScenario::IsolatedApplications, 48, Finding::Messages)
+        .last_seen_at(9),
     broken(Switch::SilentTargetAwaited, ScriptedScenario::ShortHandovers, 3, Finding::LongWait),
-    broken(Switch::SlotsMovedTooEarly, ScriptedScenario::MovingSlots, 24, Finding::History),
+    broken(Switch::SlotsMovedTooEarly, ScriptedScenario::MovingSlots, 24, Finding::History).last_seen_at(4),
     broken(Switch::MovingSlotsServed, ScriptedScenario::MovingSlots, 12, Finding::Acknowledged),
-    broken(Switch::ReadsDuringHandOver, ScriptedScenario::UnheardMigration, 24, Finding::History),
+    broken(Switch::ReadsDuringHandOver, ScriptedScenario::UnheardMigration, 24, Finding::History)
+        .last_seen_at(5),
     broken(Switch::LeftoversKept, ScriptedScenario::SlotThereAndBack, 12, Finding::Jobs),
     broken(Switch::ShardConfigsNotCompared, ScriptedScenario::DelayedMigration, 12, Finding::Acknowledged),
     broken(
@@ -91,7 +105,8 @@ pub const ALL: [Sabotage; 59] = [
     broken(Switch::OlderEpochArchived, ScriptedScenario::ArchivedLoss, 12, Finding::Archive),
     broken(Switch::MovedSlotNotRestored, ScriptedScenario::ArchivedMigrations, 12, Finding::Archive),
     broken(Switch::NeededImagesDeleted, ScriptedScenario::ArchivedFailover, 12, Finding::Archive),
-    broken(Switch::AckBeforeReplica, ScriptedScenario::SetFailovers, 24, Finding::Transactions),
+    broken(Switch::AckBeforeReplica, ScriptedScenario::SetFailovers, 24, Finding::Transactions)
+        .last_seen_at(4),
     broken(Switch::ServiceReadsOnReplica, ScriptedScenario::SetHandovers, 6, Finding::ErrorReply),
     broken(Switch::RepliesLeftBehind, ScriptedScenario::SetHandovers, 24, Finding::Closed),
     broken(Switch::WatchForgottenInMove, ScriptedScenario::SetHandovers, 6, Finding::Transactions),
@@ -102,5 +117,5 @@ pub const ALL: [Sabotage; 59] = [
     broken(Switch::KeylessReadsUnleased, ScriptedScenario::SetFailovers, 12, Finding::StaleRead),
     broken(Switch::PopsNotKeptInFlight, ScriptedScenario::SetFailovers, 6, Finding::Jobs),
     broken(Switch::ForksIgnored, ScriptedScenario::SetFork, 6, Finding::Fork),
-    broken(Switch::SlotsReplacedUnasked, ScriptedScenario::TwoRegions, 16, Finding::LastCopy),
+    broken(Switch::SlotsReplacedUnasked, ScriptedScenario::TwoRegions, 16, Finding::LastCopy).last_seen_at(3),
 ];
