@@ -22,6 +22,11 @@ impl OperationTimer {
         RunningOperation(self)
     }
 
+    /// The running operation has finished a step, so its time begins again.
+    pub(super) fn note_progress(&self) {
+        self.since_us.store(clock::monotonic_us().max(1), Ordering::Relaxed);
+    }
+
     /// How long the current operation has been running, in ms; 0 when there is none.
     pub(super) fn running_ms(&self) -> u64 {
         match self.since_us.load(Ordering::Relaxed) {
@@ -34,5 +39,22 @@ impl OperationTimer {
 impl Drop for RunningOperation<'_> {
     fn drop(&mut self) {
         self.0.since_us.store(0, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::testing::open;
+
+    #[test]
+    fn a_seal_that_makes_progress_is_no_hanging_sync() {
+        let temp = tempfile::tempdir().unwrap();
+        let store = open(temp.path());
+        let log = store.log();
+        let _syncing = log.syncing.begin();
+        log.syncing.since_us.store(1, Ordering::Relaxed);
+        log.between_seal_steps(clock::monotonic_us());
+        assert_ne!(log.syncing.since_us.load(Ordering::Relaxed), 1);
     }
 }

@@ -29,7 +29,7 @@ use super::state::Log;
 use super::sync_state::FsyncPolicy;
 use super::writer::{UnfinishedRotation, Writer};
 use crate::platform::files::{self, File};
-use crate::platform::threads;
+use crate::platform::{clock, threads};
 
 impl Log {
     /// Ends the active segment and begins the next one, with space for a group of records of this length. An
@@ -153,7 +153,8 @@ impl Log {
             writer.sealing = Some(full.file.clone());
             full
         };
-        self.seal(&mut full, &mut || self.pause());
+        let began_us = clock::monotonic_us();
+        self.seal(&mut full, &mut || self.between_seal_steps(began_us));
         let synced = full.file.sync_data();
         self.writer.lock().sealing = None;
         synced.map_err(|error| self.fail_for_good("fsync of a full segment", &error))
@@ -164,6 +165,16 @@ impl Log {
             // The segment is complete without its index. Only the offline tool reads it more slowly.
             tracing::warn!(path = %full.path.display(), %error, "a full segment could not be sealed");
         }
+    }
+
+    /// On a busy machine each pause lasts a whole time slice. So a seal that began at `began_us` soon makes
+    /// no more pauses, because the next sync waits for it. Its progress shows that the disk does not hang.
+    pub(super) fn between_seal_steps(&self, began_us: u64) {
+        const PAUSING_US_MAX: u64 = 200_000;
+        if clock::monotonic_us().saturating_sub(began_us) < PAUSING_US_MAX {
+            self.pause();
+        }
+        self.syncing.note_progress();
     }
 
     /// Pauses the log's thread between steps of long work, such as sealing a segment. Sealing half a million
