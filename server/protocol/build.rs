@@ -40,6 +40,8 @@ struct Row {
     deprecated_since: Option<String>,
     replaced_by: Option<String>,
     #[serde(default)]
+    grows_with: Vec<String>,
+    #[serde(default)]
     arguments: Vec<Argument>,
     #[serde(default)]
     subcommands: BTreeMap<String, Row>,
@@ -166,7 +168,7 @@ fn spec(name: &str, group: &str, row: &Row) -> String {
         "CommandSpec {{ name: {name:?}, arity: {}, first_key: {first_key}, last_key: {last_key}, key_step: {key_step},\n\
          flags: flags({}), {place}categories: categories({}), {place}tips: &{:?}, key_specs: &[{}], \
          documentation: &Documentation {{ summary: {:?}, since: {:?}, group: {group:?}, flags: &{:?}, \
-         deprecated_since: {:?}, replaced_by: {:?}, arguments: &{:?} }}, subcommands: &[{subcommands}] }}",
+         deprecated_since: {:?}, replaced_by: {:?}, grows_with: &{:?}, arguments: &{:?} }}, subcommands: &[{subcommands}] }}",
         row.arity,
         members("Flag", &flags),
         members("Category", &categories),
@@ -177,6 +179,7 @@ fn spec(name: &str, group: &str, row: &Row) -> String {
         lower(&row.doc_flags),
         row.deprecated_since,
         row.replaced_by,
+        row.grows_with,
         row.arguments
     )
 }

@@ -43,7 +43,8 @@ pub enum Handler {
     Fenced,
     /// As `Data`. When there is nothing to take, the client is blocked.
     Blocking(&'static BlockingCommand),
-    /// Runs under the locks of all slots.
+    /// Keeps all other commands out, and locks the slots that have keys. In a sharded cluster it locks all
+    /// slots at its start, so that it waits for those that migrate.
     AllSlots(DataHandler),
     /// Runs without a lock, and may visit slots one at a time. A transaction or script with such a command
     /// keeps all other commands out.
@@ -87,6 +88,7 @@ impl Handler {
         match self {
             Self::Script(command) => command.runs(),
             Self::Patterns(_) => sort::may_read_other_keys(arguments),
+            Self::AllSlots(_) => true,
             _ => false,
         }
     }
@@ -97,8 +99,8 @@ impl Handler {
     }
 
     /// Whether a transaction with this command locks all slots.
-    pub fn locks_all_in_transaction(self) -> bool {
-        matches!(self, Self::AllSlots(_) | Self::NodeSlotBySlot(_))
+    pub fn locks_all_in_transaction(self, is_sharded: bool) -> bool {
+        matches!(self, Self::NodeSlotBySlot(_)) || is_sharded && matches!(self, Self::AllSlots(_))
     }
 }
 

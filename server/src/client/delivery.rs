@@ -281,6 +281,5 @@ pub fn count_in_flight(store: &Store) -> u64 {
 
 /// The slots that have elements in flight.
 pub fn slots_in_flight(store: &Store) -> impl Iterator<Item = SlotId> + '_ {
-    let counts = &store.slots().counts(DatabaseId::IN_FLIGHT).keys;
-    std::iter::successors(counts.next_slot(0), |slot| counts.next_slot(slot.number() + 1))
+    store.slots().counts(DatabaseId::IN_FLIGHT).keys.occupied()
 }

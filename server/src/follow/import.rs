@@ -100,7 +100,7 @@ fn delete_everything(data: &mut LockedSlots<'_>) {
     for (slot, name) in libraries(data) {
         data.mutate_in(slot, &deletion(&name));
     }
-    SlotId::all().for_each(|slot| data.flush_all_databases(slot));
+    data.flush_all();
 }
 
 /// As [`under_locks`]; `work` gets the import's state.

@@ -226,6 +226,13 @@ impl Commands {
             Mutation::Persist { key } => self.add(&[b"PERSIST", key]),
             Mutation::Rename { from, to } => self.add(&[b"RENAME", from, to]),
             Mutation::Copy { from, to } => self.add(&[b"COPY", from, to, b"REPLACE"]),
+            Mutation::Move { key, to_database: database } => {
+                // MOVE does not replace a key, and a replica keeps one that has expired.
+                let here = std::mem::replace(&mut self.database, *database);
+                self.add(&[b"UNLINK", key]);
+                self.database = here;
+                self.add(&[b"MOVE", key, &digits(database.0)]);
+            }
             Mutation::Restore { key, value, expiry } => self.restore(key, value, *expiry)?,
             Mutation::HashSet { key, pairs } => self.add_with(&[b"HSET", key], &flat(pairs)),
             Mutation::HashDelete { key, fields } | Mutation::FieldsExpired { key, fields } => {

@@ -129,13 +129,11 @@ fn choose(slots: &Slots, policy: MaxmemoryPolicy, now_ms: u64, rng: &mut fastran
     drawn.or_else(|| {
         totals.iter().find_map(|&(database, _)| {
             let counts = counts_of(database);
-            std::iter::successors(counts.next_slot(0), |id| counts.next_slot(id.number() + 1)).find_map(
-                |id| {
-                    slots.with(id, |slot| {
-                        (0..DRAWS_MAX).find_map(|_| sample(id, slot, database, policy, now_ms, rng))
-                    })
-                },
-            )
+            counts.occupied().find_map(|id| {
+                slots.with(id, |slot| {
+                    (0..DRAWS_MAX).find_map(|_| sample(id, slot, database, policy, now_ms, rng))
+                })
+            })
         })
     })
 }

@@ -38,6 +38,9 @@ mod admission;
 pub mod reply_gate;
 /// From the locks to the gated reply.
 mod under_locks;
+/// Tests that no command's cost grows faster than its row declares.
+#[cfg(all(test, not(feature = "simulation")))]
+mod growth;
 /// One command.
 mod command;
 /// MULTI, EXEC, WATCH.

@@ -85,7 +85,7 @@ impl Needs {
     fn add_what_few_need(&mut self, node: &Node, call: &Call<'_>, ids: &mut Vec<SlotId>) -> Result<(), Stop> {
         self.add(node, call);
         match call.handler {
-            Handler::AllSlots(_) => {
+            Handler::AllSlots(_) if node.is_sharded() => {
                 ids.clear();
                 ids.extend(SlotId::all());
             }
@@ -151,7 +151,7 @@ impl Needs {
         };
         needs.check_read_without_keys(node)?;
         ids.clear();
-        if calls.iter().any(|call| call.handler.locks_all_in_transaction()) {
+        if calls.iter().any(|call| call.handler.locks_all_in_transaction(node.is_sharded())) {
             ids.extend(SlotId::all());
         } else {
             ids.extend(

@@ -541,6 +541,27 @@ fn no_command_of_a_transaction_or_script_walks_all_held_slots() {
 }
 
 #[test]
+fn a_flush_or_a_swap_holds_only_the_slots_with_keys_of_its_databases() {
+    let node = TestNode::standalone();
+    let mut client = node.client();
+    (0..1000).for_each(|number| drop(client.call(&format!("SET other{number} 1"))));
+    client.call("SELECT 1");
+    for command in ["FLUSHDB", "SWAPDB 1 2"] {
+        let script =
+            eval(&format!("redis.call('SET','c',1) redis.call('{}')", command.replace(' ', "','")), "0");
+        for requests in [&[command][..], &["MULTI", "SET c 1", command, "EXEC"], &[&script]] {
+            client.call("MSET a 1 b 2");
+            let before = held_slots_walked();
+            requests.iter().for_each(|request| drop(client.call(request)));
+            assert!(held_slots_walked() - before < 100, "{requests:?}");
+            assert_eq!(client.call("EXISTS a b c"), "0", "{requests:?}");
+            ["SELECT 2", "FLUSHDB", "SELECT 1"].iter().for_each(|request| drop(client.call(request)));
+        }
+    }
+    assert_eq!(node.node.store.slots().key_count(), 1000);
+}
+
+#[test]
 fn a_transaction_that_holds_many_slots_deletes_expired_keys_and_counts_the_keys_of_each_database() {
     let node = TestNode::standalone();
     let mut client = node.client();

@@ -274,7 +274,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         }
         if self.node.is_sharded() {
             let looks_at_all =
-                handler.locks_all_in_transaction() || matches!(handler, Handler::SlotBySlot(_));
+                handler.locks_all_in_transaction(true) || matches!(handler, Handler::SlotBySlot(_));
             if looks_at_all && !visits_no_slot(spec, args) {
                 let text = "ERR This command looks at all slots, which a script in a cluster cannot";
                 return Err(CommandError::OwnLimit(text.into()));
@@ -284,7 +284,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         }
         // CLUSTER FLUSHSLOT changes a slot that is not that of a key.
         let changes_any = matches!(handler, Handler::NodeSlotBySlot(_)) && spec.has(Flag::Write);
-        let all = (matches!(handler, Handler::AllSlots(_)) || changes_any).then(SlotId::all);
+        let all = changes_any.then(SlotId::all);
         for slot in all.into_iter().flatten().chain(slots) {
             assert!(self.data.hold(slot), "outside a cluster a script can lock any slot");
         }

@@ -127,3 +127,23 @@ pub fn flush(node: &Node, session: &Session, data: &mut LockedSlots<'_>) -> Comm
     node.scripts.flush();
     Ok(())
 }
+
+#[cfg(all(test, not(feature = "simulation")))]
+mod tests {
+    use super::*;
+    use crate::node::testing::TestNode;
+
+    #[test]
+    fn scripts_beyond_the_limit_are_only_cached() {
+        let node = TestNode::standalone();
+        let mut client = node.client();
+        let names = Vec::from_iter(
+            (0..=COUNT_MAX).map(|number| client.call(&format!("SCRIPT LOAD return({number})"))),
+        );
+        let count = |slot: &mut holdfast_storage::slots::Slot| {
+            scripts(slot.keyspace(DatabaseId::SYSTEM)).map(Hash::len)
+        };
+        assert_eq!(node.node.store.slots().with(SlotId::default(), count), Some(COUNT_MAX));
+        assert_eq!(client.call(&format!("EVALSHA {} 0", names[COUNT_MAX])), COUNT_MAX.to_string());
+    }
+}

@@ -1,8 +1,8 @@
 //! Applies mutations to a keyspace. Commands, replay and replicas all change data here, with three
 //! exceptions:
-//! * the slot applies `SwapDatabases`, because it concerns two keyspaces;
+//! * the slot applies `SwapDatabases` and `Move`, because they concern two keyspaces;
 //! * `Keyspace::detach` takes a value away just before a mutation replaces it, for a copy of the slot;
-//! * a value that is renamed into another slot or database moves by reference (`LockedSlots::move_value`).
+//! * a value that is renamed into another slot moves by reference (`slots/moved_values.rs`).
 //!
 //! Loading an image fills a keyspace without mutations. Applying is deterministic: the same mutation
 //! on the same contents gives the same contents, whatever their encoding in memory. A mutation that
@@ -106,8 +106,10 @@ pub fn apply(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Applied, Ap
             Ok(Applied::ONE)
         }
         mutations_of!(Stream) => stream::apply(keys, mutation),
-        // The slot applies these: they concern whole databases, not the keys of one.
-        Mutation::Database { .. } | Mutation::SwapDatabases { .. } => Ok(Applied::NOTHING),
+        // The slot applies these: they concern more than the keys of one database.
+        Mutation::Database { .. } | Mutation::SwapDatabases { .. } | Mutation::Move { .. } => {
+            Ok(Applied::NOTHING)
+        }
     }
 }
 
@@ -118,7 +120,7 @@ pub fn apply(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Applied, Ap
 pub(crate) fn check_replacement(keys: &Keyspace, mutation: &Mutation<'_>) -> Result<(), ApplyError> {
     match mutation {
         Mutation::SetString { value, .. } => check_string(value),
-        Mutation::Rename { from, .. } | Mutation::Copy { from, .. } => {
+        Mutation::Rename { from, .. } | Mutation::Copy { from, .. } | Mutation::Move { key: from, .. } => {
             keys.peek(from, 0).map(drop).ok_or(ApplyError::Missing(mutation.name()))
         }
         Mutation::Restore { value, .. } => Ok(value_format::decode(value).map(drop)?),

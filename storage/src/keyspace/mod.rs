@@ -14,14 +14,24 @@ use crate::types::{StringRef, Value, ValueRef, digest, last_use};
 #[derive(Default)]
 pub struct Keyspace {
     pub(crate) keys: Table<Entry>,
-    /// `(expiry, hash of the key)` of every key that expires, soonest first.
-    expiries: RankTree<(u64, u64)>,
-    /// `(expiry, hash of the key)` for every hash with fields that expire, by its next field to expire,
-    /// soonest first. A stream's idempotency records (XADD with IDMP) are indexed here like hash fields.
-    /// `None` until a field gets an expiry.
-    field_expiries: Option<Box<RankTree<(u64, u64)>>>,
+    /// `None` while nothing expires. A node has a keyspace for each occupied slot of each database, so it is
+    /// kept small.
+    expiries: Option<Box<Expiries>>,
     /// Bytes of memory of the entries.
     pub(crate) memory: usize,
+}
+
+/// `(expiry, hash of the key)`, soonest first.
+type ExpiryIndex = RankTree<(u64, u64)>;
+
+/// The indexes of what expires in a keyspace.
+#[derive(Default)]
+struct Expiries {
+    /// Every key that expires.
+    keys: ExpiryIndex,
+    /// Every hash with fields that expire, by its next field to expire. A stream's idempotency records (XADD
+    /// with IDMP) are indexed here like hash fields. `None` until a field gets an expiry.
+    fields: Option<Box<ExpiryIndex>>,
 }
 
 /// A batch of expired hash fields, or of a stream's expired idempotency records.
@@ -48,6 +58,19 @@ fn is_live(entry: &Entry, now_ms: u64) -> bool {
 }
 
 impl Keyspace {
+    fn key_expiries(&self) -> Option<&ExpiryIndex> {
+        self.expiries.as_ref().map(|expiries| &expiries.keys)
+    }
+
+    fn field_expiries(&self) -> Option<&ExpiryIndex> {
+        self.expiries.as_ref()?.fields.as_deref()
+    }
+
+    /// `false` only if no key expires. It reads no memory outside the keyspace.
+    pub fn may_have_volatile_keys(&self) -> bool {
+        self.expiries.is_some()
+    }
+
     fn entry(&self, key: &[u8]) -> Option<&Entry> {
         self.keys.get(&KeyInElement, key)
     }
@@ -76,7 +99,7 @@ impl Keyspace {
     /// The key's expiry time in milliseconds since 1970, even when it has passed. `None` when the key is
     /// missing or does not expire.
     pub fn expiry_ms(&self, key: &[u8]) -> Option<u64> {
-        if self.expiries.is_empty() { None } else { self.entry(key)?.expires_at_ms() }
+        if self.expiries.is_none() { None } else { self.entry(key)?.expires_at_ms() }
     }
 
     /// Whether the key exists but its expiry time has passed.
@@ -96,12 +119,12 @@ impl Keyspace {
 
     /// Number of keys that expire.
     pub fn volatile_len(&self) -> usize {
-        self.expiries.len()
+        self.key_expiries().map_or(0, RankTree::len)
     }
 
     /// Number of hashes with fields that expire, and of streams with idempotency records.
     pub fn with_volatile_fields(&self) -> usize {
-        self.field_expiries.as_ref().map_or(0, |expiries| expiries.len())
+        self.field_expiries().map_or(0, RankTree::len)
     }
 
     /// Seconds since the key was last used (OBJECT IDLETIME); `None` when it is missing or has expired.
@@ -148,8 +171,9 @@ impl Keyspace {
 
     /// A random key that has an expiry and has not expired, each equally likely.
     pub fn random_volatile_key(&self, rng: &mut fastrand::Rng, now_ms: u64) -> Option<&[u8]> {
-        let live = self.expiries.rank(|(at_ms, _)| *at_ms <= now_ms)..self.expiries.len();
-        Some(self.key_of_expiry(self.expiries.get(rng.choice(live)?)?))
+        let expiries = self.key_expiries()?;
+        let live = expiries.rank(|(at_ms, _)| *at_ms <= now_ms)..expiries.len();
+        Some(self.key_of_expiry(expiries.get(rng.choice(live)?)?))
     }
 
     /// Calls `show` with about `count` keys from `cursor` on, including expired ones; see [`Table::scan`].
@@ -173,8 +197,8 @@ impl Keyspace {
 
     /// Bytes of memory of keys, values and indexes. Takes constant time.
     pub fn memory_bytes(&self) -> usize {
-        let of_fields = self.field_expiries.as_ref().map_or(0, |expiries| expiries.memory_bytes());
-        self.memory + self.keys.memory_bytes() + self.expiries.memory_bytes() + of_fields
+        let of_fields = self.field_expiries().map_or(0, RankTree::memory_bytes);
+        self.memory + self.keys.memory_bytes() + self.expiries_bytes() + of_fields
     }
 
     /// The part of [`Self::memory_bytes`] that the table of keys takes.
@@ -184,23 +208,23 @@ impl Keyspace {
 
     /// The part of [`Self::memory_bytes`] that the index of keys that expire takes.
     pub(crate) fn expiries_bytes(&self) -> usize {
-        self.expiries.memory_bytes()
+        self.key_expiries().map_or(0, |expiries| size_of::<Expiries>() + expiries.memory_bytes())
     }
 
     /// The expiry time at position `rank` in ascending order; 0 is the earliest.
     pub(crate) fn expiry_ms_at(&self, rank: usize) -> Option<u64> {
-        self.expiries.get(rank).map(|(at_ms, _)| at_ms)
+        self.key_expiries()?.get(rank).map(|(at_ms, _)| at_ms)
     }
 
     /// The earliest expiry time of all keys, in milliseconds since 1970; `None` when no key expires.
     pub fn next_expiry_ms(&self) -> Option<u64> {
-        self.expiries.first().map(|(at_ms, _)| at_ms)
+        self.key_expiries()?.first().map(|(at_ms, _)| at_ms)
     }
 
     /// The earliest expiry time of all keys and of all hashes' fields, in milliseconds since 1970.
     #[inline]
     pub(crate) fn next_due_ms(&self) -> Option<u64> {
-        let of_fields = self.field_expiries.as_ref().and_then(|expiries| expiries.first());
+        let of_fields = self.expiries.as_ref()?.fields.as_ref().and_then(|expiries| expiries.first());
         match (self.next_expiry_ms(), of_fields) {
             (of_keys, None) => of_keys,
             (of_keys, Some((at_ms, _))) => Some(at_ms.min(of_keys.unwrap_or(at_ms))),
@@ -221,7 +245,8 @@ impl Keyspace {
     /// Adds expired keys to `out`, earliest expiry first, until it has `limit` keys.
     pub fn collect_expired(&self, now_ms: u64, limit: usize, out: &mut Vec<Box<[u8]>>) {
         let room = limit.saturating_sub(out.len());
-        let due = self.expiries.iter_from(0).take_while(|(at_ms, _)| *at_ms <= now_ms);
+        let expiries = self.key_expiries().into_iter().flat_map(|expiries| expiries.iter_from(0));
+        let due = expiries.take_while(|(at_ms, _)| *at_ms <= now_ms);
         out.extend(due.take(room).map(|expiry| self.key_of_expiry(expiry).into()));
     }
 
@@ -229,7 +254,7 @@ impl Keyspace {
     pub fn collect_expired_fields(&self, now_ms: u64, limit: usize, out: &mut Vec<ExpiredFields>) {
         const NAME_BYTES_MAX: usize = 1 << 20;
         let (mut left, mut bytes) = (limit, 0);
-        let expiries = self.field_expiries.iter().flat_map(|expiries| expiries.iter_from(0));
+        let expiries = self.field_expiries().into_iter().flat_map(|expiries| expiries.iter_from(0));
         for (at_ms, hash) in expiries.take_while(|(at_ms, _)| *at_ms <= now_ms) {
             let is_it =
                 |entry: &Entry| entry.next_field_expiry_ms() == Some(at_ms) && hash_of(entry.key()) == hash;
@@ -284,13 +309,28 @@ impl Keyspace {
 
     fn index_field_expiry(&mut self, hash: u64, before: Option<u64>, after: Option<u64>) {
         if before != after {
-            move_expiry(self.field_expiries.get_or_insert_default(), hash, before, after);
+            move_expiry(
+                self.expiries.get_or_insert_default().fields.get_or_insert_default(),
+                hash,
+                before,
+                after,
+            );
+            self.free_empty_expiries();
         }
     }
 
     fn index_expiry(&mut self, hash: u64, before: Option<u64>, after: Option<u64>) {
         if before != after {
-            move_expiry(&mut self.expiries, hash, before, after);
+            move_expiry(&mut self.expiries.get_or_insert_default().keys, hash, before, after);
+            self.free_empty_expiries();
+        }
+    }
+
+    fn free_empty_expiries(&mut self) {
+        if self.key_expiries().is_none_or(RankTree::is_empty)
+            && self.field_expiries().is_none_or(RankTree::is_empty)
+        {
+            self.expiries = None;
         }
     }
 

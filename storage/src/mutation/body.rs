@@ -52,6 +52,11 @@ impl BodyBuilder {
         self.bytes.len()
     }
 
+    /// Bytes of memory.
+    pub(crate) fn capacity(&self) -> usize {
+        self.bytes.capacity()
+    }
+
     /// Removes the newest mutations, so that `length` bytes and `count` mutations are left.
     pub(crate) fn truncate_to(&mut self, length: usize, count: u32) {
         self.bytes.truncate(length);

@@ -10,7 +10,7 @@
 macro_rules! mutations_of {
     (Replacing) => { $crate::mutations_of!(@ SetString SetInteger Restore Delete) };
     (Expiry) => { $crate::mutations_of!(@ ExpireAt Persist) };
-    (TwoKeys) => { $crate::mutations_of!(@ Rename Copy) };
+    (TwoKeys) => { $crate::mutations_of!(@ Rename Copy Move) };
     (MoreItems) => { $crate::mutations_of!(@ RestoreMore) };
     (Databases) => { $crate::mutations_of!(@ FlushSlot Database SwapDatabases) };
     (String) => { $crate::mutations_of!(@ SpliceString) };

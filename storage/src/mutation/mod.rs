@@ -224,6 +224,19 @@ mutations! {
         IdempotencyAdd { key: Bin<'a>, producer: Bin<'a>, name: Bin<'a>, id: StreamId, at_ms: u64 } = 41,
         /// Deletes the stream's oldest `count` idempotency records, because they have expired.
         IdempotencyExpired { key: Bin<'a>, count: u64 } = 42,
+        /// Moves the key, with its value and expiry, to that database, and replaces what it held there.
+        Move { key: Bin<'a>, to_database: DatabaseId } = 43,
+    }
+}
+
+impl Mutation<'_> {
+    /// Where a mutation of the database `here` moves or copies its value to.
+    pub fn destination(&self, here: DatabaseId) -> Option<(DatabaseId, &[u8])> {
+        match self {
+            Self::Rename { to, .. } | Self::Copy { to, .. } => Some((here, to)),
+            Self::Move { key, to_database } => Some((*to_database, key)),
+            _ => None,
+        }
     }
 }
 

@@ -122,8 +122,7 @@ pub(crate) fn split_mutation(mutation: &Mutation<'_>, bytes_max: usize, each: Ea
         | Mutation::Delete { .. }
         | Mutation::ExpireAt { .. }
         | Mutation::Persist { .. }
-        | Mutation::Rename { .. }
-        | Mutation::Copy { .. }
+        | mutations_of!(TwoKeys)
         | Mutation::RestoreMore { .. }
         | Mutation::ListPop { .. }
         | Mutation::ListSet { .. }

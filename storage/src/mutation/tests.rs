@@ -92,7 +92,8 @@ fn one_of_each() -> Vec<Mutation<'static>> {
             at_ms: 7,
         },
         Mutation::IdempotencyExpired { key: key.clone(), count: 3 },
-        Mutation::Acknowledge { key, group: value, ids: vec![] },
+        Mutation::Acknowledge { key: key.clone(), group: value, ids: vec![] },
+        Mutation::Move { key, to_database: DatabaseId(7) },
     ]
 }
 

@@ -580,7 +580,9 @@ mod tests {
             assert!(slot.only_keyspace().is_some() && !slot.may_have_watchers());
             assert_eq!(slot.memory_bytes(), bytes);
             change(&mut slot);
-            assert_eq!(slot.memory_bytes(), slot.databases().map(|(_, keys)| keys.memory_bytes()).sum());
+            let of_keys: usize = slot.databases().map(|(_, keys)| keys.memory_bytes()).sum();
+            assert_eq!(slot.memory_bytes() > of_keys, slot.holds_keys());
+            assert!(slot.memory_bytes() >= of_keys);
             assert!(slot.only_keyspace().is_none() || slot.is_hidden());
             slot.recount_keys(SlotId::default(), &totals);
             assert!(slot.only_keyspace().is_none() || slot.databases().count() == 1);

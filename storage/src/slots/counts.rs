@@ -12,6 +12,9 @@ use crate::keyspace::Keyspace;
 /// Number of slots in a group, and number of groups.
 const GROUP: usize = SLOT_COUNT.isqrt() as usize;
 
+/// Number of slots in a word of [`Parts::occupied`].
+const WORD: usize = u64::BITS as usize;
+
 /// A count for each slot, with sums by group of slots and in total. While other threads change it, these
 /// three may disagree for a moment.
 #[derive(Default)]
@@ -24,6 +27,8 @@ pub struct SlotCounts {
 struct Parts {
     groups: Box<[AtomicU64]>,
     slots: Box<[AtomicU32]>,
+    /// A bit for each slot whose count is not 0.
+    occupied: Box<[AtomicU64]>,
 }
 
 impl SlotCounts {
@@ -40,9 +45,13 @@ impl SlotCounts {
         let parts = self.parts.get_or_init(|| Parts {
             groups: (0..GROUP).map(|_| AtomicU64::new(0)).collect(),
             slots: (0..SLOT_COUNT).map(|_| AtomicU32::new(0)).collect(),
+            occupied: (0..usize::from(SLOT_COUNT) / WORD).map(|_| AtomicU64::new(0)).collect(),
         });
         let added = i64::from(now) - i64::from(before);
         parts.slots[id.index()].store(now, Ordering::Release);
+        if before == 0 || now == 0 {
+            parts.occupied[id.index() / WORD].fetch_xor(1 << (id.index() % WORD), Ordering::Release);
+        }
         parts.groups[id.index() / GROUP].fetch_add(added as u64, Ordering::Release);
         self.total.fetch_add(added, Ordering::Relaxed);
     }
@@ -61,9 +70,18 @@ impl SlotCounts {
     /// The first slot from the number `from` on whose count is not 0.
     pub fn next_slot(&self, from: u16) -> Option<SlotId> {
         let (parts, from) = (self.parts.get()?, usize::from(from));
-        let groups = (from / GROUP..GROUP).filter(|&group| parts.groups[group].load(Ordering::Acquire) > 0);
-        let mut slots = groups.flat_map(|group| from.max(group * GROUP)..(group + 1) * GROUP);
-        SlotId::new(slots.find(|&slot| parts.slots[slot].load(Ordering::Acquire) > 0)? as u16)
+        let (mut index, mut wanted) = (from / WORD, u64::MAX << (from % WORD));
+        loop {
+            match parts.occupied.get(index)?.load(Ordering::Acquire) & wanted {
+                0 => (index, wanted) = (index + 1, u64::MAX),
+                bits => return SlotId::new((index * WORD) as u16 + bits.trailing_zeros() as u16),
+            }
+        }
+    }
+
+    /// The slots whose count is not 0, ascending.
+    pub fn occupied(&self) -> impl Iterator<Item = SlotId> + '_ {
+        std::iter::successors(self.next_slot(0), |id| self.next_slot(id.number() + 1))
     }
 }
 
@@ -77,6 +95,8 @@ pub struct DatabaseCounts {
     pub volatile: SlotCounts,
     /// Hashes with fields that expire.
     pub(super) with_volatile_fields: AtomicI64,
+    /// How often the database was flushed or swapped. That makes its pops final, also in slots without keys.
+    pub(super) replacements: AtomicU64,
 }
 
 /// The counts of all databases.
@@ -166,7 +186,7 @@ mod tests {
         let (counts, mut model) = (SlotCounts::default(), BTreeMap::new());
         assert_eq!((counts.locate(0), counts.next_slot(0)), (None, None));
         let mut rng = fastrand::Rng::with_seed(1);
-        let numbers = [0, 1, 127, 128, 129, 255, 256, 9000, SLOT_COUNT - 129, SLOT_COUNT - 1];
+        let numbers = [0, 1, 63, 64, 127, 128, 129, 255, 256, 9000, SLOT_COUNT - 129, SLOT_COUNT - 1];
         for _ in 0..500 {
             let (id, now) = (SlotId::new(rng.choice(numbers).unwrap()).unwrap(), rng.u32(..3));
             counts.change(id, model.insert(id, now).unwrap_or(0), now);

@@ -25,6 +25,10 @@ mod recent_changes;
 mod replay_error;
 /// One slot.
 mod slot;
+/// Moves the entries of keys.
+mod entries;
+/// FORMAT: the marks of a value that moves to another slot.
+mod moved_values;
 /// FORMAT: elements in flight.
 pub mod in_flight;
 /// Finds expired keys and fields.

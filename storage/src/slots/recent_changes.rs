@@ -108,9 +108,8 @@ mod tests {
         match rng.u8(..40) {
             0 => drop(data.flush_slot(slot)),
             1 => data.swap_databases(slot, DatabaseId::ZERO, second),
-            2..6 if is_movable => {
-                data.move_value(key, rng.choice([DatabaseId::ZERO, second]).unwrap(), other)
-            }
+            2..4 if is_movable => data.rename(key, other),
+            4..6 if is_movable => data.move_to_database(key, second),
             6..10 if is_movable => data.copy_value(key, DatabaseId::ZERO, other),
             10..16 => drop(data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command })),
             _ => drop(data.mutate(&Mutation::SetInteger { key: key.into(), value: rng.i64(..) })),

@@ -162,6 +162,13 @@ impl SlotRecords {
         self.last.clear();
         self.database = DatabaseId::ZERO;
     }
+
+    /// Frees the memory that was kept for the next command, if it is more than this.
+    pub(crate) fn keep_at_most(&mut self, bytes: usize) {
+        if self.last.capacity() > bytes {
+            *self = Self::default();
+        }
+    }
 }
 
 fn header(slot: SlotId, sequence: SlotSequence, stamp: Stamp, more_follow: bool) -> RecordHeader {

@@ -1,6 +1,5 @@
 //! One slot: its keys in each database, its newest record, and the clients that wait for changes of its keys.
 
-use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use holdfast_ids::{DatabaseId, Lsn, SlotId, SlotSequence, TokenBase};
@@ -58,8 +57,9 @@ impl MigrationPhase {
 pub struct Slot {
     /// Database 0, which nearly every client uses.
     first: Database,
-    /// The other databases that hold a key, or that have watchers.
-    others: OtherDatabases,
+    /// The other databases that hold a key, or that have watchers, ascending. It has no spare capacity: small
+    /// databases have hardly more than one key in a slot.
+    others: Vec<Database>,
     /// If `others` holds only the note [`notes::TOKENS`], and the totals have counted it: its bytes of
     /// memory. Otherwise 0. Slots keep that note after a migration or a promotion, and reading it for each
     /// command would be a cache miss.
@@ -91,17 +91,17 @@ pub struct Slot {
     counted_bytes: usize,
 }
 
-#[allow(clippy::box_collection, reason = "there are 16384 slots, and hardly any has these")]
-type OtherDatabases = Option<Box<BTreeMap<DatabaseId, Database>>>;
-
 /// A slot's part of one database.
 #[derive(Default)]
 struct Database {
+    id: DatabaseId,
     keys: Keyspace,
     watchers: Option<Box<Watchers>>,
     /// The counts that were last added to the totals for these keys.
     counted: KeyCounts,
 }
+
+const _: () = assert!(size_of::<Database>() <= 56);
 
 thread_local! {
     /// The empty keyspace that is returned for any database that the slot does not have.
@@ -114,9 +114,14 @@ fn no_keys() -> &'static Keyspace {
 }
 
 /// A slot's part of a database other than 0; created when there is none.
-#[cold]
-fn other_database(others: &mut OtherDatabases, id: DatabaseId) -> &mut Database {
-    others.get_or_insert_default().entry(id).or_default()
+#[inline(never)]
+fn other_database(others: &mut Vec<Database>, id: DatabaseId) -> &mut Database {
+    let place = others.binary_search_by_key(&id, |other| other.id).unwrap_or_else(|place| {
+        others.reserve_exact(1);
+        others.insert(place, Database { id, ..Database::default() });
+        place
+    });
+    &mut others[place]
 }
 
 impl Slot {
@@ -133,9 +138,9 @@ impl Slot {
         if id == DatabaseId::ZERO { Some(&self.first) } else { self.known_other(id) }
     }
 
-    #[cold]
+    #[inline(never)]
     fn known_other(&self, id: DatabaseId) -> Option<&Database> {
-        self.others.as_ref()?.get(&id)
+        self.others.iter().find(|other| other.id >= id).filter(|other| other.id == id)
     }
 
     /// The slot's keys in a database, as clients see them: none while the slot is coming in from another
@@ -151,7 +156,7 @@ impl Slot {
 
     /// Whether anything but database 0 and the note about tokens may be there.
     fn has_others(&self) -> bool {
-        self.others.is_some() && self.lone_note_bytes == 0
+        !self.others.is_empty() && self.lone_note_bytes == 0
     }
 
     #[cold]
@@ -173,13 +178,16 @@ impl Slot {
 
     /// The slot's databases and their keys, in ascending order. Some may be empty.
     pub fn databases(&self) -> impl Iterator<Item = (DatabaseId, &Keyspace)> {
-        let others = self.others.iter().flat_map(|others| others.iter());
-        [(DatabaseId::ZERO, &self.first.keys)].into_iter().chain(others.map(|(&id, other)| (id, &other.keys)))
+        [&self.first].into_iter().chain(&self.others).map(|database| (database.id, &database.keys))
     }
 
     /// The keys of database 0 when the slot has no others, which is true of nearly every slot.
     pub(super) fn only_keyspace(&self) -> Option<&Keyspace> {
         (!self.has_others()).then_some(&self.first.keys)
+    }
+
+    fn databases_mut(&mut self) -> impl Iterator<Item = &mut Database> {
+        [&mut self.first].into_iter().chain(&mut self.others)
     }
 
     fn database(&mut self, id: DatabaseId) -> &mut Database {
@@ -229,11 +237,16 @@ impl Slot {
 
     /// Bytes of memory of the slot's keys and values.
     pub fn memory_bytes(&self) -> usize {
-        let bytes_of = |database: &Database| database.keys.memory_bytes();
-        let others = self.others.as_ref().filter(|_| self.has_others());
-        bytes_of(&self.first)
-            + others
-                .map_or(self.lone_note_bytes.into(), |others| others.values().map(bytes_of).sum::<usize>())
+        // Without its own size a small database would seem to take a third less than it does.
+        let own_bytes = |other: &Database| match other.id == DatabaseId::SYSTEM || other.keys.is_empty() {
+            true => 0,
+            false => size_of::<Database>(),
+        };
+        let of_others = match self.has_others() {
+            true => self.others.iter().map(|other| own_bytes(other) + other.keys.memory_bytes()).sum(),
+            false => usize::from(self.lone_note_bytes),
+        };
+        self.first.keys.memory_bytes() + of_others
     }
 
     /// When the slot's next key or field expires, in milliseconds since 1970.
@@ -249,23 +262,21 @@ impl Slot {
     pub(super) fn recount_keys(&mut self, id: SlotId, totals: &Totals) {
         let (are_counted, lsn) = (!self.is_loading && !self.is_hidden(), self.newest_lsn);
         let counts_of = |it: &Database| if are_counted { KeyCounts::of(&it.keys) } else { KeyCounts::NONE };
-        let recount = |database: DatabaseId, part: &mut Database| {
-            totals.recount(id, database, counts_of(part), &mut part.counted, lsn);
-        };
-        let Some(others) = self.others.as_mut().filter(|_| self.lone_note_bytes == 0 || !are_counted) else {
-            return recount(DatabaseId::ZERO, &mut self.first);
-        };
-        let changed = others.values().chain([&self.first]).filter(|part| counts_of(part) != part.counted);
+        let recount =
+            |part: &mut Database| totals.recount(id, part.id, counts_of(part), &mut part.counted, lsn);
+        if self.others.is_empty() || self.lone_note_bytes > 0 && are_counted {
+            return recount(&mut self.first);
+        }
+        let changed = self.others.iter().chain([&self.first]).filter(|part| counts_of(part) != part.counted);
         let _together = totals.change_together(changed.count());
-        recount(DatabaseId::ZERO, &mut self.first);
-        others.iter_mut().for_each(|(database, other)| recount(*database, other));
+        self.databases_mut().for_each(recount);
         self.free_empty_databases();
         self.lone_note_bytes = self.lone_note().filter(|_| are_counted).unwrap_or(0);
     }
 
     /// See [`Self::lone_note_bytes`].
     fn lone_note(&self) -> Option<u8> {
-        let system = self.others.as_ref().filter(|others| others.len() == 1)?.get(&DatabaseId::SYSTEM)?;
+        let [system @ Database { id: DatabaseId::SYSTEM, .. }] = &self.others[..] else { return None };
         let is_lone =
             system.watchers.is_none() && system.keys.len() == 1 && system.keys.contains(notes::TOKENS, 0);
         system.keys.memory_bytes().try_into().ok().filter(|_| is_lone)
@@ -312,27 +323,22 @@ impl Slot {
     /// Replaces the slot's state by an image as of `sequence`. All keys are removed; the image's keys follow
     /// by [`Self::load_entry`].
     pub fn begin_load(&mut self, sequence: SlotSequence, newest_lsn: Lsn) {
-        self.first.keys = Keyspace::default();
         self.lone_note_bytes = 0;
         self.has_system_change |= !self.keyspace(DatabaseId::SYSTEM).is_empty();
-        for other in self.others.iter_mut().flat_map(|others| others.values_mut()) {
-            other.keys = Keyspace::default();
-        }
+        self.databases_mut().for_each(|database| database.keys = Keyspace::default());
         self.sequence = sequence;
         self.unimaged_from = None;
         self.newest_lsn = newest_lsn;
         self.copies.clear();
         self.recent_changes = None;
         self.is_loading = false;
-        let others = self.others.iter_mut().flat_map(|others| others.values_mut());
-        [&mut self.first].into_iter().chain(others).for_each(|database| database.touch_all(|_| true));
+        self.databases_mut().for_each(|database| database.touch_all(|_| true));
         self.wake_blocked_clients();
     }
 
     /// Wakes the clients that are blocked on keys that the log has changed; they check the keys themselves.
     fn wake_blocked_clients(&mut self) {
-        let others = self.others.iter_mut().flat_map(|others| others.values_mut());
-        for watchers in [&mut self.first].into_iter().chain(others).filter_map(|one| one.watchers.as_mut()) {
+        for watchers in self.databases_mut().filter_map(|one| one.watchers.as_mut()) {
             if watchers.has_changed_keys() {
                 watchers.wake_blocked_clients();
             }
@@ -370,7 +376,7 @@ impl Slot {
 
     /// Begins a copy of the slot as of now.
     pub(crate) fn begin_copy(&mut self) -> CopyNumber {
-        let others = self.others.iter().flat_map(|others| others.keys().copied());
+        let others = self.others.iter().map(|other| other.id);
         self.copies.begin([DatabaseId::ZERO].into_iter().chain(others))
     }
 
@@ -426,8 +432,10 @@ impl Slot {
         if self.recent_changes.as_mut().is_some_and(|recent| !recent.note(database, mutation)) {
             self.recent_changes = None;
         }
-        if let Mutation::SwapDatabases { one, other } = *mutation {
-            return Ok(self.swap_databases(one, other));
+        match mutation {
+            Mutation::SwapDatabases { one, other } => return Ok(self.swap_databases(*one, *other)),
+            Mutation::Move { key, to_database: there } => return self.move_key(database, key, *there),
+            _ => {}
         }
         self.has_system_change |= database == DatabaseId::SYSTEM && !is_note(mutation);
         // `Self::database` would borrow all of `self`, but `self.copies` is needed below.
@@ -492,9 +500,9 @@ impl Slot {
 
     /// Takes the clients' data out of a standalone slot, outside any `Slots`. [`DatabaseId::SYSTEM`] stays.
     pub fn take_keys(&mut self) -> Self {
-        let mut taken =
-            Self { first: std::mem::take(&mut self.first), others: self.others.take(), ..Self::default() };
-        if let Some(system) = taken.others.as_mut().and_then(|others| others.remove(&DatabaseId::SYSTEM)) {
+        let (first, others) = (std::mem::take(&mut self.first), std::mem::take(&mut self.others));
+        let mut taken = Self { first, others, ..Self::default() };
+        if let Some(system) = taken.others.pop_if(|last| last.id == DatabaseId::SYSTEM) {
             *self.database(DatabaseId::SYSTEM) = system;
         }
         taken
@@ -510,6 +518,16 @@ impl Slot {
         &mut self,
         record: &RecordView<'_>,
         observer: Option<&dyn ChangeObserver>,
+    ) -> Result<bool, ReplayError> {
+        self.apply_record_by(record, observer, Self::apply)
+    }
+
+    /// As [`Self::apply_record`]. `apply` must have the effect of [`Self::apply`].
+    pub(super) fn apply_record_by(
+        &mut self,
+        record: &RecordView<'_>,
+        observer: Option<&dyn ChangeObserver>,
+        mut apply: impl FnMut(&mut Self, DatabaseId, &Mutation<'_>) -> Result<Applied, ApplyError>,
     ) -> Result<bool, ReplayError> {
         let RecordHeader { slot: id, sequence, .. } = record.header;
         let is_checked = !sabotage::is_on(Switch::SequenceCheckSkipped);
@@ -531,7 +549,7 @@ impl Slot {
             if let Mutation::Database { database: next } = mutation {
                 database = next;
             } else if failed.is_none() {
-                failed = self.apply(database, &mutation).err();
+                failed = apply(self, database, &mutation).err();
                 observer.filter(|_| database.is_selectable()).inspect(|it| it.changed(id, &mutation));
             }
         })
@@ -592,12 +610,8 @@ impl Slot {
 
     /// Frees databases that have neither keys nor watchers.
     fn free_empty_databases(&mut self) {
-        if let Some(others) = &mut self.others {
-            others.retain(|_, other| !other.keys.is_empty() || other.watchers.is_some());
-            if others.is_empty() {
-                self.others = None;
-            }
-        }
+        self.others.retain(|other| !other.keys.is_empty() || other.watchers.is_some());
+        self.others.shrink_to_fit();
     }
 }
 
@@ -660,8 +674,8 @@ fn touch(watchers: &mut Watchers, mutation: &Mutation<'_>) {
                 watchers.touch(key);
             }
         }
-        // A flush or swap notifies watchers elsewhere, through `touch_all`. `Database` changes no key.
-        Mutation::FlushSlot | Mutation::SwapDatabases { .. } | Mutation::Database { .. } => {}
+        // A flush, a swap and a move notify watchers elsewhere. `Database` changes no key.
+        Mutation::Move { .. } | mutations_of!(Databases) => {}
     }
 }
 

@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 use holdfast_ids::DatabaseId;
 
+use super::moved_values::Mark;
 use crate::log::{RecordHeader, RecordKind, RecordView};
 use crate::mutation::{DecodeError, DeleteReason, Mutation, decode_body};
 
@@ -115,7 +116,7 @@ pub(crate) fn note(key: &[u8]) -> Mutation<'_> {
 /// The contents of a record.
 #[derive(Default, Debug)]
 pub struct Changes<'r> {
-    /// Its mutations, each with its database. A writer's note is not among them.
+    /// Its mutations, each with its database, without a writer's note and the marks of moved values.
     pub mutations: Vec<(DatabaseId, Mutation<'r>)>,
     /// The client that has made it, if that is known.
     pub writer: Option<Arc<Writer>>,
@@ -143,6 +144,7 @@ impl ChangeReader {
         let (mut mutations, mut database) = (Vec::new(), DatabaseId::ZERO);
         decode_body(record.body, |mutation| match mutation {
             Mutation::Database { database: next } => database = next,
+            _ if Mark::of(database, &mutation).is_some() => {}
             _ => match (database == DatabaseId::SYSTEM).then(|| Writer::from_note(&mutation)).flatten() {
                 Some(writer) => *known = Some(Arc::new(writer)),
                 None => mutations.push((database, mutation)),

@@ -183,20 +183,20 @@ impl Changed {
             return;
         };
         for (database, mutation) in &changes.mutations {
-            let key = match mutation {
-                Mutation::Rename { to, .. } | Mutation::Copy { to, .. } => Some(&**to),
-                other => other.key(),
+            let (database, key) = match mutation.destination(*database) {
+                Some((there, key)) => (there, Some(key)),
+                None => (*database, mutation.key()),
             };
-            self.has_writes |= *database != DatabaseId::SYSTEM || !key.is_some_and(is_note);
+            self.has_writes |= database != DatabaseId::SYSTEM || !key.is_some_and(is_note);
             self.libraries.extend(
-                key.filter(|key| *database == DatabaseId::SYSTEM && !is_note(key)).map(<[u8]>::to_vec),
+                key.filter(|key| database == DatabaseId::SYSTEM && !is_note(key)).map(<[u8]>::to_vec),
             );
-            self.has_parts |= *database == DatabaseId::PARTS;
+            self.has_parts |= database == DatabaseId::PARTS;
             if let Mutation::SwapDatabases { one, other } = mutation {
                 self.swapped.extend([one, other]);
             }
             self.keys
-                .extend(key.filter(|_| !self.is_all).map(|key| mark_of(record.header.slot, *database, key)));
+                .extend(key.filter(|_| !self.is_all).map(|key| mark_of(record.header.slot, database, key)));
         }
     }
 }

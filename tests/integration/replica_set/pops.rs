@@ -44,6 +44,15 @@ fn a_pop_whose_reply_is_not_sent_is_undone_unless_its_key_or_its_client_has_gone
         (&["LPOP k 3"], &["DEL k"], list, ""),
         (&["LPOP k"], &["DEL k", "RPUSH k new"], list, "new"),
         (&["LPOP k"], &["RENAME k other"], list, ""),
+        (&["LPOP k 3"], &["EXPIRE k 0"], list, ""),
+        (&["LPOP k"], &["MOVE k 2"], list, ""),
+        (&["LPOP k 3"], &["RPUSH t x", "RENAME t k"], list, "x"),
+        (&["LPOP k 3"], &["RPUSH t x", "RENAMENX t k"], list, "a b c x"),
+        (&["LPOP k 3"], &["RPUSH {k}t x", "RENAMENX {k}t k"], list, "a b c x"),
+        (&["LPOP k 3"], &["RPUSH t x", "COPY t k", "DEL t"], list, "a b c x"),
+        (&["LPOP k 3"], &["SELECT 5", "RPUSH k x", "MOVE k 0"], list, "a b c x"),
+        (&["LPOP k 3"], &["FLUSHALL"], list, ""),
+        (&["LPOP k 3"], &["SELECT 4", "FLUSHDB"], list, "a b c"),
         (&["LPOP k 3"], &["SET k text", "DEL k"], list, ""),
         (&["LPOP k 3"], &["SADD k member"], "TYPE k", "set"),
         (&["LPOP k 3"], &["SWAPDB 0 1", "SWAPDB 0 1"], list, ""),
@@ -130,12 +139,30 @@ fn an_element_is_in_flight_until_a_request_a_close_or_the_time_confirms_it() {
     let (kill, _worker) = pop(&node, &mut other, "LPOP jobs", "e");
     other.run_all(&["PERSIST jobs", "LMOVE jobs done LEFT LEFT", "LMOVE jobs done LEFT LEFT", &kill]);
     await_reply(&mut other, "PTTL jobs", "-1");
-    for deletion in ["DEL jobs", "LTRIM jobs 1 0", "FLUSHDB", "FLUSHALL", "SWAPDB 0 1", "SET jobs text"] {
+    for deletion in
+        ["DEL jobs", "LTRIM jobs 1 0", "FLUSHDB", "FLUSHALL", "SWAPDB 0 1", "EXPIRE jobs 0", "SET jobs text"]
+    {
         other.run_all(&["DEL jobs", "RPUSH jobs a"]);
         let _worker = pop(&node, &mut other, "LPOP jobs", "a");
         other.say(deletion);
         assert_eq!(other.info::<u64>("elements_in_flight"), 0, "{deletion}");
     }
+}
+
+#[test]
+fn a_client_that_only_reads_has_at_most_1024_pops_in_flight() {
+    let node = Node::temporary(SUITE.binary, &GUARDED);
+    let mut other = node.client();
+    other.say(&format!("RPUSH jobs{}", " job".repeat(1100)));
+    // One segment, so that no later request confirms a pop.
+    let mut worker = std::net::TcpStream::connect(node.address()).unwrap();
+    std::io::Write::write_all(&mut worker, "LPOP jobs\r\n".repeat(1100).as_bytes()).unwrap();
+    std::io::Read::read_exact(&mut worker, &mut [0; 1100 * "$3\r\njob\r\n".len()]).unwrap();
+    wait_for("the oldest pops to be confirmed", TIMEOUT, || {
+        Some(other.info::<u64>("elements_in_flight"))
+            .filter(|count| *count != 1024)
+            .map(|count| count.to_string())
+    });
 }
 
 #[test]
@@ -153,8 +180,17 @@ fn timed_elements_in_flight_stay_so_through_a_handover_and_return_when_a_member_
     set.restart(0);
     set.wait_until_settled();
     assert_eq!(say(&mut other, "HF.INFLIGHT jobs"), "b c", "their issuer has gone, but their holders run");
+    let mut closing = set.service_client(1);
+    other.say("RPUSH jobs2 d");
+    closing.say("LPOP jobs2");
+    let mut forwarded = set.service_client(2);
+    let id = say(&mut forwarded, "CLIENT ID");
     set.kill9(2);
+    await_reply(&mut other, &format!("CLIENT LIST ID {id}"), "");
+    // Just after a member's failure a close confirms nothing.
+    drop(closing);
     await_reply(&mut other, "LRANGE jobs 0 -1", "c");
+    await_reply(&mut other, "LRANGE jobs2 0 -1", "d");
     set.restart(2);
     set.wait_until_settled();
     set.kill9(1);

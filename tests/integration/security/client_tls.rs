@@ -11,6 +11,7 @@ use holdfast_harness::certificates::make_certificates;
 use holdfast_harness::cluster::text_of;
 use holdfast_harness::ports::free_port;
 use holdfast_harness::process::Node;
+use holdfast_test_support::wait::wait_until;
 
 use crate::BINARY;
 
@@ -84,6 +85,17 @@ fn large_requests_and_replies_arrive_complete_under_tls() {
     let ranges = "GETRANGE large 0 999999\n".repeat(100);
     let output = tls_node.redis_cli(&[], &[], ranges.as_bytes());
     assert_eq!(output.stdout.len(), 100 * 1_000_001);
+}
+
+#[test]
+fn the_close_of_a_tls_client_confirms_its_pop() {
+    let guarded = ["--at-least-once-keys", "jobs", "--at-least-once-confirm-time", "0"];
+    let tls_node = start_tls_node(&[&["--tls-auth-clients", "no"][..], &guarded].concat());
+    let mut other = tls_node.node.client();
+    other.say("RPUSH jobs a b");
+    assert_eq!(tls_node.reply_to(&["LPOP", "jobs"]), "a");
+    wait_until("the pop is settled", || other.info::<u64>("elements_in_flight") == 0);
+    assert_eq!(tls_node.reply_to(&["LRANGE", "jobs", "0", "-1"]), "b");
 }
 
 #[test]

@@ -209,12 +209,29 @@ impl Quarantine {
         let name = full.file_name().unwrap_or_default().to_string_lossy();
         let from = Lsn(name.split('.').next().and_then(|digits| digits.parse().ok()).unwrap_or(0));
         let (mut changes, mut slots) = (ChangeReader::default(), BTreeMap::<SlotId, Slot>::new());
-        let (mut known, mut flushed, mut has_beginning) = (BTreeMap::new(), BTreeSet::new(), false);
+        let mut known = BTreeMap::<SlotId, BTreeMap<(DatabaseId, Vec<u8>), Known>>::new();
+        let (mut flushed, mut has_beginning) = (BTreeSet::new(), false);
         let mut apply = |record: &RecordView<'_>| -> Result<(), VisitError> {
             has_beginning |= record.lsn == Lsn::ZERO;
             let slot = record.header.slot;
             for (database, mutation) in changes.read(record)?.mutations {
                 let has_failed = slots.entry(slot).or_default().replay_mutation(database, &mutation).is_err();
+                let known = known.entry(slot).or_default();
+                if let Mutation::SwapDatabases { one, other } = mutation {
+                    let swapped = |id| {
+                        if id == one {
+                            other
+                        } else if id == other {
+                            one
+                        } else {
+                            id
+                        }
+                    };
+                    let before = std::mem::take(known).into_iter();
+                    *known = before.map(|((id, key), own)| ((swapped(id), key), own)).collect();
+                    let were_flushed = [one, other].map(|id| flushed.take(&(slot, id)));
+                    flushed.extend(were_flushed.into_iter().flatten().map(|(slot, id)| (slot, swapped(id))));
+                }
                 let Some(key) = mutation.key() else {
                     flushed.extend((mutation == Mutation::FlushSlot).then_some((slot, database)));
                     continue;
@@ -228,9 +245,9 @@ impl Quarantine {
                     _ if *own == Known::Additions && is_by_position(&mutation) => Known::Nothing,
                     _ => *own,
                 };
-                if let Mutation::Rename { to, .. } | Mutation::Copy { to, .. } = &mutation {
+                if let Some((there, to)) = mutation.destination(database) {
                     let own = *own;
-                    known.insert((database, to.to_vec()), own);
+                    known.insert((there, to.to_vec()), own);
                 }
             }
             Ok(())
@@ -240,7 +257,7 @@ impl Quarantine {
         self.damage.extend(lost_at.map(|lsn| format!("the log cannot be read at LSN {lsn}")));
         slots.into_iter().try_for_each(|(id, slot)| self.load_slot(id, &slot))?;
         for (name, known) in
-            known.into_iter().filter(|(_, known)| *known != Known::Whole || lost_at.is_some())
+            known.into_values().flatten().filter(|(_, known)| *known != Known::Whole || lost_at.is_some())
         {
             self.known.insert(name, if known == Known::Whole { Known::Additions } else { known });
         }
@@ -410,6 +427,12 @@ mod tests {
             value: b"v".as_slice().into(),
             expiry: Expiry::Clear,
         });
+        // A part of a value stays a part in another database.
+        write(Mutation::Move { key: b"pushed".as_slice().into(), to_database: DatabaseId(1) });
+        let mut scratch = Scratch::default();
+        let mut data = store.lock_for_script(&[], 1, &mut scratch);
+        data.swap(DatabaseId(1), DatabaseId(2));
+        data.commit().unwrap();
         let quarantine =
             Quarantine::read(&[store.truncate_at(cut).unwrap()], Wanted::All, Vec::new()).unwrap();
         let mut keys = BTreeSet::new();

@@ -272,16 +272,15 @@ impl<'c> Accident<'c> {
         let read = self.visit_later(&points, &mut |point, record, changes| {
             let Some(keys) = found.get_mut(&record.header.slot) else { return };
             for (database, mutation) in &changes.mutations {
-                let names = match mutation {
+                let own = match mutation {
                     Mutation::Restore { .. }
                     | Mutation::RestoreMore { .. }
                     | Mutation::Delete { reason: DeleteReason::Evicted, .. } => continue,
-                    Mutation::Rename { from, to } => [Some(&**from), Some(&**to)],
-                    Mutation::Copy { to, .. } => [None, Some(&**to)],
-                    _ => [mutation.key(), None],
+                    Mutation::Copy { .. } => None,
+                    _ => mutation.key().map(|key| (*database, key)),
                 };
-                for name in names.into_iter().flatten() {
-                    if let Some(key) = keys.get_mut(&(*database, name.to_vec())) {
+                for (database, name) in own.into_iter().chain(mutation.destination(*database)) {
+                    if let Some(key) = keys.get_mut(&(database, name.to_vec())) {
                         key.is_written_since |= point.is_after(key.point);
                     }
                 }

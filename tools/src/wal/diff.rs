@@ -136,21 +136,22 @@ impl Diff {
         let (at_ms, writer) = (record.header.wall_clock_ms, &changes.writer);
         for (database, mutation) in changes.mutations.iter().filter(|(database, _)| database.is_selectable())
         {
-            let (kind, written) = match mutation {
-                Mutation::Delete { reason: DeleteReason::Command, .. } => (DELETED, None),
-                Mutation::Delete { reason: DeleteReason::Expired, .. } => ("expired", None),
-                Mutation::Delete { reason: DeleteReason::Evicted, .. } => ("evicted", None),
-                Mutation::Rename { to, .. } => ("renamed", Some(&**to)),
-                Mutation::Copy { to, .. } => ("", Some(&**to)),
-                _ => (mutation.name(), None),
+            let kind = match mutation {
+                Mutation::Delete { reason: DeleteReason::Command, .. } => DELETED,
+                Mutation::Delete { reason: DeleteReason::Expired, .. } => "expired",
+                Mutation::Delete { reason: DeleteReason::Evicted, .. } => "evicted",
+                Mutation::Rename { .. } => "renamed",
+                Mutation::Move { .. } => "moved",
+                Mutation::Copy { .. } => "",
+                _ => mutation.name(),
             };
-            let own = mutation.key().filter(|_| !kind.is_empty()).map(|key| (key, kind));
-            let keys = own.into_iter().chain(written.map(|key| (key, mutation.name())));
-            for (key, kind) in
-                keys.filter(|(key, _)| pattern.is_none_or(|pattern| glob::matches(pattern.as_bytes(), key)))
+            let own = mutation.key().filter(|_| !kind.is_empty()).map(|key| ((*database, key), kind));
+            let keys = own.into_iter().chain(mutation.destination(*database).map(|to| (to, mutation.name())));
+            for ((database, key), kind) in keys
+                .filter(|((_, key), _)| pattern.is_none_or(|pattern| glob::matches(pattern.as_bytes(), key)))
             {
                 let change = OfKey { changes: 1, at_ms, kind, writer: writer.clone() };
-                self.add_key(*database, key, change, (timeline, record.lsn..record.end()));
+                self.add_key(database, key, change, (timeline, record.lsn..record.end()));
             }
         }
     }

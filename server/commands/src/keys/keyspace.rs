@@ -1,6 +1,6 @@
-//! Commands that work on all slots: KEYS SCAN RANDOMKEY DBSIZE FLUSHALL FLUSHDB SWAPDB. FLUSHALL, FLUSHDB and
-//! SWAPDB lock all slots at once. The others lock each slot only while they read it, and keep other commands
-//! out where that would show a state that never was. Only SCAN, which promises less, does not.
+//! Commands that work on whole databases: KEYS SCAN RANDOMKEY DBSIZE FLUSHALL FLUSHDB SWAPDB. They visit only
+//! the slots that have keys, and keep other commands out where that would show a state that never was. Only
+//! SCAN, which promises less, does not.
 
 use std::ops::Range;
 
@@ -27,7 +27,7 @@ pub fn dbsize(context: &mut DataContext<'_, '_>) -> CommandResult {
 pub fn flushall(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     check_how(arguments)?;
-    SlotId::all().for_each(|slot| data.flush_all_databases(slot));
+    data.flush_all();
     reply.ok();
     Ok(())
 }
@@ -36,9 +36,7 @@ pub fn flushall(context: &mut DataContext<'_, '_>) -> CommandResult {
 pub fn flushdb(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     check_how(arguments)?;
-    for slot in SlotId::all() {
-        data.flush_slot(slot);
-    }
+    data.flush();
     reply.ok();
     Ok(())
 }
@@ -61,7 +59,7 @@ pub fn swapdb(context: &mut DataContext<'_, '_>) -> CommandResult {
     within_int(arguments[1]).ok_or(text("ERR invalid first DB index"))?;
     within_int(arguments[2]).ok_or(text("ERR invalid second DB index"))?;
     let (one, other) = (databases.parse_id(arguments[1])?, databases.parse_id(arguments[2])?);
-    SlotId::all().for_each(|slot| data.swap_databases(slot, one, other));
+    data.swap(one, other);
     reply.ok();
     Ok(())
 }

@@ -15,7 +15,7 @@ pub fn rename(context: &mut DataContext<'_, '_>) -> CommandResult {
         return Err(CommandError::NoSuchKey);
     }
     if from != to {
-        data.move_value(from, data.database(), to);
+        data.rename(from, to);
     }
     reply.ok();
     Ok(())
@@ -30,7 +30,7 @@ pub fn renamenx(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     let is_free = data.get(to).is_none();
     if is_free {
-        data.move_value(from, data.database(), to);
+        data.fill_free_name(|data| data.rename(from, to));
     }
     reply.integer(is_free.into());
     Ok(())
@@ -61,8 +61,10 @@ pub fn copy(context: &mut DataContext<'_, '_>) -> CommandResult {
         return Err(CommandError::SameObject);
     }
     let copies = whole(data.get(from))?.is_some() && (replace || !exists(data, there, to));
-    if copies {
+    if copies && replace {
         data.copy_value(from, there, to);
+    } else if copies {
+        data.fill_free_name(|data| data.copy_value(from, there, to));
     }
     reply.integer(copies.into());
     Ok(())
@@ -80,7 +82,7 @@ pub fn move_key(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     let moves = data.get(key).is_some() && !exists(data, there, key);
     if moves {
-        data.move_value(key, there, key);
+        data.move_to_database(key, there);
     }
     reply.integer(moves.into());
     Ok(())

@@ -181,16 +181,16 @@ impl CommandTester {
         let (id, _) = resolve(&arguments)?;
         let mut ids: Vec<_> =
             key_indexes(id, &arguments).map(|index| SlotId::from_key(arguments[index])).collect();
-        if let Handler::AllSlots(_) = handler(id) {
-            ids = SlotId::all().collect();
-        }
         ids.sort_unstable();
         ids.dedup();
-        let mut data =
-            match matches!(handler(id), Handler::Patterns(_)) && sort::may_read_other_keys(&arguments) {
-                true => self.slots.lock_for_script(&ids, self.now_ms, &self.log, &mut self.scratch),
-                false => self.slots.lock(&ids, self.now_ms, &self.log, &mut self.scratch),
-            };
+        let locks_more = match handler(id) {
+            Handler::Patterns(_) => sort::may_read_other_keys(&arguments),
+            handler => matches!(handler, Handler::AllSlots(_)),
+        };
+        let mut data = match locks_more {
+            true => self.slots.lock_for_script(&ids, self.now_ms, &self.log, &mut self.scratch),
+            false => self.slots.lock(&ids, self.now_ms, &self.log, &mut self.scratch),
+        };
         data.select(self.database);
         let reply = ReplyWriter::new(output, self.protocol);
         let mut context = DataContext {

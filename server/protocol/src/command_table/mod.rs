@@ -23,5 +23,5 @@ pub mod command_replies;
 pub use errors::CommandError;
 pub use resolve::{LastName, resolve};
 pub use row_number::RowNumber;
-pub use spec::{Category, CommandSpec, Flag};
+pub use spec::{ArgumentSpec, Category, CommandSpec, Flag};
 pub use table::CommandId;

@@ -163,6 +163,9 @@ pub struct Documentation {
     pub deprecated_since: Option<&'static str>,
     /// What to use instead.
     pub replaced_by: Option<&'static str>,
+    /// What its cost may grow with, besides its request: the `value` of a key, or the node's `keys` or
+    /// `clients`. What is named twice counts squared. A test checks it.
+    pub grows_with: &'static [&'static str],
     /// Its arguments after the name.
     pub arguments: &'static [ArgumentSpec],
 }

@@ -191,6 +191,14 @@ impl Recorder {
             Mutation::Rename { to, .. } | Mutation::Copy { to, .. } => {
                 self.note(state, 'n', "new", database, to);
             }
+            // The same for another slot, where the source's deletion has come first.
+            Mutation::Restore { .. }
+                if matches!(command, Some(CommandId::Rename | CommandId::Renamenx | CommandId::Copy)) =>
+            {
+                let of_source = state.events.pop_if(|last| last.name == "rename_from");
+                self.note(state, 'n', "new", database, key);
+                state.events.extend(of_source);
+            }
             _ if is_new => self.note(state, 'n', "new", database, key),
             _ => {}
         }
@@ -215,7 +223,6 @@ impl Recorder {
                 Some(id) if id.spec().name.starts_with('z') && !stores => ('z', sorted_set_event),
                 Some(id) if id.spec().name.starts_with("bz") => ('z', sorted_set_event),
                 Some(id) if deletes_by_past_time(id) => ('x', "expired"),
-                Some(CommandId::Move) => ('g', "move_from"),
                 Some(CommandId::Rename | CommandId::Renamenx) => ('g', "rename_from"),
                 _ => ('g', "del"),
             },
@@ -226,9 +233,13 @@ impl Recorder {
                 return self.note(state, 'g', "rename_to", database, to);
             }
             Mutation::Copy { to, .. } => return self.note(state, 'g', "copy_to", database, to),
+            Mutation::Move { to_database: there, .. } => {
+                self.note(state, 'n', "new", *there, key);
+                self.note(state, 'g', "move_from", database, key);
+                return self.note(state, 'g', "move_to", *there, key);
+            }
             Mutation::Restore { .. } => match command {
                 Some(CommandId::Copy) => ('g', "copy_to"),
-                Some(CommandId::Move) => ('g', "move_to"),
                 Some(CommandId::Rename | CommandId::Renamenx) => ('g', "rename_to"),
                 _ => ('g', "restore"),
             },
@@ -374,6 +385,25 @@ mod tests {
         let set = Mutation::SortedSetAdd { key: b"d"[..].into(), entries };
         assert_eq!(events_of("GEORADIUS p 1 1 1 km STORE d", &set), ["__keyevent@0__:georadiusstore"]);
         assert_eq!(events_of("GEOSEARCHSTORE d p", &set), ["__keyevent@0__:geosearchstore"]);
+    }
+
+    #[test]
+    fn a_rename_has_the_same_events_within_a_slot_and_between_two() {
+        let config = Config { notify_keyspace_events: KeyEvents::parse("EAn").unwrap(), ..Config::default() };
+        let (from, to) = (|| b"a"[..].into(), || b"b"[..].into());
+        let between = [
+            Mutation::Delete { key: from(), reason: DeleteReason::Command },
+            Mutation::Restore { key: to(), value: to(), expiry: Expiry::Clear },
+        ];
+        for mutations in [&[Mutation::Rename { from: from(), to: to() }][..], &between] {
+            let recorder = Recorder::new(&config).expect("the configuration asks for messages");
+            recorder.begins(&[b"RENAME", b"a", b"b"]);
+            mutations.iter().for_each(|mutation| recorder.changed(DatabaseId::ZERO, mutation, false, true));
+            let channels = recorder.take().into_iter().map(|publication| publication.published.channel);
+            let names =
+                ["new", "rename_from", "rename_to"].map(|name| format!("__keyevent@0__:{name}").into_bytes());
+            assert_eq!(Vec::from_iter(channels), names);
+        }
     }
 
     #[test]

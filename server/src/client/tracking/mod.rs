@@ -362,7 +362,7 @@ impl ChangeObserver for Tracking {
                 self.changed_key(from, actor);
                 self.changed_key(to, actor);
             }
-            Mutation::Copy { to, .. } => self.changed_key(to, actor),
+            Mutation::Copy { to, .. } | Mutation::Move { key: to, .. } => self.changed_key(to, actor),
             Mutation::Database { .. } => {}
             mutations_of!(Replacing, Expiry, MoreItems, String, Hash, List, Set, SortedSet, Stream) => {
                 if let Some(key) = mutation.key() {

@@ -203,7 +203,9 @@ fn save_before(
         | Mutation::SetInteger { key, .. }
         | Mutation::Restore { key, .. }
         | Mutation::Delete { key, .. } => replaced(copies, keys, key, mutation)?,
-        Mutation::Database { .. } | Mutation::SwapDatabases { .. } => return Ok(false),
+        Mutation::Database { .. } | Mutation::SwapDatabases { .. } | Mutation::Move { .. } => {
+            return Ok(false);
+        }
         mutations_of!(Expiry, MoreItems, String, Hash, List, Set, SortedSet, Stream) => {
             let Some(key) = mutation.key() else { return Ok(false) };
             for copy in copies {

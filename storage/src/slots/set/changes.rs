@@ -7,16 +7,15 @@ use std::sync::atomic::Ordering;
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
 use smallvec::SmallVec;
 
-use super::{HeldSlots, LockedSlots, Refusal, Uncommitted};
+use super::{FIRST_SLOTS, HeldSlots, KEPT_BYTES_OF_REST, LockedSlots, Refusal, Uncommitted};
 use crate::apply::{Applied, ApplyError, apply};
 use crate::keyspace::Keyspace;
 use crate::log::{AppendError, Log, LogHealth};
 use crate::mutation::Mutation;
-use crate::platform::sabotage::{self, Switch};
 use crate::slots::notes::TokenNote;
 use crate::slots::observer::KeyEventListener;
 use crate::slots::records::{SlotRecords, Stamp};
-use crate::slots::slot::{MigrationPhase, Slot};
+use crate::slots::slot::Slot;
 use crate::slots::writers::WriterNumber;
 
 impl LockedSlots<'_> {
@@ -47,66 +46,7 @@ impl LockedSlots<'_> {
         self.slots.expired_fields.fetch_add(applied.changed as u64, Ordering::Relaxed);
     }
 
-    /// Removes all keys of the selected database from a held slot.
-    pub fn flush_slot(&mut self, id: SlotId) -> Applied {
-        let position = self.position(id).expect("a command touches only the slots it holds");
-        if !self.is_arriving_among_others(position) {
-            self.make_all_pops_final(position, self.database);
-        }
-        // Applying the mutation would create the database in each of the 16384 slots.
-        let has_nothing = self.may_change && self.held[position].slot.keyspace(self.database).is_empty();
-        if has_nothing || self.is_arriving_among_others(position) {
-            return Applied::default();
-        }
-        self.mutate_at(position, &Mutation::FlushSlot)
-    }
-
-    /// Whether the slot's keys still belong to another shard and the command holds other slots, too. The
-    /// command then treats the slot as empty.
-    fn is_arriving_among_others(&self, position: usize) -> bool {
-        self.held[position].slot.migration_phase == MigrationPhase::Arriving && self.held.len() > 1
-    }
-
-    /// Removes all keys from a held slot, in all databases that clients can select.
-    pub fn flush_all_databases(&mut self, id: SlotId) {
-        self.flush_databases(id, |database| database.is_selectable() || database == DatabaseId::IN_FLIGHT);
-    }
-
-    /// Removes from a held slot all data that a migration carries to another shard.
-    pub(crate) fn flush_moving_data(&mut self, id: SlotId) {
-        if !sabotage::is_on(Switch::LeftoversKept) {
-            self.flush_databases(id, |database| database != DatabaseId::SYSTEM);
-        }
-    }
-
-    fn flush_databases(&mut self, id: SlotId, is_flushed: impl Fn(DatabaseId) -> bool) {
-        let position = self.position(id).expect("a command touches only the slots it holds");
-        if self.is_arriving_among_others(position) {
-            return;
-        }
-        let databases = self.held[position].slot.databases().map(|(id, _)| id);
-        let databases: Vec<DatabaseId> = databases.filter(|id| is_flushed(*id)).collect();
-        let selected = self.database;
-        for database in databases {
-            self.database = database;
-            self.make_all_pops_final(position, database);
-            self.mutate_at(position, &Mutation::FlushSlot);
-        }
-        self.database = selected;
-    }
-
-    /// Swaps what two databases hold in a held slot.
-    pub fn swap_databases(&mut self, id: SlotId, one: DatabaseId, other: DatabaseId) {
-        let position = self.position(id).expect("a command touches only the slots it holds");
-        if !self.is_arriving_among_others(position) {
-            if one != other {
-                [one, other].into_iter().for_each(|database| self.make_all_pops_final(position, database));
-            }
-            self.mutate_at(position, &Mutation::SwapDatabases { one, other });
-        }
-    }
-
-    fn mutate_at(&mut self, position: usize, mutation: &Mutation<'_>) -> Applied {
+    pub(super) fn mutate_at(&mut self, position: usize, mutation: &Mutation<'_>) -> Applied {
         self.mutate_by(position, mutation, |keys| apply(keys, mutation))
     }
 
@@ -140,12 +80,9 @@ impl LockedSlots<'_> {
         self.try_mutate_by(position, mutation, |keys| apply(keys, mutation))
     }
 
-    fn try_mutate_by(
-        &mut self,
-        position: usize,
-        mutation: &Mutation<'_>,
-        change: impl FnOnce(&mut Keyspace) -> Result<Applied, ApplyError>,
-    ) -> Result<Applied, ApplyError> {
+    /// Whether changes with this many bytes of records may be made. If not, the command is refused.
+    #[inline]
+    pub(super) fn admits(&mut self, bytes: usize) -> bool {
         if !self.may_change {
             self.refused = Some(Refusal::Closed);
         } else if self.is_import_target() && !self.scratch.is_of_import && self.database != DatabaseId::SYSTEM
@@ -153,8 +90,17 @@ impl LockedSlots<'_> {
             // Checked under the locks, or a write that was admitted just before a switch would be lost.
             self.refused = Some(Refusal::ImportTarget);
         }
+        self.refused.is_none() && self.has_room_for(bytes)
+    }
+
+    fn try_mutate_by(
+        &mut self,
+        position: usize,
+        mutation: &Mutation<'_>,
+        change: impl FnOnce(&mut Keyspace) -> Result<Applied, ApplyError>,
+    ) -> Result<Applied, ApplyError> {
         let bytes = mutation.bytes_max();
-        if self.refused.is_some() || !self.has_room_for(bytes) {
+        if !self.admits(bytes) {
             return Ok(Applied::default());
         }
         let held = &mut self.held[position];
@@ -187,6 +133,7 @@ impl LockedSlots<'_> {
         let selected = [self.database];
         let databases = match mutation {
             Mutation::SwapDatabases { one, other } => &[*one, *other][..],
+            Mutation::Move { to_database, .. } => &[self.database, *to_database][..],
             _ => &selected,
         };
         for &database in databases {
@@ -293,7 +240,7 @@ impl LockedSlots<'_> {
             }
             self.slots.update_totals(id, slot);
         }
-        self.scratch.records.iter_mut().for_each(SlotRecords::clear);
+        self.scratch.records.fill_with(SlotRecords::default);
         (self.has_changes, self.scratch.uncommitted) = (false, Uncommitted::default());
         self.slots.observer().inspect(|observer| observer.changes_reported());
         Ok(())
@@ -345,6 +292,10 @@ impl LockedSlots<'_> {
             self.slots.update_totals(held.id, &mut held.slot);
         }
         drop(together);
+        if held.len() > FIRST_SLOTS {
+            let rest = &mut self.scratch.records[FIRST_SLOTS..held.len()];
+            rest.iter_mut().for_each(|records| records.keep_at_most(KEPT_BYTES_OF_REST));
+        }
         self.has_changes = false;
         self.scratch.uncommitted = Uncommitted::default();
         self.slots.observer().inspect(|observer| observer.changes_reported());

@@ -137,7 +137,11 @@ impl<'a> HeldSlots<'a> {
     #[inline(never)]
     pub(super) fn lock_unless(slots: &'a Slots, ids: &[SlotId], policy: &WaitPolicy<'_>) -> Option<Self> {
         let mut held = SmallVec::with_capacity(ids.len());
-        for &id in ids {
+        // Taking a lock waits for its memory, so that is fetched some slots ahead.
+        const AHEAD: usize = 8;
+        ids.iter().take(AHEAD).for_each(|id| slots.prefetch(*id));
+        for (position, &id) in ids.iter().enumerate() {
+            ids.get(position + AHEAD).inspect(|later| slots.prefetch(**later));
             held.push(Held::lock_unless(slots, id, policy)?);
         }
         Some(Self(held))
@@ -157,10 +161,10 @@ impl<'a> HeldSlots<'a> {
         self.0.is_empty()
     }
 
-    /// A binary search among the first `count` slots, which must be ascending.
+    /// A binary search. The slots must be ascending.
     #[inline]
-    pub(super) fn search(&self, count: usize, id: SlotId) -> Result<usize, usize> {
-        self.0[..count].binary_search_by_key(&id, |held| held.id)
+    pub(super) fn search(&self, id: SlotId) -> Option<usize> {
+        self.0.binary_search_by_key(&id, |held| held.id).ok()
     }
 
     #[inline]

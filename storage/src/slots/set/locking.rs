@@ -52,7 +52,6 @@ impl Slots {
             "slots are locked in order, or two commands could block each other"
         );
         let (policy, multi) = (&WaitPolicy::until(gives_up), &self.multi_slot_lock);
-        scratch.make_room(ids.len());
         let (multi_slot_lock, held) = match (ids, for_script) {
             (&[id], false) => {
                 let (held, entered) = Held::lock_in_stripe(self, id, scratch.stripe, policy)?;
@@ -67,6 +66,7 @@ impl Slots {
                 (lock, HeldSlots::lock_unless(self, ids, policy)?)
             }
         };
+        scratch.make_room(&held, 0);
         // Read under the locks, because [`Slots::close_to_commands`] waits for these locks.
         let makes_commands_wait =
             |held: &Held<'_>| held.slot.migration_phase.makes_commands_wait(ids.len() == 1);
@@ -153,12 +153,8 @@ impl LockedSlots<'_> {
         if makes_commands_wait && self.has_changes {
             return Err(NotHeld::Busy);
         }
-        // A first slot is in order by itself. So a script with one undeclared slot allocates nothing.
-        if !self.held.is_empty() {
-            self.scratch.later_slots.insert(id, self.held.len());
-        }
         self.held.push(added);
-        self.scratch.make_room(self.held.len());
+        self.scratch.make_room(&self.held, self.held.len() - 1);
         if !self.may_hold_any() {
             // This is the command's first slot. A call of [`Slots::close_to_commands`] before this lock did
             // not wait for this command, so read the flag again.

@@ -12,11 +12,13 @@ mod changes;
 mod popping;
 /// Changes of whole values.
 mod whole_values;
+/// Changes of whole databases.
+mod whole_databases;
 /// The locks under which a replica applies a group of records.
 mod replicated;
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
 use holdfast_ids::{DatabaseId, Lsn, SLOT_COUNT, SlotId};
@@ -41,18 +43,22 @@ use crate::types::ValueRef;
 pub use held::held_slots_walked;
 use held::{Held, HeldSlots, MultiSlotLock};
 
-/// Number of slots for which a worker keeps the records' memory from one command to the next. Each may keep
-/// some ten kilobytes.
-const KEPT_SLOTS: usize = 64;
+/// Number of slots for which a worker keeps the records' memory from one command to the next.
+const KEPT_SLOTS: usize = 2048;
+/// The first slots of a command may each keep some ten kilobytes. The others keep [`KEPT_BYTES_OF_REST`].
+const FIRST_SLOTS: usize = 64;
+const KEPT_BYTES_OF_REST: usize = 1024;
+/// Up to this many held slots are searched one by one.
+const SEARCHED_MAX: usize = 8;
 
 /// Memory that a worker reuses from command to command.
 #[derive(Default)]
 pub struct Scratch {
     /// The records of each held slot, at the same index as the slot. There may be more, which are empty.
     records: Vec<SlotRecords>,
-    /// The positions of the slots that the command has locked while it ran ([`LockedSlots::hold_if`]). They
-    /// follow the slots that it began with, which are ascending.
-    later_slots: BTreeMap<SlotId, usize>,
+    /// For each slot, its position among the held ones, if a command holds more than [`SEARCHED_MAX`]. An
+    /// entry is never cleared, so it counts only if that position has the slot.
+    positions: Vec<u16>,
     uncommitted: Uncommitted,
     /// Keys that the command has changed and on which clients are blocked, each once.
     pub(super) changed_keys: VecDeque<(DatabaseId, Box<[u8]>)>,
@@ -65,6 +71,8 @@ pub struct Scratch {
     /// See [`LockedSlots::expect_pop`].
     expects_pop: bool,
     pop: Option<Pop>,
+    /// See [`LockedSlots::fill_free_name`].
+    fills_free_name: bool,
 }
 
 impl Scratch {
@@ -73,18 +81,24 @@ impl Scratch {
         Self { is_of_import: true, ..Self::default() }
     }
 
-    /// Provides records for this many slots.
+    /// Provides records for the `held` slots, and notes the positions of those from `first_new` on.
     #[inline]
-    fn make_room(&mut self, slots: usize) {
-        if !(slots..=KEPT_SLOTS).contains(&self.records.len()) {
-            self.resize(slots);
+    fn make_room(&mut self, held: &HeldSlots<'_>, first_new: usize) {
+        if held.len() > SEARCHED_MAX || !(held.len()..=KEPT_SLOTS).contains(&self.records.len()) {
+            self.make_more_room(held, first_new);
         }
     }
 
-    #[cold]
-    fn resize(&mut self, slots: usize) {
-        let count = self.records.len().clamp(slots, slots.max(KEPT_SLOTS));
+    #[inline(never)]
+    fn make_more_room(&mut self, held: &HeldSlots<'_>, first_new: usize) {
+        let count = self.records.len().clamp(held.len(), held.len().max(KEPT_SLOTS));
         self.records.resize_with(count, SlotRecords::default);
+        if held.len() > SEARCHED_MAX {
+            self.positions.resize(SLOT_COUNT.into(), 0);
+            let first = if first_new > SEARCHED_MAX { first_new } else { 0 };
+            (first..held.len())
+                .for_each(|position| self.positions[held[position].id.index()] = position as u16);
+        }
     }
 }
 
@@ -190,17 +204,12 @@ impl LockedSlots<'_> {
         self.held.iter().map(|held| held.id)
     }
 
-    /// Number of slots that the command began with.
-    fn first_count(&self) -> usize {
-        self.held.len() - self.scratch.later_slots.len()
-    }
-
     fn position(&self, id: SlotId) -> Option<usize> {
-        let first_count = self.first_count();
-        if first_count == usize::from(SLOT_COUNT) {
-            return Some(id.index());
+        let is_at = |position: &usize| *position < self.held.len() && self.held[*position].id == id;
+        match self.held.len() {
+            count @ ..=SEARCHED_MAX => (0..count).find(is_at),
+            _ => Some(self.scratch.positions[id.index()].into()).filter(is_at),
         }
-        self.held.search(first_count, id).ok().or_else(|| self.scratch.later_slots.get(&id).copied())
     }
 
     #[inline]
@@ -224,7 +233,7 @@ impl LockedSlots<'_> {
         slot.add_watcher(self.database)
     }
 
-    #[cold]
+    #[inline(never)]
     fn position_among_several(&self, key: &[u8]) -> usize {
         self.position(SlotId::from_key(key)).expect("a command touches only the keys it declares")
     }
@@ -319,10 +328,9 @@ impl LockedSlots<'_> {
     fn visit_unheld<R>(&self, id: SlotId, work: impl FnOnce(&Slot) -> R) -> R {
         let may_wait = self.held.is_empty() || self.may_hold_any();
         assert!(may_wait, "{id:?} is visited while other slots are held");
-        self.slots.with(id, |slot| {
-            self.visited_lsn.set(self.visited_lsn.get().max(slot.newest_lsn));
-            work(slot)
-        })
+        let slot = self.slots.slots[id.index()].lock();
+        self.note_shown_lsn(slot.newest_lsn);
+        work(&slot)
     }
 
     /// What this command has added to the database. The counts have that only after the commit.
@@ -481,7 +489,7 @@ impl LockedSlots<'_> {
     /// held slots the answer is yes, without a look at them.
     pub fn may_have_volatile_keys(&self, slots_max: usize) -> bool {
         self.held.len() > slots_max
-            || self.held.iter().any(|held| held.slot.keyspace(self.database).volatile_len() > 0)
+            || self.held.iter().any(|held| held.slot.keyspace(self.database).may_have_volatile_keys())
     }
 }
 
@@ -494,9 +502,6 @@ impl Drop for LockedSlots<'_> {
         // Blocked clients that the command did not serve stay blocked. Their keys' next change is reported
         // again.
         while self.take_changed_key().is_some() {}
-        if !self.scratch.later_slots.is_empty() {
-            self.scratch.later_slots.clear();
-        }
         if self.has_changes {
             self.scratch.records.iter_mut().for_each(SlotRecords::clear);
             self.scratch.uncommitted = Uncommitted::default();

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use holdfast_ids::DatabaseId;
+use holdfast_ids::{DatabaseId, Epoch};
 
 use super::LockedSlots;
 use crate::mutation::{Bin, DeleteReason, ListEnd, Mutation, SmallList};
@@ -63,15 +63,20 @@ impl LockedSlots<'_> {
         let position = self.position_of_key(key);
         let key = self.held[position].slot.add_watcher(database).popped.enter(database, key);
         key.expiry_ms.store(expiry_ms, Relaxed);
-        let made_in = (self.log.epoch().number(), self.era());
+        let made_in = self.circumstances(database);
         Some(Pop { number: key.next_number(), key, end, made_in, bytes: Vec::new() })
+    }
+
+    /// See [`Pop::made_in`].
+    fn circumstances(&self, database: DatabaseId) -> (Epoch, u64, u64) {
+        (self.log.epoch().number(), self.era(), self.slots.counts(database).replacements.load(Relaxed))
     }
 
     /// Puts the elements of a pop back, unless it has become final. Returns how many are back. Selects the
     /// pop's database.
     pub fn undo(&mut self, pop: &Pop) -> usize {
         let (key, expiry_ms) = (pop.key(), pop.key.expiry_ms.load(Relaxed));
-        if pop.key.is_gone.load(Relaxed) || pop.made_in != (self.log.epoch().number(), self.era()) {
+        if pop.key.is_gone.load(Relaxed) || pop.made_in != self.circumstances(pop.key.database) {
             return 0;
         }
         self.select(pop.key.database);
@@ -169,6 +174,14 @@ impl LockedSlots<'_> {
         }
     }
 
+    /// Runs `work`, which renames or copies a value to a name that is free. That replaces nothing, so the
+    /// pops that have emptied a list of that name may still come back.
+    pub fn fill_free_name(&mut self, work: impl FnOnce(&mut Self)) {
+        self.scratch.fills_free_name = true;
+        work(self);
+        self.scratch.fills_free_name = false;
+    }
+
     fn forget_pops(&mut self, position: usize, key: &[u8]) {
         let (database, slot) = (self.database, &mut self.held[position].slot);
         if slot.watchers(database).is_some_and(|watchers| !watchers.popped.is_empty()) {
@@ -218,7 +231,9 @@ impl LockedSlots<'_> {
         let Some(key) = mutation.key().filter(|_| self.database.is_selectable()) else { return };
         let popped = || self.held[position].slot.watchers(self.database)?.popped.get(key);
         match mutation {
-            mutations_of!(Replacing) => self.forget_pops(position, key),
+            Mutation::Restore { .. } | Mutation::Copy { .. } if self.scratch.fills_free_name => {}
+            Mutation::Rename { .. } if self.scratch.fills_free_name => self.forget_pops(position, key),
+            mutations_of!(Replacing) | Mutation::Move { .. } => self.forget_pops(position, key),
             Mutation::Rename { to, .. } => {
                 [key, to].into_iter().for_each(|key| self.forget_pops(position, key))
             }

@@ -4,38 +4,47 @@ use holdfast_ids::DatabaseId;
 
 use super::LockedSlots;
 use crate::apply::{Applied, apply};
-use crate::mutation::{DeleteReason, Expiry, Mutation};
-use crate::types::value_format;
+use crate::mutation::Mutation;
+use crate::slots::entries::{delete_or_take, deletion, restoring};
+use crate::slots::moved_values::{MARKED_BYTES_MIN, Mark};
+use crate::types::ValueRef;
 
 impl LockedSlots<'_> {
-    /// Moves the value of `from`, with its expiry, to the key `to` of a database, and replaces what that
-    /// held. The keys must not be the same.
+    /// Moves `key`, which must exist, with its expiry to another database, and replaces what it held there.
+    pub fn move_to_database(&mut self, key: &[u8], database: DatabaseId) {
+        self.mutate(&Mutation::Move { key: key.into(), to_database: database });
+    }
+
+    /// Moves the value of `from`, with its expiry, to another key, and replaces what that held.
     ///
-    /// A record concerns one slot, and a mutation one database. So a value that moves to another slot or
-    /// database is logged in full. In memory it is moved without copying.
-    pub fn move_value(&mut self, from: &[u8], database: DatabaseId, to: &[u8]) {
-        if self.are_together(from, database, to) {
+    /// A record concerns one slot. So a value that moves to another slot is logged in full. In memory it is
+    /// moved without copying, here and [on replicas](crate::slots::moved_values).
+    pub fn rename(&mut self, from: &[u8], to: &[u8]) {
+        let (source, target) = (self.position_of_key(from), self.position_of_key(to));
+        if source == target {
             self.mutate(&Mutation::Rename { from: from.into(), to: to.into() });
             return;
         }
         let Some(restoring) = self.restoring(from, to) else { return };
         let deleting = deletion(from);
-        if !self.has_room_for(deleting.bytes_max() + restoring.bytes_max()) {
+        if !self.admits(deleting.bytes_max() + restoring.bytes_max()) {
             return;
         }
-        let (source, target) = (self.position_of_key(from), self.position_of_key(to));
-        // A copy of the slot that is in progress may still need the value. Then the value is not moved: the
-        // target is rebuilt from `restoring`.
-        let is_copied = self.held[source].slot.is_being_copied();
-        let mut moving = None;
-        self.mutate_by(source, &deleting, |keys| {
-            if is_copied {
-                return apply(keys, &deleting);
+        // A string is rebuilt as quickly as it is read from the record.
+        let is_marked = restoring.bytes_max() >= MARKED_BYTES_MIN
+            && !matches!(self.keyspace(from).peek(from, 0), Some(ValueRef::String(_)));
+        // This grows with each change, so no other value of the group has this number.
+        let number = self.uncommitted_record_bytes() as u64;
+        let mark = |data: &mut Self, position: usize, mark: Mark| {
+            if is_marked {
+                let (key, size) = (mark.key(), data.log.record_size());
+                data.scratch.records[position].push(DatabaseId::SYSTEM, &deletion(&key), size);
             }
-            moving = keys.take(from);
-            Ok(Applied::one_if(moving.is_some()))
-        });
-        let here = std::mem::replace(&mut self.database, database);
+        };
+        let (mut moving, is_copied) = (None, self.held[source].slot.is_being_copied());
+        mark(self, source, Mark::Leaves(number));
+        self.mutate_by(source, &deleting, |keys| Ok(delete_or_take(keys, from, is_copied, &mut moving)));
+        mark(self, target, Mark::Arrives(number));
         self.mutate_by(target, &restoring, |keys| match moving {
             Some(entry) => {
                 keys.put_renamed(entry, to);
@@ -43,13 +52,13 @@ impl LockedSlots<'_> {
             }
             None => apply(keys, &restoring),
         });
-        self.database = here;
+        mark(self, target, Mark::Arrived);
     }
 
     /// Copies the value of `from`, with its expiry, to the key `to` of a database, and replaces what that
     /// held. The keys must not be the same.
     pub fn copy_value(&mut self, from: &[u8], database: DatabaseId, to: &[u8]) {
-        if self.are_together(from, database, to) {
+        if database == self.database && self.position_of_key(from) == self.position_of_key(to) {
             self.mutate(&Mutation::Copy { from: from.into(), to: to.into() });
         } else if let Some(restoring) = self.restoring(from, to) {
             let here = std::mem::replace(&mut self.database, database);
@@ -69,20 +78,8 @@ impl LockedSlots<'_> {
         self.make_pops_final(key);
     }
 
-    /// Whether both keys are in the same slot and database, so that one mutation can name both.
-    fn are_together(&self, from: &[u8], database: DatabaseId, to: &[u8]) -> bool {
-        database == self.database && self.position_of_key(from) == self.position_of_key(to)
-    }
-
     /// The mutation that gives `to` the value and the expiry of `from`. `None`: there is no such value.
     fn restoring<'k>(&self, from: &[u8], to: &'k [u8]) -> Option<Mutation<'k>> {
-        let mut value = Vec::new();
-        value_format::encode(self.keyspace(from).peek(from, self.now_ms)?, &mut value);
-        let expiry = self.expiry_ms(from).map_or(Expiry::Clear, Expiry::At);
-        Some(Mutation::Restore { key: to.into(), value: value.into(), expiry })
+        Some(restoring(to, self.keyspace(from).peek(from, self.now_ms)?, self.expiry_ms(from)))
     }
-}
-
-fn deletion(key: &[u8]) -> Mutation<'_> {
-    Mutation::Delete { key: key.into(), reason: DeleteReason::Command }
 }

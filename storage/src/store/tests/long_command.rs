@@ -5,10 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_ids::{Lsn, SlotId};
+use holdfast_ids::{DatabaseId, Lsn, SlotId};
 
-use crate::log::{FsyncPolicy, Log, LogConfig, RECORD_HEADER_SIZE, record_length, whole_records};
-use crate::mutation::{Bin, Expiry, Mutation, SmallList};
+use crate::log::{
+    FsyncPolicy, Log, LogConfig, RECORD_HEADER_SIZE, ReadError, RecordView, record_length, whole_records,
+};
+use crate::mutation::{Bin, Expiry, ListEnd, Mutation, SmallList};
 use crate::slots::{Scratch, Slots};
 use crate::store::{Store, StoreConfig};
 use crate::types::value_format;
@@ -125,6 +127,73 @@ fn a_replica_applies_no_part_of_a_group_while_a_reader_has_one_of_its_slots_or_e
     assert_eq!(apply(at), Some(bytes.len() - at));
     let digest = |slots: &Slots, id| slots.with(id, |slot| slot.digest());
     assert!(SlotId::all().all(|id| digest(&slots, id) == store.slot_digest(id)));
+}
+
+/// A value that is built again is new, so its idle time shows whether it was moved.
+#[test]
+fn a_replica_moves_a_renamed_value_if_both_slots_stand_before_the_group_and_otherwise_builds_it() {
+    #[derive(Clone, Copy, PartialEq, Debug)]
+    enum Source {
+        Ready,
+        Copied,
+        Ahead,
+    }
+    let keys = [&b"one"[..], b"another"];
+    let mut ids = keys.map(SlotId::from_key);
+    ids.sort_unstable();
+    for ([from, to], count) in [(keys, 200), ([keys[1], keys[0]], 200), (keys, 3000)] {
+        let temp = tempfile::tempdir().unwrap();
+        let (store, mut scratch) = (open(temp.path()), Scratch::default());
+        let push = |key: &'static [u8], count: usize| {
+            let values = (0..count).map(|number| format!("element {number}").into_bytes().into()).collect();
+            Mutation::ListPush { key: key.into(), end: ListEnd::Right, values }
+        };
+        let mut data = store.lock(&ids, 1, &mut scratch);
+        data.mutate_all(&[push(from, count), push(to, 1)]);
+        let middle = data.commit().unwrap();
+        let mut data = store.lock(&ids, 1, &mut scratch);
+        data.mutate(&push(from, 1));
+        data.rename(from, to);
+        data.mutate_all(&[push(from, 2), push(to, 3)]);
+        let end = data.commit().unwrap();
+        store.log().write_up_to(end).unwrap();
+        let (mut bytes, mut at) = (Vec::new(), Lsn::ZERO);
+        while at < end {
+            at = store.log().read_records(at, RECORD_SIZE, &mut bytes).unwrap();
+        }
+        for source in [Source::Ready, Source::Copied, Source::Ahead] {
+            let (slots, id) = (Slots::default(), SlotId::from_key(from));
+            let apply = |at: usize| {
+                at + slots.apply_group(&bytes[at..], Lsn(at as u64), Duration::ZERO).unwrap().unwrap()
+            };
+            let mut at = 0;
+            while slots.key_count() == 0 {
+                at = apply(at);
+            }
+            slots.with(id, |slot| slot.keyspace(DatabaseId::ZERO).set_idle_seconds(from, 1000));
+            match source {
+                Source::Ready => {}
+                Source::Copied => drop(slots.with(id, |slot| slot.begin_copy())),
+                Source::Ahead => {
+                    let ahead = &mut |record: &RecordView<'_>| {
+                        slots.apply_record(record).unwrap();
+                        Ok::<_, ReadError>(())
+                    };
+                    store.log().for_each_record_of(&|slot| slot == id, middle..end, ahead).unwrap();
+                }
+            }
+            while at < bytes.len() {
+                at = apply(at);
+            }
+            assert!(
+                ids.iter().all(|id| slots.with(*id, |slot| slot.digest()) == store.slot_digest(*id)),
+                "{source:?}"
+            );
+            let idle_s =
+                slots.with(SlotId::from_key(to), |slot| slot.keyspace(DatabaseId::ZERO).idle_seconds(to, 1));
+            assert_eq!(idle_s.unwrap() >= 1000, source == Source::Ready, "{source:?}, {count}");
+        }
+    }
 }
 
 #[test]

@@ -18,14 +18,12 @@ fn slots() -> Vec<SlotId> {
 /// The set is so large that a running copy of its slot takes ownership of it.
 #[test]
 fn a_moved_value_keeps_its_contents_expiry_and_last_use_and_replaces_another_also_after_a_restart() {
-    for (here, there) in
-        [(DATABASES[0], DATABASES[0]), (DATABASES[0], DATABASES[1]), (DATABASES[1], DATABASES[0])]
-    {
+    for (here, there) in DATABASES.into_iter().flat_map(|here| DATABASES.map(|there| (here, there))) {
         for is_copied in [false, true] {
             let temp = tempfile::tempdir().unwrap();
             let store = open(temp.path());
             let mut scratch = Scratch::default();
-            let [from, to] = KEYS;
+            let (from, to) = (KEYS[0], KEYS[usize::from(here == there)]);
             let mut set = store.lock(&slots(), 1, &mut scratch);
             let names: Vec<String> = (0..20_000).map(|number| format!("member {number}")).collect();
             let members = names.iter().map(|name| name.as_bytes().into()).collect();
@@ -48,7 +46,11 @@ fn a_moved_value_keeps_its_contents_expiry_and_last_use_and_replaces_another_als
             }
             let mut set = store.lock(&slots(), 1, &mut scratch);
             set.select(here);
-            set.move_value(from, there, to);
+            match here == there {
+                true => set.rename(from, to),
+                false => set.move_to_database(from, there),
+            }
+            assert_eq!(set.uncommitted_record_bytes() > 100, here == there, "only a rename logs the value");
             assert!(set.get(from).is_none() && set.database() == here);
             set.select(there);
             assert_eq!(set.expiry_ms(to), Some(1 << 40));

@@ -268,6 +268,12 @@ impl<T> Table<T> {
         mut show: impl FnMut(&'t T),
     ) -> u64 {
         let mut cursor = cursor & ((1 << CURSOR_BITS) - 1);
+        if cursor == 0 && self.len() <= count {
+            // Most slots have few keys, and their order does not matter then.
+            self.iter().for_each(|element| keys.prefetch(element));
+            self.iter().for_each(show);
+            return 0;
+        }
         let mut shown = 0;
         loop {
             let (elements, depth) = match &self.0 {

@@ -152,6 +152,7 @@ pub(super) fn touches(mutation: &Mutation<'_>, slot: SlotId, key: &[u8]) -> bool
     match mutation {
         Mutation::Rename { from, to } | Mutation::Copy { from, to } => **from == *key || **to == *key,
         Mutation::FlushSlot | Mutation::SwapDatabases { .. } => slot == SlotId::from_key(key),
+        Mutation::Move { key: moved, .. } => **moved == *key,
         Mutation::Database { .. } => false,
         mutations_of!(Replacing, Expiry, MoreItems, String, Hash, List, Set, SortedSet, Stream) => {
             mutation.key() == Some(key)
@@ -193,6 +194,7 @@ pub(super) fn describe(mutation: &Mutation<'_>, full: bool) -> String {
         Mutation::Restore { key, value, expiry: at } => {
             format!("{} ({} bytes){}", bin(key), value.len(), expiry(at))
         }
+        Mutation::Move { key, to_database } => format!("{} to database {}", bin(key), to_database.0),
         Mutation::FlushSlot => String::new(),
         Mutation::HashSet { key, pairs } => {
             let pairs: Vec<String> =

@@ -1,0 +1,122 @@
+//! Changes of whole databases: flushes and swaps. They cost by the slots that have keys.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use holdfast_ids::{DatabaseId, SlotId};
+
+use super::{LockedSlots, Refusal};
+use crate::apply::Applied;
+use crate::mutation::Mutation;
+use crate::platform::sabotage::{self, Switch};
+use crate::slots::slot::MigrationPhase;
+
+impl LockedSlots<'_> {
+    /// Removes all keys of the selected database. Like [`Self::flush_all`] and [`Self::swap`], it needs a
+    /// command that holds all slots, or [may hold any](Self::may_hold_any).
+    pub fn flush(&mut self) {
+        for id in self.hold_to_replace(&[self.database]) {
+            self.flush_slot(id);
+        }
+    }
+
+    /// Removes all keys of all databases that clients can select.
+    pub fn flush_all(&mut self) {
+        let all: Vec<_> = (0..=u8::MAX).map(DatabaseId).filter(|database| database.is_selectable()).collect();
+        for id in self.hold_to_replace(&all) {
+            self.flush_all_databases(id);
+        }
+    }
+
+    /// Swaps what two databases hold.
+    pub fn swap(&mut self, one: DatabaseId, other: DatabaseId) {
+        if one != other {
+            for id in self.hold_to_replace(&[one, other]) {
+                self.swap_databases(id, one, other);
+            }
+        }
+    }
+
+    /// Keeps other commands out of all slots, and holds those in which these databases have keys or elements
+    /// in flight. Returns them; none if one cannot be changed now.
+    fn hold_to_replace(&mut self, databases: &[DatabaseId]) -> Vec<SlotId> {
+        self.exclude_others();
+        let slots = self.slots;
+        let counted = databases.iter().chain([&DatabaseId::IN_FLIGHT]);
+        let mut ids: Vec<_> = counted.flat_map(|database| slots.counts(*database).keys.occupied()).collect();
+        // The reply shows that the other slots have no keys.
+        self.note_shown_lsn(slots.emptied_lsn());
+        if self.has_changes {
+            // The counts do not have this command's own keys yet.
+            ids.extend(self.ids());
+        }
+        ids.sort_unstable();
+        ids.dedup();
+        if !ids.iter().all(|id| self.hold(*id)) || !self.may_change {
+            self.refused = Some(Refusal::Closed);
+            return Vec::new();
+        }
+        for database in databases {
+            slots.counts(*database).replacements.fetch_add(1, Relaxed);
+        }
+        ids
+    }
+
+    /// Removes all keys of the selected database from a held slot.
+    pub fn flush_slot(&mut self, id: SlotId) -> Applied {
+        let position = self.position(id).expect("a command touches only the slots it holds");
+        if !self.is_arriving_among_others(position) {
+            self.make_all_pops_final(position, self.database);
+        }
+        // Applying the mutation would create the database in the slot.
+        let has_nothing = self.may_change && self.held[position].slot.keyspace(self.database).is_empty();
+        if has_nothing || self.is_arriving_among_others(position) {
+            return Applied::default();
+        }
+        self.mutate_at(position, &Mutation::FlushSlot)
+    }
+
+    /// Whether the slot's keys still belong to another shard and the command holds other slots, too. The
+    /// command then treats the slot as empty.
+    fn is_arriving_among_others(&self, position: usize) -> bool {
+        self.held[position].slot.migration_phase == MigrationPhase::Arriving && self.held.len() > 1
+    }
+
+    /// Removes all keys from a held slot, in all databases that clients can select.
+    pub fn flush_all_databases(&mut self, id: SlotId) {
+        self.flush_databases(id, |database| database.is_selectable() || database == DatabaseId::IN_FLIGHT);
+    }
+
+    /// Removes from a held slot all data that a migration carries to another shard.
+    pub(crate) fn flush_moving_data(&mut self, id: SlotId) {
+        if !sabotage::is_on(Switch::LeftoversKept) {
+            self.flush_databases(id, |database| database != DatabaseId::SYSTEM);
+        }
+    }
+
+    fn flush_databases(&mut self, id: SlotId, is_flushed: impl Fn(DatabaseId) -> bool) {
+        let position = self.position(id).expect("a command touches only the slots it holds");
+        if self.is_arriving_among_others(position) {
+            return;
+        }
+        let databases = self.held[position].slot.databases().map(|(id, _)| id);
+        let databases: Vec<DatabaseId> = databases.filter(|id| is_flushed(*id)).collect();
+        let selected = self.database;
+        for database in databases {
+            self.database = database;
+            self.make_all_pops_final(position, database);
+            self.mutate_at(position, &Mutation::FlushSlot);
+        }
+        self.database = selected;
+    }
+
+    /// Swaps what two databases hold in a held slot.
+    pub fn swap_databases(&mut self, id: SlotId, one: DatabaseId, other: DatabaseId) {
+        let position = self.position(id).expect("a command touches only the slots it holds");
+        if !self.is_arriving_among_others(position) {
+            if one != other {
+                [one, other].into_iter().for_each(|database| self.make_all_pops_final(position, database));
+            }
+            self.mutate_at(position, &Mutation::SwapDatabases { one, other });
+        }
+    }
+}
