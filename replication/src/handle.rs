@@ -144,6 +144,11 @@ impl Handle {
         self.cluster.replicas.drops_of(node)
     }
 
+    /// The sockets on which this master's replicas acknowledge, for a worker whose replies wait for that.
+    pub fn replica_sockets(&self) -> platform::SharedSockets {
+        self.cluster.replicas.sockets.clone()
+    }
+
     /// Asks every replica to sync the log up to its present end.
     pub fn request_sync_of_replicas(&self) {
         self.cluster.replicas.request_sync();

@@ -1,6 +1,10 @@
 //! At the master: sends the log and full copies to one replica. It reads the log's files; what was written
 //! just now is still in the kernel's page cache. So a slow or absent replica costs the master only the memory
 //! of one chunk and of the socket's buffer.
+//!
+//! Sending and receiving are [`platform::shared`] tasks: the worker that has written a few records sends them
+//! itself, and takes the acknowledgement that its replies wait for. That saves two of the six thread switches
+//! of a write. Everything else runs on the thread of the streams, which also stands in for a busy worker.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -11,15 +15,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use holdfast_ids::{Epoch, LogPoint, Lsn, NodeId, SLOT_COUNT, ShardId, SlotId};
 use holdfast_net::links::address_book::{AddressBook, NodeAddresses};
-use holdfast_net::links::connect::{BusConnection, BusReader, BusWriter, adopt};
+use holdfast_net::links::connect::{BusConnection, BusReader, BusWriter, share};
 use holdfast_net::links::peer_error::{PeerError, next_body};
-use holdfast_net::platform;
+use holdfast_net::platform::{self, SharedReadHalf, SharedWriteHalf};
 use holdfast_net::wire::body::BodyError;
+use holdfast_net::wire::hello::Connection;
 use holdfast_net::wire::log_stream::{CopyProgress, Message};
 use holdfast_storage::checkpoint::image_format::{ChunkHeader, Compression, ImageBuilder};
 use holdfast_storage::log::{Cursor, Log, ReadError};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Mutex as AsyncMutex, Notify, mpsc, watch};
 
 use super::member::ShardMember;
 use super::rejoin::{Rejoin, rejoin};
@@ -35,6 +40,12 @@ const PIECES_AHEAD_MAX: usize = 2;
 /// If a replica is further behind than this, the log may have to be read from the disk. That is done on
 /// another thread.
 const NEAR_BYTES: u64 = 1 << 20;
+/// A worker sends at most this much of the log itself. More takes longer than waking another thread, and
+/// shows that the worker has enough to do.
+const WORKER_BYTES_MAX: u64 = 16 << 10;
+
+type Reader = BusReader<SharedReadHalf>;
+type Writer = BusWriter<SharedWriteHalf>;
 
 /// The shard that this node leads, and at which epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -127,14 +138,15 @@ impl Sender {
     /// Serves the node at the other end until the connection ends.
     pub async fn serve(self: Arc<Self>, connection: BusConnection, from: SocketAddr) {
         let peer = connection.peer;
-        let connection = match adopt(connection) {
+        let connection = match share(connection) {
             Ok(connection) => connection,
             Err(error) => {
                 return tracing::warn!(replica = %peer, %error, "a replica's connection is lost; it connects again");
             }
         };
-        let BusConnection { mut reader, mut writer, .. } = connection;
-        let error = match self.serve_until_error(peer, from, &mut reader, &mut writer).await {
+        let Connection { reader, writer, .. } = connection;
+        let writer = Arc::new(AsyncMutex::new(writer));
+        let error = match self.serve_until_error(peer, from, reader, &writer).await {
             Ok(never) => match never {},
             Err(error) => error,
         };
@@ -154,7 +166,7 @@ impl Sender {
         }
         if let Ok(bytes) = (Message::Refused { reason: error.to_string() }).encode() {
             // If this fails, the other node has disconnected already.
-            platform::within_ms(1000, writer.send(&bytes)).await.map(Result::ok);
+            platform::within_ms(1000, writer.lock().await.send(&bytes)).await.map(Result::ok);
         }
     }
 
@@ -164,16 +176,17 @@ impl Sender {
     }
 
     async fn serve_until_error(
-        &self,
+        self: &Arc<Self>,
         peer: NodeId,
         address: SocketAddr,
-        reader: &mut BusReader,
-        writer: &mut BusWriter,
+        mut reader: Reader,
+        writer: &Arc<AsyncMutex<Writer>>,
     ) -> Result<std::convert::Infallible, SendError> {
-        let body = next_body(reader, self.node_timeout_ms).await?;
+        let mut writer = writer.clone().lock_owned().await;
+        let body = next_body(&mut reader, self.node_timeout_ms).await?;
         let first_message = Message::decode(&body)?;
         if let Message::AskLog { .. } | Message::AskImage { .. } = first_message {
-            return self.serve_log_bytes(peer, body.clone(), reader, writer).await;
+            return self.serve_log_bytes(peer, body.clone(), &mut reader, &mut writer).await;
         }
         let Message::Follow { shard, history, first_lsn, end_epoch, end_lsn, fence, copy, data_port } =
             first_message
@@ -198,13 +211,15 @@ impl Sender {
             first_lsn: Lsn(first_lsn),
             end: LogPoint { epoch: Epoch(end_epoch), lsn: Lsn(end_lsn) },
         };
-        let stream = Stream { sender: self, peer, mastership, era: self.era() };
-        let (connection, from) = stream.negotiate(&theirs, copy, writer).await?;
+        let stream = Stream { sender: self.clone(), peer, mastership, era: self.era() };
+        let (connection, from) = stream.negotiate(&theirs, copy, &mut writer).await?;
         self.logged_refusals.lock().remove(&peer);
         let _streaming = StreamingGuard::begin(self.member.store.log());
+        let _offered = self.replicas.sockets.offer(reader.stream().socket());
+        let (sending, receiving) = (stream.clone(), stream.clone());
         let result = tokio::select! {
-            result = stream.send_data(connection, from, writer) => result,
-            result = stream.receive(connection, reader) => result,
+            result = platform::shared(async move { sending.send_data(from, &mut writer).await }) => result,
+            result = platform::shared(async move { receiving.receive(connection, &mut reader).await }) => result,
             result = stream.watch_connection(connection) => result,
         };
         self.replicas.on_disconnect(peer, connection);
@@ -220,8 +235,8 @@ impl Sender {
         &self,
         peer: NodeId,
         mut question: Bytes,
-        reader: &mut BusReader,
-        writer: &mut BusWriter,
+        reader: &mut Reader,
+        writer: &mut Writer,
     ) -> Result<std::convert::Infallible, SendError> {
         loop {
             let store = self.member.store.clone();
@@ -282,8 +297,9 @@ impl Sender {
 }
 
 /// The stream to one replica in one epoch.
-struct Stream<'a> {
-    sender: &'a Sender,
+#[derive(Clone)]
+struct Stream {
+    sender: Arc<Sender>,
     peer: NodeId,
     mastership: Mastership,
     era: u64,
@@ -312,7 +328,7 @@ enum StartPoint {
     Images { first_slot: u16, start_lsn: Lsn },
 }
 
-impl Stream<'_> {
+impl Stream {
     fn log(&self) -> &Log {
         self.sender.member.store.log()
     }
@@ -329,7 +345,7 @@ impl Stream<'_> {
         }
     }
 
-    async fn send(&self, writer: &mut BusWriter, message: &Message<'_>) -> Result<(), SendError> {
+    async fn send(&self, writer: &mut Writer, message: &Message<'_>) -> Result<(), SendError> {
         self.check_still_master()?;
         let encode = |out: &mut bytes::BytesMut| {
             let before = out.len();
@@ -345,7 +361,7 @@ impl Stream<'_> {
         &self,
         theirs: &LogSpan,
         copy: Option<CopyProgress>,
-        writer: &mut BusWriter,
+        writer: &mut Writer,
     ) -> Result<(u64, StartPoint), SendError> {
         let (peer, epoch) = (self.peer, self.mastership.epoch);
         let mine = LogSpan::of(self.log());
@@ -397,7 +413,7 @@ impl Stream<'_> {
         &self,
         first_slot: u16,
         start_lsn: Lsn,
-        writer: &mut BusWriter,
+        writer: &mut Writer,
     ) -> Result<(u64, StartPoint), SendError> {
         // Register the copy before reading the history, so that the log keeps what the copy needs.
         let connection = self.sender.replicas.begin_copying(self.peer, start_lsn);
@@ -412,16 +428,15 @@ impl Stream<'_> {
         Ok((connection, StartPoint::Images { first_slot, start_lsn }))
     }
 
-    async fn heartbeat(&self, writer: &mut BusWriter) -> Result<(), SendError> {
+    async fn heartbeat(&self, writer: &mut Writer) -> Result<(), SendError> {
         let committed_lsn = self.sender.replicas.acknowledged_lsn().0;
         self.send(writer, &Message::Heartbeat { epoch: self.mastership.epoch.0, committed_lsn }).await
     }
 
     async fn send_data(
         &self,
-        _connection: u64,
         from: StartPoint,
-        writer: &mut BusWriter,
+        writer: &mut Writer,
     ) -> Result<std::convert::Infallible, SendError> {
         let at = match from {
             StartPoint::Log(at) => at,
@@ -436,6 +451,7 @@ impl Stream<'_> {
         let mut repaired = None;
         let mut cursor = Cursor::new(at);
         let (mut sync_requests, mut sync_at) = (self.sender.replicas.sync_requests(), None);
+        let mut is_first_chunk = true;
         loop {
             if sync_at.is_none() && sync_requests.has_changed().unwrap_or(false) {
                 sync_requests.mark_unchanged();
@@ -451,6 +467,10 @@ impl Stream<'_> {
             more.as_mut().enable();
             let (at, written) = (cursor.lsn(), self.log().positions().written_lsn());
             if at < written {
+                // A worker sends one chunk: the other workers could keep it here for ever.
+                if !std::mem::take(&mut is_first_chunk) || written.since(at) > WORKER_BYTES_MAX {
+                    platform::on_own_thread().await;
+                }
                 match self.read(&mut cursor, written).await {
                     // Repaired only once: if it still cannot be read after that, there is another problem.
                     Err(SendError::Read(fault @ ReadError::File { .. })) if repaired != Some(at) => {
@@ -465,6 +485,7 @@ impl Stream<'_> {
                 self.send(writer, &Message::Chunk { epoch, at: at.0, committed_lsn, bytes }).await?;
                 continue;
             }
+            is_first_chunk = true;
             tokio::select! {
                 biased;
                 () = more => {}
@@ -488,7 +509,7 @@ impl Stream<'_> {
 
     /// Sends an image of each slot. The images are taken at different times; replaying the log from before
     /// the first image then makes all slots consistent.
-    async fn send_images(&self, first_slot: u16, writer: &mut BusWriter) -> Result<(), SendError> {
+    async fn send_images(&self, first_slot: u16, writer: &mut Writer) -> Result<(), SendError> {
         let epoch = self.mastership.epoch.0;
         let mut builder = ImageBuilder::new(Compression::Lz4);
         let (store, slots) = (self.sender.member.store.clone(), SlotId::all().skip(usize::from(first_slot)));
@@ -512,7 +533,7 @@ impl Stream<'_> {
         self.send(writer, &Message::CopyEnds { epoch }).await
     }
 
-    async fn send_chunks(&self, piece: &[u8], writer: &mut BusWriter) -> Result<(), SendError> {
+    async fn send_chunks(&self, piece: &[u8], writer: &mut Writer) -> Result<(), SendError> {
         let epoch = self.mastership.epoch.0;
         let mut rest = piece;
         while !rest.is_empty() {
@@ -528,7 +549,7 @@ impl Stream<'_> {
     async fn receive(
         &self,
         connection: u64,
-        reader: &mut BusReader,
+        reader: &mut Reader,
     ) -> Result<std::convert::Infallible, SendError> {
         let replicas = &self.sender.replicas;
         loop {

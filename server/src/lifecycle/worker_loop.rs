@@ -3,6 +3,8 @@
 //! worker.
 
 use std::cell::RefCell;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -92,8 +94,15 @@ async fn release_replies(worker: Rc<Worker>) {
     });
     let takes_key_events = worker.node.key_event_queue.claim(&wake);
     let mut held_messages = false;
+    let sockets = worker.node.cluster.as_ref().map(|cluster| cluster.replica_sockets());
+    let mut acknowledgements = sockets.unwrap_or_default().watcher();
     loop {
-        wake.notified().await;
+        let mut woken = pin!(wake.notified());
+        poll_fn(|context| {
+            acknowledgements.take_input(context);
+            woken.as_mut().poll(context)
+        })
+        .await;
         if takes_key_events {
             for (point, publication) in worker.node.key_event_queue.take() {
                 // Skip the message if the log was truncated since: the change that it reports may have been
@@ -121,7 +130,9 @@ async fn release_replies(worker: Rc<Worker>) {
                 false => workers.fetch_sub(1, Ordering::AcqRel),
             };
         }
-        if !worker.gate.holds_something() {
+        if worker.gate.holds_something() {
+            acknowledgements.expect_input();
+        } else {
             waiter.end_waiting();
         }
         worker.node.stats.output_bytes.add(sent as u64);

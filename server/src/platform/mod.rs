@@ -25,7 +25,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 pub use holdfast_net::platform::{
-    Bound, TcpListener, TcpStream, listen, set_source_address, spawn, spawn_blocking, spawn_in, within_ms,
+    Bound, TcpListener, TcpStream, listen, run_woken_here, set_source_address, spawn, spawn_blocking,
+    spawn_in, within_ms,
 };
 pub use holdfast_storage::platform::clock::{
     monotonic_ms, monotonic_ns, monotonic_us, wall_clock_ms, wall_clock_us,

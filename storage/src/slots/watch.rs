@@ -2,9 +2,11 @@
 //! something for them (BLPOP …). This state belongs to a slot and is guarded by the slot's lock. A slot
 //! without such clients has none of it.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+
+use foldhash::HashMap;
+use smallvec::SmallVec;
 
 use super::QueuedClient;
 use super::pops::PoppedKeys;
@@ -30,7 +32,8 @@ struct ClientQueue {
 /// The keys of one slot that clients watch or are blocked on.
 #[derive(Default)]
 pub struct Watchers {
-    keys: HashMap<Box<[u8]>, Vec<WatchFlag>>,
+    /// The usual key and its only watcher need no memory of their own: WATCH of 500 keys does this 500 times.
+    keys: HashMap<SmallVec<[u8; 32]>, SmallVec<[WatchFlag; 2]>>,
     queues: HashMap<Box<[u8]>, ClientQueue>,
     /// Keys with blocked clients that have changed since the last [`Watchers::take_changed_keys`].
     changed_keys: Vec<Box<[u8]>>,

@@ -34,6 +34,8 @@ mod failover_clock;
 mod load_generator;
 /// Real job queues as load.
 mod job_queues;
+/// Records what a real program sends, and replays it.
+mod recording;
 /// Plots as SVG.
 mod plots;
 /// The sections of `--all`.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use holdfast_ids::NodeId;
 
-use crate::platform::{self, OwnedReadHalf, OwnedWriteHalf, TcpStream};
+use crate::platform::{self, OwnedReadHalf, OwnedWriteHalf, SharedReadHalf, SharedWriteHalf, TcpStream};
 use crate::wire::frame::FrameKind;
 use crate::wire::frame_io::{FrameReader, FrameWriter};
 use crate::wire::hello::{self, Connection, HelloError, Identity};
@@ -16,9 +16,9 @@ use crate::wire::tls::{TlsReader, TlsWriter};
 /// A connection of the bus, after its hello.
 pub type BusConnection = Connection<OwnedReadHalf, OwnedWriteHalf>;
 /// The receiving half of a [`BusConnection`].
-pub type BusReader = FrameReader<TlsReader<OwnedReadHalf>>;
+pub type BusReader<R = OwnedReadHalf> = FrameReader<TlsReader<R>>;
 /// The sending half of a [`BusConnection`].
-pub type BusWriter = FrameWriter<TlsWriter<OwnedWriteHalf>>;
+pub type BusWriter<W = OwnedWriteHalf> = FrameWriter<TlsWriter<W>>;
 
 /// Dialing is given up after this time.
 const CONNECT_TIME_MS: u64 = 2000;
@@ -95,12 +95,27 @@ pub async fn connect(
 /// # Errors
 /// When the operating system cannot do it; the connection is closed then.
 pub fn adopt(connection: BusConnection) -> io::Result<BusConnection> {
+    replace_socket(connection, platform::adopt)
+}
+
+/// As [`adopt`], for a connection that other threads may read and write: see [`platform::share`].
+///
+/// # Errors
+/// As [`adopt`].
+pub fn share(connection: BusConnection) -> io::Result<Connection<SharedReadHalf, SharedWriteHalf>> {
+    replace_socket(connection, platform::share)
+}
+
+fn replace_socket<R, W>(
+    connection: BusConnection,
+    replace: fn(OwnedReadHalf, OwnedWriteHalf) -> io::Result<(R, W)>,
+) -> io::Result<Connection<R, W>> {
     let BusConnection { peer, start, bus_port, membership, reader, writer } = connection;
     let ((reader, make_reader), (writer, make_writer)) = (reader.into_parts(), writer.into_parts());
     let ((reader, decrypting), (writer, encrypting)) = (reader.into_parts(), writer.into_parts());
-    let (reader, writer) = platform::adopt(reader, writer)?;
+    let (reader, writer) = replace(reader, writer)?;
     let (reader, writer) = (decrypting(reader), encrypting(writer));
-    Ok(BusConnection {
+    Ok(Connection {
         peer,
         start,
         bus_port,

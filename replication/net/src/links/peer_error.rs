@@ -2,6 +2,7 @@
 //! common.
 
 use bytes::Bytes;
+use tokio::io::AsyncRead;
 
 use super::connect::{BusReader, ConnectError};
 use crate::platform;
@@ -94,7 +95,10 @@ impl SilenceLimit {
 ///
 /// # Errors
 /// When the connection fails or ends, or the time is up.
-pub async fn next_body(reader: &mut BusReader, timeout_ms: u64) -> Result<Bytes, PeerError> {
+pub async fn next_body(
+    reader: &mut BusReader<impl AsyncRead + Unpin>,
+    timeout_ms: u64,
+) -> Result<Bytes, PeerError> {
     let body = platform::within_ms(timeout_ms, reader.next()).await;
     body.ok_or(PeerError::Silent(timeout_ms))??.ok_or(PeerError::Ended)
 }

@@ -4,6 +4,11 @@
 /// Sockets and tasks of the operating system.
 #[cfg(not(feature = "simulation"))]
 mod real;
+/// A task that the thread which wakes it may run.
+mod shared_task;
+/// A connection that is read by a thread that waits for its input.
+#[cfg(not(feature = "simulation"))]
+mod shared_socket;
 /// Sockets and tasks of a simulation.
 #[cfg(feature = "simulation")]
 mod simulated;
@@ -20,6 +25,9 @@ pub use holdfast_storage::platform::locks::LongMutex;
 pub use holdfast_storage::platform::{probe, random, sabotage, threads};
 #[cfg(not(feature = "simulation"))]
 pub use real::*;
+#[cfg(not(feature = "simulation"))]
+pub use shared_socket::*;
+pub use shared_task::{on_own_thread, run_woken_here, shared};
 #[cfg(feature = "simulation")]
 pub use simulated::*;
 

@@ -107,6 +107,30 @@ pub fn adopt(reader: OwnedReadHalf, writer: OwnedWriteHalf) -> io::Result<(Owned
     Ok((reader, writer))
 }
 
+pub use self::{OwnedReadHalf as SharedReadHalf, OwnedWriteHalf as SharedWriteHalf, adopt as share};
+
+/// Stands for the sockets that other threads may watch, and for their watcher. There are no other threads.
+#[derive(Clone, Default)]
+pub struct SharedSockets {}
+
+impl SharedSockets {
+    /// Does nothing.
+    pub fn offer(&self, _half: &SharedReadHalf) -> Self {
+        Self {}
+    }
+
+    /// Does nothing.
+    pub fn watcher(&self) -> Self {
+        Self {}
+    }
+
+    /// Does nothing.
+    pub fn expect_input(&mut self) {}
+
+    /// Does nothing.
+    pub fn take_input(&mut self, _cx: &mut Context<'_>) {}
+}
+
 /// Runs the work a little later, as a task of the node. Other tasks run only where the work yields.
 pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     tokio::task::spawn_local(async move {

@@ -223,24 +223,30 @@ impl FrameCodec {
     ) -> Result<(), E> {
         let start = out.len();
         out.put_bytes(0, FRAME_HEADER_SIZE);
-        let written = write(out).and_then(|()| Ok(self.finish(&mut out[start..])?));
+        let written = write(out).and_then(|()| {
+            let (head, body) = out[start..].split_at_mut(FRAME_HEADER_SIZE);
+            head.copy_from_slice(&self.header(body.len())?);
+            Ok(())
+        });
         if written.is_err() {
             out.truncate(start);
         }
         written
     }
 
-    /// Fills in the header of a frame whose body is complete.
-    fn finish(&self, frame: &mut [u8]) -> Result<(), FrameError> {
-        let counted = (frame.len() - LENGTH.end) as u32;
-        let (head, body) = frame.split_at_mut(FRAME_HEADER_SIZE);
-        if body.len() > self.kind.body_max() {
-            return Err(FrameError::TooLongToSend { length: body.len(), kind: self.kind });
+    /// The header of a frame with a body of `length` bytes.
+    ///
+    /// # Errors
+    /// When the body is too long.
+    pub fn header(&self, length: usize) -> Result<[u8; FRAME_HEADER_SIZE], FrameError> {
+        if length > self.kind.body_max() {
+            return Err(FrameError::TooLongToSend { length, kind: self.kind });
         }
+        let (mut head, counted) = ([0; FRAME_HEADER_SIZE], (FRAME_HEADER_SIZE - LENGTH.end + length) as u32);
         head[LENGTH].copy_from_slice(&counted.to_le_bytes());
         head[VERSION] = FRAME_VERSION;
         head[KIND] = self.kind.number();
-        Ok(())
+        Ok(head)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Reads and writes a connection as frames: one half returns the bodies that arrive, the other sends bodies.
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_util::codec::Decoder;
 
@@ -41,9 +41,14 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
     /// Takes the stream out. Returns it with a function that makes a reader again from it or from its
     /// replacement.
-    pub fn into_parts(self) -> (R, impl FnOnce(R) -> Self) {
+    pub fn into_parts<S>(self) -> (R, impl FnOnce(S) -> FrameReader<S>) {
         let Self { stream, codec, unread, received_bytes } = self;
-        (stream, move |stream| Self { stream, codec, unread, received_bytes })
+        (stream, move |stream| FrameReader { stream, codec, unread, received_bytes })
+    }
+
+    /// The stream that it reads.
+    pub fn stream(&self) -> &R {
+        &self.stream
     }
 
     /// Number of bytes received so far. When it grows the peer is alive, even if its next frame takes long to
@@ -98,9 +103,9 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
 
     /// Takes the stream out. Returns it with a function that makes a writer again from it or from its
     /// replacement.
-    pub fn into_parts(self) -> (W, impl FnOnce(W) -> Self) {
+    pub fn into_parts<S>(self) -> (W, impl FnOnce(S) -> FrameWriter<S>) {
         let Self { stream, codec, framed } = self;
-        (stream, move |stream| Self { stream, codec, framed })
+        (stream, move |stream| FrameWriter { stream, codec, framed })
     }
 
     /// The stream that it writes to.
@@ -114,11 +119,10 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
     /// # Errors
     /// When the body is too long (nothing was sent then) or the connection fails.
     pub async fn send(&mut self, body: &[u8]) -> Result<(), FrameError> {
-        self.send_with(|out| {
-            out.extend_from_slice(body);
-            Ok(())
-        })
-        .await
+        let header = self.codec.header(body.len())?;
+        platform::probe::frame_sent(header.len() + body.len());
+        self.stream.write_all_buf(&mut Buf::chain(&header[..], body)).await?;
+        Ok(self.stream.flush().await?)
     }
 
     /// Runs `work` and sends the heartbeat `sign` every `period_ms` until it is done, so that the peer does
@@ -195,7 +199,11 @@ mod tests {
         let (long, short) = (vec![7; 2 * KEPT_BYTES_MAX], b"short");
         let sender = async move {
             let mut writer = FrameWriter::new(near, FrameKind::LogStream);
-            writer.send(&long).await.unwrap();
+            let write = |out: &mut BytesMut| {
+                out.extend_from_slice(&long);
+                Ok::<_, FrameError>(())
+            };
+            writer.send_with(write).await.unwrap();
             writer.send(short).await.unwrap();
             writer.framed.capacity()
         };

@@ -7,7 +7,7 @@
 //! No `close_notify` is sent or required. Truncation is harmless: frames carry their length, and the end of
 //! the stream has no meaning in the protocol.
 
-use std::io::{self, BufRead, ErrorKind, Write};
+use std::io::{self, BufRead, ErrorKind, IoSlice, Write};
 use std::net::Ipv4Addr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -149,10 +149,15 @@ impl<R: AsyncRead + Unpin> TlsReader<R> {
         session.tls.export_keying_material([0; 32], b"EXPORTER-Channel-Binding", Some(&[])).map_err(invalid)
     }
 
+    /// The socket below TLS.
+    pub fn socket(&self) -> &R {
+        &self.socket
+    }
+
     /// Returns the socket, and a function that rebuilds the reader around a replacement socket.
-    pub fn into_parts(self) -> (R, impl FnOnce(R) -> Self) {
+    pub fn into_parts<S>(self) -> (R, impl FnOnce(S) -> TlsReader<S>) {
         let Self { socket, session, encrypted, room } = self;
-        (socket, move |socket| Self { socket, session, encrypted, room })
+        (socket, move |socket| TlsReader { socket, session, encrypted, room })
     }
 
     fn poll_socket(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
@@ -211,9 +216,9 @@ impl<W: AsyncWrite + Unpin> TlsWriter<W> {
     }
 
     /// Returns the socket, and a function that rebuilds the writer around a replacement socket.
-    pub fn into_parts(self) -> (W, impl FnOnce(W) -> Self) {
+    pub fn into_parts<S>(self) -> (W, impl FnOnce(S) -> TlsWriter<S>) {
         let Self { socket, session, encrypted, sent } = self;
-        (socket, move |socket| Self { socket, session, encrypted, sent })
+        (socket, move |socket| TlsWriter { socket, session, encrypted, sent })
     }
 
     /// Sends rustls's own records: handshake messages and alerts.
@@ -237,13 +242,32 @@ impl<W: AsyncWrite + Unpin> TlsWriter<W> {
 
 impl<W: AsyncWrite + Unpin> AsyncWrite for TlsWriter<W> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+    }
+
+    /// Takes from the first two parts: a frame's header and its body.
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         ready!(this.poll_send(cx))?;
+        let mut room = CHUNK_BYTES_MAX;
+        let parts = [0, 1].map(|index| {
+            let part = parts.get(index).map_or(&[][..], |part| &part[..part.len().min(room)]);
+            room -= part.len();
+            IoSlice::new(part)
+        });
         let mut session = this.session.lock();
         session.check_peer()?;
-        let count = session.tls.writer().write(&bytes[..bytes.len().min(CHUNK_BYTES_MAX)])?;
+        let count = session.tls.writer().write_vectored(&parts)?;
         session.take_records(&mut this.encrypted)?;
         Poll::Ready(Ok(count))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -140,6 +140,8 @@ impl Drop for KeptLog {
 
 /// The replicas of this node.
 pub struct Replicas {
+    /// The sockets on which their acknowledgements arrive.
+    pub sockets: platform::SharedSockets,
     store: Arc<Store>,
     status: Arc<Status>,
     book: AddressBook,
@@ -164,8 +166,9 @@ impl Replicas {
             next_connection: 0,
             migrations_need: BTreeMap::new(),
         };
-        let (sync_requests, drop_signals) = Default::default();
-        let this = Self { store, status, book, state: Mutex::new(state), sync_requests, drop_signals };
+        let (sockets, sync_requests, drop_signals) = Default::default();
+        let this =
+            Self { sockets, store, status, book, state: Mutex::new(state), sync_requests, drop_signals };
         this.update(&mut this.state.lock());
         Arc::new(this)
     }

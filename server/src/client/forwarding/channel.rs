@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use holdfast_net::wire::body;
 use holdfast_net::wire::frame::FrameKind;
 use tokio::sync::{Notify, watch};
@@ -88,8 +88,49 @@ pub struct Channel {
     state: RefCell<State>,
 }
 
+/// Data that have arrived, and are not taken yet.
+#[derive(Default)]
+struct Received {
+    /// The oldest, if they are most of a long frame. They are not copied out of it.
+    in_frame: Bytes,
+    copied: VecDeque<u8>,
+}
+
+impl Received {
+    fn len(&self) -> usize {
+        self.in_frame.len() + self.copied.len()
+    }
+
+    fn push(&mut self, bytes: &[u8], frame: &Bytes) {
+        // A slow client keeps at most one frame in memory, and an unauthenticated one none.
+        if self.len() == 0 && bytes.len() > CREDIT_BYTES.max(frame.len() / 2) {
+            self.in_frame = frame.slice_ref(bytes);
+        } else {
+            self.copied.extend(bytes);
+        }
+    }
+
+    fn front(&mut self) -> &[u8] {
+        if self.in_frame.is_empty() { self.copied.make_contiguous() } else { &self.in_frame }
+    }
+
+    /// Removes bytes of [`Self::front`].
+    fn remove(&mut self, count: usize) {
+        match self.in_frame.len() {
+            0 => drop(self.copied.drain(..count)),
+            length if length == count => self.in_frame = Bytes::new(),
+            _ => self.in_frame.advance(count),
+        }
+        if self.copied.is_empty() {
+            // An idle connection keeps little memory.
+            self.copied.clear();
+            self.copied.shrink_to(1024);
+        }
+    }
+}
+
 struct State {
-    received: VecDeque<u8>,
+    received: Received,
     /// Bytes consumed here for which no credit has been sent back yet.
     taken: usize,
     /// Bytes that may be sent.
@@ -115,7 +156,7 @@ impl State {
 impl Channel {
     /// The channel with this number, on the link of `outbox`.
     pub fn new(number: u64, outbox: Rc<Outbox>, client: Arc<ClientInfo>) -> Rc<Self> {
-        let received = VecDeque::new();
+        let received = Received::default();
         let state =
             State { received, taken: 0, credit: CREDIT_BYTES, is_widened: false, last: None, waiting: None };
         Rc::new(Self { client, may_read_ahead: Cell::new(false), number, outbox, state: RefCell::new(state) })
@@ -144,10 +185,10 @@ impl Channel {
 
     // ---- for the link ----
 
-    /// Data have arrived. `false`: the other side has sent more than it may.
-    pub fn on_data(&self, bytes: &[u8]) -> bool {
+    /// Data have arrived, as a part of `frame`. `false`: the other side has sent more than it may.
+    pub fn on_data(&self, bytes: &[u8], frame: &Bytes) -> bool {
         let mut state = self.state.borrow_mut();
-        state.received.extend(bytes);
+        state.received.push(bytes, frame);
         state.wake();
         state.last.is_none() && state.received.len() + state.taken <= WINDOW_BYTES
     }
@@ -191,7 +232,7 @@ impl Channel {
     pub fn poll_received(&self, context: &Context<'_>) -> Poll<Option<Last>> {
         let mut state = self.state.borrow_mut();
         match &state.last {
-            _ if !state.received.is_empty() => Poll::Ready(None),
+            _ if state.received.len() > 0 => Poll::Ready(None),
             None | Some(Last::Recall) => state.wait(context),
             last => Poll::Ready(last.clone()),
         }
@@ -204,13 +245,8 @@ impl Channel {
     /// Passes on the error of `take`.
     pub fn take(&self, take: impl FnOnce(&[u8]) -> io::Result<usize>) -> io::Result<usize> {
         let mut state = self.state.borrow_mut();
-        let count = take(state.received.make_contiguous())?;
-        state.received.drain(..count);
-        if state.received.is_empty() {
-            // An idle connection keeps little memory.
-            state.received.clear();
-            state.received.shrink_to(1024);
-        }
+        let count = take(state.received.front())?;
+        state.received.remove(count);
         state.taken += count;
         while state.taken >= CREDIT_BYTES {
             state.taken -= CREDIT_BYTES;
@@ -232,7 +268,8 @@ impl Channel {
 
     /// Takes all bytes that have arrived, at the end of the channel.
     pub fn take_rest(&self) -> Vec<u8> {
-        std::mem::take(&mut self.state.borrow_mut().received).into()
+        let Received { in_frame, mut copied } = std::mem::take(&mut self.state.borrow_mut().received);
+        [&in_frame[..], copied.make_contiguous()].concat()
     }
 
     /// Ready with the number of bytes that may be sent, when there are any.
@@ -271,11 +308,11 @@ mod tests {
     }
 
     fn deliver(from: &Channel, to: &Channel) {
-        while let Some(frame) = from.outbox.take(Vec::new()) {
+        while let Some(frame) = from.outbox.take(Vec::new()).map(Bytes::from) {
             let mut rest = &frame[..];
             while let Some(message) = Message::read(&mut rest) {
                 match message.kind {
-                    Kind::Data => assert!(to.on_data(message.body)),
+                    Kind::Data => assert!(to.on_data(message.body, &frame)),
                     _ => to.on_credit(),
                 }
             }
@@ -319,6 +356,18 @@ mod tests {
             deliver(&receiver, &sender);
         }
         assert!(got == all);
-        assert!(!receiver.on_data(&all[..=WINDOW_BYTES]), "more than the window");
+        let frame = Bytes::from(all);
+        assert!(!receiver.on_data(&frame[..=WINDOW_BYTES], &frame), "more than the window");
+    }
+
+    #[test]
+    fn long_data_stay_in_their_frame_until_they_are_taken_and_keep_their_order() {
+        let (channel, frame) = (end(), Bytes::from_iter((0..=250).cycle().take(100_000)));
+        assert!(channel.on_data(&frame[..40_000], &frame) && frame.is_unique(), "a small part keeps a frame");
+        assert_eq!(channel.take(|bytes| Ok(bytes.len())).unwrap(), 40_000);
+        assert!(channel.on_data(&frame[..90_000], &frame) && channel.on_data(&frame[10..], &frame));
+        assert_eq!(channel.take(|bytes| Ok(usize::from(bytes.as_ptr() == frame.as_ptr()))).unwrap(), 1);
+        assert!(channel.take_rest() == [&frame[1..90_000], &frame[10..]].concat());
+        assert!(frame.is_unique());
     }
 }

@@ -142,7 +142,9 @@ impl Link {
                     return "it has sent a message that cannot be read".to_owned();
                 };
                 let handled = match message.kind {
-                    Kind::Data if self.channel_of(message).is_none_or(|it| it.on_data(message.body)) => {
+                    Kind::Data
+                        if self.channel_of(message).is_none_or(|it| it.on_data(message.body, &frame)) =>
+                    {
                         Ok(())
                     }
                     Kind::Data => Err("it has sent more than it may".to_owned()),

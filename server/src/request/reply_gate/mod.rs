@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 
 use crate::client::key_event_queue::Publication;
 use crate::platform::sabotage::{self, Switch};
-use crate::platform::{BatchSender, probe};
+use crate::platform::{BatchSender, probe, run_woken_here};
 
 pub use output::{Outlet, Output};
 
@@ -207,7 +207,8 @@ impl ReplyGate {
             .max();
         if let Some(lsn) = newest
             && log.positions().written_lsn() < lsn
-            && let Err(error) = log.submit(lsn)
+            // This worker also sends the records to the replicas, if they are few.
+            && let Err(error) = run_woken_here(|| log.submit(lsn))
         {
             // On a full disk the log keeps what is pending and writes it when there is space, so the replies
             // wait. A poisoned log never writes again: the connections are closed without an answer, so that

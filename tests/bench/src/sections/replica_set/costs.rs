@@ -59,7 +59,7 @@ impl Endpoint {
 
 /// SET and GET at the master's service port, and at its replica's.
 pub fn requests(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()> {
-    let (set, peers) = (replica_set(context, 2, None), peers(context, 2, None));
+    let (set, peers) = (replica_set(context, 2, None), peers(context, Kind::FIRST_PEER, 2, None));
     let (shard, haproxy) =
         (shard_on_both_cores(context, Kind::Holdfast, "in-sync")?, Haproxy::before(&peers[0])?);
     let ([master, replica], theirs) =
@@ -119,17 +119,17 @@ pub fn requests(context: &SectionContext<'_>, findings: &mut Findings) -> Result
 
 /// Jobs a second of one worker, with one sender and with ten.
 pub fn jobs(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()> {
-    let (set, peers) = (replica_set(context, 2, None), peers(context, 2, None));
-    let ports = [set.service_address(0).port(), set.service_address(1).port(), peers[0].port];
+    let (set, peers) = (replica_set(context, 2, None), peers(context, Kind::FIRST_PEER, 2, None));
+    let haproxy = Haproxy::before(&peers[0])?;
+    let ports = [set.service_address(0).port(), set.service_address(1).port(), peers[0].port, haproxy.port];
     for (library, senders) in LIBRARIES.into_iter().flat_map(|it| [(it, 1), (it, 10)]) {
         let rates = context.in_turn(&ports, |port| library.run(*port, senders, context.count(3000)))?;
-        let library = library.name;
-        for (own, member) in rates.iter().zip(["master", "replica"]) {
-            let ratios = own.iter().zip(&rates[2]).map(|(ours, peer)| ours / peer).collect();
-            let [ours, peer] = [own, &rates[2]].map(|rates| median(rates.iter().copied()));
-            let work = format!(
-                "{library}, {senders} at a time, at the {member}'s service port, against the peer without WAIT"
-            );
+        let ways =
+            ["at the master, against the peer", "through the replica, against the peer behind HAProxy"];
+        for ((ours, theirs), way) in rates.iter().zip(&rates[2..]).zip(ways) {
+            let ratios = ours.iter().zip(theirs).map(|(ours, peer)| ours / peer).collect();
+            let [ours, peer] = [ours, theirs].map(|rates| median(rates.iter().copied()));
+            let work = format!("{}, {senders} at a time, {way}, without WAIT", library.name);
             let figures = format!("{ours:.0}/s against {peer:.0}/s");
             findings.rows.push(Finding::from_ratio(&work, "jobs", ratios, Bound::AtLeast(0.8), &figures));
         }

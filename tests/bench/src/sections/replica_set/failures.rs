@@ -45,8 +45,10 @@ pub fn loss(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()>
         (context.seconds(10.0), || Network::create().context("it needs root and iproute2"));
     for (name, fault) in FAULTS {
         let (our_network, their_network) = (create()?, create()?);
-        let (mut set, mut peers) =
-            (replica_set(context, 3, Some(&our_network)), peers(context, 3, Some(&their_network)));
+        let (mut set, mut peers) = (
+            replica_set(context, 3, Some(&our_network)),
+            peers(context, Kind::FIRST_PEER, 3, Some(&their_network)),
+        );
         let sentinels = sentinels(&peers[0], &their_network)?;
         let [ours, theirs] =
             [[1, 2].map(|it| set.sentinel_address(it)), [1, 2].map(|it| sentinels[it].address())];

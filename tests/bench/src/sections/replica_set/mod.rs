@@ -5,6 +5,8 @@
 mod setups;
 /// Rows about processor time, latency, memory and jobs.
 mod costs;
+/// Rows about keys without hash tags, large values and recorded programs.
+mod shapes;
 /// Rows about a master that fails or hands over.
 mod failures;
 
@@ -24,6 +26,7 @@ const ROWS: &[(&str, Measure)] = &[
     ("handover", failures::handover),
     ("requests", costs::requests),
     ("jobs", costs::jobs),
+    ("shapes", shapes::shapes),
     ("idle", costs::idle_connections),
 ];
 

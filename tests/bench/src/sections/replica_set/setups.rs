@@ -62,14 +62,14 @@ fn wait_for_text(address: SocketAddr, args: &[&str], text: &str) {
     });
 }
 
-/// A master of the first peer, followed by its replicas.
-pub fn peers(context: &SectionContext<'_>, count: usize, network: Option<&Network>) -> Vec<Node> {
+/// A master of this peer, followed by its replicas.
+pub fn peers(context: &SectionContext<'_>, kind: Kind, count: usize, network: Option<&Network>) -> Vec<Node> {
     let options =
         [OPTIONS, &["--auto-aof-rewrite-percentage", "0", "--repl-diskless-sync-delay", "0"]].concat();
     let mut nodes: Vec<Node> = Vec::new();
     for index in 0..count {
         let directory = context.below.join(format!("peer-{}", free_port()));
-        let mut node = Node::from_program(&Kind::FIRST_PEER.program().command(), &directory, &options);
+        let mut node = Node::from_program(&kind.program().command(), &directory, &options);
         network.inspect(|network| move_to(&mut node, network, index));
         if let Some(master) = nodes.first().map(Node::address) {
             node.add_options(&["--replicaof", &master.ip().to_string(), &master.port().to_string()]);
