@@ -139,6 +139,19 @@ fn an_undo_is_not_misled_by_a_backup_or_a_later_flush_and_its_line_has_the_login
 }
 
 #[test]
+fn a_key_that_was_given_a_whole_new_value_since_keeps_its_old_one_out() {
+    let storage = Storage::folder();
+    let (server, node) = storage.node("node", &["--archive", &storage.url()]);
+    let (mut shop, mut purge) = (server.client(), server.client());
+    shop.run_all(&["MSET lost old moved old renamed old stored old"]);
+    purge.run_all(&["CLIENT SETNAME purge", "DEL lost moved renamed stored"]);
+    shop.run_all(&["SADD new a", "SUNIONSTORE stored new", "RENAME new renamed"]);
+    shop.run_all(&["SELECT 1", "SET moved new", "MOVE moved 0", "SELECT 0", "FLUSHDB"]);
+    succeeded(&storage.line(&storage.remedy(&node, "keys deleted by purge")));
+    assert_eq!(shop.say("KEYS *"), "lost");
+}
+
+#[test]
 fn a_restore_point_has_the_users_of_its_moment() {
     let storage = Storage::folder();
     let (server, node) = storage.node("node", &["--archive", &storage.url(), "--archive-delay", "3600"]);

@@ -19,7 +19,7 @@ use holdfast_ids::{DatabaseId, Lsn, SlotId};
 use holdfast_storage::log::RecordView;
 use holdfast_storage::mutation::{DeleteReason, Mutation};
 use holdfast_storage::slots::writers::{ChangeReader, Changes, NOTE_LASTS_MS, WriterNumber};
-use holdfast_storage::types::{Value, ValueRef, value_format};
+use holdfast_storage::types::{Value, ValueRef, digest, value_format};
 
 use super::reading::{EachKey, Extras, Key, Reading, Source, Wanted};
 use crate::accident::{Kind, Place, writer_word};
@@ -165,6 +165,11 @@ fn copy(value: ValueRef<'_>) -> Value {
 }
 
 impl Removed {
+    fn has_value(&self, encoded: &[u8]) -> bool {
+        let old = digest::of_value(self.value.as_ref());
+        value_format::decode(encoded).is_ok_and(|value| digest::of_value(value.as_ref()) == old)
+    }
+
     fn as_key<'k>(&'k self, slot: SlotId, (database, name): &'k (DatabaseId, Vec<u8>)) -> Key<'k> {
         Key {
             slot,
@@ -266,16 +271,22 @@ impl<'c> Accident<'c> {
     }
 
     /// Marks the keys that were written again after their removal: their old values are outdated. RESTORE
-    /// does not count, so that an undo can be repeated after an eviction or another flush.
+    /// of the old value does not count, so that an undo can be repeated after an eviction or another flush.
     fn note_later_writes(&self, found: &mut BySlot) -> Result<()> {
         let points: Vec<Point> = found.values().flat_map(BTreeMap::values).map(|key| key.point).collect();
         let read = self.visit_later(&points, &mut |point, record, changes| {
             let Some(keys) = found.get_mut(&record.header.slot) else { return };
             for (database, mutation) in &changes.mutations {
                 let own = match mutation {
-                    Mutation::Restore { .. }
-                    | Mutation::RestoreMore { .. }
-                    | Mutation::Delete { reason: DeleteReason::Evicted, .. } => continue,
+                    // RENAME from another slot and commands that store a result are logged like this, too.
+                    Mutation::Restore { key, value, .. }
+                        if keys.get(&(*database, key.to_vec())).is_some_and(|old| old.has_value(value)) =>
+                    {
+                        continue;
+                    }
+                    Mutation::RestoreMore { .. } | Mutation::Delete { reason: DeleteReason::Evicted, .. } => {
+                        continue;
+                    }
                     Mutation::Copy { .. } => None,
                     _ => mutation.key().map(|key| (*database, key)),
                 };
