@@ -256,6 +256,17 @@ impl Node {
         self.status_kib("VmSize:")
     }
 
+    /// How often each thread whose name begins with `prefix` has gone to sleep.
+    pub fn sleeps_of_threads(&self, prefix: &str) -> Vec<u64> {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.pid())).expect("the node runs");
+        let statuses =
+            threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("status")).ok());
+        let sleeps = |status: String| {
+            status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:")?.trim().parse().ok())
+        };
+        statuses.filter(|status| status.starts_with(&format!("Name:\t{prefix}"))).filter_map(sleeps).collect()
+    }
+
     fn status_kib(&self, field: &str) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).expect("the node runs");
         let line = status.lines().find(|line| line.starts_with(field)).expect("Linux tells the sizes");

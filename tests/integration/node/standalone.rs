@@ -400,31 +400,20 @@ fn called_by_a_link_with_the_name_holdfast_server_the_program_is_a_node() {
     );
 }
 
-/// How often each worker thread of a process has gone to sleep.
-fn sleeps_of_workers(pid: u32) -> Vec<u64> {
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("the process runs");
-    let statuses =
-        threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("status")).ok());
-    let sleeps = |status: String| {
-        status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:")?.trim().parse().ok())
-    };
-    statuses.filter(|status| status.starts_with("Name:\tworker-")).filter_map(sleeps).collect()
-}
-
 #[test]
 fn a_commit_does_not_wake_workers_that_hold_no_reply() {
     let node = Node::temporary(BINARY, &["--io-threads", "4", "--appendfsync", "always"]);
     let mut client = node.client();
     // A thread names itself, so the node may serve before all its workers can be found.
-    wait_until("four workers", || sleeps_of_workers(node.pid()).len() == 4);
-    let before = sleeps_of_workers(node.pid());
+    wait_until("four workers", || node.sleeps_of_threads("worker-").len() == 4);
+    let before = node.sleeps_of_threads("worker-");
     let began = Instant::now();
     for _ in 0..400 {
         assert!(client.call(&["SET", "key", "value"]).is_ok());
     }
     // A worker's own timers wake it, too.
     let allowed = 100 + began.elapsed().as_millis() as u64 / 100;
-    let after = sleeps_of_workers(node.pid());
+    let after = node.sleeps_of_threads("worker-");
     let woken: Vec<_> = after.iter().zip(before).map(|(after, before)| after - before).collect();
     assert_eq!(woken.iter().filter(|&&times| times < allowed).count(), 3, "{woken:?}");
 }

@@ -6,6 +6,7 @@ mod members;
 mod past;
 mod growing;
 mod one_redis;
+mod write_path;
 mod handovers;
 mod continuity;
 mod pops;

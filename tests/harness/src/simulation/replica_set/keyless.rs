@@ -25,7 +25,7 @@ const READS: [&[&str]; 6] = [
     &["EVAL", "return redis.call('randomkey')", "0"],
     &["EVAL", "return redis.call('scan', 0, 'count', 100000)[2]", "0"],
 ];
-/// Time between two writes or two reads. These commands walk all slots.
+/// Time between two writes or two reads.
 const PERIOD: Duration = Duration::from_millis(250);
 /// A reader with this many unanswered requests gives its connection up.
 const UNANSWERED_MAX: usize = 40;
