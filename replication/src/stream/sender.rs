@@ -483,6 +483,10 @@ impl Stream {
                 let committed_lsn = self.sender.replicas.acknowledged_lsn().0;
                 let (epoch, bytes) = (self.mastership.epoch.0, Cow::Borrowed(cursor.records().bytes));
                 self.send(writer, &Message::Chunk { epoch, at: at.0, committed_lsn, bytes }).await?;
+                // The replica may have another `appendfsync`, and let each write wait for its next sync.
+                if self.sender.replicas.commit_waits_for_disks() {
+                    sync_at.get_or_insert(cursor.lsn());
+                }
                 continue;
             }
             is_first_chunk = true;

@@ -2,7 +2,7 @@
 //! releases their replies. Each worker has a single-threaded runtime. A connection never moves to another
 //! worker.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::{Rc, Weak};
@@ -26,7 +26,8 @@ pub async fn run(node: Arc<Node>, mut accepted: UnboundedReceiver<Accepted>) {
     node.stats.first_worker.get_or_init(platform::ThreadId::current);
     let scratch = RefCell::new(RunScratch::new(&node));
     let gate = ReplyGate::new(batch_sender(&node));
-    let worker = Rc::new(Worker { node, gate, scratch, input: RefCell::default() });
+    let worker =
+        Rc::new(Worker { node, gate, scratch, input: RefCell::default(), late_replies: Cell::new(0) });
     let local = LocalSet::new();
     local
         .run_until(async {
@@ -99,6 +100,9 @@ async fn release_replies(worker: Rc<Worker>) {
     loop {
         let mut woken = pin!(wake.notified());
         poll_fn(|context| {
+            if worker.gate.holds_something() || worker.late_replies.get() > 0 {
+                acknowledgements.expect_input();
+            }
             acknowledgements.take_input(context);
             woken.as_mut().poll(context)
         })
@@ -130,9 +134,7 @@ async fn release_replies(worker: Rc<Worker>) {
                 false => workers.fetch_sub(1, Ordering::AcqRel),
             };
         }
-        if worker.gate.holds_something() {
-            acknowledgements.expect_input();
-        } else {
+        if !worker.gate.holds_something() {
             waiter.end_waiting();
         }
         worker.node.stats.output_bytes.add(sent as u64);

@@ -1,6 +1,6 @@
 //! State that a worker's connections share. `lifecycle/worker_loop.rs` runs the worker.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -83,6 +83,8 @@ pub struct Worker {
     pub scratch: RefCell<RunScratch>,
     /// The read buffer that the worker's connections share.
     pub input: RefCell<Vec<u8>>,
+    /// The number of connections whose reply comes later. WAIT's comes with a replica's acknowledgement.
+    pub late_replies: Cell<usize>,
 }
 
 #[cfg(test)]

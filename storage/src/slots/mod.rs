@@ -37,6 +37,8 @@ pub mod expiry;
 mod stripes;
 /// All slots of a node.
 mod all_slots;
+/// Prefetches the memory that a batch of requests or records will need.
+pub mod prefetch_batch;
 /// Moves keys to newly allocated memory.
 mod defrag;
 /// Stats for INFO that have no running total.
@@ -51,8 +53,6 @@ pub(crate) mod records;
 mod set;
 /// Clients that watch the keys of these slots or are blocked on them.
 mod waiting_clients;
-/// Prefetches the memory that a batch of requests or records will need.
-pub mod prefetch_batch;
 
 use holdfast_ids::{Lsn, SlotId};
 

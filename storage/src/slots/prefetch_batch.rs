@@ -4,7 +4,7 @@
 //! whole batch is about one key, the members of its value are prefetched instead. Prefetching changes no data
 //! and may be left out.
 
-use holdfast_ids::{DatabaseId, Lsn, SlotId};
+use holdfast_ids::{DatabaseId, Lsn, SLOT_COUNT, SlotId};
 use smallvec::SmallVec;
 
 use crate::log::format::view_checked_record;
@@ -13,6 +13,7 @@ use crate::slots::Slots;
 use crate::types::ValueRef;
 pub use crate::types::key_hash::BATCH_MAX;
 use crate::types::key_hash::hash_of;
+use crate::types::table::Keyed;
 
 /// The arguments of a request that may name a member of the key's value: a hash's field and a set's member
 /// follow the key, a sorted set's member is the last argument.
@@ -38,6 +39,27 @@ pub fn prefetch_members(slots: &Slots, key: &[u8], members: &Members<'_>) {
             Some(ValueRef::String(_) | ValueRef::List(_) | ValueRef::Stream(_)) | None => {}
         }
     });
+}
+
+/// Prefetches the keys of the next few occupied slots from the number `from` on, for a command that reads
+/// them all. Returns the number of the slot at which to call it again.
+pub(super) fn prefetch_slots(slots: &Slots, database: DatabaseId, from: u16) -> u16 {
+    let counts = &slots.counts(database).keys;
+    // Fewer keys stay in the cache. With more, each slot has enough keys for a batch of its own.
+    if !(1000..4 * u64::from(SLOT_COUNT)).contains(&counts.total()) {
+        return SLOT_COUNT;
+    }
+    let next = std::iter::successors(counts.next_slot(from), |id| counts.next_slot(id.number() + 1));
+    let next: SmallVec<[SlotId; BATCH_MAX]> = next.take(BATCH_MAX).collect();
+    next.iter().for_each(|&id| slots.prefetch(id));
+    next.iter()
+        .for_each(|&id| slots.with_if_unlocked(id, |slot| slot.keyspace(database).keys.prefetch_home(0)));
+    for &id in &next {
+        slots.with_if_unlocked(id, |slot| {
+            slot.keyspace(database).keys.iter().take(BATCH_MAX).for_each(Keyed::prefetch)
+        });
+    }
+    next.last().map_or(SLOT_COUNT, |id| id.number() + 1)
 }
 
 /// Collects up to [`BATCH_MAX`] keys and prefetches them together.

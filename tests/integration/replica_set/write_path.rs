@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use holdfast_harness::client::encode;
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
@@ -11,13 +12,22 @@ use super::SUITE;
 fn a_worker_sends_a_small_write_and_takes_its_acknowledgements_without_another_thread() {
     let set = ReplicaSet::formed(SUITE, "one-thread", &[]);
     let (mut client, sleeps) = (set.service_client(0), || set.nodes[0].sleeps_of_threads("stream")[0]);
-    let (before, began) = (sleeps(), Instant::now());
-    for _ in 0..1000 {
-        client.run_all(&["INCR counter"]);
+    // Under `local` no reply waits for the log, but WAIT needs the same acknowledgements.
+    for (write_ack, lines) in [("in-sync", &["INCR counter"][..]), ("local", &["INCR counter", "WAIT 2 0"])] {
+        set.client(0).run_all(&[&format!("CONFIG SET write-ack {write_ack}")]);
+        let requests = Vec::from_iter(lines.iter().flat_map(|line| encode(&Vec::from_iter(line.split(' ')))));
+        let (before, began) = (sleeps(), Instant::now());
+        for _ in 0..1000 {
+            client.send_raw(&requests).unwrap();
+            lines.iter().for_each(|_| assert!(client.read().unwrap().integer() > 0));
+        }
+        // Its timers wake that thread, too.
+        let (allowed, woken) = (300 + began.elapsed().as_millis() as u64 / 20, sleeps() - before);
+        assert!(
+            woken < allowed,
+            "{write_ack}: 1000 writes have woken the thread of the streams {woken} times"
+        );
     }
-    // Its timers wake that thread, too.
-    let (allowed, woken) = (300 + began.elapsed().as_millis() as u64 / 20, sleeps() - before);
-    assert!(woken < allowed, "1000 writes have woken the thread of the streams {woken} times");
 }
 
 #[test]
@@ -49,5 +59,5 @@ fn writes_go_on_while_the_worker_that_has_sent_the_last_one_is_busy() {
     for bytes in [1, 100_000].repeat(20) {
         assert!(client.call(&["SET", "k", &"x".repeat(bytes)]).is_ok());
     }
-    assert_eq!(client.say("WAITAOF 0 2 0").split(' ').next_back(), Some("2"));
+    assert!(client.say("WAITAOF 0 2 0").ends_with('2'));
 }

@@ -168,7 +168,7 @@ pub enum Message<'a> {
         /// The slot.
         slot: u16,
     },
-    /// A client waits in WAITAOF. The replica syncs its log and sends an Ack.
+    /// A client waits in WAITAOF, or under `appendfsync always`. The replica syncs its log and sends an Ack.
     Sync {
         /// The master's epoch.
         epoch: u64,

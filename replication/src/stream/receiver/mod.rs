@@ -13,7 +13,7 @@ use holdfast_net::links::peer_error::PeerError;
 use holdfast_net::platform;
 use holdfast_net::wire::frame::FrameKind;
 use holdfast_net::wire::log_stream::Message;
-use holdfast_storage::log::AppendError;
+use holdfast_storage::log::{AppendError, record_length};
 use holdfast_storage::slots::ReplayError;
 use holdfast_storage::store::{RebuildError, ReceiveError, Store, StoreError};
 use tokio::sync::{Notify, watch};
@@ -37,6 +37,8 @@ const CHECKPOINT_PAUSE_MS: u64 = 50;
 /// A chunk up to this size is written on the thread that runs this task. A larger one is written on another
 /// thread, so that other tasks do not wait.
 const SMALL_BYTES: usize = 32 << 10;
+/// The same limit for a chunk of one record. Copying a large value takes less than waking a thread twice.
+const SMALL_RECORD_BYTES: usize = 256 << 10;
 
 /// The master to follow, and in which epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -559,7 +561,9 @@ impl FollowTask {
         }
         loop {
             let (member, epoch) = (self.context.member.clone(), self.target.epoch);
-            let outcome = if bytes.len() <= SMALL_BYTES && !member.store.may_take_long() {
+            let is_one_record = record_length(&bytes) == Some(bytes.len());
+            let small_bytes = if is_one_record { SMALL_RECORD_BYTES } else { SMALL_BYTES };
+            let outcome = if bytes.len() <= small_bytes && !member.store.may_take_long() {
                 member.run_for_master(epoch, |store| store.append_received(at, &bytes))?
             } else {
                 let copy = bytes.clone();

@@ -462,6 +462,11 @@ impl Replicas {
         KeptLog(self.clone(), number)
     }
 
+    /// Whether writes are committed only when the replicas have synced them.
+    pub fn commit_waits_for_disks(&self) -> bool {
+        self.is_durable() && self.state.lock().write_ack == WriteAck::InSync
+    }
+
     fn is_durable(&self) -> bool {
         self.store.log().fsync_policy() == FsyncPolicy::Always
     }

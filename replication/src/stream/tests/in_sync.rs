@@ -189,6 +189,27 @@ async fn a_replica_that_dropped_its_data_is_untrusted_until_it_has_all_of_them_a
 }
 
 #[tokio::test(flavor = "current_thread")]
+async fn a_master_with_appendfsync_always_asks_its_replica_to_sync_each_chunk() {
+    let (master, replica) = (master_of(&[2], &[1, 2]).await, node(2, 1 << 30).await);
+    master.store.log().set_fsync_policy(FsyncPolicy::Always);
+    master.book.learn([&master.record]);
+    let mut connection = replica.raw_connection_to(&master).await;
+    let follow = Message::Follow {
+        shard: SHARD.0.to_vec(),
+        history: vec![],
+        first_lsn: 0,
+        end_epoch: 0,
+        end_lsn: 0,
+        fence: 1,
+        copy: None,
+        data_port: 1,
+    };
+    connection.writer.send(&follow.encode().unwrap()).await.unwrap();
+    while !matches!(next(&mut connection).await.expect("the log"), Message::Chunk { .. }) {}
+    assert_eq!(next(&mut connection).await, Some(Message::Sync { epoch: 1 }));
+}
+
+#[tokio::test(flavor = "current_thread")]
 async fn a_member_that_an_election_fences_syncs_its_log_at_once() {
     let mut member = node(1, 1 << 30).await;
     let began_ms = platform::now_ms();

@@ -73,12 +73,20 @@ fn slots_of(pattern: Option<&[u8]>) -> Range<u16> {
     pattern.and_then(glob::only_slot).map_or(0..SLOT_COUNT, |slot| slot.number()..slot.number() + 1)
 }
 
-/// Those of `slots` that may have keys in the command's database.
+/// Those of `slots` that may have keys in the command's database. The caller reads up to `count` keys.
 fn slots_with_keys<'d>(
     data: &'d LockedSlots<'_>,
     mut slots: Range<u16>,
+    count: usize,
 ) -> impl Iterator<Item = SlotId> + 'd {
+    /// For fewer keys, most of what is prefetched would not be read.
+    const PREFETCHED_COUNT_MIN: usize = 100;
+    let mut prefetch_at =
+        if count >= PREFETCHED_COUNT_MIN && slots.len() > 1 { slots.start } else { SLOT_COUNT };
     std::iter::from_fn(move || {
+        if (prefetch_at..slots.end).contains(&slots.start) {
+            prefetch_at = data.prefetch_slots(slots.start);
+        }
         let next = if slots.is_empty() { None } else { data.next_slot_with_keys(slots.start) };
         next.filter(|slot| slots.contains(&slot.number())).inspect(|slot| slots.start = slot.number() + 1)
     })
@@ -95,7 +103,7 @@ pub fn keys(context: &mut DataContext<'_, '_>) -> CommandResult {
     if slots.len() > 1 {
         data.exclude_others();
     }
-    for slot in slots_with_keys(data, slots) {
+    for slot in slots_with_keys(data, slots, usize::MAX) {
         data.visit(slot, |keyspace| {
             keyspace.for_each(|key, _, expiry_ms| {
                 let exists = expiry_ms.is_none_or(|at_ms| at_ms > now_ms);
@@ -125,7 +133,7 @@ pub fn randomkey(context: &mut DataContext<'_, '_>) -> CommandResult {
     let found = drawn.or_else(|| {
         // The only key may be moving from slot to slot.
         data.exclude_others();
-        slots_with_keys(data, 0..SLOT_COUNT).find_map(|slot| key_in(data, slot, rng))
+        slots_with_keys(data, 0..SLOT_COUNT, 1).find_map(|slot| key_in(data, slot, rng))
     });
     reply.bulk_or_null(found.as_deref());
     Ok(())
@@ -187,7 +195,7 @@ fn walk(
     mut visit: impl FnMut(&[u8], ValueRef<'_>, Option<u64>),
 ) -> ScanPosition {
     let mut seen = 0;
-    for id in slots_with_keys(data, position.slot.max(slots.start)..slots.end) {
+    for id in slots_with_keys(data, position.slot.max(slots.start)..slots.end, count) {
         let slot = id.number();
         if seen >= count {
             return ScanPosition { slot, inner: 0 };

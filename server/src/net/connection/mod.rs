@@ -301,8 +301,11 @@ impl Connection {
                     self.drain_below(max / 2).await?;
                 }
                 StopReason::Later(LaterReply { reply, row, ends_with_client, is_wanted }, unrun) => {
-                    let waited = self.while_connected(reply, ends_with_client, unrun.is_some()).await?;
-                    let answer = match waited {
+                    self.worker.late_replies.update(|count| count + 1);
+                    self.worker.gate.waker().notify_one();
+                    let waited = self.while_connected(reply, ends_with_client, unrun.is_some()).await;
+                    self.worker.late_replies.update(|count| count - 1);
+                    let answer = match waited? {
                         Ok(answer) => answer,
                         Err(then) => {
                             self.session.info.replica_wait.done();

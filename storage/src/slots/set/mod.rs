@@ -357,6 +357,12 @@ impl LockedSlots<'_> {
         next
     }
 
+    /// Prefetches the keys of the next few slots from the number `from` on. Returns the number of the slot at
+    /// which to call it again.
+    pub fn prefetch_slots(&self, from: u16) -> u16 {
+        super::prefetch_batch::prefetch_slots(self.slots, self.database, from)
+    }
+
     /// The slot of a random key of the database, each key equally likely; those that this command has added
     /// only roughly. `None` when there is no key, and now and then while other commands delete keys.
     pub fn slot_of_random_key(&self, rng: &mut fastrand::Rng) -> Option<SlotId> {
