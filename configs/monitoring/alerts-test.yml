@@ -159,6 +159,14 @@ tests:
       - expr: group by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 45s
         exp_samples: [{labels: '{alertname="HoldfastDiskNearlyFull"}', value: 1}]
+  - name: a memory limit without room above maxmemory
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_memory_limit_too_low{job="holdfast", instance="a"}', values: 1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{alertname="HoldfastMemoryLimitTooLow"}', value: 1}]
   - name: a slow disk
     interval: 5s
     input_series:

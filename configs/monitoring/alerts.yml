@@ -131,6 +131,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of maxmemory"
           runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastmemorynearlyfull
+      - alert: HoldfastMemoryLimitTooLow
+        expr: holdfast_memory_limit_too_low == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has no maxmemory, or one that is too close to its memory limit"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastmemorylimittoolow
       - alert: HoldfastTooManyClients
         expr: |
           redis_connected_clients / redis_max_clients > 0.9

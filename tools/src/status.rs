@@ -11,7 +11,7 @@ use holdfast_ids::Cause;
 use holdfast_server::health::node_line::Fields;
 use holdfast_server::health::report::{Node, NodeStats};
 use holdfast_server::health::state::{self, Answer, ClusterState, NoAnswer};
-use holdfast_server::health::{safety, standby, summary};
+use holdfast_server::health::{memory_limit, safety, standby, summary};
 
 use crate::client::login::Login;
 use crate::client::nodes::{NodeClient, NodeLine};
@@ -143,6 +143,10 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
     text.extend(summary::addresses(cluster).iter().map(|(kind, all)| format!("{kind:8} {all}\n")));
     text += &format!("copies   {}\n", summary::copies(cluster));
     text.extend(memory(&cluster.nodes).map(|memory| format!("memory   {memory}\n")));
+    text.extend(
+        memory_warning(&cluster.nodes)
+            .map(|it| format!("{} {it}\n", painter.paint("warning ", Colour::Yellow))),
+    );
     text.extend(disk(&cluster.nodes).map(|disk| format!("disk     {disk}\n")));
     text.extend(summary::archive(&cluster.nodes).map(|archive| format!("archive  {archive}\n")));
     text.extend(standby::summary(&cluster.nodes).map(|standby| format!("standby  {standby}\n")));
@@ -217,6 +221,18 @@ fn memory(nodes: &[Node]) -> Option<String> {
         None => {
             format!("up to {} used ({}); there is no maxmemory", human_bytes(stats.used_memory), node.address)
         }
+    })
+}
+
+/// The first node whose `maxmemory` does not fit its memory limit. That is no problem yet.
+fn memory_warning(nodes: &[Node]) -> Option<String> {
+    let mut all = stats(nodes).filter(|(node, _)| !node.is_witness).filter_map(|(node, stats)| {
+        Some(format!("{} has {}", node.address, memory_limit::warning(stats.memory_limit, stats.maxmemory)?))
+    });
+    let first = all.next()?;
+    Some(match all.count() {
+        0 => first,
+        more => format!("{first}. Likewise {more} more"),
     })
 }
 
@@ -320,6 +336,21 @@ mod tests {
             "",
         ];
         assert_eq!(first, wanted);
+    }
+
+    #[test]
+    fn a_memory_limit_that_is_too_low_is_a_warning_below_ok() {
+        let mut cluster = cluster();
+        cluster.nodes[4..]
+            .iter_mut()
+            .flat_map(|node| &mut node.stats)
+            .for_each(|it| it.memory_limit = 8 << 30);
+        let shown = text(&cluster, Painter::plain(), false);
+        let warning = "\nwarning  192.168.100.104:7000 has maxmemory 8.0 GiB and a memory limit of 8.0 GiB";
+        assert!(
+            shown.starts_with("OK") && shown.contains(warning) && shown.contains("Likewise 1 more"),
+            "{shown}"
+        );
     }
 
     #[test]

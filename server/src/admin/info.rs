@@ -17,6 +17,7 @@ use super::memory::MemoryStats;
 use crate::client::pause::PauseMode;
 use crate::client::pubsub::SubscriptionKind;
 use crate::config::AppendFsync;
+use crate::health::memory_limit;
 use crate::node::Node;
 use crate::node::service_state::ServiceTarget;
 use crate::platform;
@@ -196,7 +197,7 @@ fn memory(node: &Node, text: &mut String) {
     let memory = MemoryStats::of(node);
     let config = node.config.snapshot();
     let (pending, freed) = holdfast_storage::deferred_free_counts();
-    let libraries = node.libraries.now();
+    let (libraries, limit) = (node.libraries.now(), platform::memory_limit_bytes());
     let (machine, lua) = (platform::total_memory_bytes(), LuaMemory::total_bytes() as u64);
     fields!(text,
         "used_memory": memory.used,
@@ -232,6 +233,8 @@ fn memory(node: &Node, text: &mut String) {
         "maxmemory": config.maxmemory,
         "maxmemory_human": human(config.maxmemory),
         "maxmemory_policy": config.maxmemory_policy,
+        "memory_limit": limit,
+        "memory_limit_too_low": u8::from(!config.witness && memory_limit::warning(limit, config.maxmemory).is_some()),
     );
     for (name, excess) in [
         ("allocator_frag", memory.allocator_fragmentation()),

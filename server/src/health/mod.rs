@@ -5,6 +5,8 @@
 pub mod node_line;
 /// The types of a health report: nodes, shards and problems.
 pub mod report;
+/// Whether `maxmemory` fits the memory limit of the process.
+pub mod memory_limit;
 /// Which master a replica should have, so that the copies of a shard are on different machines.
 pub mod placement;
 /// The problems of a standby and of its source.

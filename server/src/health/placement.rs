@@ -75,6 +75,44 @@ pub fn alone(nodes: &[Node]) -> Vec<Problem> {
     masters().filter(|master| !has_replica(master)).map(problem).collect()
 }
 
+/// The machines, among several, without which the cluster stops: one has most of the voters, or all members
+/// of a shard that has replicas.
+pub fn indispensable(nodes: &[Node]) -> Vec<Problem> {
+    let machines = BTreeSet::from_iter(nodes.iter().map(|node| &*node.machine));
+    // Only a node that answers reports its machine.
+    if machines.len() < 2 || nodes.iter().any(|node| node.stats.is_none()) {
+        return Vec::new();
+    }
+    let voters = Vec::from_iter(nodes.iter().filter(|node| node.votes));
+    let of_voters = machines.iter().filter_map(|machine| {
+        let count = voters.iter().filter(|node| node.machine == *machine).count();
+        let remedy = match machines.len() {
+            2 => "add a node on a third machine: holdfast cluster add",
+            _ => "nothing if nodes have just moved; else move or remove a node of that machine",
+        };
+        let all = voters.len();
+        (2 * count > all).then(|| {
+            (format!("machine {machine} has {count} of {all} voters: without it, no node serves"), remedy)
+        })
+    });
+    let shards = shards(nodes);
+    // If moving a replica helps, `doubled` has the commands.
+    let on_one = |shard: &&Members<'_>| {
+        shard.count() > 1 && shard.machines(None).len() == 1 && separate(shard, &shards).is_none()
+    };
+    let of_copies = shards.iter().filter(on_one).map(|Members { master, .. }| {
+        let data = match master.is_of_replica_set {
+            true => "the data".to_owned(),
+            false => format!("slots {}", master.slots.join(" ")),
+        };
+        let what = format!("machine {} has all copies of {data}", master.machine);
+        (what, "add a replica on another machine: holdfast cluster add")
+    });
+    let problem =
+        |(what, remedy): (String, &str)| Problem { node: None, what, remedy: vec![remedy.to_owned()] };
+    of_voters.chain(of_copies).map(problem).collect()
+}
+
 fn separate(shard: &Members<'_>, shards: &[Members<'_>]) -> Option<Problem> {
     let is_doubled = |replica: &&&Node| shard.machines(Some(replica)).contains(&*replica.machine);
     let replica = shard.replicas.iter().find(is_doubled)?;
@@ -138,6 +176,21 @@ mod tests {
             Some("m2"),
             "there is one machine only"
         );
+    }
+
+    #[test]
+    fn one_of_several_machines_may_have_neither_most_voters_nor_all_copies() {
+        let found = |machines: [&str; 3], third_master| {
+            let [a, b, c] = machines;
+            let mut nodes = cluster(&[("m", a, ""), ("r", b, "m"), ("x", c, third_master)]);
+            nodes.iter_mut().for_each(|node| (node.votes, node.stats) = (true, Some(Default::default())));
+            let all = Vec::from_iter(super::super::safety::problems(&nodes, 0).into_iter().map(|it| it.what));
+            Vec::from_iter(all.into_iter().filter(|what| what.starts_with("machine")))
+        };
+        let voters = "machine a has 2 of 3 voters: without it, no node serves";
+        assert_eq!([found(["a", "b", "c"], "m"), found(["a"; 3], "m")], [[""; 0]; 2]);
+        assert_eq!(found(["a", "b", "a"], "m"), [voters]);
+        assert_eq!(found(["a", "a", "b"], "none"), [voters, "machine a has all copies of slots 0-9"]);
     }
 
     #[test]

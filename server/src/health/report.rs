@@ -88,6 +88,8 @@ pub struct NodeStats {
     pub used_memory: u64,
     /// `maxmemory`; 0 for no limit.
     pub maxmemory: u64,
+    /// The memory limit of its process, bytes; 0 for none.
+    pub memory_limit: u64,
     /// The node has failed to open its `service-port`.
     pub cannot_open_service_port: bool,
     /// Databases that its clients can select; `None` on a lone node.

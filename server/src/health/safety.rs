@@ -87,7 +87,11 @@ pub fn problems(nodes: &[Node], now_s: u64) -> Vec<Problem> {
         })
     });
     let of_all = of_nodes.chain(of_replica_set(nodes));
-    of_all.chain(placement::doubled(nodes)).chain(placement::alone(nodes)).collect()
+    of_all
+        .chain(placement::doubled(nodes))
+        .chain(placement::alone(nodes))
+        .chain(placement::indispensable(nodes))
+        .collect()
 }
 
 /// What a replica set lacks for a failover, although its members are well.

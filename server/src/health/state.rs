@@ -302,6 +302,7 @@ pub fn stats(own: &Fields) -> NodeStats {
     NodeStats {
         used_memory: number("used_memory").unwrap_or(0),
         maxmemory: number("maxmemory").unwrap_or(0),
+        memory_limit: number("memory_limit").unwrap_or(0),
         cannot_open_service_port: text("service_port_state") == "failed",
         databases: number("databases"),
         acknowledges_locally: own.get("write_ack").map(|ack| ack == "local"),

@@ -31,6 +31,7 @@ use crate::client::pause::Pause;
 use crate::cluster::{bus_address, bus_settings};
 use crate::config::{Config, Invocation, SharedConfig, file_limit, secrets};
 use crate::delivery;
+use crate::health::memory_limit;
 use crate::logging;
 use crate::metrics::{self, Endpoints};
 use crate::net::listener;
@@ -62,7 +63,7 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
 
 /// The text of `holdfast server --help`.
 pub const HELP: &str = "\
-Usage: holdfast server [CONFIG] [--OPTION VALUE …]
+Usage: holdfast server [--check] [CONFIG] [--OPTION VALUE …]
 
 CONFIG is a file in redis.conf's syntax, or - for standard input. Every directive of the file can be an option, and an option
 wins over the file:
@@ -71,10 +72,13 @@ wins over the file:
 
 Passwords are better given in the environment: HOLDFAST_REQUIREPASS and HOLDFAST_CLUSTER_SECRET.
 
+        --check      say whether the settings are valid, and start nothing
     -h, --help       this text
     -v, --version    the version";
 
 fn run(arguments: Vec<OsString>) -> Result<(), String> {
+    let mut arguments = arguments.into_iter().peekable();
+    let only_checks = arguments.next_if_eq("--check").is_some();
     let (source, options) = match Invocation::parse(arguments).map_err(|error| error.to_string())? {
         Invocation::Help => {
             println!("{HELP}");
@@ -95,7 +99,14 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     snapshot.check_replica_set()?;
     share_scan_order(&snapshot);
     let users = Users::from_files(&config)?;
+    if only_checks {
+        return check(&snapshot);
+    }
     logging::start(&snapshot)?;
+    let limit = platform::memory_limit_bytes();
+    if let Some(warning) = memory_limit::warning(limit, snapshot.maxmemory).filter(|_| !snapshot.witness) {
+        tracing::warn!("this node has {warning}");
+    }
     for line in config.not_needed() {
         tracing::info!("{line}");
     }
@@ -144,6 +155,18 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
         tracing::warn!(%error, path, "the pidfile could not be removed");
     }
     result
+}
+
+/// The rest of `--check`: what a start refuses because of the settings alone. It opens no port and no data,
+/// so it may run beside the node.
+fn check(config: &Config) -> Result<(), String> {
+    Tls::of(config)?;
+    if config.cluster_enabled {
+        config.bus_port()?;
+        bus_address::of_cluster_node(config)?;
+    }
+    let said = "the settings are valid; ports, the data directory and the archive were not tried";
+    writeln!(std::io::stdout(), "{said}").map_err(|error| error.to_string())
 }
 
 /// Derives the seed of the hash tables from `cluster-secret`, so that a scan goes on at any member. Clients

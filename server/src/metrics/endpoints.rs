@@ -13,6 +13,7 @@ use super::dashboard;
 use super::others::{IDLE_MS, Others};
 use super::own::Own;
 use super::prometheus::{self, Source};
+use super::stopped_majority;
 use crate::node::Node;
 use crate::node::readiness::why_not_serving;
 use crate::node::service_state::ServiceTarget;
@@ -79,6 +80,8 @@ pub struct Endpoints {
     is_stopping: AtomicBool,
     metrics: Reused,
     state: Reused,
+    /// Empty unless the majority does not run.
+    stopped_majority: Reused,
     own: Arc<Own>,
     others: Arc<Others>,
 }
@@ -143,7 +146,19 @@ impl Endpoints {
         match (path, self.node.get().cloned()) {
             ("/", _) => Reply::of("text/html; charset=utf-8", Some(include_str!("page.html").into())),
             ("/healthz", _) => check(self.why_not_alive()),
-            ("/readyz", _) => check(self.why_not_ready()),
+            ("/rollout", Some(node))
+                if self.why_not_ready().is_some() && !self.is_stopping.load(Ordering::Relaxed) =>
+            {
+                let said = "not ready, but most nodes do not run: they may be replaced";
+                let make = async move {
+                    Some(if stopped_majority::is_stopped(&node).await { said } else { "" }.to_owned())
+                };
+                match self.stopped_majority.get(REUSE_MS, make).await {
+                    Some(text) if !text.is_empty() => Reply::plain(StatusCode::OK, said),
+                    _ => check(self.why_not_ready()),
+                }
+            }
+            ("/readyz" | "/rollout", _) => check(self.why_not_ready()),
             ("/writable", node) => check(self.why_not_ready().or_else(|| {
                 let node = node?;
                 let has_no_slots = node.cluster.as_ref().is_some_and(|cluster| {
@@ -179,7 +194,7 @@ impl Endpoints {
             }
             _ => Reply::plain(
                 StatusCode::NOT_FOUND,
-                "not found; there are /, /metrics, /healthz, /readyz and /writable",
+                "not found; there are /, /metrics, /healthz, /readyz, /rollout and /writable",
             ),
         }
     }

@@ -9,6 +9,8 @@ mod prometheus;
 mod others;
 /// `/state.json`: the dashboard's data.
 mod dashboard;
+/// Whether the node waits for a majority that does not run.
+mod stopped_majority;
 /// The paths, and their answers.
 mod endpoints;
 /// Accepts connections, and limits them.

@@ -31,7 +31,7 @@ pub use holdfast_net::platform::{
 pub use holdfast_storage::platform::clock::{
     monotonic_ms, monotonic_ns, monotonic_us, wall_clock_ms, wall_clock_us,
 };
-pub use holdfast_storage::platform::memory::{resident_memory, total_memory_bytes};
+pub use holdfast_storage::platform::memory::{memory_limit_bytes, resident_memory, total_memory_bytes};
 pub use holdfast_storage::platform::{probe, sabotage};
 
 pub use batched_send::BatchSender;

@@ -1,20 +1,56 @@
 //! How much memory the machine, the control group and this process have, as Linux reports it.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
+
+use parking_lot::Mutex;
+
+use super::clock;
+
+const GROUPS: &str = "/sys/fs/cgroup";
 
 /// Memory that the machine, or a control group of this process, has left, bytes; `u64::MAX` if the system
 /// does not tell.
 pub fn available_memory_bytes() -> u64 {
-    const GROUPS: &str = "/sys/fs/cgroup";
     let of_machine = field(&read("/proc/meminfo".as_ref()), "MemAvailable:").map(|kib| kib << 10);
-    // In a container the process's cgroup is the root. A systemd unit sees the whole hierarchy, and its own
-    // cgroup or any ancestor may have a limit.
-    let groups = read("/proc/self/cgroup".as_ref());
-    let own = groups.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
-    let own = Path::new(GROUPS).join(own);
-    let of_groups = own.ancestors().take_while(|group| group.starts_with(GROUPS)).filter_map(left_in_group);
-    of_machine.into_iter().chain(of_groups).min().unwrap_or(u64::MAX)
+    let groups = own_groups(GROUPS.as_ref(), &read("/proc/self/cgroup".as_ref()), "");
+    of_machine
+        .into_iter()
+        .chain(groups.iter().filter_map(|group| left_in_group(group)))
+        .min()
+        .unwrap_or(u64::MAX)
+}
+
+/// The lowest memory limit of this process's control groups, bytes; 0 if none is below the machine's memory.
+pub fn memory_limit_bytes() -> u64 {
+    /// A limit can be changed while the process runs, but INFO must not read files each time.
+    const KEPT_MS: u64 = 10_000;
+    static KNOWN: Mutex<Option<(u64, u64)>> = Mutex::new(None);
+    let (mut known, now_ms) = (KNOWN.lock(), clock::monotonic_ms());
+    known.take_if(|(read_at_ms, _)| now_ms.abs_diff(*read_at_ms) > KEPT_MS);
+    let limit = || lowest_limit(GROUPS.as_ref(), &read("/proc/self/cgroup".as_ref()));
+    known
+        .get_or_insert_with(|| (now_ms, limit().filter(|limit| *limit < total_memory_bytes()).unwrap_or(0)))
+        .1
+}
+
+fn lowest_limit(root: &Path, listed: &str) -> Option<u64> {
+    let files = [("", "memory.max"), ("memory", "memory.limit_in_bytes")].into_iter();
+    let files = files.flat_map(|(controller, file)| {
+        own_groups(root, listed, controller).into_iter().map(move |group| group.join(file))
+    });
+    files.filter_map(|file| number(&read(&file))).min()
+}
+
+/// The folders of this process's control group and of its ancestors. `listed` is `/proc/self/cgroup`, and
+/// `controller` is empty for cgroup v2. In a container the process's group is the root. A systemd unit sees
+/// the whole hierarchy, and any ancestor may have a limit.
+fn own_groups(root: &Path, listed: &str, controller: &str) -> Vec<PathBuf> {
+    let own =
+        listed.lines().find_map(|line| line.split_once(':')?.1.strip_prefix(controller)?.strip_prefix(":/"));
+    let root = root.join(controller);
+    let own = root.join(own.unwrap_or_default());
+    own.ancestors().take_while(|group| group.starts_with(&root)).map(Path::to_owned).collect()
 }
 
 fn read(path: &Path) -> String {
@@ -75,5 +111,22 @@ mod tests {
         assert_eq!(left_in_group(group.path()), None);
         write("memory.max", "1000\n");
         assert_eq!(left_in_group(group.path()), Some(500));
+    }
+
+    #[test]
+    fn the_limit_is_the_lowest_of_the_own_group_and_its_ancestors_in_either_version() {
+        let root = tempfile::tempdir().unwrap();
+        for (file, text) in [
+            ("system/memory.max", "900"),
+            ("system/own/memory.max", "max"),
+            ("other/memory.max", "1"),
+            ("memory/own/memory.limit_in_bytes", "700"),
+        ] {
+            let file = root.path().join(file);
+            std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+            std::fs::write(file, text).unwrap();
+        }
+        let limits = ["0::/system/own", "5:cpu:/other\n4:memory:/own\n0::/", "0::/"];
+        assert_eq!(limits.map(|listed| lowest_limit(root.path(), listed)), [Some(900), Some(700), None]);
     }
 }

@@ -186,9 +186,9 @@ fn each_incident_gives_its_alert_and_no_other() {
         for alert in firing.iter().filter(|alert| seen.insert((*alert).clone())) {
             println!("{alert} after {:.0?}", began.elapsed());
         }
-        // No other alert may be pending either, except HoldfastDiskSlow: this machine's disk may really be
-        // slow.
-        let all = alerts(&prometheus, "ALERTS{alertname!=\"HoldfastDiskSlow\"}");
+        // No other alert may be pending either, except that this machine may really have a slow disk, or
+        // a memory limit.
+        let all = alerts(&prometheus, "ALERTS{alertname!~\"Holdfast(DiskSlow|MemoryLimitTooLow)\"}");
         (firing != wanted || all != wanted).then(|| format!("{firing:?} fire, of {all:?}"))
     });
     assert_all_queries_find_something(&prometheus);

@@ -5,4 +5,5 @@ mod local_cluster;
 mod procedures;
 mod release;
 mod remedies;
+mod rolling_update;
 mod systemd;

@@ -4,6 +4,8 @@
 mod accept_loss;
 /// `rebalance`, `add` and `drain`: migrate slots between masters.
 mod balance;
+/// `check-restart`: whether nodes may be restarted one after the other.
+mod check_restart;
 /// `remove`: removes a member.
 mod remove;
 /// Forms a cluster or a replica set of running nodes.
@@ -43,6 +45,8 @@ enum ClusterVerb {
     Remove(remove::RemoveArguments),
     /// Give all slots of a master to the others, so that it can be removed
     Drain(balance::DrainArguments),
+    /// Say whether these nodes may be restarted one after the other, as for an upgrade; changes nothing
+    CheckRestart(check_restart::CheckRestartArguments),
     /// Let a node lead its shard that lacks the newest writes, when every node that had them is lost; the
     /// other shards serve on
     AcceptLoss(accept_loss::AcceptLossArguments),
@@ -62,6 +66,7 @@ pub fn cluster(arguments: &ClusterArguments, input: &mut dyn BufRead, out: &mut 
         ClusterVerb::Add(arguments) => balance::add(arguments, out),
         ClusterVerb::Remove(arguments) => remove::remove(arguments, out),
         ClusterVerb::Drain(arguments) => balance::drain(arguments, out),
+        ClusterVerb::CheckRestart(arguments) => check_restart::check_restart(arguments, out),
         ClusterVerb::AcceptLoss(arguments) => accept_loss::accept_loss(arguments, input, out),
         ClusterVerb::Recover(arguments) => recover::recover(arguments, input, out),
     }

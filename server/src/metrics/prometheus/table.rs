@@ -93,6 +93,8 @@ const ROWS: &[(&str, &str, &str)] = &[
     ("failed_checkpoints", "holdfast_failed_checkpoints", "Checkpoints that failed since the last good one"),
     ("scrub_damage_found", "holdfast_damage_found_total", "Damage that the scrub has found"),
     ("scrub_damage_unrepaired", "holdfast_damage_unrepaired", "Damage that could not be repaired"),
+    ("memory_limit", "holdfast_memory_limit_bytes", "The memory limit of the process; 0 for none"),
+    ("memory_limit_too_low", "holdfast_memory_limit_too_low", "Whether maxmemory is unset, or too close to that limit"),
     ("disk_free_bytes", "holdfast_disk_free_bytes", "Free space on the log's disk"),
     ("checkpoint_needs_bytes", "holdfast_checkpoint_needs_bytes", "Space that the next checkpoint may need"),
 ];

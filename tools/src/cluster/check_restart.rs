@@ -1,0 +1,123 @@
+//! `holdfast cluster check-restart`: whether nodes may be restarted one after the other. Unlike `holdfast
+//! status` it lets through the restart that repairs something, such as a full memory or a node that crashes.
+
+use std::io::{ErrorKind, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use clap::Args;
+use holdfast_server::health::state::ClusterState;
+
+use crate::client::login::Login;
+use crate::client::nodes::{NodeClient, parse_address};
+use crate::{runtime, status};
+
+/// How long a node may take to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Arguments of `holdfast cluster check-restart`.
+#[derive(Args)]
+pub struct CheckRestartArguments {
+    /// All nodes that are to stay, in the order of their restarts. Each restart waits until the node before
+    /// is ready
+    #[arg(value_name = "HOST:PORT", required = true)]
+    nodes: Vec<String>,
+    #[command(flatten)]
+    login: Login,
+}
+
+/// Prints that the restarts take no copy and no vote that the cluster needs.
+///
+/// # Errors
+/// When they would, when a member that runs is not named, or when that cannot be found out.
+pub fn check_restart(arguments: &CheckRestartArguments, out: &mut dyn Write) -> Result<()> {
+    let CheckRestartArguments { nodes: addresses, login } = arguments;
+    let places = addresses.iter().map(|address| parse_address(address)).collect::<Result<Vec<_>>>()?;
+    let ids = runtime::in_parallel(&places, |(host, port)| {
+        NodeClient::connect_within(ANSWER_TIMEOUT, host, *port, login)?.call::<String>(&["CLUSTER", "MYID"])
+    });
+    let answering = places.iter().zip(&ids).filter(|(_, id)| id.is_ok());
+    let states = runtime::in_parallel(answering, |((host, port), _)| status::ask(host, *port, login));
+    // A node that has lost its data knows only itself.
+    let Some(cluster) = states.into_iter().flatten().max_by_key(|state| state.nodes.len()) else {
+        for ((host, port), id) in places.iter().zip(ids) {
+            if !is_stopped(host, *port) {
+                id?;
+                bail!("{host}:{port} runs, but does not tell the state of its cluster: holdfast status");
+            }
+        }
+        return Ok(writeln!(out, "none of these nodes runs, so a restart interrupts nothing")?);
+    };
+    let named = addresses.iter().zip(&ids).map(|(address, id)| (address.as_str(), id.as_deref().ok()));
+    judge(&cluster, &Vec::from_iter(named))?;
+    Ok(writeln!(out, "these nodes may be restarted in this order")?)
+}
+
+/// Whether the host refuses connections, or does not exist. A silent one may be serving others.
+fn is_stopped(host: &str, port: u16) -> bool {
+    let refuses = |address| {
+        TcpStream::connect_timeout(&address, ANSWER_TIMEOUT)
+            .is_err_and(|it| it.kind() == ErrorKind::ConnectionRefused)
+    };
+    (host, port).to_socket_addrs().into_iter().flatten().all(refuses)
+}
+
+/// `named` has each node's address, and its id if it answers.
+fn judge(cluster: &ClusterState, named: &[(&str, Option<&str>)]) -> Result<()> {
+    let unnamed = || cluster.nodes.iter().filter(|node| named.iter().all(|(_, id)| *id != Some(&node.id)));
+    let is_well = |id: Option<&str>| cluster.nodes.iter().any(|node| Some(&*node.id) == id && node.is_well);
+    if let Some(node) = unnamed().find(|node| node.stats.is_some()) {
+        let address = &node.address;
+        let drain = match node.slots.is_empty() || node.is_of_replica_set {
+            true => String::new(),
+            false => format!("holdfast cluster drain {address}, then "),
+        };
+        bail!(
+            "{address} is a member, and is not among the nodes that stay. First: {drain}holdfast cluster remove {address}"
+        );
+    }
+    let Some(first) = named.iter().position(|(_, id)| is_well(*id)) else { return Ok(()) };
+    // The nodes before the first well one are restarted first, and may be the members that do not answer.
+    let silent_before = named[..first].iter().filter(|(_, id)| id.is_none()).count();
+    let later = named[first..].iter().find(|(_, id)| !is_well(*id)).map(|(address, _)| *address);
+    match later.or_else(|| unnamed().nth(silent_before).map(|node| node.address.as_str())) {
+        Some(unwell) => bail!(
+            "{} would be restarted while {unwell} is not well. Repair that first: holdfast status says how",
+            named[first].0
+        ),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_server::health::report::{Node, NodeStats};
+
+    use super::*;
+
+    /// Members a, b and c, of which `down` do not answer.
+    fn refusal(down: &str, order: &str) -> String {
+        let answers = |id: &&str| "abc".contains(id) && !down.contains(id);
+        let node = |id: &str| Node {
+            id: id.into(),
+            address: id.into(),
+            is_well: answers(&id),
+            stats: answers(&id).then(NodeStats::default),
+            ..Node::default()
+        };
+        let cluster = ClusterState { nodes: ["a", "b", "c"].map(node).into(), ..ClusterState::default() };
+        let named = Vec::from_iter(order.split(' ').map(|id| (id, Some(id).filter(answers))));
+        judge(&cluster, &named).err().map(|error| error.to_string()).unwrap_or_default()
+    }
+
+    #[test]
+    fn a_node_that_is_down_must_be_restarted_before_any_that_serves() {
+        for (down, order) in [("", "c b a"), ("c", "c b a"), ("cb", "c b a"), ("", "new c b a")] {
+            assert_eq!(refusal(down, order), "", "{down}: {order}");
+        }
+        assert!(refusal("b", "c b a").starts_with("c would be restarted while b is not well"));
+        assert!(refusal("c", "b a").starts_with("b would be restarted while c is not well"));
+        assert!(refusal("", "b a").ends_with("First: holdfast cluster remove c"));
+    }
+}
