@@ -193,9 +193,9 @@ fn compose_replica_set(podman: &Podman) {
     assert!(["b 6379", "c 6379"].contains(&&*named), "{named}");
 }
 
-/// With `replicaSet` the chart has one service over three members.
+/// By default the chart has one service over three members.
 fn chart_of_replica_set(podman: &Podman, helm: &str) {
-    let objects = chart(podman, helm, "--is-upgrade=false", "replicaSet=main");
+    let objects = chart(podman, helm, "--is-upgrade=false", "members=3");
     // The last service is the clients'.
     let of_kind =
         |kind: &str| objects.iter().rfind(|object| object["kind"] == kind).expect("it is in the chart");
@@ -209,13 +209,31 @@ fn chart_of_replica_set(podman: &Podman, helm: &str) {
         (&members["selector"]["matchLabels"], &json!(3))
     );
     let container = &members["template"]["spec"]["containers"][0];
-    assert_eq!(container["readinessProbe"]["httpGet"]["path"], "/readyz");
+    assert_eq!(container["readinessProbe"]["httpGet"]["path"], "/rollout");
+    assert!(members["template"]["spec"]["affinity"]["podAntiAffinity"].is_object());
     assert!(container["lifecycle"]["preStop"]["sleep"]["seconds"].as_u64() > Some(0));
-    let config = of_kind("ConfigMap")["data"]["holdfast.conf"].as_str().expect("a file");
+    let config = settings_of(of_kind("StatefulSet"));
+    assert_eq!(settings_of(job(&objects, "check-settings")), config);
     assert!(config.contains("\nreplica-set \"main\"\nservice-port 6379\nsentinel-port 26379\n"), "{config}");
     assert!(of_kind("NetworkPolicy").to_string().contains(r#"{"port":6379},{"port":26379}"#));
-    let create = container_of(of_kind("Job"), &[]).join(" ");
+    let create = container_of(job(&objects, "create"), &[]).join(" ");
     assert!(create.matches(":7000").count() == 3 && !create.contains("--replicas"), "{create}");
+    // Kubernetes refuses to change a job.
+    let newer = chart(podman, helm, "--is-upgrade=false", "image=localhost/holdfast:newer");
+    for name in ["create", "check-settings", "check-restart"] {
+        assert_ne!(job(&newer, name)["metadata"]["name"], job(&objects, name)["metadata"]["name"]);
+    }
+}
+
+fn job<'o>(objects: &'o [Value], name: &str) -> &'o Value {
+    let has_name =
+        |object: &&Value| object["metadata"]["name"].to_string().contains(&format!("shop-{name}-"));
+    objects.iter().find(has_name).expect(name)
+}
+
+/// The configuration file of an object's pods.
+fn settings_of(object: &Value) -> &str {
+    object["spec"]["template"]["metadata"]["annotations"]["holdfast/conf"].as_str().expect("a file")
 }
 
 /// With `standby.from` or `standby.to` the chart runs the service, with each cluster's TLS options.
@@ -280,7 +298,8 @@ fn container_of(object: &Value, fields: &[(&str, &str)]) -> Vec<String> {
 }
 
 fn pods(podman: &Podman, helm: &str) {
-    let objects = chart(podman, helm, "--is-upgrade=false", "tlsSecret=tls,environmentSecret=aws");
+    let objects =
+        chart(podman, helm, "--is-upgrade=false", "replicaSet=,tlsSecret=tls,environmentSecret=aws");
     let of_kind =
         |kind: &str| objects.iter().find(|object| object["kind"] == kind).expect("it is in the chart");
     assert_eq!(of_kind("PodDisruptionBudget")["spec"]["maxUnavailable"], 1);
@@ -294,7 +313,7 @@ fn pods(podman: &Podman, helm: &str) {
     );
     let config = podman.folder.join("config");
     std::fs::create_dir_all(&config).expect("a folder");
-    let text = of_kind("ConfigMap")["data"]["holdfast.conf"].as_str().expect("a file");
+    let text = settings_of(of_kind("StatefulSet"));
     std::fs::write(config.join("holdfast.conf"), text).expect("a file");
     holdfast_harness::certificates::make_certificates(&config);
     let shown = config.display().to_string();
@@ -318,7 +337,7 @@ fn pods(podman: &Podman, helm: &str) {
                 (format!("10.89.77.{host}"), format!("machine-{}", number % 3), "shop-nodes.default.svc");
             let fields = [("status.podIP", &*ip), ("metadata.name", name), ("spec.nodeName", &machine)];
             let options = format!(
-                "--detach --name={name} --ip={ip} --network-alias={all} --network-alias={name}.{all}"
+                "--detach --name={name} --ip={ip} --network-alias={name}.default.svc --network-alias={name}.{all}"
             );
             let mounts = [format!("{name}:/data"), format!("{shown}:/config:ro"), format!("{shown}:/tls:ro")];
             run(
@@ -330,23 +349,23 @@ fn pods(podman: &Podman, helm: &str) {
     };
     start_all([101, 102, 103, 104, 105, 106]);
     let authority = format!("--volume={shown}/ca.crt:/tls/ca.crt:ro");
-    let created = run("--rm", std::slice::from_ref(&authority), container_of(of_kind("Job"), &[]));
+    let created = run("--rm", std::slice::from_ref(&authority), container_of(job(&objects, "create"), &[]));
     assert!(created.contains("any 1 machine may fail"), "{created}");
     let plain =
         Client::connect(podman.addresses(&names)[0]).and_then(|mut client| client.try_call(&["PING"]));
     assert!(plain.is_err(), "a port is without TLS: {plain:?}");
-    let upgrade = chart(podman, helm, "--is-upgrade", "tlsSecret=tls");
-    let check = upgrade.iter().find(|object| object["kind"] == "Job").expect("it is in the chart");
+    let upgrade = chart(podman, helm, "--is-upgrade", "replicaSet=,tlsSecret=tls");
+    let mounts = ["config", "tls"].map(|folder| format!("--volume={shown}:/{folder}:ro"));
+    let checked = run("--rm", &mounts, container_of(job(&upgrade, "check-settings"), &[]));
+    assert!(checked.contains("the settings are valid"), "{checked}");
     let check = [
         &["podman", "run", "--rm", "--network=pods", &authority].map(str::to_owned),
-        &container_of(check, &[])[..],
+        &container_of(job(&upgrade, "check-restart"), &[])[..],
     ]
     .concat();
-    wait_for("the check to find only that the test's certificate ends soon", TIMEOUT, || {
-        match podman.try_run(&check) {
-            Err(text) if text.starts_with("PROBLEM  6 things need attention; all slots are served") => None,
-            other => Some(format!("{other:?}")),
-        }
+    wait_for("the check to allow the upgrade", TIMEOUT, || match podman.try_run(&check) {
+        Ok(text) if text.contains("may be restarted in this order") => None,
+        other => Some(format!("{other:?}")),
     });
     // First all nodes get unused addresses. Then each gets the previous address of another node.
     for hosts in [[111, 112, 113, 114, 115, 116], [112, 113, 114, 115, 116, 111]] {
@@ -374,7 +393,7 @@ fn timed_all_containers_are_replaced_at_once_and_serve_their_data_at_new_address
     ]);
     podman.run(&["podman", "rm", "--volumes", &unstarted]);
     notices::assert_complete(&copy);
-    chart(&podman, &helm, "--is-upgrade=false", "replicas=2");
+    chart(&podman, &helm, "--is-upgrade=false", "replicaSet=,replicas=2");
     chart_of_replica_set(&podman, &helm);
     chart_of_standby(&podman, &helm);
     compose_replica_set(&podman);

@@ -5,13 +5,16 @@ image: ""
 # upgrade or a new installation replaced would lock the nodes out of each other.
 secret: holdfast
 
-# With a name, the chart makes a replica set instead of a cluster: `members` pods that look like one Redis. Clients use port 6379 of the
-# service, or ask its port 26379 as a Sentinel for this name. It needs Kubernetes 1.30. Choose before the installation.
-replicaSet: ""
+# The chart makes a replica set of this name: `members` pods that look like one Redis, each on a machine of its own. Clients use port 6379
+# of the service, or ask its port 26379 as a Sentinel for this name. It needs Kubernetes 1.30. With "" the chart makes a sharded cluster.
+# Choose before the installation.
+replicaSet: main
 members: 3
+# To try it out: lets members share a machine.
+oneMachine: false
 
 # A cluster has masters x (1 + replicas) pods. It is made at the installation. Raising the numbers later only starts empty pods. They are
-# not ready until `holdfast cluster add`. Before you lower them, drain and remove the last pods.
+# not ready until `holdfast cluster add`. Before you lower them, drain and remove the last pods: else the upgrade is refused.
 masters: 3
 replicas: 1
 
@@ -20,8 +23,8 @@ storage:
   size: 20Gi
   className: ""
 
-# maxmemory must be well below the limit: a node also needs memory for clients and checkpoints.
-maxmemory: 1gb
+# The limit must be at least 2 x maxmemory + 128Mi (docs/operations.md#memory-limits).
+maxmemory: 900mb
 resources:
   requests: {cpu: 500m, memory: 2Gi}
   limits: {memory: 2Gi}

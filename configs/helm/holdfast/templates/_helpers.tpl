@@ -17,6 +17,42 @@ app.kubernetes.io/instance: {{ quote .Release.Name }}
 {{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc
 {{- end }}
 
+{{- /* Each pod's own service. Its name exists before the pod and keeps its address, so no cached answer of DNS is wrong. */}}
+{{- define "holdfast.services" -}}
+{{ range until (include "holdfast.pods" . | int) }}{{ $.Release.Name }}-{{ . }}.{{ $.Release.Namespace }}.svc {{ end }}
+{{- end }}
+
+{{- /* HOST:PORT of each pod, for the jobs. A certificate has only the pods' own names. */}}
+{{- define "holdfast.addresses" -}}
+{{ range until (include "holdfast.pods" . | int) -}}
+{{ $.Release.Name }}-{{ . }}.{{ ternary (include "holdfast.nodes" $) (printf "%s.svc" $.Release.Namespace) (ne $.Values.tlsSecret "") }}:7000 {{ end }}
+{{- end }}
+
+{{- /* What a node's container needs to read its settings. They are in the pod itself: a ConfigMap would change under the pods that an
+update has not reached. */}}
+{{- define "holdfast.settings" -}}
+holdfast/conf: | {{- include "holdfast.conf" . | nindent 2 }}
+{{- end }}
+
+{{- define "holdfast.secrets" -}}
+- {name: HOLDFAST_CLUSTER_SECRET, valueFrom: {secretKeyRef: {name: {{ quote .Values.secret }}, key: cluster-secret}}}
+- {name: HOLDFAST_REQUIREPASS, valueFrom: {secretKeyRef: {name: {{ quote .Values.secret }}, key: password}}}
+{{- end }}
+
+{{- define "holdfast.mounts" -}}
+- {name: config, mountPath: /config}
+{{- if .Values.tlsSecret }}
+- {name: tls, mountPath: /tls}
+{{- end }}
+{{- end }}
+
+{{- define "holdfast.volumes" -}}
+- {name: config, downwardAPI: {items: [{path: holdfast.conf, fieldRef: {fieldPath: "metadata.annotations['holdfast/conf']"}}]}}
+{{- with .Values.tlsSecret }}
+- {name: tls, secret: {secretName: {{ quote . }}}}
+{{- end }}
+{{- end }}
+
 {{- define "holdfast.security" -}}
 runAsNonRoot: true
 allowPrivilegeEscalation: false
@@ -43,7 +79,7 @@ sentinel-port 26379
 cluster-enabled yes
 {{- end }}
 # When all pods come back with new addresses, they find each other here.
-cluster-seeds {{ include "holdfast.nodes" . }}
+cluster-seeds {{ include "holdfast.services" . | trim }}
 maxmemory {{ if kindIs "float64" .Values.maxmemory }}{{ int64 .Values.maxmemory }}{{ else }}{{ .Values.maxmemory }}{{ end }}
 {{- with .Values.atLeastOnceKeys }}
 at-least-once-keys {{ . }}

@@ -1,11 +1,3 @@
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: {{ quote .Release.Name }}
-  labels: {{- include "holdfast.selector" . | nindent 4 }}
-data:
-  holdfast.conf: | {{- include "holdfast.conf" . | nindent 4 }}
----
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -21,8 +13,7 @@ spec:
   template:
     metadata:
       labels: {{- include "holdfast.selector" . | nindent 8 }}
-      annotations:
-        checksum/config: {{ include "holdfast.conf" . | sha256sum }}
+      annotations: {{- include "holdfast.settings" . | nindent 8 }}
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       # A master hands over and takes a checkpoint before it stops.
@@ -32,6 +23,14 @@ spec:
       securityContext: {fsGroup: 65532, fsGroupChangePolicy: OnRootMismatch}
       nodeSelector: {{ toJson .Values.nodeSelector }}
       tolerations: {{ toJson .Values.tolerations }}
+      {{- if and .Values.replicaSet (not .Values.oneMachine) }}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {{- include "holdfast.selector" . | nindent 18 }}
+      {{- end }}
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
@@ -57,8 +56,7 @@ spec:
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: MACHINE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
-            - {name: HOLDFAST_CLUSTER_SECRET, valueFrom: {secretKeyRef: {name: {{ quote .Values.secret }}, key: cluster-secret}}}
-            - {name: HOLDFAST_REQUIREPASS, valueFrom: {secretKeyRef: {name: {{ quote .Values.secret }}, key: password}}}
+            {{- include "holdfast.secrets" . | nindent 12 }}
             # For `kubectl exec ... -- holdfast status`.
             - {name: HOLDFAST_PASSWORD, valueFrom: {secretKeyRef: {name: {{ quote .Values.secret }}, key: password}}}
           {{- with .Values.environmentSecret }}
@@ -76,21 +74,14 @@ spec:
           {{- end }}
           # A node is alive while it loads its data or waits for others, however long that takes.
           livenessProbe: {httpGet: {path: /healthz, port: metrics}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
-          # The replica of a living master is ready when it could take over.
-          readinessProbe: {httpGet: {path: /readyz, port: metrics}, periodSeconds: 2, timeoutSeconds: 2, failureThreshold: 2}
+          # The replica of a living master is ready when it could take over. While most pods crash, an update goes on to them.
+          readinessProbe: {httpGet: {path: /rollout, port: metrics}, periodSeconds: 2, timeoutSeconds: 2, failureThreshold: 2}
           resources: {{ toJson .Values.resources }}
           securityContext: {{- include "holdfast.security" . | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /data}
-            - {name: config, mountPath: /config}
-            {{- if .Values.tlsSecret }}
-            - {name: tls, mountPath: /tls}
-            {{- end }}
-      volumes:
-        - {name: config, configMap: {name: {{ quote .Release.Name }}}}
-        {{- with .Values.tlsSecret }}
-        - {name: tls, secret: {secretName: {{ quote . }}}}
-        {{- end }}
+            {{- include "holdfast.mounts" . | nindent 12 }}
+      volumes: {{- include "holdfast.volumes" . | nindent 8 }}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:

@@ -1,4 +1,20 @@
-# For the nodes themselves and for Prometheus: all pods, ready or not.
+{{- range until (include "holdfast.pods" . | int) }}
+# Where the other nodes look for this pod while they have no majority.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $.Release.Name }}-{{ . }}
+  labels: {{- include "holdfast.selector" $ | nindent 4 }}
+spec:
+  publishNotReadyAddresses: true
+  selector:
+    statefulset.kubernetes.io/pod-name: {{ $.Release.Name }}-{{ . }}
+  ports:
+    - {name: redis, port: 7000}
+    - {name: bus, port: 17000}
+---
+{{- end }}
+# For the pods' own names and for Prometheus: all pods, ready or not.
 apiVersion: v1
 kind: Service
 metadata:
