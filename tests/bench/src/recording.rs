@@ -53,7 +53,7 @@ impl Exchange {
     }
 }
 
-/// Runs one of [`PROGRAMS`] against the server at `port`, and returns what it has sent, in order.
+/// Runs one of [`PROGRAMS`] against the server at `port`. Returns the program's requests in order.
 ///
 /// # Errors
 /// When the program cannot be installed, or fails.

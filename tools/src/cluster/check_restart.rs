@@ -1,7 +1,7 @@
 //! `holdfast cluster check-restart`: whether nodes may be restarted one after the other. Unlike `holdfast
 //! status` it lets through the restart that repairs something, such as a full memory or a node that crashes.
 
-use std::io::{ErrorKind, Write};
+use std::io::{self, ErrorKind, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
@@ -47,7 +47,10 @@ pub fn check_restart(arguments: &CheckRestartArguments, out: &mut dyn Write) -> 
                 bail!("{host}:{port} runs, but does not tell the state of its cluster: holdfast status");
             }
         }
-        return Ok(writeln!(out, "none of these nodes runs, so a restart interrupts nothing")?);
+        return Ok(writeln!(
+            out,
+            "none of these nodes runs: each refuses connections, or its name does not exist"
+        )?);
     };
     let named = addresses.iter().zip(&ids).map(|(address, id)| (address.as_str(), id.as_deref().ok()));
     judge(&cluster, &Vec::from_iter(named))?;
@@ -60,7 +63,13 @@ fn is_stopped(host: &str, port: u16) -> bool {
         TcpStream::connect_timeout(&address, ANSWER_TIMEOUT)
             .is_err_and(|it| it.kind() == ErrorKind::ConnectionRefused)
     };
-    (host, port).to_socket_addrs().into_iter().flatten().all(refuses)
+    (host, port).to_socket_addrs().map_or_else(|error| is_unknown_name(&error), |mut all| all.all(refuses))
+}
+
+/// Whether the name server has said that a name does not exist. If it does not answer, the node may well run.
+/// `std` passes on only the text of `getaddrinfo`'s error; these are glibc's and musl's.
+fn is_unknown_name(error: &io::Error) -> bool {
+    ["not known", "No address", "does not resolve"].iter().any(|text| error.to_string().contains(text))
 }
 
 /// `named` has each node's address, and its id if it answers.
@@ -109,6 +118,13 @@ mod tests {
         let cluster = ClusterState { nodes: ["a", "b", "c"].map(node).into(), ..ClusterState::default() };
         let named = Vec::from_iter(order.split(' ').map(|id| (id, Some(id).filter(answers))));
         judge(&cluster, &named).err().map(|error| error.to_string()).unwrap_or_default()
+    }
+
+    #[test]
+    fn a_name_server_that_fails_does_not_prove_that_a_node_is_stopped() {
+        let texts = ["Name or service not known", "Temporary failure in name resolution"];
+        assert_eq!(texts.map(|text| is_unknown_name(&io::Error::other(text))), [true, false]);
+        assert!(!is_stopped("no\0name", 7000), "a lookup that could not be made");
     }
 
     #[test]

@@ -194,16 +194,7 @@ async fn a_master_with_appendfsync_always_asks_its_replica_to_sync_each_chunk() 
     master.store.log().set_fsync_policy(FsyncPolicy::Always);
     master.book.learn([&master.record]);
     let mut connection = replica.raw_connection_to(&master).await;
-    let follow = Message::Follow {
-        shard: SHARD.0.to_vec(),
-        history: vec![],
-        first_lsn: 0,
-        end_epoch: 0,
-        end_lsn: 0,
-        fence: 1,
-        copy: None,
-        data_port: 1,
-    };
+    let follow = follow_with_empty_log(1, None);
     connection.writer.send(&follow.encode().unwrap()).await.unwrap();
     while !matches!(next(&mut connection).await.expect("the log"), Message::Chunk { .. }) {}
     assert_eq!(next(&mut connection).await, Some(Message::Sync { epoch: 1 }));

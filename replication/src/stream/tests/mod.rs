@@ -22,7 +22,7 @@ use holdfast_net::links::{ConnectionEvent, Links, SharedIdentity};
 use holdfast_net::platform::{self, TcpListener};
 use holdfast_net::wire::frame::FrameKind;
 use holdfast_net::wire::hello::Identity;
-use holdfast_net::wire::log_stream::Message;
+use holdfast_net::wire::log_stream::{CopyProgress, Message};
 use holdfast_storage::log::{FsyncPolicy, LogConfig};
 use holdfast_storage::mutation::{Expiry, Mutation};
 use holdfast_storage::slots::Scratch;
@@ -208,6 +208,11 @@ impl Node {
     }
 }
 
+fn follow_with_empty_log(fence: u64, copy: Option<CopyProgress>) -> Message<'static> {
+    let (shard, history) = (SHARD.0.to_vec(), Vec::new());
+    Message::Follow { shard, history, first_lsn: 0, end_epoch: 0, end_lsn: 0, fence, copy, data_port: 1 }
+}
+
 async fn next(connection: &mut BusConnection) -> Option<Message<'static>> {
     let body =
         platform::within_ms(TIMEOUT_MS, connection.reader.next()).await.expect("a word in time").unwrap();
@@ -365,16 +370,7 @@ async fn a_fenced_replica_and_a_master_of_an_older_epoch_refuse_each_other() {
     assert_eq!(replica.end(), end, "a frame of an older epoch was taken");
     assert_eq!(replica.member.positions(platform::now_ms()).fence, Epoch(2));
     let mut connection = replica.raw_connection_to(&master).await;
-    let follow = Message::Follow {
-        shard: SHARD.0.to_vec(),
-        history: vec![],
-        first_lsn: 0,
-        end_epoch: 0,
-        end_lsn: 0,
-        fence: 2,
-        copy: None,
-        data_port: 1,
-    };
+    let follow = follow_with_empty_log(2, None);
     connection.writer.send(&follow.encode().unwrap()).await.unwrap();
     let answer = next(&mut connection).await;
     assert!(matches!(&answer, Some(Message::Refused { reason }) if reason.contains("epoch")), "{answer:?}");
@@ -386,17 +382,7 @@ async fn acknowledgements_of_another_epoch_are_ignored() {
     master.leads(3).await;
     master.book.learn([&master.record, &replica.record]);
     let mut connection = replica.raw_connection_to(&master).await;
-    let (shard, history) = (SHARD.0.to_vec(), vec![]);
-    let follow = Message::Follow {
-        shard,
-        history,
-        first_lsn: 0,
-        end_epoch: 0,
-        end_lsn: 0,
-        fence: 3,
-        copy: None,
-        data_port: 1,
-    };
+    let follow = follow_with_empty_log(3, None);
     connection.writer.send(&follow.encode().unwrap()).await.unwrap();
     assert!(matches!(next(&mut connection).await, Some(Message::Heartbeat { epoch: 3, .. })));
     for (epoch, counted) in [(2, 0), (4, 0), (3, 900)] {
@@ -416,23 +402,14 @@ async fn an_interrupted_full_copy_continues_at_the_next_slot() {
     master.fill(0..3000);
     master.store.checkpoint().unwrap();
     master.book.learn([&master.record, &replica.record]);
-    let follow = |copy| Message::Follow {
-        shard: SHARD.0.to_vec(),
-        history: vec![],
-        first_lsn: 0,
-        end_epoch: 0,
-        end_lsn: 0,
-        fence: 1,
-        copy,
-        data_port: 1,
-    };
+    let follow = |copy| follow_with_empty_log(1, copy);
     let mut connection = replica.raw_connection_to(&master).await;
     connection.writer.send(&follow(None).encode().unwrap()).await.unwrap();
     let Some(Message::CopyBegins { start_lsn, resume_slot: 0, .. }) = next(&mut connection).await else {
         panic!("a copy from the first slot")
     };
     drop(connection);
-    let progress = holdfast_net::wire::log_stream::CopyProgress { epoch: 1, start_lsn, next_slot: 16000 };
+    let progress = CopyProgress { epoch: 1, start_lsn, next_slot: 16000 };
     let mut connection = replica.raw_connection_to(&master).await;
     connection.writer.send(&follow(Some(progress)).encode().unwrap()).await.unwrap();
     let begins = next(&mut connection).await;
