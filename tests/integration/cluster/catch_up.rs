@@ -106,6 +106,8 @@ fn a_replica_restarted_within_log_retention_needs_no_full_copy() {
     let (master, replica) = cluster.shards(0)[2];
     let (full, partial) = served(&cluster, master);
     write_mib(&cluster, master, "before the kill", 1);
+    // A checkpoint that began after the kill could give up just before the replica is dropped.
+    assert!(cluster.ask(master, &["SAVE"]).is_ok());
     cluster.wait_caught_up(master, replica);
     cluster.kill9(replica);
     write_mib(&cluster, master, "within", 1);

@@ -64,14 +64,15 @@ fn a_pop_whose_reply_is_not_sent_is_undone_unless_its_key_or_its_client_has_gone
         other.run_all(&["DEL k z last", "RPUSH k a b c", "PEXPIREAT k 99999999999999", "ZADD z 1 a 2.5 b"]);
         println!("{pops:?}, then {meanwhile:?}");
         members.pause(1);
-        let (id, _client) = run_unanswered(&members, pops);
+        let first = run_unanswered(&members, pops);
         let _meanwhile = run_unanswered(&members, meanwhile);
         // A second client's pop shows when the node has dealt with the first one's.
         let _push = run_unanswered(&members, &["RPUSH last x"]);
-        let (last, _last) = run_unanswered(&members, &["LPOP last"]);
-        for id in [id, last] {
+        let last = run_unanswered(&members, &["LPOP last"]);
+        for (id, mut client) in [first, last] {
             dialogue(&mut other, &[(&format!("CLIENT KILL ID {id}"), "1")]);
-            await_reply(&mut other, &format!("CLIENT LIST ID {id}"), "");
+            // Until its worker has closed the connection, an acknowledgement may still release the reply.
+            while client.read().is_ok() {}
         }
         members.resume(1);
         await_reply(&mut other, "LLEN last", "1");
