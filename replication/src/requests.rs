@@ -20,7 +20,7 @@ pub struct Announced {
     /// `cluster-replica-no-failover`
     pub no_failover: bool,
     /// `cluster-seeds`: hosts, each with the port of its bus. They are asked when no leader of the metadata
-    /// group can be reached.
+    /// group can be reached, and for `cluster-auto-join`.
     pub seeds: Vec<(String, u16)>,
 }
 

@@ -4,14 +4,19 @@ image: ""
 # The Secret that you have made, with the keys "cluster-secret" and "password" (docs/containers.md). The chart makes none: one that an
 # upgrade or a new installation replaced would lock the nodes out of each other.
 secret: holdfast
+# While you change to another Secret: the one from before. Its password and its cluster-secret stay valid until you empty this.
+previousSecret: ""
 
 # The chart makes a replica set of this name: `members` pods that look like one Redis, each on a machine of its own. Clients use port 6379
 # of the service, or ask its port 26379 as a Sentinel for this name. It needs Kubernetes 1.30. With "" the chart makes a sharded cluster.
 # Choose before the installation.
 replicaSet: main
+# Three or more. `helm upgrade` adds and removes members.
 members: 3
 # To try it out: lets members share a machine.
 oneMachine: false
+# When the volumes of all other members are lost for good: the pod that is to go on alone, such as shop-0 (docs/containers.md).
+recover: ""
 
 # A cluster has masters x (1 + replicas) pods. It is made at the installation. Raising the numbers later only starts empty pods. They are
 # not ready until `holdfast cluster add`. Before you lower them, drain and remove the last pods: else the upgrade is refused.

@@ -68,6 +68,7 @@ struct Sources {
     /// Ignore the stored users. Set by `users-from-file`, and cleared when the users are changed.
     prefers_files: bool,
     requirepass: String,
+    requirepass_previous: String,
 }
 
 /// The node's users. Reading takes no lock.
@@ -93,6 +94,7 @@ impl Users {
             stored_since: 0,
             prefers_files,
             requirepass,
+            requirepass_previous: snapshot.requirepass_previous.clone(),
         });
         let users = Self { table: ArcSwap::default(), version: AtomicU64::new(0), sources };
         users.rebuild(&users.sources.lock());
@@ -185,7 +187,8 @@ impl Users {
         let rules =
             sources.stored.as_ref().filter(|_| !sources.prefers_files).unwrap_or(&sources.files).clone();
         let (before, mut texts) = (self.table(), UserRules::clone(&rules));
-        texts.entry(DEFAULT.to_owned()).or_insert_with(|| User::from_password(&sources.requirepass).text());
+        let plain = || User::from_passwords(&sources.requirepass, &sources.requirepass_previous).text();
+        texts.entry(DEFAULT.to_owned()).or_insert_with(plain);
         let (version, mut changed) = (before.version + 1, Vec::new());
         let mut entry = |name: &String, text: String| {
             let known = before.users.get(name);

@@ -52,10 +52,16 @@ impl User {
 
     /// The user `default` as `requirepass` makes it: it has all permissions.
     pub fn from_password(requirepass: &str) -> Self {
-        let login = if requirepass.is_empty() {
-            "nopass".to_owned()
-        } else {
-            format!("#{}", hash_of(requirepass.as_bytes()))
+        Self::from_passwords(requirepass, "")
+    }
+
+    /// The same, with `requirepass-previous` as a second password unless that is empty.
+    pub fn from_passwords(requirepass: &str, previous: &str) -> Self {
+        let rule = |password: &str| format!("#{}", hash_of(password.as_bytes()));
+        let login = match (requirepass, previous) {
+            ("", _) => "nopass".to_owned(),
+            (_, "") => rule(requirepass),
+            _ => format!("{} {}", rule(requirepass), rule(previous)),
         };
         Self::from_text(DEFAULT, &format!("on {login} ~* &* +@all")).expect("valid rules")
     }

@@ -86,6 +86,7 @@ pub fn core_settings(config: &Config) -> Settings {
             }
         }),
         unclean_failover: config.unclean_failover,
+        auto_join: config.cluster_auto_join,
     }
 }
 

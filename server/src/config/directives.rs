@@ -324,6 +324,7 @@ pub static DIRECTIVES: &[Directive] = &[
         .not_needed("SIGINT and SIGTERM hand over, take a checkpoint and stop"),
     // Access control.
     text("requirepass", "").secret(),
+    text("requirepass-previous", "").hidden(),
     text("masterauth", "").alias("primaryauth").secret(),
     text("masteruser", "").alias("primaryuser").secret().not_needed(CLUSTER_SECRET),
     text("aclfile", "").fixed(),
@@ -440,6 +441,7 @@ pub static DIRECTIVES: &[Directive] = &[
     text("cluster-announce-human-nodename", "").not_needed("the log names nodes by id and address"),
     row("cluster-preferred-endpoint-type", ValueKind::OneOf(EndpointType::NAMES), "ip"),
     row("cluster-seeds", ValueKind::Hosts, ""),
+    flag("cluster-auto-join", "no"),
     text("cluster-secret", "").hidden(),
     text("cluster-secret-previous", "").hidden(),
     text("cluster-zone", "").fixed(),

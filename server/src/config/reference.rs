@@ -150,10 +150,18 @@ const NOTES: &[(&str, &str)] = &[
         "aclfile",
         "In its place, `user` lines may stand in the configuration. Both count until users are stored: [users.md](users.md#files).",
     ),
+    (
+        "requirepass-previous",
+        "holdfast's own, for the time of a change of the password: [operations.md](operations.md#changing-the-secret).",
+    ),
     ("users-from-file", "holdfast's own, for when [no password is known](users.md#locked-out)."),
     (
         "cluster-seeds",
-        "holdfast's own, for nodes that come back with other addresses: [operations.md](operations.md#addresses-that-change). A name may have several addresses. A node joins no cluster by it.",
+        "holdfast's own, for nodes that come back with other addresses: [operations.md](operations.md#addresses-that-change). A name may have several addresses.",
+    ),
+    (
+        "cluster-auto-join",
+        "holdfast's own. The node replaces a silent member with its host and port, or is a further member of a replica set: [operations.md](operations.md#a-disk-is-lost).",
     ),
     (
         "cluster-secret",

@@ -153,9 +153,12 @@ fn without_passwords(arguments: &[OsString]) -> Vec<OsString> {
 /// When a value is not valid UTF-8.
 pub fn of_variables() -> io::Result<Vec<Line>> {
     let mut all = Vec::new();
-    for (variable, name) in
-        [("HOLDFAST_REQUIREPASS", "requirepass"), ("HOLDFAST_CLUSTER_SECRET", "cluster-secret")]
-    {
+    for (variable, name) in [
+        ("HOLDFAST_REQUIREPASS", "requirepass"),
+        ("HOLDFAST_REQUIREPASS_PREVIOUS", "requirepass-previous"),
+        ("HOLDFAST_CLUSTER_SECRET", "cluster-secret"),
+        ("HOLDFAST_CLUSTER_SECRET_PREVIOUS", "cluster-secret-previous"),
+    ] {
         let Some(value) = std::env::var_os(variable).filter(|value| !value.is_empty()) else { continue };
         let value = value.into_string().map_err(|_| io::Error::other(format!("{variable} is not UTF-8")))?;
         all.push(Line { origin: Origin::Environment(variable), words: vec![name.to_owned(), value] });

@@ -133,6 +133,8 @@ settings! {
     hz: u64 = "hz",
     /// The password of the user `default`, unless that has rules of its own; empty for none.
     requirepass: String = "requirepass",
+    /// The password that is being replaced; it is valid beside `requirepass`.
+    requirepass_previous: String = "requirepass-previous",
     /// A file with a line for each user.
     aclfile: String = "aclfile",
     /// This node goes by the users in its own files, and not by the stored ones.
@@ -241,6 +243,8 @@ settings! {
     /// Hosts, each with a client port if it is not this node's own, that are asked where the members are when
     /// they have other addresses.
     cluster_seeds: Vec<String> = "cluster-seeds",
+    /// An empty node joins the cluster of `cluster-seeds` by itself.
+    cluster_auto_join: bool = "cluster-auto-join",
     /// The secret with which nodes authenticate each other.
     cluster_secret: String = "cluster-secret",
     /// The secret that is being replaced, `none` where there was none; nodes that still have it are let in.

@@ -63,6 +63,9 @@ pub struct Node {
     pub is_never_promoted: bool,
     /// It runs, serves, and is in sync.
     pub is_well: bool,
+    /// Why an empty node does not take its place, or why it joins no cluster (`cluster-auto-join`).
+    #[serde(skip)]
+    pub obstacle: Option<holdfast_cluster::Obstacle>,
     /// Its state in a few words.
     pub state: String,
     /// Its memory, disk and so on; `None` here and below when the node does not answer.

@@ -125,6 +125,19 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
     if node.is_well {
         return None;
     }
+    match node.obstacle {
+        Some(obstacle) if nodes.len() == 1 => {
+            return Some((
+                format!("it is empty, and does not join: {obstacle}"),
+                obstacle.remedy().to_owned(),
+            ));
+        }
+        Some(obstacle) if !node.is_alive => {
+            let what = format!("{}. An empty node waits to take its place: {obstacle}", node.state);
+            return Some((what, obstacle.remedy().to_owned()));
+        }
+        _ => {}
+    }
     let begins = |text: &str| node.state.starts_with(text);
     let is_down = |cause: Cause| node.state.strip_prefix("DOWN: ") == Some(cause.name());
     let remedy = match () {
@@ -137,6 +150,9 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
                 fullest.address
             );
             return Some((node.state.clone(), way_out));
+        }
+        () if begins(ANOTHER_NODE) && nodes.iter().any(|new| new.is_alive && new.address == node.address) => {
+            "nothing if the new member has cluster-auto-join; else, when it is in sync: holdfast cluster remove"
         }
         () if begins(ANOTHER_NODE) => {
             let way_out = format!(

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use holdfast_cluster::Obstacle;
 use holdfast_ids::Cause;
 use serde::Serialize;
 
@@ -274,6 +275,9 @@ fn node(
         cannot_vote: number("cluster_can_vote") == Some(0),
         is_never_promoted: line.master.is_some() && line.has("nofailover"),
         is_well,
+        obstacle: all.values().find_map(|fields| {
+            Obstacle::named(parse_parts(fields.get("cluster_join_obstacles")?).get(&line.id)?)
+        }),
         state,
         keys,
         written_lsn,

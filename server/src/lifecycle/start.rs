@@ -115,6 +115,11 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
             "cluster-secret-previous is set: the old secret still opens the bus. Remove it once all nodes have the new one"
         );
     }
+    if !snapshot.requirepass_previous.is_empty() {
+        tracing::warn!(
+            "requirepass-previous is set: the old password is still valid. Remove it once all clients have the new one"
+        );
+    }
     file_limit::apply(&snapshot);
     holdfast_storage::platform::heap::share_sparse_pages();
     if let Err(error) = huge_pages::forbid_while_small() {

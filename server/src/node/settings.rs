@@ -55,6 +55,7 @@ impl Node {
                 | "cluster-rebalance-slots-delay"
                 | "cluster-node-timeout"
                 | "cluster-lease-time"
+                | "cluster-auto-join"
                 | "unclean-failover"
                 | "write-ack" => {
                     if let Some(cluster) = &self.cluster {

@@ -5,6 +5,7 @@ use holdfast_harness::cluster::Suite;
 mod members;
 mod past;
 mod growing;
+mod healing;
 mod one_redis;
 mod write_path;
 mod handovers;

@@ -72,6 +72,7 @@ fn timed_no_acknowledged_write_is_lost_on_three_machines_under_systemd() {
     scenario.upgrade_all_and_go_back();
     scenario.start_a_copy_and_put_an_older_one_back();
     scenario.forget_the_wrong_node();
+    scenario.unmount_a_volume_and_wipe_it();
     scenario.assert_nothing_is_lost();
     scenario.give_all_machines_new_addresses();
     scenario.assert_journals_are_complete();

@@ -1,5 +1,5 @@
 //! Operator errors on three machines: a backup is started beside its node, an older directory is put back,
-//! the wrong node is forgotten, and all machines get new addresses.
+//! the wrong node is forgotten, a disk is lost, and all machines get new addresses.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -51,6 +51,33 @@ impl Scenario {
                 "HOLDFAST_PASSWORD='{PASSWORD}' holdfast cluster add 192.0.2.12:7001 --replica --host 192.0.2.11 --port 7000"
             );
             testbed.on(replica, &add).expect("it is a replica again");
+        });
+    }
+
+    /// The volume is mounted by hand, so systemd does not know that the nodes need it.
+    pub(super) fn unmount_a_volume_and_wipe_it(&mut self) {
+        self.under_load("a lost disk", Clients::MayFail, |testbed| {
+            let units = "holdfast@7000 holdfast@7001";
+            let run =
+                |commands: &str| testbed.on(B, &format!("set -e; {}", commands.replace("UNITS", units)));
+            let (mount, stop) = ("mount --bind /srv/volume /var/lib/holdfast", "systemctl stop UNITS");
+            let prepare =
+                "systemctl reset-failed UNITS; mv /var/lib/holdfast /srv/volume; mkdir /var/lib/holdfast";
+            run(&format!("{stop}; {prepare}; {mount}; systemctl start UNITS")).expect("it has a volume");
+            testbed.wait_until_whole().expect("all are well");
+            let id = Testbed::ask(B, &["CLUSTER", "MYID"]).expect("it answers");
+            run(&format!("systemctl kill --signal=KILL UNITS; {stop}; umount /var/lib/holdfast"))
+                .expect("it is gone");
+            assert!(run("systemctl start UNITS").is_err(), "a node started without its volume");
+            assert_eq!(run(&format!("{stop}; find /var/lib/holdfast -type f")).expect("it is listed"), "");
+            let journal = testbed.journal(B.machine).expect("there is a journal");
+            assert!(journal.contains("is empty, and /var/lib/holdfast is not mounted"), "{journal}");
+            let wiped = Instant::now();
+            run(&format!("rm -r /srv/volume/*; {mount}; systemctl reset-failed; systemctl start UNITS"))
+                .expect("started");
+            testbed.wait_until_whole().expect("the empty nodes have taken the places");
+            println!("all copies were back {:?} after a machine started with an empty disk", wiped.elapsed());
+            assert_ne!(Testbed::ask(B, &["CLUSTER", "MYID"]).expect("it answers"), id);
         });
     }
 

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_server::health::state::ClusterState;
 
@@ -23,16 +23,65 @@ pub struct CheckRestartArguments {
     /// is ready
     #[arg(value_name = "HOST:PORT", required = true)]
     nodes: Vec<String>,
+    /// Check instead that only the first node has data, so that `recover` may make it go on alone
+    #[arg(long)]
+    for_recovery: bool,
     #[command(flatten)]
     login: Login,
 }
+
+/// What a list of nodes says about their cluster.
+pub(super) struct Survey {
+    /// The cluster, as the node that knows the most members reports it.
+    pub cluster: ClusterState,
+    /// Each named node's ID, if it answers.
+    pub ids: Vec<Option<String>>,
+}
+
+/// What is printed if [`survey`] finds no node.
+pub(super) const NONE_RUNS: &str =
+    "none of these nodes runs: each refuses connections, or its name does not exist";
 
 /// Prints that the restarts take no copy and no vote that the cluster needs.
 ///
 /// # Errors
 /// When they would, when a member that runs is not named, or when that cannot be found out.
 pub fn check_restart(arguments: &CheckRestartArguments, out: &mut dyn Write) -> Result<()> {
-    let CheckRestartArguments { nodes: addresses, login } = arguments;
+    let CheckRestartArguments { nodes: addresses, for_recovery, login } = arguments;
+    if *for_recovery {
+        check_only_survivor(addresses, login)?;
+        return Ok(writeln!(out, "only {} has data: it may be recovered", addresses[0])?);
+    }
+    let Some(Survey { cluster, ids }) = survey(addresses, login)? else {
+        return Ok(writeln!(out, "{NONE_RUNS}")?);
+    };
+    let named = addresses.iter().zip(&ids).map(|(address, id)| (address.as_str(), id.as_deref()));
+    judge(&cluster, &Vec::from_iter(named))?;
+    Ok(writeln!(out, "these nodes may be restarted in this order")?)
+}
+
+/// A node that keeps its data beside a recovered one may have newer writes, or go on as the old cluster.
+fn check_only_survivor(addresses: &[String], login: &Login) -> Result<()> {
+    for (at, address) in addresses.iter().enumerate() {
+        let (host, port) = parse_address(address)?;
+        let members = NodeClient::connect_within(ANSWER_TIMEOUT, &host, port, login)
+            .and_then(|mut node| node.cluster_nodes())
+            .with_context(|| format!("it is not known whether {address} has data"))?;
+        let is_empty = members.len() == 1 && members[0].slots.is_empty();
+        ensure!(at > 0 || !is_empty, "{address} is empty: recover the node that has data");
+        ensure!(
+            at == 0 || is_empty,
+            "{address} has data, too: it may have newer writes, or serve beside the recovered node"
+        );
+    }
+    Ok(())
+}
+
+/// Asks all these nodes. `None`: none of them runs.
+///
+/// # Errors
+/// When none tells the state of its cluster, although one may run.
+pub(super) fn survey(addresses: &[String], login: &Login) -> Result<Option<Survey>> {
     let places = addresses.iter().map(|address| parse_address(address)).collect::<Result<Vec<_>>>()?;
     let ids = runtime::in_parallel(&places, |(host, port)| {
         NodeClient::connect_within(ANSWER_TIMEOUT, host, *port, login)?.call::<String>(&["CLUSTER", "MYID"])
@@ -47,14 +96,9 @@ pub fn check_restart(arguments: &CheckRestartArguments, out: &mut dyn Write) -> 
                 bail!("{host}:{port} runs, but does not tell the state of its cluster: holdfast status");
             }
         }
-        return Ok(writeln!(
-            out,
-            "none of these nodes runs: each refuses connections, or its name does not exist"
-        )?);
+        return Ok(None);
     };
-    let named = addresses.iter().zip(&ids).map(|(address, id)| (address.as_str(), id.as_deref().ok()));
-    judge(&cluster, &Vec::from_iter(named))?;
-    Ok(writeln!(out, "these nodes may be restarted in this order")?)
+    Ok(Some(Survey { cluster, ids: ids.into_iter().map(Result::ok).collect() }))
 }
 
 /// Whether the host refuses connections, or does not exist. A silent one may be serving others.

@@ -10,6 +10,8 @@ mod check_restart;
 mod remove;
 /// Forms a cluster or a replica set of running nodes.
 pub(crate) mod forming;
+/// `shrink`: removes all members of a replica set but the named ones.
+mod shrink;
 /// `create` for the members of a replica set.
 mod create_replica_set;
 /// `create`: forms a cluster from empty nodes.
@@ -43,6 +45,8 @@ enum ClusterVerb {
     Add(balance::AddArguments),
     /// Remove a replica, a witness, or a master without slots, whether it runs or not
     Remove(remove::RemoveArguments),
+    /// Remove all members of a replica set but these, after a handover if the master is among the others
+    Shrink(shrink::ShrinkArguments),
     /// Give all slots of a master to the others, so that it can be removed
     Drain(balance::DrainArguments),
     /// Say whether these nodes may be restarted one after the other, as for an upgrade; changes nothing
@@ -65,6 +69,7 @@ pub fn cluster(arguments: &ClusterArguments, input: &mut dyn BufRead, out: &mut 
         ClusterVerb::Rebalance(arguments) => balance::rebalance(arguments, out),
         ClusterVerb::Add(arguments) => balance::add(arguments, out),
         ClusterVerb::Remove(arguments) => remove::remove(arguments, out),
+        ClusterVerb::Shrink(arguments) => shrink::shrink(arguments, out),
         ClusterVerb::Drain(arguments) => balance::drain(arguments, out),
         ClusterVerb::CheckRestart(arguments) => check_restart::check_restart(arguments, out),
         ClusterVerb::AcceptLoss(arguments) => accept_loss::accept_loss(arguments, input, out),

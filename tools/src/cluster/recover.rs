@@ -8,8 +8,8 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
-use holdfast_cluster::Registry;
 use holdfast_cluster::registry::recover::recover as recovered;
+use holdfast_cluster::{NodeRecord, Registry};
 use holdfast_ids::{ClusterId, NodeId};
 use holdfast_raft::offline::OfflineGroup;
 use holdfast_storage::data_dir::DataDir;
@@ -26,7 +26,7 @@ const PREFIX_MIN: usize = 4;
 pub struct RecoverArguments {
     /// Directory of a stopped node that is left
     dir: PathBuf,
-    /// The nodes that are left, by id, beginning of an id, or ip:port; this node need not be named. All
+    /// The nodes that are left, by id, beginning of an id, or HOST:PORT; this node need not be named. All
     /// others are lost
     #[arg(long, value_delimiter = ',', value_name = "NODE", conflicts_with_all = ["lost", "into"])]
     keep: Vec<String>,
@@ -140,7 +140,10 @@ fn surviving(registry: &Registry, me: NodeId, arguments: &RecoverArguments) -> R
     );
     let named =
         |names: &[String]| names.iter().map(|name| find(registry, name)).collect::<Result<BTreeSet<_>>>();
-    let (keep, lost) = (named(&arguments.keep)?, named(&arguments.lost)?);
+    // This node may share its name with the member that it replaces.
+    let is_other = |name: &&String| !is_named(&registry.nodes[&me], name);
+    let others = Vec::from_iter(arguments.keep.iter().filter(is_other).cloned());
+    let (keep, lost) = (named(&others)?, named(&arguments.lost)?);
     ensure!(!lost.contains(&me), "this node cannot be among the lost: the new cluster begins with it");
     if lost.is_empty() {
         return Ok(keep.into_iter().chain([me]).collect());
@@ -148,17 +151,21 @@ fn surviving(registry: &Registry, me: NodeId, arguments: &RecoverArguments) -> R
     Ok(registry.nodes.keys().copied().filter(|node| !lost.contains(node)).collect())
 }
 
+fn is_named(node: &NodeRecord, name: &str) -> bool {
+    name == show::address(node) || name == format!("{}:{}", node.address.hostname, node.address.port)
+}
+
 fn find(registry: &Registry, name: &str) -> Result<NodeId> {
-    let is_meant = |id: &NodeId, address: String| {
-        address == name || (name.len() >= PREFIX_MIN && id.to_string().starts_with(name))
+    let is_meant = |node: &&NodeRecord| {
+        is_named(node, name) || name.len() >= PREFIX_MIN && node.id.to_string().starts_with(name)
     };
-    let mut found = registry.nodes.values().filter(|record| is_meant(&record.id, show::address(record)));
+    let mut found = registry.nodes.values().filter(is_meant);
     match (found.next(), found.next()) {
         (Some(record), None) => Ok(record.id),
         (None, _) => bail!(
             "no node {name:?} in this registry: give its id, its first {PREFIX_MIN} digits or more, or ip:port"
         ),
-        (Some(_), Some(_)) => bail!("{name:?} is the beginning of more than one node's id"),
+        (Some(_), Some(_)) => bail!("{name:?} fits more than one node: give the whole id"),
     }
 }
 

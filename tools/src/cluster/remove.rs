@@ -11,7 +11,7 @@ use super::balance::{ClusterAddress, connect};
 use crate::client::nodes::{NodeClient, NodeLine};
 
 /// How long the nodes may take to decide. A vote may have to move first, and that waits for a node timeout.
-const FORGET_TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) const FORGET_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Arguments of `holdfast cluster remove`.
 #[derive(Args)]

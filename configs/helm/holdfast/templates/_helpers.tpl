@@ -17,9 +17,11 @@ app.kubernetes.io/instance: {{ quote .Release.Name }}
 {{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc
 {{- end }}
 
-{{- /* Each pod's own service. Its name exists before the pod and keeps its address, so no cached answer of DNS is wrong. */}}
-{{- define "holdfast.services" -}}
-{{ range until (include "holdfast.pods" . | int) }}{{ $.Release.Name }}-{{ . }}.{{ $.Release.Namespace }}.svc {{ end }}
+{{- /* Where a node looks for the others. A pod's own service exists before the pod and keeps its address, so no cached answer of DNS is
+wrong. A replica set has the same list at any size, so that scaling restarts no pod. */}}
+{{- define "holdfast.seeds" -}}
+{{ range until (ternary 3 (include "holdfast.pods" . | int) (ne .Values.replicaSet "")) }}{{ $.Release.Name }}-{{ . }}.{{ $.Release.Namespace }}.svc {{ end }}
+{{- if .Values.replicaSet }}{{ include "holdfast.nodes" . }}{{ end }}
 {{- end }}
 
 {{- /* HOST:PORT of each pod, for the jobs. A certificate has only the pods' own names. */}}
@@ -37,6 +39,10 @@ holdfast/conf: | {{- include "holdfast.conf" . | nindent 2 }}
 {{- define "holdfast.secrets" -}}
 - {name: HOLDFAST_CLUSTER_SECRET, valueFrom: {secretKeyRef: {name: {{ quote .Values.secret }}, key: cluster-secret}}}
 - {name: HOLDFAST_REQUIREPASS, valueFrom: {secretKeyRef: {name: {{ quote .Values.secret }}, key: password}}}
+{{- with .Values.previousSecret }}
+- {name: HOLDFAST_CLUSTER_SECRET_PREVIOUS, valueFrom: {secretKeyRef: {name: {{ quote . }}, key: cluster-secret}}}
+- {name: HOLDFAST_REQUIREPASS_PREVIOUS, valueFrom: {secretKeyRef: {name: {{ quote . }}, key: password}}}
+{{- end }}
 {{- end }}
 
 {{- define "holdfast.mounts" -}}
@@ -78,8 +84,9 @@ sentinel-port 26379
 {{- else }}
 cluster-enabled yes
 {{- end }}
-# When all pods come back with new addresses, they find each other here.
-cluster-seeds {{ include "holdfast.services" . | trim }}
+# When all pods come back with new addresses, they find each other here. So does a pod with an empty volume.
+cluster-seeds {{ include "holdfast.seeds" . | trim }}
+cluster-auto-join yes
 maxmemory {{ if kindIs "float64" .Values.maxmemory }}{{ int64 .Values.maxmemory }}{{ else }}{{ .Values.maxmemory }}{{ end }}
 {{- with .Values.atLeastOnceKeys }}
 at-least-once-keys {{ . }}

@@ -3,7 +3,7 @@
 restartPolicy: Never
 automountServiceAccountToken: false
 enableServiceLinks: false
-securityContext: {fsGroup: 65532}
+securityContext: {fsGroup: 65532, fsGroupChangePolicy: OnRootMismatch}
 nodeSelector: {{ toJson .Values.nodeSelector }}
 tolerations: {{ toJson .Values.tolerations }}
 containers:
@@ -27,7 +27,8 @@ spec: {{- include "holdfast.job" .root | nindent 2 }}
         - {{ if $values.tlsAuthority }}--cacert=/tls/{{ $values.tlsAuthority }}{{ else }}--tls{{ end }}
         {{- end }}
       env:
-        - {name: HOLDFAST_PASSWORD, valueFrom: {secretKeyRef: {name: {{ quote $values.secret }}, key: password}}}
+        # Before the upgrade that brings a new password, the nodes know only the previous one.
+        - {name: HOLDFAST_PASSWORD, valueFrom: {secretKeyRef: {name: {{ quote ($values.previousSecret | default $values.secret) }}, key: password}}}
       {{- if and $values.tlsSecret $values.tlsAuthority }}
       volumeMounts: [{name: tls, mountPath: /tls}]
   volumes:
@@ -72,22 +73,46 @@ spec:
   template: {{- $pod | nindent 4 }}
 {{- end }}
 
-{{- /* Before an upgrade: the new settings must be valid, and Kubernetes would restart a pod even while its shard's other copy is down. It
-begins with the last pod. To upgrade all the same: helm upgrade --no-hooks */}}
-{{- $restart := include "holdfast.tool" (dict "root" . "args" (prepend (reverse $addresses) "check-restart")) }}
-{{- range $weight, $check := list (list "settings" 0 (include "holdfast.settingsCheck" .)) (list "restart" 2 $restart) }}
+{{- /* Before an upgrade: the new settings must be valid, members that are to go must be removed, and Kubernetes would restart a pod even
+while its shard's other copy is down. It begins with the last pod. To upgrade all the same: helm upgrade --no-hooks */}}
+{{- $hooks := list (list "check-settings" 0 (include "holdfast.settingsCheck" .) "pre-upgrade") }}
+{{- $restart := prepend (reverse $addresses) "check-restart" }}
+{{- with .Values.recover }}
+{{- $survivor := "" }}{{ range $addresses }}{{ if hasPrefix (print $.Values.recover ".") . }}{{ $survivor = . }}{{ end }}{{ end }}
+{{- if not (and $survivor $.Values.replicaSet) }}{{ fail (printf "recover must name a pod of a replica set, such as %s-0" $.Release.Name) }}{{ end }}
+{{- $restart = concat (list "check-restart" "--for-recovery" $survivor) (without $addresses $survivor) }}
+---
+# No node runs while `recover` is set. The job fails, and is tried again, until the pod has let go of its volume.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ . }}-recover
+spec:
+  template:
+    metadata:
+      labels: {{- include "holdfast.jobs" $ | nindent 8 }}
+    spec: {{- include "holdfast.job" $ | nindent 6 }}
+          args: [cluster, recover, /data/node, --yes, --keep={{ . }}.{{ include "holdfast.nodes" $ }}:7000]
+          volumeMounts: [{name: data, mountPath: /data}]
+      volumes: [{name: data, persistentVolumeClaim: {claimName: data-{{ . }}}}]
+{{- else }}{{ if .Values.replicaSet }}
+{{- $shrink := include "holdfast.tool" (dict "root" . "args" (prepend $addresses "shrink")) }}
+{{- $hooks = append $hooks (list "shrink" 2 $shrink "pre-upgrade,pre-rollback") }}
+{{- end }}{{ end }}
+{{- $hooks = append $hooks (list "check-restart" 2 (include "holdfast.tool" (dict "root" . "args" $restart)) "pre-upgrade") }}
+{{- range $weight, $hook := $hooks }}
 ---
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ $.Release.Name }}-check-{{ first $check }}-{{ last $check | sha256sum | trunc 6 }}
+  name: {{ $.Release.Name }}-{{ first $hook }}-{{ index $hook 2 | sha256sum | trunc 6 }}
   annotations:
-    helm.sh/hook: pre-upgrade
+    helm.sh/hook: {{ last $hook }}
     helm.sh/hook-weight: {{ quote $weight }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
 spec:
-  backoffLimit: {{ index $check 1 }}
+  backoffLimit: {{ index $hook 1 }}
   ttlSecondsAfterFinished: 3600
-  template: {{- last $check | nindent 4 }}
+  template: {{- index $hook 2 | nindent 4 }}
 {{- end }}

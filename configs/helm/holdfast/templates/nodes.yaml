@@ -5,7 +5,7 @@ metadata:
   labels: {{- include "holdfast.selector" . | nindent 4 }}
 spec:
   serviceName: {{ .Release.Name }}-nodes
-  replicas: {{ include "holdfast.pods" . }}
+  replicas: {{ if .Values.recover }}0{{ else }}{{ include "holdfast.pods" . }}{{ end }}
   # A node is ready only with a majority of the voters, so pods must not wait for each other to start. Updates still go one by one.
   podManagementPolicy: Parallel
   selector:

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use holdfast_ids::{ClusterId, Epoch, Incarnation, LogPoint, Lsn, NodeId, ShardId, SlotRange};
 
-use crate::registry::change::NodeRecord;
+use crate::registry::change::{NodeAddress, NodeRecord, Obstacle};
 
 /// Where a node's log of its shard stands. The driver reports this node's positions; other nodes' positions
 /// come with every message.
@@ -156,6 +156,8 @@ pub struct JoinRequest {
     pub may_join: bool,
     /// Identifies this meeting. The answer carries it back.
     pub token: u64,
+    /// No person has asked for it: the sender has `cluster-auto-join`, and was told of a vacancy.
+    pub is_automatic: bool,
 }
 
 /// Why a Meet is refused.
@@ -167,6 +169,8 @@ pub enum MeetRefusal {
     IdTaken,
     /// The refusing node has this `replica-set`, and the other node's differs.
     OtherReplicaSet(Option<String>),
+    /// The vacancy for an automatic join is gone.
+    NoVacancy(Obstacle),
 }
 
 /// The content of a message.
@@ -222,6 +226,15 @@ pub enum Body {
     /// During an election a voter passes on the newest header of a member that the metadata leader does not
     /// hear.
     PassedOn(Header),
+    /// An empty node with this address asks a seed whether it could join. Nothing changes by it.
+    Enquiry(NodeAddress),
+    /// Answers an enquiry.
+    Vacancy {
+        /// Where to send the Meet.
+        seed: Whereabouts,
+        /// Why that would be refused.
+        obstacle: Option<Obstacle>,
+    },
 }
 
 /// A message between two nodes.
@@ -240,7 +253,7 @@ pub enum MessageKind {
     Ping,
     /// [`Body::Pong`]
     Pong,
-    /// [`Body::Meet`], [`Body::Welcome`], [`Body::MeetRefused`]
+    /// [`Body::Meet`], [`Body::Welcome`], [`Body::MeetRefused`], [`Body::Enquiry`], [`Body::Vacancy`]
     Meet,
     /// [`Body::Fail`]
     Fail,
@@ -278,7 +291,11 @@ impl Body {
         match self {
             Self::Ping(_) => MessageKind::Ping,
             Self::Pong(_) => MessageKind::Pong,
-            Self::Meet(_) | Self::Welcome { .. } | Self::MeetRefused { .. } => MessageKind::Meet,
+            Self::Meet(_)
+            | Self::Welcome { .. }
+            | Self::MeetRefused { .. }
+            | Self::Enquiry(_)
+            | Self::Vacancy { .. } => MessageKind::Meet,
             Self::Fail { .. } => MessageKind::Fail,
             Self::HandoverReady { .. } => MessageKind::Handover,
             Self::LeaseWithheld { .. } | Self::PassedOn(_) => MessageKind::Lease,

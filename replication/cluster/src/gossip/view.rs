@@ -12,7 +12,7 @@ use holdfast_ids::{Cause, Epoch, NodeId, SLOT_COUNT, ShardId, SlotId, SlotRange}
 
 use super::message::{LogReport, MessageCounts};
 use crate::registry::Registry;
-use crate::registry::change::{NodeAddress, NodeRecord};
+use crate::registry::change::{NodeAddress, NodeRecord, Obstacle};
 use crate::registry::shard_config::Pending;
 use crate::registry::slot_table::range_len;
 
@@ -45,6 +45,8 @@ pub struct Liveness {
     pub cannot_vote: bool,
     /// Where its log stands, as it last reported.
     pub positions: Option<LogReport>,
+    /// Why an empty node does not take its place. For this node itself: why it joins no cluster.
+    pub obstacle: Option<Obstacle>,
 }
 
 /// Why the cluster is down (`cluster_state:fail`).

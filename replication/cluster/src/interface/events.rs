@@ -10,7 +10,7 @@ use crate::election::may_begin::Doubt;
 use crate::gossip::view::DownReason;
 use crate::in_sync::OutOfSyncReason;
 use crate::membership::join::Target;
-use crate::registry::change::Refusal;
+use crate::registry::change::{Obstacle, Refusal};
 use crate::registry::durations::Durations;
 
 /// A cluster event. The driver logs it and keeps it for the status, but does not act on it.
@@ -47,6 +47,15 @@ pub enum Event {
         target: Target,
         /// Why it failed; `None` when the node could be reached but did not answer.
         refusal: Option<Refusal>,
+    },
+    /// This node has `cluster-auto-join`, and does not join.
+    NotJoining(Obstacle),
+    /// A node has joined by itself in place of a silent member.
+    Replacing {
+        /// The silent member. It is removed when the new one is in sync.
+        old: NodeId,
+        /// The new member.
+        new: NodeId,
     },
     /// A planned or forced failover to this node was given up.
     HandoverFailed {
@@ -144,7 +153,10 @@ impl Event {
     pub fn is_warning(&self) -> bool {
         match self {
             Self::ReplicaLeavesSet { why, .. } => *why != OutOfSyncReason::Left,
+            // These pass by themselves, in a new cluster or in a failover.
+            Self::NotJoining(obstacle) => !matches!(obstacle, Obstacle::NoAnswer | Obstacle::NotFailed),
             Self::Failed { .. }
+            | Self::Replacing { .. }
             | Self::UncleanPromotion { .. }
             | Self::LeaseExpired
             | Self::CannotWriteLog { .. }
@@ -196,6 +208,13 @@ impl fmt::Display for Event {
             Self::MeetFailed { target, refusal: None } => {
                 write!(f, "CLUSTER MEET with {}:{} failed: no answer", target.ip, target.bus_port)
             }
+            Self::NotJoining(obstacle) => {
+                write!(f, "This empty node does not join yet: {obstacle}. To do: {}", obstacle.remedy())
+            }
+            Self::Replacing { old, new } => write!(
+                f,
+                "The empty node {new} takes the place of {old}, which does not answer and is removed when the new one is in sync"
+            ),
             Self::HandoverFailed { shard } => write!(f, "The failover of shard {shard} was given up"),
             Self::CannotWriteLog { shard, to } => {
                 write!(

@@ -55,6 +55,8 @@ pub struct Settings {
     pub migration_barrier: Option<usize>,
     /// `unclean-failover`. A master has this setting copied to its shard config.
     pub unclean_failover: bool,
+    /// `cluster-auto-join`.
+    pub auto_join: bool,
     /// Whether a log that shrank across a restart counts as possibly lacking acknowledged writes. Only
     /// simulations turn this off, to show that another rule against such logs is needed.
     pub compares_logs: bool,
@@ -76,6 +78,7 @@ impl Default for Settings {
             rebalance_slots_after_ms: None,
             migration_barrier: None,
             unclean_failover: false,
+            auto_join: false,
             compares_logs: true,
             keeps_last_copy: true,
         }
@@ -132,6 +135,8 @@ pub enum Input {
     },
     /// The members that were found at other addresses than those in the registry. Passed in every second.
     Moved(Vec<Whereabouts>),
+    /// An address of `cluster-seeds`. Passed in every few seconds while [`crate::Cluster::seeks_cluster`].
+    Seed(Target),
     /// The host of a node refused a connection to the node's bus port. Passed in each time this happens.
     ConnectionRefused(NodeId),
     /// A message could not be sent to a [`Destination::Address`], because the connection failed.

@@ -15,7 +15,6 @@ use crate::election::rebalance::Rebalance;
 use crate::gossip::message::{Body, Header, LogReport};
 use crate::gossip::node_table::Peer;
 use crate::gossip::view::Health;
-use crate::in_sync::WriteAck;
 use crate::interface::actions::Action;
 use crate::interface::events::Event;
 use crate::interface::{Destination, Outputs};
@@ -81,6 +80,7 @@ impl Cluster {
         }
         self.spread_voters(now_ms, out);
         self.choose_learners(now_ms, out);
+        self.remove_replaced(now_ms, out);
         if self.settings.rebalance_masters {
             self.rebalance_masters(now_ms, out);
         } else {
@@ -98,10 +98,8 @@ impl Cluster {
             let timeout_ms = self.node_timeout_ms();
             let is_healthy = |peer: &Peer| peer.health() == Health::Fine && peer.runs(now_ms, timeout_ms);
             let is_alive = |node| node == self.me || self.table.get(node).is_some_and(is_healthy);
-            let is_up_to_date = |shard_config: &ShardConfig, node| {
-                is_alive(node)
-                    && (shard_config.write_ack == WriteAck::Local || shard_config.in_sync.contains(&node))
-            };
+            let is_up_to_date =
+                |shard_config: &ShardConfig, node| is_alive(node) && shard_config.counts_as_in_sync(node);
             new_master_for(&self.registry, self.me, is_alive, is_up_to_date, barrier)
         });
         if let Some(to) = self.replica_migration.step(to, now_ms) {

@@ -61,7 +61,8 @@ impl Cluster {
 
     /// This node is out of its cluster: it quarantines its data and founds another one.
     pub(super) fn start_again(&mut self, out: &mut Outputs) {
-        let hard = self.note_reset_has_left();
+        // A node that joins by itself is a new member, with a new id.
+        let hard = self.note_reset_has_left() || self.settings.auto_join && !self.is_resetting();
         if !core::mem::replace(&mut self.membership.is_founding, true) {
             out.actions.push(Action::StartAgain { hard });
         }
@@ -87,7 +88,9 @@ impl Cluster {
             AdminError::NotMade(ProposalError::OutcomeUnknown("this node was reset meanwhile".into()));
         out.answers.extend(self.proposed_for.values().map(|ticket| (*ticket, Err(unknown.clone()))));
         self.fail_users_waits(out);
+        let given_up = self.auto_join.given_up;
         *self = Self::new(node, self.myself.clone(), self.settings, registry, self.rng.next_u64());
+        self.auto_join.given_up = given_up;
         (self.started_ms, self.starting_since_ms) = (Some(now_ms), Some(now_ms));
         self.report_role(now_ms, out);
         self.refresh_view(now_ms, out);

@@ -28,6 +28,7 @@ use crate::registry::Registry;
 use crate::registry::change::{Change, Refusal};
 use crate::registry::durations::Durations;
 use crate::slots::slot_balance::SlotBalance;
+use auto_join::AutoJoin;
 use under_way::{ClosedSlots, Departure, InSyncSet, Membership};
 use users_lease::{UsersLease, UsersWait};
 
@@ -42,6 +43,7 @@ mod membership;
 pub(crate) mod users_lease;
 mod on_request;
 mod users;
+mod auto_join;
 mod leader_duties;
 mod older_directories;
 mod on_registry;
@@ -90,6 +92,7 @@ pub struct Cluster {
     users_lease: UsersLease,
     users_waits: Vec<UsersWait>,
     joining: Joining,
+    auto_join: AutoJoin,
     replica_side: ReplicaSide,
     master_side: MasterSide,
     forced_failover: ForcedFailover,
@@ -183,6 +186,7 @@ impl Cluster {
             users_lease: UsersLease::default(),
             users_waits: Vec::new(),
             joining: Joining::default(),
+            auto_join: AutoJoin::default(),
             replica_side: ReplicaSide::default(),
             master_side: MasterSide::default(),
             forced_failover: ForcedFailover::default(),
@@ -238,6 +242,7 @@ impl Cluster {
                 }
             }
             Input::Moved(moved) => self.on_moved(now_ms, moved, &mut out),
+            Input::Seed(seed) => self.on_seed(now_ms, seed, &mut out),
             Input::ConnectionRefused(node) => self.on_connection_refused(now_ms, node, &mut out),
             Input::Unreached { target, why, is_final } => {
                 if let Some(refusal) = self.joining.on_unreached(&target, why, is_final) {
@@ -311,8 +316,11 @@ impl Cluster {
     /// first half node timeout after a start.
     fn is_cut_off(&self, now_ms: u64) -> bool {
         let detector = detector(&self.registry, self, now_ms);
-        let ran_ms = self.started_ms.map_or(0, |started_ms| now_ms.saturating_sub(started_ms));
-        ran_ms > detector.timeout_ms / 2 && !detector.is_answered(&self.table)
+        self.ran_ms(now_ms) > detector.timeout_ms / 2 && !detector.is_answered(&self.table)
+    }
+
+    fn ran_ms(&self, now_ms: u64) -> u64 {
+        self.started_ms.map_or(0, |started_ms| now_ms.saturating_sub(started_ms))
     }
 
     /// Until when this node may serve as master.
@@ -397,6 +405,7 @@ impl Cluster {
         self.migrate_replica(now_ms, out);
         self.step_departures(now_ms, None, out);
         self.watch_membership(now_ms, out);
+        self.watch_auto_join(now_ms, out);
         self.refresh_view(now_ms, out);
     }
 
@@ -660,7 +669,8 @@ impl Cluster {
                 positions: self.my_positions(now_ms),
                 ..Liveness::default()
             };
-            if id == self.me { mine() } else { detector.liveness(table, id) }
+            let liveness = if id == self.me { mine() } else { detector.liveness(table, id) };
+            Liveness { obstacle: self.obstacle_of(now_ms, id), ..liveness }
         };
         let counts = (self.sent, self.received);
         self.view = Arc::new(View::new(&registry, &routes, liveness, counts, self.leader, now_ms));

@@ -30,6 +30,15 @@ impl Cluster {
         }
         match body {
             Body::Meet(request) => return self.on_meet(now_ms, &header, request, from_ip, out),
+            Body::Enquiry(address) => return self.on_enquiry(now_ms, header.sender, address, from_ip, out),
+            Body::Vacancy { seed, obstacle } => {
+                return self.on_vacancy(
+                    now_ms,
+                    addresses::as_seen(seed, header.sender, &from_ip),
+                    obstacle,
+                    out,
+                );
+            }
             Body::Welcome { token, seeds } => {
                 if header.cluster == self.registry.cluster {
                     // Both nodes are in one cluster already, unless one runs on a copy of the other's
@@ -49,6 +58,7 @@ impl Cluster {
                 let refusal = match why {
                     MeetRefusal::TwoClusters => Refusal::MergeRefused,
                     MeetRefusal::IdTaken => Refusal::IdTaken,
+                    MeetRefusal::NoVacancy(obstacle) => Refusal::NoVacancy(obstacle),
                     MeetRefusal::OtherReplicaSet(of_members) => {
                         let of_node = self.myself.address.set_name().map(String::from);
                         Refusal::OtherReplicaSet { of_node, of_members }
@@ -138,7 +148,12 @@ impl Cluster {
                     self.table.record_passed_on(&of_member, now_ms);
                 }
             }
-            Body::Meet(_) | Body::Welcome { .. } | Body::MeetRefused { .. } | Body::Addresses(_) => {}
+            Body::Meet(_)
+            | Body::Welcome { .. }
+            | Body::MeetRefused { .. }
+            | Body::Enquiry(_)
+            | Body::Vacancy { .. }
+            | Body::Addresses(_) => {}
         }
     }
 
@@ -192,6 +207,18 @@ impl Cluster {
         }
         match self.joining.on_meet(&self.registry, self.me, self.may_join(), &request, &sender) {
             Verdict::Welcome => self.welcome(now_ms, sender, request.token, out),
+            Verdict::Admit if request.is_automatic => match self.check_vacancy(now_ms, &request.node.address)
+            {
+                Ok(()) => {
+                    self.welcoming.insert(request.node.id, (sender, request.token));
+                    self.propose(now_ms, Change::AdmitNode { node: request.node }, out);
+                }
+                Err(obstacle) => {
+                    let refused =
+                        Body::MeetRefused { token: request.token, why: MeetRefusal::NoVacancy(obstacle) };
+                    self.send(now_ms, Destination::Address(sender), refused, out);
+                }
+            },
             Verdict::Admit => {
                 self.welcoming.insert(request.node.id, (sender, request.token));
                 let add =
@@ -243,6 +270,7 @@ impl Cluster {
         node.incarnation = self.myself.incarnation;
         node.no_failover = self.myself.no_failover;
         let claims = self.registry.slots.of_shard(shard).collect();
-        Some(JoinRequest { node, epoch: shard_config.epoch, claims, may_join: self.may_join(), token })
+        let (may_join, is_automatic) = (self.may_join(), self.joining.is_automatic(token));
+        Some(JoinRequest { node, epoch: shard_config.epoch, claims, may_join, token, is_automatic })
     }
 }

@@ -190,6 +190,8 @@ impl Cluster {
 fn report_differences(before: &Registry, after: &Registry, out: &mut Outputs) {
     let joined = after.nodes.keys().filter(|id| !before.nodes.contains_key(id));
     out.events.extend(joined.copied().map(Event::NodeJoined));
+    let replacing = after.replacements.iter().filter(|(_, new)| !before.nodes.contains_key(new));
+    out.events.extend(replacing.map(|(&old, &new)| Event::Replacing { old, new }));
     let left = before.nodes.keys().filter(|id| !after.nodes.contains_key(id));
     out.events.extend(left.copied().map(Event::NodeLeft));
     if let Some(durations) =

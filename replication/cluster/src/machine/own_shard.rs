@@ -144,7 +144,7 @@ impl Cluster {
     }
 
     /// The positions that `node` last reported; `None` when it is suspected or was not heard lately.
-    fn positions_if_healthy(&self, now_ms: u64, node: NodeId) -> Option<LogReport> {
+    pub(super) fn positions_if_healthy(&self, now_ms: u64, node: NodeId) -> Option<LogReport> {
         let timeout_ms = self.node_timeout_ms();
         let peer = self.table.get(node)?;
         let is_healthy = peer.health() == Health::Fine && peer.heard_within(now_ms, timeout_ms);

@@ -243,7 +243,14 @@ fn a_joining_node_without_an_address_gets_that_of_its_connection() {
     let mut c = core(1, &registry);
     let mut node = record(9, "");
     node.address.ip.clear();
-    let request = JoinRequest { node, epoch: Epoch(9), claims: Vec::new(), may_join: true, token: 5 };
+    let request = JoinRequest {
+        node,
+        epoch: Epoch(9),
+        claims: Vec::new(),
+        may_join: true,
+        token: 5,
+        is_automatic: false,
+    };
     let Input::Received { message, .. } = message_from(9, 1, &lone(9, "a"), Body::Meet(request)) else {
         unreachable!()
     };
@@ -490,8 +497,14 @@ fn a_copy_of_a_living_member_is_not_admitted_again_and_both_sides_are_told() {
     let (registry, theirs) = (cluster(3, 1), lone(2, "a"));
     let mut c = core(1, &registry);
     let target = Target { ip: "127.0.0.1".to_string(), bus_port: 17002 };
-    let request =
-        JoinRequest { node: record(2, "a"), epoch: Epoch(0), claims: Vec::new(), may_join: true, token: 7 };
+    let request = JoinRequest {
+        node: record(2, "a"),
+        epoch: Epoch(0),
+        claims: Vec::new(),
+        may_join: true,
+        token: 7,
+        is_automatic: false,
+    };
     let answer = |out: &Outputs| out.send.iter().map(|send| send.message.body.clone()).next();
     let out = c.step(1001, message_from(2, 1, &theirs, Body::Meet(request.clone())));
     assert!(

@@ -40,6 +40,8 @@ struct Meeting {
     sent_ms: Option<(u64, u64)>,
     /// Why the last attempt to connect failed.
     last_error: Option<String>,
+    /// `cluster-auto-join` has begun it, and begins another one if it fails.
+    is_automatic: bool,
 }
 
 /// The cluster that this node joins.
@@ -90,8 +92,32 @@ impl Joining {
     /// Begins to meet `target`, unless it is being met already. `token` identifies the answers.
     pub fn meet(&mut self, target: Target, token: u64) {
         if self.meetings.iter().all(|meeting| meeting.target != target) {
-            self.meetings.push(Meeting { target, token, sent_ms: None, last_error: None });
+            self.meetings.push(Meeting {
+                target,
+                token,
+                sent_ms: None,
+                last_error: None,
+                is_automatic: false,
+            });
         }
+    }
+
+    /// Begins to meet a seed that has a vacancy, unless this node is meeting another node or joining.
+    pub fn apply_at(&mut self, target: Target, token: u64) {
+        if !self.has_meetings() && !self.is_joining() {
+            self.meetings.push(Meeting {
+                target,
+                token,
+                sent_ms: None,
+                last_error: None,
+                is_automatic: true,
+            });
+        }
+    }
+
+    /// Whether [`Self::apply_at`] has begun the meeting with this token.
+    pub fn is_automatic(&self, token: u64) -> bool {
+        self.meetings.iter().any(|meeting| meeting.token == token && meeting.is_automatic)
     }
 
     /// Whether the outcome of meeting `target` is still open.
@@ -153,7 +179,8 @@ impl Joining {
     pub fn expired(&mut self, now_ms: u64, timeout_ms: u64) -> Vec<(Target, Option<Refusal>)> {
         let limit_ms = timeout_ms.max(MEET_MS_MIN);
         let is_over = |m: &mut Meeting| {
-            let limit_ms = if m.last_error.is_some() { timeout_ms.max(UNREACHED_MS_MIN) } else { limit_ms };
+            let is_short = m.last_error.is_some() || m.is_automatic;
+            let limit_ms = if is_short { timeout_ms.max(UNREACHED_MS_MIN) } else { limit_ms };
             m.sent_ms.is_some_and(|(first, _)| now_ms.saturating_sub(first) >= limit_ms)
         };
         let over = self.meetings.extract_if(.., is_over);

@@ -366,6 +366,42 @@ pub enum Change {
     },
     /// ACL SETUSER, DELUSER and LOAD.
     SetUsers(UsersChange),
+    /// `cluster-auto-join`: an empty node joins where
+    /// [`Registry::vacancy_for`](crate::Registry::vacancy_for) says.
+    AdmitNode {
+        /// The node.
+        node: NodeRecord,
+    },
+    /// Removes a silent member, if it is still [superfluous](crate::Registry::superfluous).
+    RemoveReplaced {
+        /// The member.
+        node: NodeId,
+    },
+}
+
+/// Why an empty node with `cluster-auto-join` does not join.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Obstacle {
+    /// No seed answers that is in a cluster with slots.
+    NoAnswer,
+    /// This process has been a member. A removal must not undo itself.
+    WasRemoved,
+    /// The cluster has another `replica-set`.
+    OtherName,
+    /// The seed hears no majority of the voters.
+    NoMajority,
+    /// A namesake was heard within the node timeout.
+    NameInUse,
+    /// A namesake is silent, but does not count as failed.
+    NotFailed,
+    /// Either the node or its namesake is a witness.
+    OtherKind,
+    /// A namesake is a master of slots, or is in the in-sync set.
+    OnlyCopy,
+    /// A sharded cluster has no namesake, so only a person knows the node's part.
+    NoNamesake,
+    /// The shard has no master that has all data and answers.
+    NoMaster,
 }
 
 /// The outcome of a committed change.
@@ -522,6 +558,8 @@ pub enum Refusal {
     WitnessWithData,
     /// CLUSTER REPLICATE in a replica set named a member other than the set's master.
     ReplicateOtherMember,
+    /// An empty node may not join by itself.
+    NoVacancy(Obstacle),
 }
 
 impl fmt::Display for Refusal {
@@ -626,6 +664,7 @@ impl fmt::Display for Refusal {
             Self::WitnessHoldsNoData => {
                 f.write_str("A witness only votes: it gets no slots, is no replica, and has no replicas")
             }
+            Self::NoVacancy(obstacle) => write!(f, "The node cannot join by itself: {obstacle}"),
             Self::WitnessWithData => f.write_str("A member with data cannot become a witness"),
             Self::ReplicateOtherMember => {
                 f.write_str("In a replica set every replica follows the master that has the slots: name that one")

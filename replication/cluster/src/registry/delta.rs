@@ -159,6 +159,7 @@ impl RegistryHistory {
             lineage,
             token_base,
             settings,
+            replacements,
         } = &*self.newest;
         let (owned, freed_slots) = all_slots.part(slots);
         let changed = Registry {
@@ -183,6 +184,7 @@ impl RegistryHistory {
             lineage: lineage.clone(),
             token_base: *token_base,
             settings: settings.clone(),
+            replacements: replacements.clone(),
             users: match steps().any(|step| step.changes_users) {
                 true => users.clone(),
                 false => StoredUsers { version: users.version, ..StoredUsers::default() },

@@ -82,11 +82,15 @@ impl Registry {
             return Err(Refusal::ForgetServingMaster(node));
         }
         self.remove(node);
+        self.note_forgotten(node);
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn note_forgotten(&mut self, node: NodeId) {
         self.forgotten.push(node);
         if self.forgotten.len() > FORGOTTEN_KEPT {
             self.forgotten.remove(0);
         }
-        Ok(Outcome::Done)
     }
 
     pub(super) fn reset(&mut self, node: NodeId) -> Result<Outcome, Refusal> {
@@ -113,7 +117,8 @@ impl Registry {
     }
 
     /// Removes a member from its shard, the voters and the table of nodes.
-    fn remove(&mut self, node: NodeId) {
+    pub(super) fn remove(&mut self, node: NodeId) {
+        self.end_replacements_of(node);
         self.leave_shard(node);
         if self.voters.contains(&node) {
             let mut left = self.voters.clone();
@@ -163,7 +168,8 @@ impl Registry {
             return Ok(Outcome::Unchanged);
         }
         let is_new_start = record.incarnation != *incarnation;
-        *record = updated;
+        let before = core::mem::replace(record, updated);
+        self.follow_name(node, &before.address);
         if is_new_start {
             self.begin_epoch_after_restart(node);
         }

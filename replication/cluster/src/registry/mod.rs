@@ -22,6 +22,8 @@ mod slots;
 mod metadata_group;
 /// The changes that a replica set refuses.
 mod replica_set;
+/// Where an empty node may join by itself, and when the member that it replaces may be removed.
+mod vacancy;
 /// Which shard owns which slots.
 pub mod slot_table;
 /// The difference between two versions of the registry, for nodes outside the metadata group.
@@ -100,6 +102,8 @@ pub struct Registry {
     pub token_base: TokenBase,
     /// Settings that hold on all nodes, by name. Only the server understands them.
     pub settings: Arc<BTreeMap<String, String>>,
+    /// The members whose places nodes have taken by `cluster-auto-join`, each with the new node.
+    pub replacements: BTreeMap<NodeId, NodeId>,
 }
 
 /// A shard, and its shard config as a proposer has seen it.
@@ -214,6 +218,8 @@ impl Registry {
         match change {
             Change::Found { cluster, node } => self.found(*cluster, node),
             Change::AddNode { node, epoch, claims } => self.add_node(node, *epoch, claims),
+            Change::AdmitNode { node } => self.admit(node),
+            Change::RemoveReplaced { node } => self.remove_replaced(*node),
             Change::ForgetNode { node, by } => self.forget(*node, *by),
             Change::ResetNode { node } => self.reset(*node),
             Change::LeaveCluster { node, shard, expected } => self.leave(*node, *shard, expected),

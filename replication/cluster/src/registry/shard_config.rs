@@ -116,6 +116,19 @@ impl ShardConfig {
         self.master == node || self.replicas.contains(&node)
     }
 
+    /// Whether the shard loses no acknowledged write with this member. A master lets a replica out of the
+    /// in-sync set only when the rest of the set makes up for it. `write-ack local` keeps no such set, and
+    /// promises nothing beyond the master's log.
+    pub fn can_spare(&self, node: NodeId) -> bool {
+        let is_counted_on = self.write_ack == WriteAck::InSync && self.in_sync.contains(&node);
+        self.master != node && self.pending.is_none() && !is_counted_on
+    }
+
+    /// Whether this member is in the in-sync set, or no such set is kept.
+    pub fn counts_as_in_sync(&self, node: NodeId) -> bool {
+        self.write_ack == WriteAck::Local || self.in_sync.contains(&node)
+    }
+
     /// Members refuse frames of epochs below this one: the epoch of the election under way if there is one,
     /// else the shard's.
     pub fn fence(&self) -> Epoch {

@@ -66,6 +66,8 @@ mod departures;
 mod votes;
 /// A replica set keeps one name and one shard, and its witness gets no data.
 mod replica_sets;
+/// An empty node takes a silent member's place by itself.
+mod auto_join;
 /// Users are changed while nodes are cut off.
 mod users;
 /// A hundred nodes; and random faults of all kinds.

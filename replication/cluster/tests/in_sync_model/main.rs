@@ -25,7 +25,7 @@ use steps::{Model, Protection, Step};
 /// The limits of a search: the members, the newest epoch, and how often each kind of event may happen.
 const fn limits(members: u8, epochs: u8, budget: [u8; 5]) -> Model {
     let [writes, proposals, crashes, losses, handovers] = budget;
-    let budget = Budget { writes, proposals, crashes, losses, handovers, switches: 0 };
+    let budget = Budget { writes, proposals, crashes, losses, handovers, switches: 0, replacements: 0 };
     Model {
         members,
         epochs,
@@ -95,6 +95,12 @@ fn with_switches(mut model: Model) -> Model {
     model
 }
 
+/// Extends `model` so that an empty node may take a member's place.
+fn with_replacement(mut model: Model) -> Model {
+    model.budget.replacements = 1;
+    model
+}
+
 fn assert_no_loss(model: Model, states_max: usize) {
     let found = search_and_print(&model, states_max);
     assert!(found.fault.is_none(), "an acknowledged write is lost");
@@ -129,6 +135,14 @@ fn what_is_acknowledged_after_a_change_to_in_sync_is_not_lost() {
 }
 
 #[test]
+fn a_member_that_is_replaced_by_an_empty_node_never_had_the_only_copy() {
+    assert_no_loss(with_replacement(limits(2, 3, [1, 2, 0, 1, 0])), usize::MAX);
+    assert_no_loss(with_replacement(limits(3, 2, [1, 1, 0, 0, 1])), usize::MAX);
+    assert_needed(Protection::InSyncNotReplaced, with_replacement(limits(2, 2, [1, 0, 0, 1, 0])));
+    assert_needed(Protection::MasterNotReplaced, with_replacement(limits(2, 2, [1, 1, 0, 0, 0])));
+}
+
+#[test]
 fn without_any_of_its_protections_a_shard_loses_an_acknowledged_write() {
     assert_needed(Protection::AskedFirst, limits(2, 2, [1, 0, 0, 1, 0]));
     assert_needed(Protection::AddedIsComplete, limits(3, 3, [1, 2, 0, 0, 0]));
@@ -156,7 +170,7 @@ fn a_shard_answers_again_when_a_replica_dies_while_it_is_added() {
 }
 
 /// Searches within the limits that `HOLDFAST_MODEL` gives as `name=number`:
-/// `members epochs writes proposals crashes losses handovers switches always unclean
+/// `members epochs writes proposals crashes losses handovers switches replacements always unclean
 /// forces`. `states=` limits the number of states, and `without=` takes the name of a protection to switch
 /// off.
 #[test]
@@ -186,6 +200,7 @@ fn search_within_given_limits() {
         ..limits(small("members", 3), small("epochs", 3), budget)
     };
     model.budget.switches = small("switches", 0);
+    model.budget.replacements = small("replacements", 0);
     let found = search_and_print(&model, number("states", usize::MAX));
     assert!(found.fault.is_none());
 }

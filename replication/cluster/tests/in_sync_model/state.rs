@@ -207,6 +207,8 @@ pub struct Budget {
     pub handovers: u8,
     /// Changes of a member's `write-ack`.
     pub switches: u8,
+    /// Members whose place an empty node takes by itself. They do not count as losses.
+    pub replacements: u8,
 }
 
 /// The whole state.

@@ -4,6 +4,7 @@
 
 use holdfast_cluster::election::promotion::Decision;
 use holdfast_cluster::in_sync::{SetChange, WriteAck};
+use holdfast_cluster::{Obstacle, Refusal};
 use holdfast_ids::Epoch;
 
 use crate::rules::{SHARD, change_shard_config, decide, id, may_begin, new_set};
@@ -46,11 +47,15 @@ pub enum Protection {
     /// A master that has proposed `write-ack local` assumes that it may be recorded, until the shard config
     /// changes.
     LocalMayBeRecorded,
+    /// No empty node takes the place of a replica in the in-sync set.
+    InSyncNotReplaced,
+    /// No empty node takes the place of a master.
+    MasterNotReplaced,
 }
 
 impl Protection {
     /// All protections.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 18] = [
         Self::AskedFirst,
         Self::AddedIsComplete,
         Self::DistrustEmptied,
@@ -67,6 +72,8 @@ impl Protection {
         Self::Confirm,
         Self::WriteAckRecorded,
         Self::LocalMayBeRecorded,
+        Self::InSyncNotReplaced,
+        Self::MasterNotReplaced,
     ];
 }
 
@@ -119,6 +126,9 @@ pub enum Step {
     RecordStart(u8),
     /// A member throws its data away to copy it anew.
     DropData(u8),
+    /// `cluster-auto-join`: an empty node takes a member's place. The worst case is modelled: the member is
+    /// removed at once, although its disk was intact.
+    Replace(u8),
     BeginElection(Option<u8>),
     /// A member learns of the election, stops if it is master, and reports its positions.
     Report(u8),
@@ -184,6 +194,7 @@ impl Model {
             steps.extend([RecordStart(n), DropData(n), Report(n), BeginHandover(n)]);
             steps.extend(self.forces.then_some(BeginElection(Some(n))));
             steps.extend((self.budget.switches > 0).then_some(SwitchWriteAck(n)));
+            steps.extend((self.budget.replacements > 0).then_some(Replace(n)));
             steps.push(CheckReplicas { master: n, late: None, ready: None });
             for other in all().filter(|other| *other != n) {
                 steps.push(Follow { node: n, master: other });
@@ -217,6 +228,10 @@ impl Model {
     pub fn fault(&self, state: &State) -> Option<&'static str> {
         if state.has_diverged {
             return Some("clients were told of writes in two logs that diverge");
+        }
+        let is_kept = state.nodes.iter().any(|node| node.log.starts_with(&state.acked));
+        if !is_kept && state.left.replacements < self.budget.replacements {
+            return Some("no member has an acknowledged write any more");
         }
         let lacks = |node: &Node| {
             let serves = node.lead.is_some_and(|lead| lead.has_lease && lead.held == 0);
@@ -275,7 +290,7 @@ impl Model {
     fn change(
         &self,
         state: &mut State,
-        change: impl FnOnce(&mut holdfast_cluster::ShardConfig) -> Result<(), holdfast_cluster::Refusal>,
+        change: impl FnOnce(&mut holdfast_cluster::ShardConfig) -> Result<(), Refusal>,
     ) -> Option<()> {
         if change_shard_config(state, (self.members, self.allows_unclean), change)? {
             self.void_proposals(state);
@@ -388,6 +403,7 @@ impl Model {
                 node.trusted &= self.is_off(Protection::DistrustEmptied);
                 Some(())
             }
+            Step::Replace(n) => self.replace(s, n),
             Step::BeginElection(candidate) => {
                 let epoch = self.new_epoch(s)?;
                 need(!matches!(s.shard_config.pending, Pending::Election { .. }))?;
@@ -426,6 +442,30 @@ impl Model {
                 Some(())
             }
         }
+    }
+
+    fn replace(&self, s: &mut State, n: u8) -> Option<()> {
+        need(s.left.replacements > 0)?;
+        s.left.replacements -= 1;
+        let is_master = s.shard_config.master == n;
+        let epoch = if is_master { self.new_epoch(s)? } else { Epoch(u64::MAX) };
+        let is_unchecked = self.is_off(if is_master {
+            Protection::MasterNotReplaced
+        } else {
+            Protection::InSyncNotReplaced
+        });
+        self.change(s, |shard_config| {
+            if !shard_config.can_spare(id(n)) && !is_unchecked {
+                return Err(Refusal::NoVacancy(Obstacle::OnlyCopy));
+            }
+            shard_config.remove(id(n), epoch);
+            Ok(())
+        })?;
+        Self::disconnect(s, n);
+        s.nodes.iter_mut().filter_map(|node| node.lead.as_mut()).for_each(|it| it.acked[usize::from(n)] = 0);
+        let (known_epoch, is_local) = (s.shard_config.epoch, s.node(n).is_local);
+        *s.node(n) = Node { recorded: true, known_epoch, is_local, ..Node::default() };
+        Some(())
     }
 
     fn follow(&self, s: &mut State, n: u8, master: u8) -> Option<()> {

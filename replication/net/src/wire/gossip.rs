@@ -5,7 +5,7 @@
 use holdfast_cluster::gossip::message::{
     Body, Header, JoinRequest, LogReport, MeetRefusal, Message, NodeReport, Whereabouts,
 };
-use holdfast_cluster::registry::change::{NodeAddress, NodeRecord, SetMember};
+use holdfast_cluster::registry::change::{NodeAddress, NodeRecord, Obstacle, SetMember};
 use holdfast_ids::{ClusterId, Epoch, Incarnation, LogPoint, Lsn, NodeId, ShardId, SlotRange, Zone};
 use serde::{Deserialize, Serialize};
 
@@ -128,6 +128,23 @@ struct JoinRequestDef {
     claims: Vec<SlotRange>,
     may_join: bool,
     token: u64,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_automatic: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Obstacle")]
+enum ObstacleDef {
+    NoAnswer,
+    WasRemoved,
+    OtherName,
+    NoMajority,
+    NameInUse,
+    NotFailed,
+    OtherKind,
+    OnlyCopy,
+    NoNamesake,
+    NoMaster,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -145,6 +162,7 @@ enum MeetRefusalDef {
     TwoClusters,
     IdTaken,
     OtherReplicaSet(Option<String>),
+    NoVacancy(#[serde(with = "super::pack")] Obstacle),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -184,6 +202,13 @@ enum BodyDef {
     },
     Addresses(#[serde(with = "super::pack")] Vec<Whereabouts>),
     PassedOn(#[serde(with = "super::pack")] Header),
+    Enquiry(#[serde(with = "super::pack")] NodeAddress),
+    Vacancy {
+        #[serde(with = "super::pack")]
+        seed: Whereabouts,
+        #[serde(with = "super::pack")]
+        obstacle: Option<Obstacle>,
+    },
 }
 
 pack_as! {
@@ -196,6 +221,7 @@ pack_as! {
     NodeRecord => NodeRecordDef,
     JoinRequest => JoinRequestDef,
     Whereabouts => WhereaboutsDef,
+    Obstacle => ObstacleDef,
     MeetRefusal => MeetRefusalDef,
     Body => BodyDef,
 }
@@ -290,6 +316,7 @@ mod tests {
             claims: vec![slots(0, 5460), slots(16383, 16383)],
             may_join: true,
             token: 77,
+            is_automatic: false,
         };
         vec![
             Body::Ping(reports.clone()),

@@ -254,6 +254,14 @@ enum ChangeDef {
     SetSettings {
         settings: BTreeMap<String, String>,
     },
+    AdmitNode {
+        #[serde(with = "super::pack")]
+        node: NodeRecord,
+    },
+    RemoveReplaced {
+        #[serde(with = "super::pack")]
+        node: NodeId,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -389,8 +397,10 @@ struct RegistryDef {
     lineage: Lineage,
     #[serde(with = "super::pack", default)]
     token_base: TokenBase,
-    #[serde(with = "super::pack", default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(with = "super::pack", default)]
     settings: Arc<BTreeMap<String, String>>,
+    #[serde(with = "super::pack", default)]
+    replacements: BTreeMap<NodeId, NodeId>,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -6,6 +6,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use holdfast_cluster::interface::Input;
+use holdfast_cluster::membership::join::Target;
 use holdfast_ids::NodeId;
 use holdfast_net::platform;
 
@@ -39,7 +40,7 @@ impl Driver {
         let mut hosts: Vec<_> = members.map(|(node, host, port)| (Some(node), host, port)).collect();
         fastrand::shuffle(&mut hosts);
         hosts.truncate(ASKED_MAX);
-        if !self.group.has_leader() {
+        if !self.group.has_leader() || self.cluster.seeks_cluster() {
             // Also try the members' ports: nodes on one machine share the seed list, but not the port.
             let known = self.group_state.borrow().registry.clone();
             let of_members: BTreeSet<u16> = known.nodes.values().map(|node| node.address.bus_port).collect();
@@ -63,8 +64,8 @@ impl Driver {
         }
     }
 
-    /// Handles a DNS result: notes a member's addresses, or probes the addresses of a seed.
-    pub(super) fn on_looked_up(&mut self, wanted: &WantedHost, found: io::Result<Vec<SocketAddr>>) {
+    /// Handles a DNS result: notes a member's addresses, or asks at the addresses of a seed.
+    pub(super) async fn on_looked_up(&mut self, wanted: &WantedHost, found: io::Result<Vec<SocketAddr>>) {
         self.look_ups.under_way.remove(wanted);
         let (node, host, _) = wanted;
         let mut places = match found {
@@ -75,6 +76,10 @@ impl Driver {
         for place in places.into_iter().take(ASKED_MAX) {
             match *node {
                 Some(node) => self.hear(node, place),
+                None if self.cluster.seeks_cluster() => {
+                    self.feed(Input::Seed(Target { ip: place.ip().to_string(), bus_port: place.port() }))
+                        .await
+                }
                 None => self.links.look_at(place),
             }
         }

@@ -361,7 +361,7 @@ impl Driver {
                 self.catch_up().await;
                 self.feed(Input::Done(job, done)).await;
             }
-            TaskResult::LookedUp(wanted, found) => self.on_looked_up(&wanted, found),
+            TaskResult::LookedUp(wanted, found) => self.on_looked_up(&wanted, found).await,
         }
     }
 

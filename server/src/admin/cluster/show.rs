@@ -60,6 +60,11 @@ pub fn info(view: &View, handle: &Handle) -> String {
         field("cluster_my_zone", &myself.record.zone.0);
         field("cluster_can_vote", &u8::from(!myself.liveness.cannot_vote));
     }
+    let obstacle = |node: &NodeView| Some(format!("{}={}", node.record.id, node.liveness.obstacle?.name()));
+    let obstacles = Vec::from_iter(view.nodes.iter().filter_map(obstacle));
+    if !obstacles.is_empty() {
+        field("cluster_join_obstacles", &obstacles.join(","));
+    }
     if let Some(name) = view.registry.set_name() {
         field("cluster_replica_set", &name);
         field("cluster_service_addresses", &addresses(view, |member| member.service_port));

@@ -30,8 +30,7 @@ impl Lan {
         lan.ip(&["link", "add", "lan", "type", "bridge"])?;
         lan.ip(&["addr", "add", address, "dev", "lan"])?;
         lan.ip(&["link", "set", "lan", "up"])?;
-        let namespace = File::open(format!("/run/netns/{name}")).context("open the network namespace")?;
-        enter(&namespace).context("enter the network namespace")?;
+        enter_network(&format!("/run/netns/{name}"))?;
         Ok(lan)
     }
 
@@ -91,14 +90,23 @@ fn cable(machine: &str) -> String {
     format!("to-{machine}")
 }
 
+/// Moves the calling thread, and everything that it starts from now on, into the network namespace at `path`.
+///
+/// # Errors
+/// When there is none, or the user may not enter it.
 #[expect(
     unsafe_code,
     reason = "setns has no safe wrapper among the features of rustix that the workspace uses"
 )]
-fn enter(namespace: &File) -> std::io::Result<()> {
+pub fn enter_network(path: &str) -> anyhow::Result<()> {
+    let namespace = File::open(path).context("open the network namespace")?;
     // SAFETY: setns takes a descriptor and a flag and touches no memory; the descriptor is open.
     let result = unsafe { libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNET) };
-    if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
+    if result == 0 {
+        Ok(())
+    } else {
+        Err(std::io::Error::last_os_error()).context("enter the network namespace")
+    }
 }
 
 impl Drop for Lan {

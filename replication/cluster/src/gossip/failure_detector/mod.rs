@@ -108,6 +108,7 @@ impl Detector<'_> {
         table
             .get(node)
             .map(|peer| Liveness {
+                obstacle: None,
                 health: peer.health(),
                 ping_sent_ms: peer.ping_sent_ms.unwrap_or(0),
                 pong_received_ms: peer.pong_ms.unwrap_or(0),

@@ -131,14 +131,16 @@ impl World {
             loses_proposals_of: None,
             proposals_fail_with: None,
         };
-        for n in 1..=count {
-            let cluster = ClusterId([n; 20]);
-            let registry = crate::testing::lone(n, zone(n));
-            world.add_group(cluster, registry);
-            world.add_node(n, cluster);
-            world.start(n);
-        }
+        (1..=count).for_each(|n| world.add_lone(n, zone(n)));
         world
+    }
+
+    /// Starts node `n`, alone in a cluster of its own.
+    pub fn add_lone(&mut self, n: u8, zone: &str) {
+        let cluster = ClusterId([n; 20]);
+        self.add_group(cluster, crate::testing::lone(n, zone));
+        self.add_node(n, cluster);
+        self.start(n);
     }
 
     /// A cluster with this registry: all nodes are up and have run for two seconds.

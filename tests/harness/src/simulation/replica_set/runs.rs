@@ -111,6 +111,7 @@ impl Simulation {
             Trouble::Handovers => (0..HANDOVERS).try_for_each(|_| self.hand_over_to_a_replica())?,
             Trouble::Stops => (0..self.nodes.len()).try_for_each(|node| self.stop_and_start(node))?,
             Trouble::Faults if scripted == ScriptedScenario::SetInterruptedLinks => self.interrupt_links()?,
+            Trouble::Faults if scripted == ScriptedScenario::SetLostDisks => self.lose_disks()?,
             Trouble::Faults => self.lose_masters(&load.versions)?,
         }
         self.check_available()?;

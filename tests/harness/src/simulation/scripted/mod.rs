@@ -19,6 +19,8 @@ use super::trace::note;
 mod moving;
 /// Scenarios in which an operator makes an error, or a node has a gray failure.
 mod people;
+/// Scenarios in which disks are lost, and empty nodes join by themselves.
+mod lost_disks;
 
 /// What happens to a cluster in a directed run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -112,6 +114,8 @@ pub enum ScriptedScenario {
     /// A password is changed while a master or a replica is cut off from the other nodes, but not from
     /// clients.
     PasswordChanged,
+    /// Nodes lose their disks, and start empty with `cluster-auto-join`. Some of the disks come back.
+    LostDisks,
     /// As [`Self::MovingSlots`], with an archive.
     ArchivedMigrations,
     /// As [`Self::IsolatedMaster`], with an archive.
@@ -134,12 +138,14 @@ pub enum ScriptedScenario {
     SetVocabulary,
     /// The witness of a replica set comes back from a snapshot, and elects the replica that was away.
     SetFork,
+    /// As [`Self::LostDisks`], in a replica set with a witness.
+    SetLostDisks,
     /// A source and its standby, with random faults and remedies on either side.
     TwoRegions,
 }
 
 /// All scenarios.
-pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 44] = [
+pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 46] = [
     ScriptedScenario::IsolatedMaster,
     ScriptedScenario::PatientClients,
     ScriptedScenario::LoneMaster,
@@ -173,6 +179,7 @@ pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 44] = [
     ScriptedScenario::SlotsGivenUp,
     ScriptedScenario::HungMaster,
     ScriptedScenario::PasswordChanged,
+    ScriptedScenario::LostDisks,
     ScriptedScenario::ArchivedMigrations,
     ScriptedScenario::ArchivedFailover,
     ScriptedScenario::ArchivedLoss,
@@ -183,6 +190,7 @@ pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 44] = [
     ScriptedScenario::SetInterruptedLinks,
     ScriptedScenario::SetVocabulary,
     ScriptedScenario::SetFork,
+    ScriptedScenario::SetLostDisks,
     ScriptedScenario::TwoRegions,
 ];
 
@@ -197,7 +205,9 @@ impl ScriptedScenario {
             Self::SetHandovers | Self::SetUpgrade | Self::SetInterruptedLinks | Self::SetVocabulary => {
                 Layout::ThreeCopies
             }
-            Self::SetHandoversWithWitness | Self::SetFailovers | Self::SetFork => Layout::TwoCopiesAndWitness,
+            Self::SetHandoversWithWitness | Self::SetFailovers | Self::SetFork | Self::SetLostDisks => {
+                Layout::TwoCopiesAndWitness
+            }
             Self::TwoRegions => Layout::TwoRegions,
             _ => Layout::Pairs,
         }
@@ -324,9 +334,11 @@ impl Simulation {
             | ScriptedScenario::SetInterruptedLinks
             | ScriptedScenario::SetVocabulary
             | ScriptedScenario::SetFork
+            | ScriptedScenario::SetLostDisks
             | ScriptedScenario::TwoRegions => {
                 unreachable!("it has been played above")
             }
+            ScriptedScenario::LostDisks => self.lose_disks()?,
             ScriptedScenario::ArchivedLoss => {
                 self.ask(master, "CONFIG SET write-ack local")?;
                 self.set_isolated_from_nodes(master, true);

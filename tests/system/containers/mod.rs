@@ -1,5 +1,5 @@
-//! The image, the compose file and the Helm chart, with podman. There is no Kubernetes here: the test starts
-//! the containers that the chart describes, as a kubelet would. Root only.
+//! The image, the compose file and the Helm chart, with podman. For the chart with TLS, this test starts the
+//! containers as a kubelet would; `kubernetes.rs` has real ones. Root only.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -15,6 +15,11 @@ use serde_json::{Value, json};
 
 use crate::BINARY;
 
+mod kubernetes;
+
+/// Podman's folders are the same for all tests, so they take turns.
+static TURN: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+
 const IMAGE: &str = concat!("localhost/holdfast:", env!("CARGO_PKG_VERSION"));
 const PASSWORD: &str = r#"a 'pass"word \n for tests\"#;
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
@@ -28,7 +33,8 @@ struct Podman {
 }
 
 impl Podman {
-    fn with_image(folder: PathBuf) -> Self {
+    fn with_image() -> Self {
+        let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("containers");
         let podman = Self { folder, page_port: ports::free_port() };
         let path = podman.folder.display().to_string();
         // Remove the leftovers of a test that was killed.
@@ -220,7 +226,7 @@ fn chart_of_replica_set(podman: &Podman, helm: &str) {
     assert!(create.matches(":7000").count() == 3 && !create.contains("--replicas"), "{create}");
     // Kubernetes refuses to change a job.
     let newer = chart(podman, helm, "--is-upgrade=false", "image=localhost/holdfast:newer");
-    for name in ["create", "check-settings", "check-restart"] {
+    for name in ["create", "check-settings", "shrink", "check-restart"] {
         assert_ne!(job(&newer, name)["metadata"]["name"], job(&objects, name)["metadata"]["name"]);
     }
 }
@@ -382,7 +388,8 @@ fn timed_all_containers_are_replaced_at_once_and_serve_their_data_at_new_address
     let helm = if is_installed(&helm) { helm } else { "helm".to_owned() };
     assert!(rustix::process::geteuid().is_root(), "only root may run these containers");
     require_programs(&["podman", "podman-compose", "runc", &helm]);
-    let podman = Podman::with_image(Path::new(env!("CARGO_TARGET_TMPDIR")).join("containers"));
+    let _turn = TURN.lock();
+    let podman = Podman::with_image();
     let (unstarted, copy) =
         (podman.run(&["podman", "create", "--network=none", IMAGE]), podman.folder.join("doc"));
     podman.run(&[

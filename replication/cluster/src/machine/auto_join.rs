@@ -1,0 +1,180 @@
+//! `cluster-auto-join`: an empty node asks its seeds for a vacancy, and meets the first that has one. Later
+//! the metadata leader removes the silent member that it has replaced. `registry/vacancy.rs` has the rules
+//! that protect data.
+//!
+//! The enquiry changes nothing, so all seeds are asked at once. It also keeps the node free for `holdfast
+//! cluster create`: a node that is meeting another one admits none.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+
+use holdfast_ids::{NodeId, ShardId};
+
+use super::{Cluster, addresses};
+use crate::gossip::message::{Body, Whereabouts};
+use crate::gossip::view::{DownReason, Health};
+use crate::interface::events::Event;
+use crate::interface::{Destination, Outputs};
+use crate::membership::departure::has_everything;
+use crate::membership::join::Target;
+use crate::registry::change::{Change, NodeAddress, Obstacle};
+
+/// An obstacle is shown for this long. Seeds are asked several times meanwhile.
+const SHOWN_MS: u64 = 10_000;
+/// A namesake may answer for this long after this node's start: the old process may still be stopping. If it
+/// answers later, this node is one too many and gives up. Otherwise it would take the member's place at that
+/// one's next restart.
+const OVERLAP_MS: u64 = 60_000;
+
+/// What a node remembers about automatic joins, its own and those of others.
+#[derive(Clone, Debug, Default)]
+pub(super) struct AutoJoin {
+    /// Why this process asks no more.
+    pub given_up: Option<Obstacle>,
+    /// The latest obstacles with their times: this node's own, and those of members' namesakes.
+    obstacles: BTreeMap<NodeId, (Obstacle, u64)>,
+    /// The obstacles that this node has logged. Seeds may differ in their answers, so each is logged once.
+    logged: BTreeSet<Obstacle>,
+}
+
+impl Cluster {
+    /// Whether this node wants [`crate::Input::Seed`].
+    pub fn seeks_cluster(&self) -> bool {
+        self.is_empty_and_alone() && self.auto_join.given_up.is_none()
+    }
+
+    fn is_empty_and_alone(&self) -> bool {
+        self.settings.auto_join && self.may_join() && self.registry.slots.assigned() == 0
+    }
+
+    /// The value of [`crate::Liveness::obstacle`].
+    pub(super) fn obstacle_of(&self, now_ms: u64, node: NodeId) -> Option<Obstacle> {
+        let latest = self.auto_join.obstacles.get(&node).filter(|(_, at_ms)| now_ms - at_ms < SHOWN_MS);
+        let latest = latest.map(|(obstacle, _)| *obstacle);
+        if node != self.me {
+            return latest;
+        }
+        self.is_empty_and_alone().then(|| self.auto_join.given_up.or(latest).unwrap_or(Obstacle::NoAnswer))
+    }
+
+    /// Notes that this process has been a member, and logs why it is none.
+    pub(super) fn watch_auto_join(&mut self, now_ms: u64, out: &mut Outputs) {
+        let nodes = &self.registry.nodes;
+        if nodes.len() > 1 && nodes.contains_key(&self.me) && self.start_is_recorded() {
+            self.auto_join.given_up = Some(Obstacle::WasRemoved);
+        }
+        self.auto_join.obstacles.retain(|_, (_, at_ms)| now_ms - *at_ms < SHOWN_MS);
+        let is_news = |obstacle: &Obstacle| *obstacle != Obstacle::NoAnswer || self.ran_ms(now_ms) > SHOWN_MS;
+        if let Some(obstacle) = self.obstacle_of(now_ms, self.me).filter(is_news)
+            && self.auto_join.logged.insert(obstacle)
+        {
+            out.events.push(Event::NotJoining(obstacle));
+        }
+    }
+
+    pub(super) fn on_seed(&mut self, now_ms: u64, seed: Target, out: &mut Outputs) {
+        if self.seeks_cluster() {
+            self.send(now_ms, Destination::Address(seed), Body::Enquiry(self.myself.address.clone()), out);
+        }
+    }
+
+    pub(super) fn on_enquiry(
+        &mut self,
+        now_ms: u64,
+        sender: NodeId,
+        mut address: NodeAddress,
+        from_ip: Option<String>,
+        out: &mut Outputs,
+    ) {
+        // Nodes that are being formed into a cluster get their slots last.
+        if self.registry.slots.assigned() == 0 {
+            return;
+        }
+        let to = Target { ip: addresses::ip_seen(&address.ip, &from_ip), bus_port: address.bus_port };
+        if address.ip.is_empty() {
+            address.ip = from_ip.unwrap_or_default();
+        }
+        // A sender that was admitted, and has not learnt of it, must meet this node again.
+        let is_admitted = self.registry.nodes.contains_key(&sender);
+        let obstacle = if is_admitted { None } else { self.check_vacancy(now_ms, &address).err() };
+        if let Some(obstacle) = obstacle.filter(|obstacle| *obstacle != Obstacle::OtherName) {
+            let namesakes = self.registry.namesakes(&address).into_iter();
+            self.auto_join.obstacles.extend(namesakes.map(|node| (node, (obstacle, now_ms))));
+        }
+        let own = &self.myself.address;
+        let seed = Whereabouts { node: self.me, ip: own.ip.clone(), bus_port: own.bus_port };
+        self.send(now_ms, Destination::Address(to), Body::Vacancy { seed, obstacle }, out);
+    }
+
+    /// Checks that an empty node with this address may join now.
+    pub(super) fn check_vacancy(&self, now_ms: u64, address: &NodeAddress) -> Result<(), Obstacle> {
+        let vacancy = self.registry.vacancy_for(address);
+        if vacancy == Err(Obstacle::OtherName) {
+            return Err(Obstacle::OtherName);
+        }
+        let namesakes = self.registry.namesakes(address);
+        let runs = |node: &NodeId| {
+            self.table.get(*node).is_none_or(|peer| peer.runs(now_ms, self.node_timeout_ms()))
+        };
+        if namesakes.iter().any(runs) {
+            return Err(Obstacle::NameInUse);
+        }
+        let down = self.view.routes.why_not_serving();
+        if self.leader.is_none() || down == Some(DownReason::Minority) || !self.start_is_recorded() {
+            return Err(Obstacle::NoMajority);
+        }
+        if namesakes.iter().any(|node| self.table.health(*node) != Health::Failed) {
+            return Err(Obstacle::NotFailed);
+        }
+        match vacancy? {
+            Some(shard) if !self.is_led(now_ms, shard) => Err(Obstacle::NoMaster),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the shard's master answers, and has all data.
+    fn is_led(&self, now_ms: u64, shard: ShardId) -> bool {
+        self.registry.shards.get(&shard).is_some_and(|its| self.answers_with_all_data(now_ms, its.master))
+    }
+
+    fn answers_with_all_data(&self, now_ms: u64, node: NodeId) -> bool {
+        let report = if node == self.me { self.positions } else { self.positions_if_healthy(now_ms, node) };
+        self.registry.shard_of(node).is_some_and(|(shard, shard_config)| {
+            has_everything(report.filter(|report| report.shard == shard), shard_config)
+        })
+    }
+
+    pub(super) fn on_vacancy(
+        &mut self,
+        now_ms: u64,
+        seed: Whereabouts,
+        obstacle: Option<Obstacle>,
+        out: &mut Outputs,
+    ) {
+        if !self.seeks_cluster() {
+            return;
+        }
+        let Some(obstacle) = obstacle else {
+            self.joining.apply_at(Target { ip: seed.ip, bus_port: seed.bus_port }, self.rng.next_u64());
+            return self.send_meets(now_ms, out);
+        };
+        self.auto_join.obstacles.insert(self.me, (obstacle, now_ms));
+        if obstacle == Obstacle::NameInUse && self.ran_ms(now_ms) > OVERLAP_MS + self.node_timeout_ms() {
+            self.auto_join.given_up = Some(obstacle);
+        }
+    }
+
+    /// On the metadata leader: removes a lost member whose namesake is in sync.
+    pub(super) fn remove_replaced(&mut self, now_ms: u64, out: &mut Outputs) {
+        let is_due = |&(goes, stays): &(NodeId, NodeId)| {
+            let shard = self.registry.nodes[&goes].shard;
+            self.table.get(goes).is_some_and(|peer| peer.is_lost(now_ms, self.node_timeout_ms()))
+                && self.answers_with_all_data(now_ms, stays)
+                && (self.registry.is_master(goes) || self.is_led(now_ms, shard))
+        };
+        let due = self.registry.superfluous().find(is_due);
+        if let Some((node, _)) = due {
+            self.propose(now_ms, Change::RemoveReplaced { node }, out);
+        }
+    }
+}

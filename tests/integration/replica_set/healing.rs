@@ -1,0 +1,170 @@
+//! `cluster-auto-join`: members that lose their disks, and replica sets that grow and shrink.
+
+use std::path::PathBuf;
+
+use holdfast_harness::background_writers::BackgroundWriters;
+use holdfast_harness::client::Reply;
+use holdfast_harness::cluster_view;
+use holdfast_harness::replica_set::ReplicaSet;
+use holdfast_harness::router::Router;
+use holdfast_test_support::wait::{TIMEOUT, wait_for};
+
+use super::SUITE;
+use crate::tool::{assert_has, tool};
+
+/// `count` nodes, of which the first three run and are formed. The first one is the master.
+fn formed(name: &str, count: usize, has_witness: bool) -> ReplicaSet {
+    let mut set =
+        ReplicaSet::stopped(SUITE.with_medium_timers(), name, count, &["--cluster-auto-join", "yes"]);
+    let first = set.addresses()[..3].join(" ");
+    set.nodes.iter_mut().for_each(|node| node.add_options(&["--cluster-seeds", &first]));
+    set.nodes[2].add_options(&["--witness", if has_witness { "yes" } else { "no" }]);
+    (0..3).for_each(|member| set.restart(member));
+    tool(&format!("cluster create {first}")).unwrap();
+    assert!(set.service_client(0).call(&["SET", "before", "kept"]).is_ok());
+    set
+}
+
+/// Starts a member with an empty directory. Returns where its old one is.
+fn start_empty(set: &mut ReplicaSet, member: usize) -> PathBuf {
+    set.kill9(member);
+    let old = set.directory().join(format!("old-{member}"));
+    std::fs::rename(set.directory_of(member), &old).unwrap();
+    std::fs::create_dir(set.directory_of(member)).unwrap();
+    set.restart(member);
+    old
+}
+
+fn bring_back(set: &mut ReplicaSet, member: usize, old: PathBuf) {
+    set.kill9(member);
+    std::fs::remove_dir_all(set.directory_of(member)).unwrap();
+    std::fs::rename(old, set.directory_of(member)).unwrap();
+    set.restart(member);
+}
+
+fn status(set: &ReplicaSet, member: usize) -> Result<String, String> {
+    tool(&format!("status --port {}", set.ports()[member]))
+}
+
+fn wait_until_well(set: &ReplicaSet, count: usize) {
+    for member in set.running() {
+        set.wait_until("all members to be well", TIMEOUT, || {
+            let known = cluster_view::nodes(set.nodes[member].address()).map_or(0, |nodes| nodes.len());
+            status(set, member).err().or((known != count).then(|| format!("{known} members")))
+        });
+    }
+    assert_eq!(set.service_client(set.master()).call(&["GET", "before"]).flat(), "kept");
+}
+
+fn wait_until_status_says(set: &ReplicaSet, member: usize, parts: &[&str]) {
+    set.wait_until(parts[0], TIMEOUT, || {
+        let text = status(set, member).unwrap_or_else(|text| text);
+        (!parts.iter().all(|part| text.contains(part))).then_some(text)
+    });
+}
+
+#[test]
+fn a_master_that_loses_its_disk_is_replaced_and_the_old_disk_keeps_its_data() {
+    let mut set = formed("lost", 3, false);
+    let services = [1, 2].map(|member| set.service_address(member));
+    let writers = BackgroundWriters::start_with(|| Router::of(&services, None), 2, "healing");
+    writers.wait_for_more(100);
+    let first_id = set.id(0);
+    let old = start_empty(&mut set, 0);
+    wait_until_well(&set, 3);
+    let second_id = set.id(0);
+    bring_back(&mut set, 0, old);
+    set.wait_until("a third id", TIMEOUT, || Some(set.id(0)).filter(|id| *id == first_id));
+    wait_until_well(&set, 3);
+    assert!(![first_id, second_id].contains(&set.id(0)));
+    assert!(set.directory_of(0).join("quarantine/node").exists());
+    writers.wait_for_more(100);
+    assert_eq!(writers.stop().lost_seen_by(Router::of(&services, None)), Vec::<String>::new());
+    set.wait_until_settled();
+    set.assert_equal_digests();
+}
+
+#[test]
+fn no_node_takes_the_place_of_the_only_copy_until_a_person_accepts_the_loss() {
+    let mut set = formed("only-copy", 3, true);
+    set.stop(1);
+    assert!(set.service_client(0).call(&["SET", "newest", "write"]).is_ok());
+    start_empty(&mut set, 0);
+    set.restart(1);
+    let decision = ["may have the only copy", "holdfast cluster accept-loss"];
+    wait_until_status_says(&set, 0, &decision);
+    wait_until_status_says(&set, 1, &decision);
+    let accept = format!("cluster accept-loss {} --yes", set.addresses()[1]);
+    set.wait_until("the loss to be accepted", TIMEOUT, || tool(&accept).err());
+    wait_until_well(&set, 3);
+    assert_eq!(set.service_client(1).call(&["GET", "newest"]), Reply::Null);
+}
+
+#[test]
+fn a_witness_is_replaced_only_by_a_witness() {
+    let mut set = formed("witness", 3, true);
+    set.nodes[2].add_options(&["--witness", "no"]);
+    start_empty(&mut set, 2);
+    wait_until_status_says(&set, 2, &["is a witness"]);
+    set.kill9(2);
+    set.nodes[2].add_options(&["--witness", "yes"]);
+    set.restart(2);
+    wait_until_well(&set, 3);
+}
+
+#[test]
+fn two_lost_disks_wait_for_a_recovery_and_then_join() {
+    let mut set = formed("two-lost", 3, false);
+    let addresses = set.addresses();
+    let check = |order: [usize; 3]| {
+        tool(&format!("cluster check-restart --for-recovery {}", order.map(|at| &*addresses[at]).join(" ")))
+    };
+    assert_has(&check([2, 1, 0]).unwrap_err(), &["has data, too"]);
+    set.pause(1);
+    for member in [0, 1] {
+        start_empty(&mut set, member);
+    }
+    wait_until_status_says(&set, 0, &["no majority", "holdfast cluster recover"]);
+    assert_has(&check([0, 1, 2]).unwrap_err(), &["is empty"]);
+    check([2, 1, 0]).unwrap();
+    set.kill9(2);
+    tool(&format!("cluster recover {} --keep {} --yes", set.directory_of(2).display(), addresses[2]))
+        .unwrap();
+    set.restart(2);
+    wait_until_well(&set, 3);
+}
+
+#[test]
+fn a_replica_set_grows_by_itself_and_shrinks_by_one_command() {
+    let mut set = formed("scaling", 5, false);
+    let addresses = set.addresses();
+    let shrink = |members: usize| tool(&format!("cluster shrink {}", addresses[..members].join(" ")));
+    assert_has(&shrink(5).unwrap(), &["nothing was changed"]);
+    (3..5).for_each(|member| set.restart(member));
+    wait_until_well(&set, 5);
+    set.hand_over_to(4);
+    wait_until_well(&set, 5);
+    assert_has(&shrink(2).unwrap_err(), &["no member was removed", "needs three members"]);
+    set.stop(1);
+    assert_has(&shrink(3).unwrap_err(), &["no member was removed", "does not answer"]);
+    set.restart(1);
+    wait_until_well(&set, 5);
+    assert_has(&shrink(3).unwrap(), &["takes over", "is no member any more"]);
+    for member in 3..5 {
+        wait_until_status_says(&set, member, &["was removed from its cluster while it ran"]);
+        set.kill9(member);
+    }
+    wait_until_well(&set, 3);
+    // The three must bear a further failure.
+    set.kill9(0);
+    let mut client = Router::of(&[set.service_address(1)], None);
+    wait_for("a write", TIMEOUT, || {
+        Some(client.call(&["SET", "after", "new"]))
+            .filter(|it| !it.as_ref().is_ok_and(Reply::is_ok))
+            .map(|it| format!("{it:?}"))
+    });
+    for member in [0, 3, 4] {
+        set.restart(member);
+    }
+    wait_until_well(&set, 5);
+}

@@ -1,0 +1,94 @@
+//! `holdfast cluster shrink`: removes all members of a replica set but the named ones. It changes nothing if
+//! there are no more members than names, so it can run before every upgrade of a deployment.
+
+use std::io::Write;
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Args;
+use holdfast_server::health::report::Node;
+
+use super::check_restart::{NONE_RUNS, Survey, survey};
+use super::forming::{retry, voters_known_to_all};
+use super::remove::FORGET_TIMEOUT;
+use crate::client::login::Login;
+use crate::client::nodes::{NodeClient, parse_address};
+
+/// Arguments of `holdfast cluster shrink`.
+#[derive(Args)]
+pub struct ShrinkArguments {
+    /// The members that stay: three or more
+    #[arg(value_name = "HOST:PORT", required = true)]
+    nodes: Vec<String>,
+    #[command(flatten)]
+    login: Login,
+}
+
+/// Lets a named member take over if the master is not named, and removes the others.
+///
+/// # Errors
+/// When a named node is not a member in sync, or the rest could not fail over. Nothing is changed then.
+pub fn shrink(arguments: &ShrinkArguments, out: &mut dyn Write) -> Result<()> {
+    let ShrinkArguments { nodes: addresses, login } = arguments;
+    let Some(before) = survey(addresses, login)? else { return Ok(writeln!(out, "{NONE_RUNS}")?) };
+    if before.cluster.nodes.len() <= addresses.len() {
+        return Ok(writeln!(out, "there are no more members than these; nothing was changed")?);
+    }
+    let staying = staying(&before, addresses).context("no member was removed")?;
+    let connect = |address: &String| {
+        let (host, port) = parse_address(address)?;
+        NodeClient::connect(&host, port, login)
+    };
+    let mut clients = addresses.iter().map(connect).collect::<Result<Vec<_>>>()?;
+    let is_master = |node: &&Node| !node.slots.is_empty();
+    if !staying.iter().any(is_master) {
+        let may_lead = |node: &&Node| node.is_copy && !node.is_never_promoted;
+        let successor =
+            staying.iter().position(may_lead).context("none of these members may be the master")?;
+        clients[successor].call::<()>(&["CLUSTER", "FAILOVER"])?;
+        writeln!(out, "{} takes over", addresses[successor])?;
+    }
+    // After a handover the other replicas are out of sync for a moment.
+    let master = retry(FORGET_TIMEOUT, || {
+        let now = survey(addresses, login)?.context(NONE_RUNS)?;
+        self::staying(&now, addresses)?.iter().position(is_master).context("the handover has not happened")
+    })?;
+    clients[master].set_answer_timeout(FORGET_TIMEOUT)?;
+    for node in before.cluster.nodes.iter().filter(|node| staying.iter().all(|stays| stays.id != node.id)) {
+        clients[master].call::<()>(&["CLUSTER", "FORGET", &node.id])?;
+        writeln!(out, "{} is no member any more", node.address)?;
+    }
+    // The removed members may be stopped next, so the others must not count on their votes.
+    retry(FORGET_TIMEOUT, || {
+        let infos =
+            clients.iter_mut().map(|it| it.fields(&["CLUSTER", "INFO"])).collect::<Result<Vec<_>>>()?;
+        let voters = voters_known_to_all(&infos);
+        let stays = |voter: &&str| staying.iter().any(|node| node.id == *voter);
+        ensure!(
+            voters.len() >= 3 && voters.iter().all(stays),
+            "the members were removed, but the votes have not moved"
+        );
+        Ok(())
+    })
+}
+
+/// The named members, in their order, if they are enough and all are well.
+fn staying<'s>(survey: &'s Survey, addresses: &[String]) -> Result<Vec<&'s Node>> {
+    ensure!(
+        survey.cluster.replica_set.is_some(),
+        "this is a sharded cluster. For each node that is to go: holdfast cluster drain, then holdfast cluster remove"
+    );
+    let mut staying: Vec<&Node> = Vec::new();
+    for (address, id) in addresses.iter().zip(&survey.ids) {
+        let id = id.as_ref().with_context(|| format!("{address} does not answer"))?;
+        let node = survey.cluster.nodes.iter().find(|node| node.id == *id);
+        let node = node.with_context(|| format!("{address} is no member"))?;
+        ensure!(node.is_well, "{address} is not well: {}", node.state);
+        ensure!(staying.iter().all(|other| other.id != *id), "{address} is named twice");
+        staying.push(node);
+    }
+    ensure!(
+        staying.len() >= 3 && staying.iter().filter(|node| node.is_copy).count() >= 2,
+        "a failover needs three members, two of them with data"
+    );
+    Ok(staying)
+}
