@@ -198,7 +198,11 @@ fn ways_out(cluster: &ClusterState) -> String {
     let has_successor = |node: &Node| {
         cluster.nodes.iter().any(|other| other.master == node.master && other.state == state::WILL_TAKE_OVER)
     };
-    let waits = |node: &&Node| node.state == state::OUT_OF_SYNC && !has_successor(node);
+    // `accept-loss` is refused for all but the member with the longest log.
+    let is_behind = |node: &Node| {
+        cluster.nodes.iter().any(|other| other.master == node.master && other.written_lsn > node.written_lsn)
+    };
+    let waits = |node: &&Node| node.state == state::OUT_OF_SYNC && !has_successor(node) && !is_behind(node);
     let line = |node: &Node| {
         let address = &node.address;
         format!(
@@ -381,5 +385,7 @@ mod tests {
         assert!(shown(vec![replica(state::OUT_OF_SYNC)]).ends_with(command));
         let with_successor = vec![replica(state::OUT_OF_SYNC), replica(state::WILL_TAKE_OVER)];
         assert!(!shown(with_successor).contains(command));
+        let fuller = Node { address: "other".into(), written_lsn: Some(1), ..replica(state::OUT_OF_SYNC) };
+        assert!(!shown(vec![replica(state::OUT_OF_SYNC), fuller]).contains(command));
     }
 }

@@ -129,11 +129,10 @@ pub use machine::Cluster;
 pub use membership::join::Target;
 pub use membership::starts::{KnownStart, Verdict};
 pub use registry::Registry;
-pub use registry::change::{
-    Change, Expected, NodeAddress, NodeRecord, Obstacle, Outcome, Refusal, SetMember,
-};
+pub use registry::change::{Change, Expected, NodeAddress, NodeRecord, Outcome, Refusal, SetMember};
 pub use registry::delta::{RegistryDelta, RegistryHistory};
 pub use registry::durations::Durations;
+pub use registry::obstacle::Obstacle;
 pub use registry::shard_config::{Pending, ShardConfig};
 pub use registry::slot_table::SlotTable;
 pub use registry::start_claim::StartClaim;

@@ -163,10 +163,10 @@ impl ShardMember {
             outdated: self.store.directory().identity().outdated,
             damaged: self.store.is_damaged(),
             trusted: self.is_trusted(),
-            stream_down_ms: if down_since_ms == STREAM_IS_UP {
-                0
-            } else {
-                now_ms.saturating_sub(down_since_ms)
+            stream_down_ms: match down_since_ms {
+                _ if self.store.directory().is_log_new() => u64::MAX,
+                STREAM_IS_UP => 0,
+                _ => now_ms.saturating_sub(down_since_ms),
             },
             can_write: log.health() == LogHealth::Good && !self.has_hanging_disk(),
         }

@@ -87,6 +87,8 @@ pub fn core_settings(config: &Config) -> Settings {
         }),
         unclean_failover: config.unclean_failover,
         auto_join: config.cluster_auto_join,
+        // `bus_config` sets it, once.
+        is_open: false,
     }
 }
 

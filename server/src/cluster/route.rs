@@ -144,7 +144,7 @@ pub enum OnOwnPort {
 pub fn on_own_port(routes: &Routes) -> OnOwnPort {
     OnOwnPort::Refuses(match (owner_of_all(routes), routes.down) {
         (Owner::Unassigned, _) | (_, Some(DownReason::SlotUnassigned | DownReason::NotJoined)) => {
-            "MASTERDOWN This replica set is not formed yet. Run: holdfast cluster create MEMBER MEMBER MEMBER"
+            "MASTERDOWN This replica set is not formed yet, or this node has not joined it. holdfast status says what to do"
         }
         (_, Some(DownReason::Copy)) => "MASTERDOWN This node runs on a copy of another member's directory",
         (Owner::Other(_), _) => "MASTERDOWN This member holds no data. Its service-port leads to the master",

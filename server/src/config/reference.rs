@@ -242,8 +242,8 @@ that was probably meant. Sizes: `1k` is 1000 bytes, `1kb` is 1024, and so on wit
 is a commented file to start from.
 
 *Run time* says whether `CONFIG SET` may change the directive; *protected* ones only as `enable-protected-configs` allows.
-`CONFIG REWRITE` puts what was changed into the file. `CONFIG GET` knows all of them, older names included. Both leave out `cluster-secret` and
-`cluster-secret-previous`.
+`CONFIG REWRITE` puts what was changed into the file. `CONFIG GET` knows all of them, older names included. Both leave out `cluster-secret`,
+`cluster-secret-previous` and `requirepass-previous`.
 ";
 
 const IGNORED: &str = "

@@ -275,9 +275,7 @@ fn node(
         cannot_vote: number("cluster_can_vote") == Some(0),
         is_never_promoted: line.master.is_some() && line.has("nofailover"),
         is_well,
-        obstacle: all.values().find_map(|fields| {
-            Obstacle::named(parse_parts(fields.get("cluster_join_obstacles")?).get(&line.id)?)
-        }),
+        obstacle: all.values().find_map(|info| obstacle_of(&line.id, info)),
         state,
         keys,
         written_lsn,
@@ -290,6 +288,11 @@ fn node(
         stats: own.map(stats),
         ..Node::default()
     }
+}
+
+/// What this CLUSTER INFO says about why the node `id` does not join, or is not replaced.
+pub fn obstacle_of(id: &str, info: &Fields) -> Option<Obstacle> {
+    Obstacle::named(parse_parts(info.get("cluster_join_obstacles")?).get(id)?)
 }
 
 /// A node's resources and load.

@@ -77,8 +77,7 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
     let (sender, accepted) = mpsc::unbounded_channel();
     let (mut cluster, mut standalone) = (None, None);
     if snapshot.cluster_enabled {
-        let secrets = crate::cluster::bus_settings::bus_secrets(&config, &parts.users);
-        let bus = start::bus_config(&snapshot, secrets, Default::default())?;
+        let bus = start::bus_config(&config, &parts.users, Default::default())?;
         let callbacks = start::server_callbacks(&parts, &config, vec![sender.clone()], Arc::default());
         let started = holdfast_replication::bus::start_task(bus, store.clone(), callbacks).await;
         cluster = Some(started.map_err(|error| error.to_string())?);

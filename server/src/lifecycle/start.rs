@@ -117,7 +117,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     }
     if !snapshot.requirepass_previous.is_empty() {
         tracing::warn!(
-            "requirepass-previous is set: the old password is still valid. Remove it once all clients have the new one"
+            "requirepass-previous is set: the old password is still valid, unless the user default has rules of its own. Remove it once all clients have the new one"
         );
     }
     file_limit::apply(&snapshot);
@@ -355,7 +355,7 @@ fn serve(
     let (senders, receivers): (Vec<_>, Vec<_>) = (0..workers).map(|_| mpsc::unbounded_channel()).unzip();
     let (mut cluster, mut standalone) = (None, None);
     if snapshot.cluster_enabled {
-        let bus = bus_config(snapshot, bus_settings::bus_secrets(&config, &parts.users), certificates)?;
+        let bus = bus_config(&config, &parts.users, certificates)?;
         let callbacks = server_callbacks(&parts, &config, senders.clone(), shown.clone());
         let handle = holdfast_replication::start(bus, store.clone(), callbacks);
         cluster = Some(handle.map_err(|error| error.to_string())?);
@@ -434,10 +434,12 @@ fn serve(
 
 /// The settings with which this node takes part in its cluster.
 pub(crate) fn bus_config(
-    config: &Config,
-    secrets: Secrets,
+    config: &SharedConfig,
+    users: &Arc<Users>,
     certificates: Certificates,
 ) -> Result<BusConfig, String> {
+    let (secrets, config) = (bus_settings::bus_secrets(config, users), &*config.snapshot().clone());
+    let is_open = users.table().default_user().is_open();
     let bus_port = config.bus_port()?;
     Ok(BusConfig {
         on_view: logging::names::update,
@@ -451,7 +453,7 @@ pub(crate) fn bus_config(
         zone: Zone(config.cluster_zone.clone()),
         secrets,
         certificates,
-        settings: bus_settings::core_settings(config),
+        settings: holdfast_cluster::Settings { is_open, ..bus_settings::core_settings(config) },
     })
 }
 

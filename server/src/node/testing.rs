@@ -57,8 +57,8 @@ impl TestNode {
         let parts = BusParts::new(Users::from_files(&config).expect("valid users"), &store);
         let (mut cluster, mut standalone) = (None, None);
         if snapshot.cluster_enabled {
-            let secrets = crate::cluster::bus_settings::bus_secrets(&config, &parts.users);
-            let bus = start::bus_config(&snapshot, secrets, Default::default()).expect("a port for the bus");
+            let bus =
+                start::bus_config(&config, &parts.users, Default::default()).expect("a port for the bus");
             // There is no worker, so connections of other nodes' servers are closed.
             let (worker, _) = mpsc::unbounded_channel();
             let callbacks = start::server_callbacks(&parts, &config, vec![worker], Arc::default());

@@ -50,6 +50,8 @@ const START_BYTES: u64 = 4 << 20;
 /// Replaces the boot id when the node has stopped with everything on its disk. The log is then complete
 /// whatever the machine's next boot is.
 const STOPPED: BootId = BootId([0xff; 16]);
+/// Replaces the boot id from when the log is thrown away until it is complete again.
+const EMPTIED: BootId = BootId([0xfe; 16]);
 
 const LOCK_FILE: &str = "LOCK";
 const WAL: &str = "wal";
@@ -262,7 +264,7 @@ impl DataDir {
             identity.incomplete = true;
             identity.outdated = false;
             if !is_trusted {
-                identity.boot = BootId::default();
+                identity.boot = EMPTIED;
             }
         })
     }
@@ -381,6 +383,11 @@ impl DataDir {
     /// lost its last records, and it was not deleted for a full copy.
     pub fn is_log_complete(&self) -> bool {
         self.log_is_complete.load(Ordering::Acquire)
+    }
+
+    /// Whether the log was begun anew, and has not been complete since. It may lack writes of any age.
+    pub fn is_log_new(&self) -> bool {
+        !self.is_log_complete() && self.identity().boot == EMPTIED
     }
 
     /// Notes that the log has everything that this node ever acknowledged. This holds until the machine boots

@@ -14,8 +14,8 @@ use crate::tool::{assert_has, tool};
 
 /// `count` nodes, of which the first three run and are formed. The first one is the master.
 fn formed(name: &str, count: usize, has_witness: bool) -> ReplicaSet {
-    let mut set =
-        ReplicaSet::stopped(SUITE.with_medium_timers(), name, count, &["--cluster-auto-join", "yes"]);
+    let options = ["--cluster-auto-join", "yes", "--cluster-secret", "0123456789abcdef0123456789abcdef"];
+    let mut set = ReplicaSet::stopped(SUITE.with_medium_timers(), name, count, &options);
     let first = set.addresses()[..3].join(" ");
     set.nodes.iter_mut().for_each(|node| node.add_options(&["--cluster-seeds", &first]));
     set.nodes[2].add_options(&["--witness", if has_witness { "yes" } else { "no" }]);
@@ -113,6 +113,17 @@ fn a_witness_is_replaced_only_by_a_witness() {
 }
 
 #[test]
+fn a_node_that_was_started_without_a_password_does_not_join_members_that_have_one() {
+    let mut set = formed("open", 4, false);
+    let mut admin = set.client(0);
+    assert_eq!(admin.say("ACL SETUSER default >password"), "OK");
+    set.restart(3);
+    wait_until_status_says(&set, 3, &["without a password"]);
+    assert_eq!(admin.say("ACL SETUSER default nopass"), "OK");
+    wait_until_well(&set, 4);
+}
+
+#[test]
 fn two_lost_disks_wait_for_a_recovery_and_then_join() {
     let mut set = formed("two-lost", 3, false);
     let addresses = set.addresses();
@@ -125,6 +136,10 @@ fn two_lost_disks_wait_for_a_recovery_and_then_join() {
         start_empty(&mut set, member);
     }
     wait_until_status_says(&set, 0, &["no majority", "holdfast cluster recover"]);
+    assert_has(
+        &tool(&format!("cluster create {}", addresses[..2].join(" "))).unwrap_err(),
+        &["waits to join"],
+    );
     assert_has(&check([0, 1, 2]).unwrap_err(), &["is empty"]);
     check([2, 1, 0]).unwrap();
     set.kill9(2);

@@ -43,6 +43,19 @@ fn config_shows_and_sets_passwords_only_for_those_who_manage_users_and_the_clust
 }
 
 #[test]
+fn the_previous_password_is_valid_until_its_directive_is_removed() {
+    let options = ["--requirepass", "new", "--requirepass-previous", "hunter2"];
+    let node = Node::temporary(BINARY, &options);
+    let mut client = node.client();
+    assert_eq!(["new", "hunter2"].map(|password| client.say(&format!("AUTH {password}"))), ["OK", "OK"]);
+    assert!(client.say("AUTH other").contains("WRONGPASS"));
+    assert!(!client.say("CONFIG GET *").contains("hunter2") && !node.log().contains("hunter2"));
+    assert!(node.log().contains("requirepass-previous is set"));
+    assert!(client.say("ACL SETUSER default -flushall").contains("is being changed"));
+    assert!(Node::temporary(BINARY, &options[..2]).client().say("AUTH hunter2").contains("WRONGPASS"));
+}
+
+#[test]
 fn where_data_go_and_how_long_they_stay_is_protected() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let node = Node::started(BINARY, directory.path(), &["--enable-protected-configs", "no"]);

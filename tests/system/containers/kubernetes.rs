@@ -1,6 +1,6 @@
 //! The Helm chart under real kubelets (`kubernetes.sh`), with the image of the Containerfile and the commands
-//! of docs/containers.md. Clients write through the Service. After each act, `holdfast status` must be OK again
-//! and have all acknowledged writes, without any command but `helm upgrade`. Root only.
+//! of docs/containers.md. Clients write through the Service. After each act, `holdfast status` must be OK
+//! again and all acknowledged writes there, without any command but `helm upgrade`. Root only.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -39,7 +39,7 @@ fn timed_a_replica_set_heals_and_scales_under_real_kubelets() {
 }
 
 #[test]
-#[ignore = "third tier: a quarter of an hour"]
+#[ignore = "third tier: ten minutes"]
 fn timed_no_acknowledged_write_is_lost_whatever_happens_under_real_kubelets() {
     let _turn = TURN.lock();
     let mut release = Release::install(5, "");
@@ -124,7 +124,7 @@ struct Release {
 }
 
 impl Release {
-    /// Starts Kubernetes, and installs the chart with these further values. The thread is in its network then.
+    /// Starts Kubernetes, moves this thread into its network, and installs the chart with further values.
     fn install(machines: usize, values: &str) -> Self {
         let began = Instant::now();
         let kubernetes = Kubernetes::start(machines);
@@ -246,7 +246,13 @@ impl Release {
                         .filter(|text| !text.contains("holdfast cluster recover"))
                 });
             }
-            it.run(&recovery);
+            let said = it.ask(&recovery);
+            assert!(said.contains("The old metadata is kept"), "{said}");
+        });
+        self.act("a rollback to the recovery", |it| {
+            let refusal =
+                it.kubernetes.run("helm rollback shop").expect_err("it would split the replica set");
+            assert!(refusal.contains("has data, too"), "{refusal}");
         });
     }
 
@@ -285,6 +291,9 @@ impl Release {
 
     fn change_both_secrets(&mut self) {
         let steps = shell_blocks(PAGE, "Changing the password");
+        let refusal =
+            self.kubernetes.run(&format!("{UPGRADE} --set secret=other")).expect_err("it is refused");
+        assert!(refusal.contains("set previousSecret=holdfast"), "{refusal}");
         self.act("new secrets beside the old ones", |it| it.run(&steps[0]));
         let mut with_old_password = self.router(LONG);
         self.password = self.password_of("holdfast-2");
@@ -294,6 +303,7 @@ impl Release {
             format!("{reply:?}").contains("WRONGPASS") || format!("{reply:?}").contains("NOAUTH"),
             "{reply:?}"
         );
+        self.act("a rollback to both secrets", |it| it.run("helm rollback shop --wait"));
     }
 
     fn run_out_of_memory(&mut self) {
@@ -302,12 +312,15 @@ impl Release {
         });
         self.act("out of memory", |it| {
             let (mut client, value, mut number) = (it.router(Duration::from_secs(5)), "x".repeat(5 << 20), 0);
-            let ends = format!("kubectl get pods {PODS} -o jsonpath={{..lastState.terminated.reason}}");
-            wait_for("most pods to be killed", LONG, || {
+            let of_pods = |field| it.ask(&format!("kubectl get pods {PODS} -o jsonpath={{..{field}}}"));
+            wait_for("most pods to crash again and again", LONG, || {
                 number += 1;
                 let reply = client.call(&["SET", &format!("large:{number}"), &value]);
-                (it.ask(&ends).matches("OOMKilled").count() < 2).then(|| format!("{reply:?}"))
+                let restarts = of_pods("restartCount");
+                let crashing = restarts.split(' ').filter(|count| !["0", "1"].contains(count)).count();
+                (crashing < 2).then(|| format!("{reply:?}, restarts: {restarts}"))
             });
+            assert!(of_pods("lastState.terminated.reason").contains("OOMKilled"));
             it.run(&format!("{UPGRADE} --no-hooks --set resources.limits.memory=2Gi"));
         });
     }

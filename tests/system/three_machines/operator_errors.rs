@@ -71,7 +71,7 @@ impl Scenario {
             assert!(run("systemctl start UNITS").is_err(), "a node started without its volume");
             assert_eq!(run(&format!("{stop}; find /var/lib/holdfast -type f")).expect("it is listed"), "");
             let journal = testbed.journal(B.machine).expect("there is a journal");
-            assert!(journal.contains("is empty, and /var/lib/holdfast is not mounted"), "{journal}");
+            assert!(journal.contains("was on /var/lib/holdfast, which is not mounted"), "{journal}");
             let wiped = Instant::now();
             run(&format!("rm -r /srv/volume/*; {mount}; systemctl reset-failed; systemctl start UNITS"))
                 .expect("started");

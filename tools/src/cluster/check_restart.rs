@@ -27,7 +27,35 @@ pub struct CheckRestartArguments {
     #[arg(long)]
     for_recovery: bool,
     #[command(flatten)]
+    logins: Logins,
+}
+
+/// The login of a command that runs before each upgrade, also while the password is being changed.
+#[derive(Args)]
+pub(super) struct Logins {
+    #[command(flatten)]
     login: Login,
+    /// A second password, used if a node refuses the first
+    #[arg(long, env = "HOLDFAST_PASSWORD_PREVIOUS", hide_env_values = true, value_name = "PASSWORD")]
+    password_previous: Option<String>,
+}
+
+impl Logins {
+    /// The login that all these nodes accept, if there is one.
+    pub fn for_nodes(&self, addresses: &[String]) -> Login {
+        let refuses = |address: &String| {
+            let connected = parse_address(address).and_then(|(host, port)| {
+                NodeClient::connect_within(ANSWER_TIMEOUT, &host, port, &self.login)
+            });
+            connected.is_err_and(|error| format!("{error:#}").contains("WRONGPASS"))
+        };
+        match &self.password_previous {
+            Some(previous) if runtime::in_parallel(addresses, refuses).contains(&true) => {
+                Login { password: Some(previous.clone()), ..self.login.clone() }
+            }
+            _ => self.login.clone(),
+        }
+    }
 }
 
 /// What a list of nodes says about their cluster.
@@ -47,7 +75,8 @@ pub(super) const NONE_RUNS: &str =
 /// # Errors
 /// When they would, when a member that runs is not named, or when that cannot be found out.
 pub fn check_restart(arguments: &CheckRestartArguments, out: &mut dyn Write) -> Result<()> {
-    let CheckRestartArguments { nodes: addresses, for_recovery, login } = arguments;
+    let CheckRestartArguments { nodes: addresses, for_recovery, logins } = arguments;
+    let login = &logins.for_nodes(addresses);
     if *for_recovery {
         check_only_survivor(addresses, login)?;
         return Ok(writeln!(out, "only {} has data: it may be recovered", addresses[0])?);

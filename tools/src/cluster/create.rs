@@ -11,7 +11,9 @@ use holdfast_ids::SLOT_COUNT;
 use holdfast_server::health::summary;
 
 use super::create_replica_set;
-use super::forming::{NodeToJoin, check_distinct, check_no_strangers, form, retry, share, wait_until_safe};
+use super::forming::{
+    NodeToJoin, check_distinct, check_no_strangers, check_none_waits, form, retry, share, wait_until_safe,
+};
 use crate::client::login::Login;
 use crate::client::nodes::{NodeLine, parse_address};
 
@@ -43,6 +45,7 @@ pub fn create(arguments: &CreateArguments, out: &mut dyn Write) -> Result<()> {
         addresses.iter().map(|address| NodeToJoin::ask(address, login)).collect()
     })?;
     check_distinct(&nodes)?;
+    check_none_waits(&nodes)?;
     if nodes.iter().any(|node| node.replica_set.is_some()) {
         ensure!(replicas.is_none(), "a replica set takes no --replicas: every member with data holds a copy");
         return create_replica_set::create(&mut nodes, out);

@@ -4,10 +4,11 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_cluster::Obstacle;
 use holdfast_cluster::registry::voters::VOTERS;
 use holdfast_ids::SLOT_COUNT;
 use holdfast_server::health::node_line::Fields;
-use holdfast_server::health::state::ClusterState;
+use holdfast_server::health::state::{ClusterState, obstacle_of};
 
 use crate::client::login::Login;
 use crate::client::nodes::{ConnectionLost, NodeClient, NodeLine, parse_address};
@@ -29,6 +30,8 @@ pub(crate) struct NodeToJoin {
     pub machine: String,
     /// Its `replica-set`.
     pub replica_set: Option<String>,
+    /// Why it does not join by itself.
+    obstacle: Option<Obstacle>,
 }
 
 impl NodeToJoin {
@@ -42,10 +45,11 @@ impl NodeToJoin {
         let own = members.iter().find(|line| line.has("myself")).cloned();
         let own = own.with_context(|| format!("{address} is still starting"))?;
         // Without `cluster-zone` a node's machine is its address, which it learns only from other nodes.
-        let zone = client.fields(&["CLUSTER", "INFO"])?.remove("cluster_my_zone");
+        let mut info = client.fields(&["CLUSTER", "INFO"])?;
+        let (zone, obstacle) = (info.remove("cluster_my_zone"), obstacle_of(&own.id, &info));
         client.set_answer_timeout(STEP_TIMEOUT)?;
         let machine = zone.filter(|zone| !zone.is_empty()).unwrap_or(host);
-        Ok(Self { client, own, members, machine, replica_set })
+        Ok(Self { client, own, members, machine, replica_set, obstacle })
     }
 
     /// Refuses a node with keys: keys of slots that go to other nodes could never be read again.
@@ -151,6 +155,23 @@ pub(super) fn check_distinct(nodes: &[NodeToJoin]) -> Result<()> {
     for (at, node) in nodes.iter().enumerate() {
         if let Some(same) = nodes[..at].iter().find(|other| other.own.id == node.own.id) {
             bail!("{} and {} are the same node", same.client.address, node.client.address);
+        }
+    }
+    Ok(())
+}
+
+/// Refuses to make a second cluster of nodes that have lost their disks, and wait to join the first.
+pub(super) fn check_none_waits(nodes: &[NodeToJoin]) -> Result<()> {
+    let has_slots = nodes.iter().flat_map(|node| &node.members).any(|line| !line.slots.is_empty());
+    for node in nodes.iter().filter(|_| !has_slots) {
+        if let Some(obstacle) =
+            node.obstacle.filter(|it| !matches!(it, Obstacle::NoAnswer | Obstacle::WasRemoved))
+        {
+            bail!(
+                "{} waits to join the cluster of its cluster-seeds: {obstacle}. Nothing was changed. To do: {}",
+                node.client.address,
+                obstacle.remedy()
+            );
         }
     }
     Ok(())

@@ -7,10 +7,9 @@ use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use holdfast_server::health::report::Node;
 
-use super::check_restart::{NONE_RUNS, Survey, survey};
+use super::check_restart::{Logins, NONE_RUNS, Survey, survey};
 use super::forming::{retry, voters_known_to_all};
 use super::remove::FORGET_TIMEOUT;
-use crate::client::login::Login;
 use crate::client::nodes::{NodeClient, parse_address};
 
 /// Arguments of `holdfast cluster shrink`.
@@ -20,7 +19,7 @@ pub struct ShrinkArguments {
     #[arg(value_name = "HOST:PORT", required = true)]
     nodes: Vec<String>,
     #[command(flatten)]
-    login: Login,
+    logins: Logins,
 }
 
 /// Lets a named member take over if the master is not named, and removes the others.
@@ -28,7 +27,8 @@ pub struct ShrinkArguments {
 /// # Errors
 /// When a named node is not a member in sync, or the rest could not fail over. Nothing is changed then.
 pub fn shrink(arguments: &ShrinkArguments, out: &mut dyn Write) -> Result<()> {
-    let ShrinkArguments { nodes: addresses, login } = arguments;
+    let ShrinkArguments { nodes: addresses, logins } = arguments;
+    let login = &logins.for_nodes(addresses);
     let Some(before) = survey(addresses, login)? else { return Ok(writeln!(out, "{NONE_RUNS}")?) };
     if before.cluster.nodes.len() <= addresses.len() {
         return Ok(writeln!(out, "there are no more members than these; nothing was changed")?);

@@ -27,8 +27,10 @@ spec: {{- include "holdfast.job" .root | nindent 2 }}
         - {{ if $values.tlsAuthority }}--cacert=/tls/{{ $values.tlsAuthority }}{{ else }}--tls{{ end }}
         {{- end }}
       env:
-        # Before the upgrade that brings a new password, the nodes know only the previous one.
-        - {name: HOLDFAST_PASSWORD, valueFrom: {secretKeyRef: {name: {{ quote ($values.previousSecret | default $values.secret) }}, key: password}}}
+        - {name: HOLDFAST_PASSWORD, valueFrom: {secretKeyRef: {name: {{ quote $values.secret }}, key: password}}}
+        {{- with $values.previousSecret }}
+        - {name: HOLDFAST_PASSWORD_PREVIOUS, valueFrom: {secretKeyRef: {name: {{ quote . }}, key: password}}}
+        {{- end }}
       {{- if and $values.tlsSecret $values.tlsAuthority }}
       volumeMounts: [{name: tls, mountPath: /tls}]
   volumes:
@@ -91,7 +93,7 @@ spec:
   template:
     metadata:
       labels: {{- include "holdfast.jobs" $ | nindent 8 }}
-    spec: {{- include "holdfast.job" $ | nindent 6 }}
+    spec: {{- include "holdfast.job" $ | replace "restartPolicy: Never" "restartPolicy: OnFailure" | nindent 6 }}
           args: [cluster, recover, /data/node, --yes, --keep={{ . }}.{{ include "holdfast.nodes" $ }}:7000]
           volumeMounts: [{name: data, mountPath: /data}]
       volumes: [{name: data, persistentVolumeClaim: {claimName: data-{{ . }}}}]
@@ -99,7 +101,9 @@ spec:
 {{- $shrink := include "holdfast.tool" (dict "root" . "args" (prepend $addresses "shrink")) }}
 {{- $hooks = append $hooks (list "shrink" 2 $shrink "pre-upgrade,pre-rollback") }}
 {{- end }}{{ end }}
-{{- $hooks = append $hooks (list "check-restart" 2 (include "holdfast.tool" (dict "root" . "args" $restart)) "pre-upgrade") }}
+{{- /* A rollback to a recovery would split a replica set that is whole again. Other rollbacks must not wait for health. */}}
+{{- $when := ternary "pre-upgrade" "pre-upgrade,pre-rollback" (empty .Values.recover) }}
+{{- $hooks = append $hooks (list "check-restart" 2 (include "holdfast.tool" (dict "root" . "args" $restart)) $when) }}
 {{- range $weight, $hook := $hooks }}
 ---
 apiVersion: batch/v1

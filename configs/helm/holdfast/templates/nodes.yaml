@@ -1,3 +1,15 @@
+{{- /* A new pod must share a Secret with each pod that runs, or they would lock each other out. */}}
+{{- range until (ternary (include "holdfast.pods" . | int) 0 .Release.IsUpgrade) }}
+{{- with lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $.Release.Name .) }}
+{{- $its := list }}
+{{- range (first .spec.containers).env }}
+{{- if hasPrefix "HOLDFAST_CLUSTER_SECRET" .name }}{{ $its = append $its .valueFrom.secretKeyRef.name }}{{ end }}
+{{- end }}
+{{- if not (or (has $.Values.secret $its) (has $.Values.previousSecret $its)) }}
+{{- fail (printf "pod %s still has the Secret %s: set previousSecret=%[2]s until all pods have restarted" .metadata.name (first $its)) }}
+{{- end }}
+{{- end }}
+{{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

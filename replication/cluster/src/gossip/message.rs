@@ -7,7 +7,8 @@ use alloc::vec::Vec;
 
 use holdfast_ids::{ClusterId, Epoch, Incarnation, LogPoint, Lsn, NodeId, ShardId, SlotRange};
 
-use crate::registry::change::{NodeAddress, NodeRecord, Obstacle};
+use crate::registry::change::{NodeAddress, NodeRecord};
+use crate::registry::obstacle::Obstacle;
 
 /// Where a node's log of its shard stands. The driver reports this node's positions; other nodes' positions
 /// come with every message.
@@ -37,7 +38,8 @@ pub struct LogReport {
     /// was not thrown away to be copied anew. Otherwise it may lack acknowledged writes.
     pub trusted: bool,
     /// On a replica: how long its log stream from the master has been down. 0 while it is up, and on a
-    /// master.
+    /// master. `u64::MAX` until a new replica has caught up for the first time, so that it is too stale for
+    /// an election.
     pub stream_down_ms: u64,
     /// The node could lead: its log accepts records, no thread that serves clients hangs, and most voters
     /// answer it. Otherwise it wins no election.
@@ -226,8 +228,13 @@ pub enum Body {
     /// During an election a voter passes on the newest header of a member that the metadata leader does not
     /// hear.
     PassedOn(Header),
-    /// An empty node with this address asks a seed whether it could join. Nothing changes by it.
-    Enquiry(NodeAddress),
+    /// An empty node asks a seed whether it could join. Nothing changes by it.
+    Enquiry {
+        /// Its address.
+        address: NodeAddress,
+        /// Its [`crate::Settings::is_open`].
+        is_open: bool,
+    },
     /// Answers an enquiry.
     Vacancy {
         /// Where to send the Meet.
@@ -294,7 +301,7 @@ impl Body {
             Self::Meet(_)
             | Self::Welcome { .. }
             | Self::MeetRefused { .. }
-            | Self::Enquiry(_)
+            | Self::Enquiry { .. }
             | Self::Vacancy { .. } => MessageKind::Meet,
             Self::Fail { .. } => MessageKind::Fail,
             Self::HandoverReady { .. } => MessageKind::Handover,

@@ -12,7 +12,8 @@ use holdfast_ids::{Cause, Epoch, NodeId, SLOT_COUNT, ShardId, SlotId, SlotRange}
 
 use super::message::{LogReport, MessageCounts};
 use crate::registry::Registry;
-use crate::registry::change::{NodeAddress, NodeRecord, Obstacle};
+use crate::registry::change::{NodeAddress, NodeRecord};
+use crate::registry::obstacle::Obstacle;
 use crate::registry::shard_config::Pending;
 use crate::registry::slot_table::range_len;
 

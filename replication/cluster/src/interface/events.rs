@@ -10,8 +10,9 @@ use crate::election::may_begin::Doubt;
 use crate::gossip::view::DownReason;
 use crate::in_sync::OutOfSyncReason;
 use crate::membership::join::Target;
-use crate::registry::change::{Obstacle, Refusal};
+use crate::registry::change::Refusal;
 use crate::registry::durations::Durations;
+use crate::registry::obstacle::Obstacle;
 
 /// A cluster event. The driver logs it and keeps it for the status, but does not act on it.
 #[derive(Clone, PartialEq, Eq, Debug)]

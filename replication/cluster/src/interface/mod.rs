@@ -57,6 +57,9 @@ pub struct Settings {
     pub unclean_failover: bool,
     /// `cluster-auto-join`.
     pub auto_join: bool,
+    /// By this node's files, clients need no password. The value at the start counts: a stranger could set
+    /// one later.
+    pub is_open: bool,
     /// Whether a log that shrank across a restart counts as possibly lacking acknowledged writes. Only
     /// simulations turn this off, to show that another rule against such logs is needed.
     pub compares_logs: bool,
@@ -79,6 +82,7 @@ impl Default for Settings {
             migration_barrier: None,
             unclean_failover: false,
             auto_join: false,
+            is_open: false,
             compares_logs: true,
             keeps_last_copy: true,
         }

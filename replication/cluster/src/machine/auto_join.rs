@@ -5,7 +5,6 @@
 //! The enquiry changes nothing, so all seeds are asked at once. It also keeps the node free for `holdfast
 //! cluster create`: a node that is meeting another one admits none.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 
 use holdfast_ids::{NodeId, ShardId};
@@ -17,7 +16,8 @@ use crate::interface::events::Event;
 use crate::interface::{Destination, Outputs};
 use crate::membership::departure::has_everything;
 use crate::membership::join::Target;
-use crate::registry::change::{Change, NodeAddress, Obstacle};
+use crate::registry::change::{Change, NodeAddress};
+use crate::registry::obstacle::Obstacle;
 
 /// An obstacle is shown for this long. Seeds are asked several times meanwhile.
 const SHOWN_MS: u64 = 10_000;
@@ -25,17 +25,6 @@ const SHOWN_MS: u64 = 10_000;
 /// answers later, this node is one too many and gives up. Otherwise it would take the member's place at that
 /// one's next restart.
 const OVERLAP_MS: u64 = 60_000;
-
-/// What a node remembers about automatic joins, its own and those of others.
-#[derive(Clone, Debug, Default)]
-pub(super) struct AutoJoin {
-    /// Why this process asks no more.
-    pub given_up: Option<Obstacle>,
-    /// The latest obstacles with their times: this node's own, and those of members' namesakes.
-    obstacles: BTreeMap<NodeId, (Obstacle, u64)>,
-    /// The obstacles that this node has logged. Seeds may differ in their answers, so each is logged once.
-    logged: BTreeSet<Obstacle>,
-}
 
 impl Cluster {
     /// Whether this node wants [`crate::Input::Seed`].
@@ -74,7 +63,9 @@ impl Cluster {
 
     pub(super) fn on_seed(&mut self, now_ms: u64, seed: Target, out: &mut Outputs) {
         if self.seeks_cluster() {
-            self.send(now_ms, Destination::Address(seed), Body::Enquiry(self.myself.address.clone()), out);
+            let enquiry =
+                Body::Enquiry { address: self.myself.address.clone(), is_open: self.settings.is_open };
+            self.send(now_ms, Destination::Address(seed), enquiry, out);
         }
     }
 
@@ -82,7 +73,7 @@ impl Cluster {
         &mut self,
         now_ms: u64,
         sender: NodeId,
-        mut address: NodeAddress,
+        (mut address, is_open): (NodeAddress, bool),
         from_ip: Option<String>,
         out: &mut Outputs,
     ) {
@@ -94,12 +85,18 @@ impl Cluster {
         if address.ip.is_empty() {
             address.ip = from_ip.unwrap_or_default();
         }
-        // A sender that was admitted, and has not learnt of it, must meet this node again.
-        let is_admitted = self.registry.nodes.contains_key(&sender);
-        let obstacle = if is_admitted { None } else { self.check_vacancy(now_ms, &address).err() };
-        if let Some(obstacle) = obstacle.filter(|obstacle| *obstacle != Obstacle::OtherName) {
-            let namesakes = self.registry.namesakes(&address).into_iter();
-            self.auto_join.obstacles.extend(namesakes.map(|node| (node, (obstacle, now_ms))));
+        let is_protected = !self.registry.users.is_default_open().unwrap_or(self.settings.is_open);
+        let obstacle = match () {
+            // It has not learnt of its admission, and must meet this node again.
+            () if self.registry.nodes.contains_key(&sender) => None,
+            () if is_open && is_protected => Some(Obstacle::NoPassword),
+            () => self.check_vacancy(now_ms, &address).err(),
+        };
+        for node in self.registry.namesakes(&address) {
+            match obstacle {
+                Some(obstacle) => self.auto_join.obstacles.insert(node, (obstacle, now_ms)),
+                None => self.auto_join.obstacles.remove(&node),
+            };
         }
         let own = &self.myself.address;
         let seed = Whereabouts { node: self.me, ip: own.ip.clone(), bus_port: own.bus_port };
@@ -123,7 +120,10 @@ impl Cluster {
         if self.leader.is_none() || down == Some(DownReason::Minority) || !self.start_is_recorded() {
             return Err(Obstacle::NoMajority);
         }
-        if namesakes.iter().any(|node| self.table.health(*node) != Health::Failed) {
+        // A routine failover must not be reported as a danger of loss.
+        let is_transient = vacancy == Err(Obstacle::OnlyCopy)
+            && namesakes.iter().all(|node| self.has_other_copy(now_ms, *node));
+        if is_transient || namesakes.iter().any(|node| self.table.health(*node) != Health::Failed) {
             return Err(Obstacle::NotFailed);
         }
         match vacancy? {
@@ -135,6 +135,16 @@ impl Cluster {
     /// Whether the shard's master answers, and has all data.
     fn is_led(&self, now_ms: u64, shard: ShardId) -> bool {
         self.registry.shards.get(&shard).is_some_and(|its| self.answers_with_all_data(now_ms, its.master))
+    }
+
+    /// Whether another member of this one's shard is in sync, and answers.
+    fn has_other_copy(&self, now_ms: u64, node: NodeId) -> bool {
+        self.registry.shard_of(node).is_some_and(|(_, shard_config)| {
+            let others = shard_config.members().filter(|other| *other != node);
+            others
+                .filter(|it| shard_config.counts_as_in_sync(*it))
+                .any(|it| self.answers_with_all_data(now_ms, it))
+        })
     }
 
     fn answers_with_all_data(&self, now_ms: u64, node: NodeId) -> bool {
@@ -164,12 +174,21 @@ impl Cluster {
         }
     }
 
+    /// A voter that is removed before its vote has moved leaves two voters of three, and both are needed.
+    fn have_votes_moved(&self, now_ms: u64) -> bool {
+        self.registry.former_voters.is_empty() && self.desired_voters(now_ms) == self.registry.voters
+    }
+
     /// On the metadata leader: removes a lost member whose namesake is in sync.
     pub(super) fn remove_replaced(&mut self, now_ms: u64, out: &mut Outputs) {
+        if self.registry.replacements.is_empty() || !self.have_votes_moved(now_ms) {
+            return;
+        }
         let is_due = |&(goes, stays): &(NodeId, NodeId)| {
             let shard = self.registry.nodes[&goes].shard;
             self.table.get(goes).is_some_and(|peer| peer.is_lost(now_ms, self.node_timeout_ms()))
                 && self.answers_with_all_data(now_ms, stays)
+                && self.can_vote(now_ms, stays)
                 && (self.registry.is_master(goes) || self.is_led(now_ms, shard))
         };
         let due = self.registry.superfluous().find(is_due);

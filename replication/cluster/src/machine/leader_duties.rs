@@ -326,7 +326,7 @@ impl Cluster {
         desired_voters(&self.registry, can_vote, may_spread)
     }
 
-    fn can_vote(&self, now_ms: u64, node: NodeId) -> bool {
+    pub(super) fn can_vote(&self, now_ms: u64, node: NodeId) -> bool {
         let timeout_ms = self.node_timeout_ms();
         match self.table.get(node) {
             Some(peer) => peer.can_vote(now_ms, timeout_ms),

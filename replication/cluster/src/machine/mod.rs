@@ -28,8 +28,7 @@ use crate::registry::Registry;
 use crate::registry::change::{Change, Refusal};
 use crate::registry::durations::Durations;
 use crate::slots::slot_balance::SlotBalance;
-use auto_join::AutoJoin;
-use under_way::{ClosedSlots, Departure, InSyncSet, Membership};
+use under_way::{AutoJoin, ClosedSlots, Departure, InSyncSet, Membership};
 use users_lease::{UsersLease, UsersWait};
 
 mod addresses;
@@ -291,7 +290,7 @@ impl Cluster {
                 self.myself = myself;
             }
             Input::Settings(settings) => {
-                self.settings = settings;
+                self.settings = Settings { is_open: self.settings.is_open, ..settings };
                 self.update_unclean_failover(now_ms, &mut out);
                 // After a change to `write-ack in-sync` nothing is acknowledged before the shard config says
                 // so.

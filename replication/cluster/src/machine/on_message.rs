@@ -30,7 +30,9 @@ impl Cluster {
         }
         match body {
             Body::Meet(request) => return self.on_meet(now_ms, &header, request, from_ip, out),
-            Body::Enquiry(address) => return self.on_enquiry(now_ms, header.sender, address, from_ip, out),
+            Body::Enquiry { address, is_open } => {
+                return self.on_enquiry(now_ms, header.sender, (address, is_open), from_ip, out);
+            }
             Body::Vacancy { seed, obstacle } => {
                 return self.on_vacancy(
                     now_ms,
@@ -151,7 +153,7 @@ impl Cluster {
             Body::Meet(_)
             | Body::Welcome { .. }
             | Body::MeetRefused { .. }
-            | Body::Enquiry(_)
+            | Body::Enquiry { .. }
             | Body::Vacancy { .. }
             | Body::Addresses(_) => {}
         }

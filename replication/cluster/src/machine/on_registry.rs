@@ -53,6 +53,9 @@ impl Cluster {
         self.routes_are_stale = true;
         self.was_member = self.was_member && same_cluster || self.is_in_shard_of_its_data();
         report_differences(&before, &registry, out);
+        if before.replacements != registry.replacements {
+            self.auto_join.obstacles.retain(|node, _| !registry.replacements.contains_key(node));
+        }
         let may_be_removed = self.was_member || self.is_resetting();
         if may_be_removed && before.nodes.contains_key(&self.me) && !registry.nodes.contains_key(&self.me) {
             out.events.push(Event::Removed);

@@ -1,6 +1,7 @@
 //! Operations that the core has begun and not finished. The files of the same names in `machine/` advance
 //! each operation.
 
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use holdfast_ids::NodeId;
@@ -9,6 +10,7 @@ use crate::interface::GroupPart;
 use crate::interface::actions::Job;
 use crate::interface::requests::{AdminError, Ticket};
 use crate::registry::change::Change;
+use crate::registry::obstacle::Obstacle;
 
 /// Which node leaves, and what it leaves.
 #[derive(Clone, Copy, Debug)]
@@ -113,4 +115,15 @@ pub struct InSyncSet {
     pub proposal: Option<Job>,
     /// When this node last was the master of slots without a lease.
     pub without_lease_ms: u64,
+}
+
+/// What a node remembers about automatic joins, its own and those of others.
+#[derive(Clone, Debug, Default)]
+pub struct AutoJoin {
+    /// Why this process asks no more.
+    pub given_up: Option<Obstacle>,
+    /// The latest obstacles with their times: this node's own, and those of members' namesakes.
+    pub obstacles: BTreeMap<NodeId, (Obstacle, u64)>,
+    /// The obstacles that this node has logged. Seeds may differ in their answers, so each is logged once.
+    pub logged: BTreeSet<Obstacle>,
 }

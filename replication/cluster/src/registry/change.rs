@@ -11,6 +11,7 @@ use core::fmt;
 use holdfast_ids::{ClusterId, Epoch, Incarnation, NodeId, ShardId, SlotId, SlotRange, Zone};
 
 use super::durations::Durations;
+use super::obstacle::Obstacle;
 use super::stored_users::UsersChange;
 use crate::in_sync::WriteAck;
 
@@ -377,31 +378,6 @@ pub enum Change {
         /// The member.
         node: NodeId,
     },
-}
-
-/// Why an empty node with `cluster-auto-join` does not join.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Obstacle {
-    /// No seed answers that is in a cluster with slots.
-    NoAnswer,
-    /// This process has been a member. A removal must not undo itself.
-    WasRemoved,
-    /// The cluster has another `replica-set`.
-    OtherName,
-    /// The seed hears no majority of the voters.
-    NoMajority,
-    /// A namesake was heard within the node timeout.
-    NameInUse,
-    /// A namesake is silent, but does not count as failed.
-    NotFailed,
-    /// Either the node or its namesake is a witness.
-    OtherKind,
-    /// A namesake is a master of slots, or is in the in-sync set.
-    OnlyCopy,
-    /// A sharded cluster has no namesake, so only a person knows the node's part.
-    NoNamesake,
-    /// The shard has no master that has all data and answers.
-    NoMaster,
 }
 
 /// The outcome of a committed change.

@@ -10,6 +10,8 @@ pub mod durations;
 pub mod stored_users;
 /// Which leaders have made a registry.
 pub mod lineage;
+/// Why an empty node does not join by itself.
+pub mod obstacle;
 /// The changes that can be proposed to the metadata group, their outcomes and refusals.
 pub mod change;
 /// A shard's epoch, master, replicas and in-sync set, changed by compare-and-set.

@@ -27,6 +27,12 @@ pub struct UsersChange {
 }
 
 impl StoredUsers {
+    /// Whether the user `default` is on and needs no password; `None` if it has no stored rules.
+    pub fn is_default_open(&self) -> Option<bool> {
+        let rules = self.rules.get("default")?;
+        Some(["on", "nopass"].iter().all(|flag| rules.split(' ').any(|rule| rule == *flag)))
+    }
+
     /// The change that turns the stored users into exactly `wanted`.
     pub fn change_to(&self, wanted: &UserRules) -> UsersChange {
         let deleted = self.rules.keys().filter(|name| !wanted.contains_key(*name)).map(|name| (name, None));

@@ -6,12 +6,12 @@
 //! namesake of the member that it was.
 
 use alloc::vec::Vec;
-use core::fmt;
 
 use holdfast_ids::{Epoch, NodeId, ShardId};
 
 use super::Registry;
-use super::change::{NodeAddress, NodeRecord, Obstacle, Outcome, Refusal};
+use super::change::{NodeAddress, NodeRecord, Outcome, Refusal};
+use super::obstacle::Obstacle;
 
 impl NodeAddress {
     fn is_namesake_of(&self, other: &Self) -> bool {
@@ -41,8 +41,11 @@ impl Registry {
         if namesakes.iter().any(|node| self.nodes[node].address.is_witness() != address.is_witness()) {
             return Err(Obstacle::OtherKind);
         }
-        if !namesakes.iter().all(|node| self.can_spare(*node)) {
-            return Err(Obstacle::OnlyCopy);
+        if let Some(&needed) = namesakes.iter().find(|node| !self.can_spare(**node)) {
+            let has_writes = self.shard_of(needed).is_some_and(|(shard, shard_config)| {
+                self.slots.owns_any(shard) && shard_config.in_sync.contains(&needed)
+            });
+            return Err(if has_writes { Obstacle::OnlyCopy } else { Obstacle::NoMaster });
         }
         let shard = match (self.set_name(), namesakes.first()) {
             (Some(_), _) if address.is_witness() => return Ok(None),
@@ -112,72 +115,5 @@ impl Registry {
         if self.nodes.get(&node).is_some_and(|record| !record.address.is_namesake_of(before)) {
             self.end_replacements_of(node);
         }
-    }
-}
-
-impl Obstacle {
-    /// All obstacles, each with its name in CLUSTER INFO.
-    const NAMES: [(Self, &'static str); 10] = [
-        (Self::NoAnswer, "no_seed_serves"),
-        (Self::WasRemoved, "was_removed"),
-        (Self::OtherName, "other_replica_set"),
-        (Self::NoMajority, "no_majority"),
-        (Self::NameInUse, "name_in_use"),
-        (Self::NotFailed, "not_failed"),
-        (Self::OtherKind, "other_kind"),
-        (Self::OnlyCopy, "only_copy"),
-        (Self::NoNamesake, "no_namesake"),
-        (Self::NoMaster, "no_master"),
-    ];
-
-    /// Its name in CLUSTER INFO.
-    pub fn name(self) -> &'static str {
-        Self::NAMES.iter().find(|(obstacle, _)| *obstacle == self).map_or("", |(_, name)| name)
-    }
-
-    /// The obstacle with this name.
-    pub fn named(name: &str) -> Option<Self> {
-        Self::NAMES.iter().find(|(_, its)| *its == name).map(|(obstacle, _)| *obstacle)
-    }
-
-    /// What a person can do about it.
-    pub const fn remedy(self) -> &'static str {
-        match self {
-            Self::NoAnswer => {
-                "start the other members, and check cluster-seeds and cluster-secret. Only if there is no cluster yet: holdfast cluster create"
-            }
-            Self::WasRemoved => "stop it. To let it join again, restart it",
-            Self::OtherName => "give it the replica-set of the members, or other cluster-seeds",
-            Self::NoMajority => {
-                "start the members that do not answer, with their disks. If most are lost for good: holdfast cluster recover (docs/operations.md#the-majority-is-lost)"
-            }
-            Self::NameInUse => {
-                "if it lasts, stop one of the two. For a further member, restart the empty one with another cluster-announce-hostname"
-            }
-            Self::NotFailed => "nothing: that takes cluster-node-timeout",
-            Self::OtherKind => "give it the `witness` that the member had, or first: holdfast cluster remove",
-            Self::OnlyCopy => {
-                "if it lasts, bring the old disk back. If that is lost for good, so are its newest writes: holdfast cluster accept-loss (docs/operations.md#a-shards-newest-writes-are-lost)"
-            }
-            Self::NoNamesake => "choose its part: holdfast cluster add",
-            Self::NoMaster => "if it lasts, ask a member: holdfast status",
-        }
-    }
-}
-
-impl fmt::Display for Obstacle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::NoAnswer => "no node of cluster-seeds answers for a cluster that has slots",
-            Self::WasRemoved => "it was removed from its cluster while it ran",
-            Self::OtherName => "the nodes of cluster-seeds have another replica-set",
-            Self::NoMajority => "the cluster has no majority of its voters",
-            Self::NameInUse => "a member with the same host and port answers",
-            Self::NotFailed => "the member with the same host and port does not count as failed yet",
-            Self::OtherKind => "only one of the old member and the new node is a witness",
-            Self::OnlyCopy => "the old member may have the only copy of a write",
-            Self::NoNamesake => "no member of the sharded cluster has the same host and port",
-            Self::NoMaster => "the shard has no master that serves",
-        })
     }
 }

@@ -49,9 +49,23 @@ fn an_empty_node_takes_the_place_of_a_lost_master_or_replica() {
         w.kill(old);
         start_empty(&mut w, old);
         assert_eq!(ask_for(&mut w, HEALED_MS), None);
+        assert_eq!(w.first(|event| *event == Event::NotJoining(Obstacle::OnlyCopy)), None, "a false alarm");
         assert!(!members(&w).contains(&old) && w.registry(2).replacements.is_empty(), "{:?}", members(&w));
         assert_eq!(w.registry(2).nodes[&node_id(NEW)].shard, shard_id(1));
         assert!(w.all_ok());
+    }
+}
+
+#[test]
+fn the_old_member_is_removed_only_after_its_vote_has_moved() {
+    for seed in 1..10 {
+        let mut w = World::with(cluster(1, 2), seed);
+        w.kill(3);
+        w.run(HEALED_MS);
+        start_empty(&mut w, 3);
+        ask_for(&mut w, HEALED_MS);
+        assert_eq!(members(&w), [1, 2, NEW]);
+        assert_eq!(w.first(|event| matches!(event, Event::Voters(voters) if voters.len() == 2)), None);
     }
 }
 
@@ -62,6 +76,7 @@ fn the_old_member_stays_until_the_new_one_has_all_data_and_while_it_answers() {
     start_empty(&mut w, 4);
     w.nodes.get_mut(&node_id(NEW)).unwrap().stalled = true;
     ask_for(&mut w, HEALED_MS);
+    assert!((1..=3).all(|n| w.view(n).nodes.iter().all(|node| node.liveness.obstacle.is_none())));
     assert_eq!(members(&w), [1, 2, 3, 4, 5, 6, NEW]);
     w.start(4);
     w.run(TIMEOUT_MS);

@@ -5,7 +5,8 @@
 use holdfast_cluster::gossip::message::{
     Body, Header, JoinRequest, LogReport, MeetRefusal, Message, NodeReport, Whereabouts,
 };
-use holdfast_cluster::registry::change::{NodeAddress, NodeRecord, Obstacle, SetMember};
+use holdfast_cluster::registry::change::{NodeAddress, NodeRecord, SetMember};
+use holdfast_cluster::registry::obstacle::Obstacle;
 use holdfast_ids::{ClusterId, Epoch, Incarnation, LogPoint, Lsn, NodeId, ShardId, SlotRange, Zone};
 use serde::{Deserialize, Serialize};
 
@@ -138,6 +139,7 @@ enum ObstacleDef {
     NoAnswer,
     WasRemoved,
     OtherName,
+    NoPassword,
     NoMajority,
     NameInUse,
     NotFailed,
@@ -202,7 +204,11 @@ enum BodyDef {
     },
     Addresses(#[serde(with = "super::pack")] Vec<Whereabouts>),
     PassedOn(#[serde(with = "super::pack")] Header),
-    Enquiry(#[serde(with = "super::pack")] NodeAddress),
+    Enquiry {
+        #[serde(with = "super::pack")]
+        address: NodeAddress,
+        is_open: bool,
+    },
     Vacancy {
         #[serde(with = "super::pack")]
         seed: Whereabouts,
@@ -322,7 +328,7 @@ mod tests {
             Body::Ping(reports.clone()),
             Body::Pong(reports),
             Body::Fail { node: NodeId([4; 20]) },
-            Body::Meet(request),
+            Body::Meet(request.clone()),
             Body::Welcome { token: 77, seeds: vec![record(), record()] },
             Body::MeetRefused { token: 77, why: MeetRefusal::OtherReplicaSet(Some("main".into())) },
             Body::HandoverReady {
@@ -333,6 +339,13 @@ mod tests {
             Body::LeaseWithheld { shard: ShardId([1; 20]), epoch: Epoch(2), idle_ms: 3 },
             Body::Addresses(vec![Whereabouts { node: NodeId([5; 20]), ip: "::1".into(), bus_port: 17000 }]),
             Body::PassedOn(header()),
+            Body::Enquiry { address: record().address, is_open: true },
+            Body::Vacancy {
+                seed: Whereabouts { node: NodeId([5; 20]), ip: "::1".into(), bus_port: 17000 },
+                obstacle: Some(Obstacle::OnlyCopy),
+            },
+            Body::Meet(JoinRequest { is_automatic: true, ..request }),
+            Body::MeetRefused { token: 77, why: MeetRefusal::NoVacancy(Obstacle::NoMaster) },
         ]
     }
 

@@ -86,6 +86,8 @@ fn one_of_each() -> Vec<Change> {
         Change::LeaveCluster { node: id(1), shard, expected },
         Change::SkipEpochs { shard, above: Epoch(5) },
         Change::NoteLoss { after: Epoch(5) },
+        Change::AdmitNode { node: record(2) },
+        Change::RemoveReplaced { node: id(1) },
         Change::SetSettings { settings: BTreeMap::from([("timeout".into(), "60".into())]) },
         Change::Stamped { leader: 77, clock_ms: 5, change: Box::new(Change::BumpEpoch { node: id(1) }) },
         Change::SetUsers(UsersChange {
@@ -105,6 +107,8 @@ fn changes_have_the_bytes_of_the_samples() {
 fn registries_have_the_bytes_of_the_samples() {
     let bytes = encode(&PackedRegistry(full_registry())).unwrap();
     samples::check("metadata-registry", &[("Registry".to_owned(), bytes)]);
+    let shorter = decode::<PackedRegistry>(&samples::read("metadata-registry-shorter")["Registry"]).unwrap();
+    assert_eq!(shorter.0, Registry { replacements: BTreeMap::new(), ..full_registry() });
 }
 
 #[test]
@@ -218,6 +222,7 @@ fn full_registry() -> Registry {
     let to = Some(BTreeSet::from([id(3)]));
     let (clock_ms, change) = (1_800_000_000_000, Box::new(Change::SetLearners { from: None, to }));
     assert_eq!(registry.apply(&Change::Stamped { leader: 77, clock_ms, change }), Outcome::Done);
+    registry.replacements.insert(id(2), id(3));
     registry
 }
 

@@ -396,3 +396,15 @@ async fn a_replica_that_could_not_apply_a_record_leads_with_all_of_its_log() {
     platform::within_ms(TIMEOUT_MS, replica.done.recv()).await.expect("it leads").unwrap();
     assert_eq!(replica.store.digest(), master.store.digest());
 }
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_replica_that_began_empty_is_too_stale_for_an_election_until_it_has_caught_up() {
+    let (_master, replica) = master_and_replica().await;
+    let down_ms = || replica.member.positions(platform::now_ms()).stream_down_ms;
+    wait_until("it has caught up", || down_ms() == 0).await;
+    let (directory, identity) = (replica.store.directory(), replica.store.directory().identity());
+    directory.mark_log_incomplete().unwrap();
+    assert_eq!(down_ms(), 0, "a log that may only lack its end");
+    directory.reset_identity(identity.node, identity.shard).unwrap();
+    assert_eq!(down_ms(), u64::MAX);
+}

@@ -48,6 +48,15 @@ pub fn set_user(context: &NodeContext<'_, '_, '_>, name: &[u8], rules: Arguments
         let has_all_channels = config.new_users_have_all_channels();
         let user = match all.get(&name) {
             Some(text) => User::from_text(&name, text).map_err(error)?,
+            // Stored rules would either end the old password at once, or keep it for ever.
+            None if name == DEFAULT
+                && !config.requirepass_previous.is_empty()
+                && !rules.iter().any(|rule| rule.eq_ignore_ascii_case(b"resetpass")) =>
+            {
+                return Err(error(
+                    "The password is being changed: first remove requirepass-previous, or give resetpass and the passwords",
+                ));
+            }
             None if name == DEFAULT => User::from_password(&config.requirepass),
             None => User::new(&name, has_all_channels),
         };

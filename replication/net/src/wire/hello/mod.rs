@@ -184,7 +184,7 @@ pub enum HelloError {
         has_none: bool,
     },
     /// The other node knows the secret, but is not the one that was dialed.
-    #[error("node {found} is where node {dialed} was dialed")]
+    #[error("node {dialed} was dialed, but a node with another id answers: {found}")]
     AnotherNode {
         /// The node that the dialer expected.
         dialed: NodeId,

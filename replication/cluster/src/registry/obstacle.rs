@@ -1,0 +1,102 @@
+//! The reasons for which an empty node does not join by itself, and their remedies.
+
+use core::fmt;
+
+/// Why an empty node with `cluster-auto-join` does not join.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Obstacle {
+    /// No seed answers that is in a cluster with slots.
+    NoAnswer,
+    /// This process has been a member. A removal must not undo itself.
+    WasRemoved,
+    /// The cluster has another `replica-set`.
+    OtherName,
+    /// The node was started without a password, and the cluster has one. Any client may have changed the
+    /// node's settings, or could read its copy.
+    NoPassword,
+    /// The seed hears no majority of the voters.
+    NoMajority,
+    /// A namesake was heard within the node timeout.
+    NameInUse,
+    /// A namesake is silent, but does not count as failed, or its shard is about to go on without it.
+    NotFailed,
+    /// Either the node or its namesake is a witness.
+    OtherKind,
+    /// A namesake is a master of slots, or is in the in-sync set.
+    OnlyCopy,
+    /// A sharded cluster has no namesake, so only a person knows the node's part.
+    NoNamesake,
+    /// The shard has no master that has all data and answers.
+    NoMaster,
+}
+
+impl Obstacle {
+    /// All obstacles, each with its name in CLUSTER INFO.
+    const NAMES: [(Self, &'static str); 11] = [
+        (Self::NoAnswer, "no_seed_serves"),
+        (Self::WasRemoved, "was_removed"),
+        (Self::OtherName, "other_replica_set"),
+        (Self::NoPassword, "no_password"),
+        (Self::NoMajority, "no_majority"),
+        (Self::NameInUse, "name_in_use"),
+        (Self::NotFailed, "not_failed"),
+        (Self::OtherKind, "other_kind"),
+        (Self::OnlyCopy, "only_copy"),
+        (Self::NoNamesake, "no_namesake"),
+        (Self::NoMaster, "no_master"),
+    ];
+
+    /// Its name in CLUSTER INFO.
+    pub fn name(self) -> &'static str {
+        Self::NAMES.iter().find(|(obstacle, _)| *obstacle == self).map_or("", |(_, name)| name)
+    }
+
+    /// The obstacle with this name.
+    pub fn named(name: &str) -> Option<Self> {
+        Self::NAMES.iter().find(|(_, its)| *its == name).map(|(obstacle, _)| *obstacle)
+    }
+
+    /// What a person can do about it.
+    pub const fn remedy(self) -> &'static str {
+        match self {
+            Self::NoAnswer => {
+                "start the other members, and check cluster-seeds and cluster-secret. Only if there is no cluster yet: holdfast cluster create"
+            }
+            Self::WasRemoved => "stop it. To let it join again, restart it",
+            Self::OtherName => "give it the replica-set of the members, or other cluster-seeds",
+            Self::NoMajority => {
+                "start the members that do not answer, with their disks. If most are lost for good: holdfast cluster recover (docs/operations.md#the-majority-is-lost)"
+            }
+            Self::NameInUse => {
+                "if it lasts, stop one of the two. For a further member, restart the empty one with another cluster-announce-hostname"
+            }
+            Self::NoPassword => "restart it with the cluster's requirepass, or with its `user` lines",
+            Self::OtherKind => "give it the `witness` that the member had, or first: holdfast cluster remove",
+            Self::OnlyCopy => {
+                "start the shard's other members, or bring the old disk back. If the newest writes are lost for good: holdfast cluster accept-loss, for a member that is left (docs/operations.md#a-shards-newest-writes-are-lost)"
+            }
+            Self::NoNamesake => "choose its part: holdfast cluster add",
+            Self::NotFailed | Self::NoMaster => {
+                "nothing for some seconds; if it lasts, see holdfast status at a member"
+            }
+        }
+    }
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NoAnswer => "no node of cluster-seeds answers for a cluster that has slots",
+            Self::WasRemoved => "it was removed from its cluster while it ran",
+            Self::OtherName => "the nodes of cluster-seeds have another replica-set",
+            Self::NoMajority => "the cluster has no majority of its voters",
+            Self::NameInUse => "a member with the same host and port answers",
+            Self::NoPassword => "it was started without a password, and the cluster has one",
+            Self::NotFailed => "the cluster has not given the old member up yet",
+            Self::OtherKind => "only one of the old member and the new node is a witness",
+            Self::OnlyCopy => "the old member may have the only copy of a write",
+            Self::NoNamesake => "no member of the sharded cluster has the same host and port",
+            Self::NoMaster => "the shard has no master that serves",
+        })
+    }
+}
