@@ -140,6 +140,10 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
     }
     let begins = |text: &str| node.state.starts_with(text);
     let is_down = |cause: Cause| node.state.strip_prefix("DOWN: ") == Some(cause.name());
+    let most_voters_run = || {
+        let voters = || nodes.iter().filter(|node| node.votes);
+        2 * voters().filter(|node| node.is_alive).count() > voters().count()
+    };
     let remedy = match () {
         () if node.state == LACKS_WRITES => {
             // Name the member with the longest log, because `accept-loss` is refused for any other.
@@ -181,7 +185,10 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
             "the replica set has no master: holdfast cluster create, with all its members"
         }
         () if is_down(Cause::SlotUnassigned) => "give the slots a master: CLUSTER ADDSLOTSRANGE",
-        () if begins("DOWN") && nodes.iter().all(|node| node.is_alive) => {
+        // A node that has just joined has not heard the voters yet, although they run.
+        () if begins("DOWN") && nodes.iter().all(|node| node.is_alive)
+            || is_down(Cause::Minority) && most_voters_run() =>
+        {
             "if it lasts, look at its log, its cluster-secret and the network between the nodes"
         }
         () if begins("FAILED: most") || begins(CUT_OFF) => {

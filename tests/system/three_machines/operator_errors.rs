@@ -54,17 +54,15 @@ impl Scenario {
         });
     }
 
-    /// The volume is mounted by hand, so systemd does not know that the nodes need it.
+    /// The volume is not in /etc/fstab, so systemd does not know that the nodes need it.
     pub(super) fn unmount_a_volume_and_wipe_it(&mut self) {
         self.under_load("a lost disk", Clients::MayFail, |testbed| {
             let units = "holdfast@7000 holdfast@7001";
             let run =
                 |commands: &str| testbed.on(B, &format!("set -e; {}", commands.replace("UNITS", units)));
             let (mount, stop) = ("mount --bind /srv/volume /var/lib/holdfast", "systemctl stop UNITS");
-            let prepare =
-                "systemctl reset-failed UNITS; mv /var/lib/holdfast /srv/volume; mkdir /var/lib/holdfast";
-            run(&format!("{stop}; {prepare}; {mount}; systemctl start UNITS")).expect("it has a volume");
-            testbed.wait_until_whole().expect("all are well");
+            run("mkdir /srv/volume; mount --bind /var/lib/holdfast /srv/volume")
+                .expect("it stays within reach");
             let id = Testbed::ask(B, &["CLUSTER", "MYID"]).expect("it answers");
             run(&format!("systemctl kill --signal=KILL UNITS; {stop}; umount /var/lib/holdfast"))
                 .expect("it is gone");

@@ -162,6 +162,17 @@ pub struct JoinRequest {
     pub is_automatic: bool,
 }
 
+/// What an empty node with `cluster-auto-join` says about itself.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Enquiry {
+    /// Its address.
+    pub address: NodeAddress,
+    /// Its [`crate::Settings::is_open`].
+    pub is_open: bool,
+    /// For how long it has run.
+    pub ran_ms: u64,
+}
+
 /// Why a Meet is refused.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MeetRefusal {
@@ -229,12 +240,7 @@ pub enum Body {
     /// hear.
     PassedOn(Header),
     /// An empty node asks a seed whether it could join. Nothing changes by it.
-    Enquiry {
-        /// Its address.
-        address: NodeAddress,
-        /// Its [`crate::Settings::is_open`].
-        is_open: bool,
-    },
+    Enquiry(Enquiry),
     /// Answers an enquiry.
     Vacancy {
         /// Where to send the Meet.
@@ -301,7 +307,7 @@ impl Body {
             Self::Meet(_)
             | Self::Welcome { .. }
             | Self::MeetRefused { .. }
-            | Self::Enquiry { .. }
+            | Self::Enquiry(_)
             | Self::Vacancy { .. } => MessageKind::Meet,
             Self::Fail { .. } => MessageKind::Fail,
             Self::HandoverReady { .. } => MessageKind::Handover,

@@ -155,7 +155,9 @@ impl Event {
         match self {
             Self::ReplicaLeavesSet { why, .. } => *why != OutOfSyncReason::Left,
             // These pass by themselves, in a new cluster or in a failover.
-            Self::NotJoining(obstacle) => !matches!(obstacle, Obstacle::NoAnswer | Obstacle::NotFailed),
+            Self::NotJoining(obstacle) => {
+                !matches!(obstacle, Obstacle::NoAnswer | Obstacle::NotFailed | Obstacle::NoMaster)
+            }
             Self::Failed { .. }
             | Self::Replacing { .. }
             | Self::UncleanPromotion { .. }

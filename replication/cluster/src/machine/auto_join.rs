@@ -10,7 +10,7 @@ use alloc::string::String;
 use holdfast_ids::{NodeId, ShardId};
 
 use super::{Cluster, addresses};
-use crate::gossip::message::{Body, Whereabouts};
+use crate::gossip::message::{Body, Enquiry, Whereabouts};
 use crate::gossip::view::{DownReason, Health};
 use crate::interface::events::Event;
 use crate::interface::{Destination, Outputs};
@@ -63,9 +63,9 @@ impl Cluster {
 
     pub(super) fn on_seed(&mut self, now_ms: u64, seed: Target, out: &mut Outputs) {
         if self.seeks_cluster() {
-            let enquiry =
-                Body::Enquiry { address: self.myself.address.clone(), is_open: self.settings.is_open };
-            self.send(now_ms, Destination::Address(seed), enquiry, out);
+            let (address, ran_ms) = (self.myself.address.clone(), self.ran_ms(now_ms));
+            let enquiry = Enquiry { address, is_open: self.settings.is_open, ran_ms };
+            self.send(now_ms, Destination::Address(seed), Body::Enquiry(enquiry), out);
         }
     }
 
@@ -73,7 +73,7 @@ impl Cluster {
         &mut self,
         now_ms: u64,
         sender: NodeId,
-        (mut address, is_open): (NodeAddress, bool),
+        Enquiry { mut address, is_open, ran_ms }: Enquiry,
         from_ip: Option<String>,
         out: &mut Outputs,
     ) {
@@ -86,13 +86,18 @@ impl Cluster {
             address.ip = from_ip.unwrap_or_default();
         }
         let is_protected = !self.registry.users.is_default_open().unwrap_or(self.settings.is_open);
+        // What was heard before the sender's start may have come from the process that it replaces.
+        let recently_ms = ran_ms.min(self.node_timeout_ms()) / 2;
+        let runs = |node: &NodeId| self.table.get(*node).is_none_or(|peer| peer.runs(now_ms, recently_ms));
+        let namesakes = self.registry.namesakes(&address);
         let obstacle = match () {
             // It has not learnt of its admission, and must meet this node again.
             () if self.registry.nodes.contains_key(&sender) => None,
             () if is_open && is_protected => Some(Obstacle::NoPassword),
+            () if namesakes.iter().any(runs) => Some(Obstacle::NameInUse),
             () => self.check_vacancy(now_ms, &address).err(),
         };
-        for node in self.registry.namesakes(&address) {
+        for node in namesakes {
             match obstacle {
                 Some(obstacle) => self.auto_join.obstacles.insert(node, (obstacle, now_ms)),
                 None => self.auto_join.obstacles.remove(&node),
@@ -110,14 +115,7 @@ impl Cluster {
             return Err(Obstacle::OtherName);
         }
         let namesakes = self.registry.namesakes(address);
-        let runs = |node: &NodeId| {
-            self.table.get(*node).is_none_or(|peer| peer.runs(now_ms, self.node_timeout_ms()))
-        };
-        if namesakes.iter().any(runs) {
-            return Err(Obstacle::NameInUse);
-        }
-        let down = self.view.routes.why_not_serving();
-        if self.leader.is_none() || down == Some(DownReason::Minority) || !self.start_is_recorded() {
+        if self.view.routes.why_not_serving() == Some(DownReason::Minority) {
             return Err(Obstacle::NoMajority);
         }
         // A routine failover must not be reported as a danger of loss.
@@ -125,6 +123,9 @@ impl Cluster {
             && namesakes.iter().all(|node| self.has_other_copy(now_ms, *node));
         if is_transient || namesakes.iter().any(|node| self.table.health(*node) != Health::Failed) {
             return Err(Obstacle::NotFailed);
+        }
+        if self.leader.is_none() || !self.start_is_recorded() {
+            return Err(Obstacle::NoMaster);
         }
         match vacancy? {
             Some(shard) if !self.is_led(now_ms, shard) => Err(Obstacle::NoMaster),

@@ -30,9 +30,7 @@ impl Cluster {
         }
         match body {
             Body::Meet(request) => return self.on_meet(now_ms, &header, request, from_ip, out),
-            Body::Enquiry { address, is_open } => {
-                return self.on_enquiry(now_ms, header.sender, (address, is_open), from_ip, out);
-            }
+            Body::Enquiry(enquiry) => return self.on_enquiry(now_ms, header.sender, enquiry, from_ip, out),
             Body::Vacancy { seed, obstacle } => {
                 return self.on_vacancy(
                     now_ms,
@@ -153,7 +151,7 @@ impl Cluster {
             Body::Meet(_)
             | Body::Welcome { .. }
             | Body::MeetRefused { .. }
-            | Body::Enquiry { .. }
+            | Body::Enquiry(_)
             | Body::Vacancy { .. }
             | Body::Addresses(_) => {}
         }

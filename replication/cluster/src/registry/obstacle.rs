@@ -16,7 +16,7 @@ pub enum Obstacle {
     NoPassword,
     /// The seed hears no majority of the voters.
     NoMajority,
-    /// A namesake was heard within the node timeout.
+    /// A namesake runs at the same time.
     NameInUse,
     /// A namesake is silent, but does not count as failed, or its shard is about to go on without it.
     NotFailed,
@@ -26,7 +26,7 @@ pub enum Obstacle {
     OnlyCopy,
     /// A sharded cluster has no namesake, so only a person knows the node's part.
     NoNamesake,
-    /// The shard has no master that has all data and answers.
+    /// The shard has no master that has all data and answers, or the metadata group has no leader.
     NoMaster,
 }
 
@@ -96,7 +96,7 @@ impl fmt::Display for Obstacle {
             Self::OtherKind => "only one of the old member and the new node is a witness",
             Self::OnlyCopy => "the old member may have the only copy of a write",
             Self::NoNamesake => "no member of the sharded cluster has the same host and port",
-            Self::NoMaster => "the shard has no master that serves",
+            Self::NoMaster => "its shard has no master that serves, or the voters have no leader",
         })
     }
 }

@@ -49,7 +49,8 @@ fn an_empty_node_takes_the_place_of_a_lost_master_or_replica() {
         w.kill(old);
         start_empty(&mut w, old);
         assert_eq!(ask_for(&mut w, HEALED_MS), None);
-        assert_eq!(w.first(|event| *event == Event::NotJoining(Obstacle::OnlyCopy)), None, "a false alarm");
+        let is_alarm = |event: &Event| matches!(event, Event::NotJoining(_)) && event.is_warning();
+        assert_eq!(w.first(is_alarm), None);
         assert!(!members(&w).contains(&old) && w.registry(2).replacements.is_empty(), "{:?}", members(&w));
         assert_eq!(w.registry(2).nodes[&node_id(NEW)].shard, shard_id(1));
         assert!(w.all_ok());

@@ -3,7 +3,7 @@
 //! to the end and need a new version.
 
 use holdfast_cluster::gossip::message::{
-    Body, Header, JoinRequest, LogReport, MeetRefusal, Message, NodeReport, Whereabouts,
+    Body, Enquiry, Header, JoinRequest, LogReport, MeetRefusal, Message, NodeReport, Whereabouts,
 };
 use holdfast_cluster::registry::change::{NodeAddress, NodeRecord, SetMember};
 use holdfast_cluster::registry::obstacle::Obstacle;
@@ -134,6 +134,15 @@ struct JoinRequestDef {
 }
 
 #[derive(Serialize, Deserialize)]
+#[serde(remote = "Enquiry")]
+struct EnquiryDef {
+    #[serde(with = "super::pack")]
+    address: NodeAddress,
+    is_open: bool,
+    ran_ms: u64,
+}
+
+#[derive(Serialize, Deserialize)]
 #[serde(remote = "Obstacle")]
 enum ObstacleDef {
     NoAnswer,
@@ -204,11 +213,7 @@ enum BodyDef {
     },
     Addresses(#[serde(with = "super::pack")] Vec<Whereabouts>),
     PassedOn(#[serde(with = "super::pack")] Header),
-    Enquiry {
-        #[serde(with = "super::pack")]
-        address: NodeAddress,
-        is_open: bool,
-    },
+    Enquiry(#[serde(with = "super::pack")] Enquiry),
     Vacancy {
         #[serde(with = "super::pack")]
         seed: Whereabouts,
@@ -227,6 +232,7 @@ pack_as! {
     NodeRecord => NodeRecordDef,
     JoinRequest => JoinRequestDef,
     Whereabouts => WhereaboutsDef,
+    Enquiry => EnquiryDef,
     Obstacle => ObstacleDef,
     MeetRefusal => MeetRefusalDef,
     Body => BodyDef,
@@ -339,7 +345,7 @@ mod tests {
             Body::LeaseWithheld { shard: ShardId([1; 20]), epoch: Epoch(2), idle_ms: 3 },
             Body::Addresses(vec![Whereabouts { node: NodeId([5; 20]), ip: "::1".into(), bus_port: 17000 }]),
             Body::PassedOn(header()),
-            Body::Enquiry { address: record().address, is_open: true },
+            Body::Enquiry(Enquiry { address: record().address, is_open: true, ran_ms: 5 }),
             Body::Vacancy {
                 seed: Whereabouts { node: NodeId([5; 20]), ip: "::1".into(), bus_port: 17000 },
                 obstacle: Some(Obstacle::OnlyCopy),

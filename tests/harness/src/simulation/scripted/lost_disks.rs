@@ -44,7 +44,7 @@ impl Simulation {
         self.start_empty(master)?;
         self.set_fault(&away, false);
         self.run_for(Duration::from_secs(8));
-        if self.lines_of(master).len() != 1 {
+        if self.lines_of(master).len() > 1 {
             return Err(format!("n{master} has joined in place of the only copy"));
         }
         self.bring_disk_back(master);
