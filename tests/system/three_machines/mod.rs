@@ -62,6 +62,7 @@ fn timed_no_acknowledged_write_is_lost_on_three_machines_under_systemd() {
     println!("three machines booted after {:?}", started.elapsed());
     scenario.install_and_form();
     println!("installed and formed after {:?}", started.elapsed());
+    scenario.unmount_a_volume_and_wipe_it();
     scenario.restart_and_stop_nodes();
     scenario.kill_a_master();
     scenario.cut_power_of_each_machine();
@@ -72,7 +73,6 @@ fn timed_no_acknowledged_write_is_lost_on_three_machines_under_systemd() {
     scenario.upgrade_all_and_go_back();
     scenario.start_a_copy_and_put_an_older_one_back();
     scenario.forget_the_wrong_node();
-    scenario.unmount_a_volume_and_wipe_it();
     scenario.assert_nothing_is_lost();
     scenario.give_all_machines_new_addresses();
     scenario.assert_journals_are_complete();

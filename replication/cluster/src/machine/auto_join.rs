@@ -50,7 +50,10 @@ impl Cluster {
     pub(super) fn watch_auto_join(&mut self, now_ms: u64, out: &mut Outputs) {
         let nodes = &self.registry.nodes;
         if nodes.len() > 1 && nodes.contains_key(&self.me) && self.start_is_recorded() {
-            self.auto_join.given_up = Some(Obstacle::WasRemoved);
+            // One of two namesakes is removed without a person, and may be needed again.
+            let is_paired =
+                self.registry.replacements.iter().any(|(old, new)| [old, new].contains(&&self.me));
+            self.auto_join.given_up = (!is_paired).then_some(Obstacle::WasRemoved);
         }
         self.auto_join.obstacles.retain(|_, (_, at_ms)| now_ms - *at_ms < SHOWN_MS);
         let is_news = |obstacle: &Obstacle| *obstacle != Obstacle::NoAnswer || self.ran_ms(now_ms) > SHOWN_MS;

@@ -90,6 +90,26 @@ fn the_old_member_stays_until_the_new_one_has_all_data_and_while_it_answers() {
 }
 
 #[test]
+fn a_member_that_is_back_just_when_it_is_removed_joins_again_but_not_one_that_a_person_removes() {
+    for is_replaced in [true, false] {
+        let mut w = three_and_three(1);
+        w.command(4, Input::Settings(Settings { auto_join: true, ..w.nodes[&node_id(4)].settings }));
+        if is_replaced {
+            w.propose(2, Change::AdmitNode { node: namesake(NEW, 4) });
+        }
+        w.run(500);
+        let (node, by) = (node_id(4), node_id(2));
+        w.propose(
+            2,
+            if is_replaced { Change::RemoveReplaced { node } } else { Change::ForgetNode { node, by } },
+        );
+        w.run(HEALED_MS);
+        assert!(!members(&w).contains(&4));
+        assert_eq!(w.core(4).seeks_cluster(), is_replaced);
+    }
+}
+
+#[test]
 fn an_empty_node_says_what_keeps_it_out() {
     for (killed, old, obstacle) in [
         (&[][..], 4, Obstacle::NameInUse),
