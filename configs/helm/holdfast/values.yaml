@@ -18,10 +18,12 @@ oneMachine: false
 # When the volumes of all other members are lost for good: the pod that is to go on alone, such as shop-0 (docs/containers.md).
 recover: ""
 
-# A cluster has masters x (1 + replicas) pods. It is made at the installation. Raising the numbers later only starts empty pods. They are
-# not ready until `holdfast cluster add`. Before you lower them, drain and remove the last pods: else the upgrade is refused.
+# A sharded cluster has masters x (1 + replicas) pods. It is made at the installation. Before you lower the numbers, drain and remove the
+# last pods: else the upgrade is refused.
 masters: 3
 replicas: 1
+# Allows higher numbers in an upgrade. The new pods are empty, and not ready until you run `holdfast cluster add`.
+addByHand: false
 
 # Each pod's volume. It outlives the pod, and the release. Kubernetes refuses to change these later: enlarge the claims themselves.
 storage:

@@ -67,6 +67,15 @@ fn timed_a_sharded_cluster_heals_under_real_kubelets() {
     release.lose_the_masters_volume();
     let refusal = release.kubernetes.run(&format!("{UPGRADE} --set masters=2")).expect_err("it is refused");
     assert!(refusal.contains("holdfast cluster remove"), "{refusal}");
+    let refusal = release.kubernetes.run(&format!("{UPGRADE} --set masters=4")).expect_err("it is refused");
+    let add = &refusal[refusal.find("kubectl exec").expect("a command")..];
+    let add = add.lines().next().expect("a line");
+    release.act("a further shard", |it| {
+        it.run(&format!("{UPGRADE} --set masters=4,addByHand=true"));
+        for command in [add.to_owned(), add.replace("shop-6", "shop-7") + " --replica"] {
+            wait_for(&command, LONG, || it.kubernetes.run(&command).err());
+        }
+    });
 }
 
 /// A running Kubernetes. It ends with this.
@@ -310,6 +319,9 @@ impl Release {
         self.act("a lower memory limit", |it| {
             it.run(&format!("{UPGRADE} --wait --set resources.limits.memory=200Mi"))
         });
+        for said in ["kubectl logs shop-0", "kubectl exec shop-0 -- holdfast status"].map(|it| self.ask(it)) {
+            assert!(said.contains("memory limit"), "{said}");
+        }
         self.act("out of memory", |it| {
             let (mut client, value, mut number) = (it.router(Duration::from_secs(5)), "x".repeat(5 << 20), 0);
             let of_pods = |field| it.ask(&format!("kubectl get pods {PODS} -o jsonpath={{..{field}}}"));

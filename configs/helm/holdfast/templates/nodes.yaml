@@ -1,3 +1,11 @@
+{{- if and .Release.IsUpgrade (not .Values.replicaSet) (not .Values.addByHand) }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- $next := int .spec.replicas }}
+{{- if and $next (lt $next (include "holdfast.pods" $ | int)) }}
+{{- fail (printf "new pods do not join a sharded cluster by themselves. Upgrade with --set addByHand=true. Then, for each new pod, with --replica for a replica: kubectl exec %[1]s-0 -- holdfast cluster add %[1]s-%[2]d.%[3]s:7000" $.Release.Name $next (include "holdfast.nodes" $)) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- /* A new pod must share a Secret with each pod that runs, or they would lock each other out. */}}
 {{- range until (ternary (include "holdfast.pods" . | int) 0 .Release.IsUpgrade) }}
 {{- with lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $.Release.Name .) }}
