@@ -311,7 +311,7 @@ fn a_recycled_segment_never_brings_its_old_records_back() {
     for _ in 0..1500 {
         append(&log, 5, b"same length, every one of them");
     }
-    let released = log.release_below(log.end().lsn).unwrap();
+    let released = log.release_below(log.sync().unwrap()).unwrap();
     assert!(released > 2);
     let spares =
         || files::list(directory.path()).unwrap().iter().filter(|name| name.ends_with(".spare")).count();
