@@ -113,18 +113,14 @@ mod tests {
     }
 
     #[test]
-    fn a_throttled_pass_works_a_quarter_of_the_time_and_one_at_full_speed_does_not_rest() {
-        let share_of = |pace: &Pace| {
-            let mut throttle = PassThrottle::new(pace);
-            let (began_us, cpu_us) = (clock::monotonic_us(), clock::thread_cpu_us());
-            while clock::thread_cpu_us() - cpu_us < 20_000 {
-                throttle.rest_if_due(|| rate(1000, 0));
-            }
-            (clock::thread_cpu_us() - cpu_us) as f64 / (clock::monotonic_us() - began_us) as f64
-        };
+    fn a_throttled_pass_rests_after_its_work_and_one_at_full_speed_does_not() {
         let pace = Pace::default();
-        let paced = share_of(&pace);
-        assert!(paced < 0.35, "{paced}");
+        let mut throttle = PassThrottle::new(&pace);
+        while clock::thread_cpu_us() < throttle.worked_from_us + WORK_US {}
+        // A busy machine can only lengthen a rest. The share of work would depend on how it counts stalls.
+        let began_us = clock::monotonic_us();
+        throttle.rest_if_due(|| rate(1000, 0));
+        assert!(clock::monotonic_us() - began_us >= WORK_US * REST_PER_WORK);
         pace.run_at_full_speed();
         let rests = rest_after(WORK_US, pace.is_at_full_speed());
         assert_eq!(rests, None);
