@@ -52,9 +52,12 @@ impl Writer {
         Self { process, acked, reader: Some(reader) }
     }
 
-    fn signal(&self, signal: rustix::process::Signal) {
-        let pid = rustix::process::Pid::from_child(&self.process);
-        rustix::process::kill_process(pid, signal).expect("signal the writer");
+    /// Returns when all threads stand still. While the one that gets the signal is in a sync, the others run.
+    fn stop(&self) {
+        use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
+        let pid = Pid::from_child(&self.process);
+        kill_process(pid, Signal::STOP).expect("signal the writer");
+        rustix::io::retry_on_intr(|| waitpid(Some(pid), WaitOptions::UNTRACED)).expect("it stops");
     }
 
     /// Waits until the writer has made `more` acknowledgements in addition to `before`.
@@ -93,7 +96,7 @@ fn cut_power(cuts: usize, mode: &str, skip_sync: Option<&str>) -> Vec<String> {
         acked = writer.acked.lock().clone();
         // SIGSTOP instead of an orderly end: the writer gets no chance to sync, and the copy is of one
         // moment.
-        writer.signal(rustix::process::Signal::STOP);
+        writer.stop();
         mounted.disk.copy_to(&disk(cut)).expect("copy the disk");
         drop(writer);
         drop(mounted);

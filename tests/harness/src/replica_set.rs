@@ -95,7 +95,8 @@ impl ReplicaSet {
     pub fn join(&self, index: usize) {
         let (first, id) = (self.nodes[0].address(), self.id(0));
         let (ip, port) = (first.ip().to_string(), first.port().to_string());
-        assert!(self.ask(index, &["CLUSTER", "MEET", &ip, &port]).is_ok());
+        let met = self.ask(index, &["CLUSTER", "MEET", &ip, &port]);
+        assert!(met.is_ok(), "{met}\n{}", self.logs());
         if self.is_witness(index) {
             return;
         }

@@ -59,7 +59,10 @@ fn a_blocked_client_that_disconnects_is_removed() {
         assert!(honest.call(&[b"SET", &b"large"[..], &vec![b'v'; 20 << 20]]).is_ok());
         let unread = crowd(&encode(&["GET", "large"]));
         for stream in &unread {
-            stream.peek(&mut [0]).expect("the reply begins");
+            // With a timeout on the socket, the kernel does not restart the call after a signal.
+            while let Err(error) = stream.peek(&mut [0]) {
+                assert_eq!(error.kind(), std::io::ErrorKind::Interrupted, "the reply does not begin");
+            }
         }
         drop(unread);
         server.wait_until_others_are_gone(&mut honest, "a reply that they did not read");
