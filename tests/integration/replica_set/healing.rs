@@ -9,13 +9,12 @@ use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_harness::router::Router;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
-use super::SUITE;
 use crate::tool::{assert_has, tool};
 
 /// `count` nodes, of which the first three run and are formed. The first one is the master.
 fn formed(name: &str, count: usize, has_witness: bool) -> ReplicaSet {
     let options = ["--cluster-auto-join", "yes", "--cluster-secret", "0123456789abcdef0123456789abcdef"];
-    let mut set = ReplicaSet::stopped(SUITE.with_medium_timers(), name, count, &options);
+    let mut set = ReplicaSet::stopped(crate::suite("healing").with_medium_timers(), name, count, &options);
     let first = set.addresses()[..3].join(" ");
     set.nodes.iter_mut().for_each(|node| node.add_options(&["--cluster-seeds", &first]));
     set.nodes[2].add_options(&["--witness", if has_witness { "yes" } else { "no" }]);
