@@ -10,6 +10,7 @@
 //!  +16 20 bytes node id               +36 20 bytes shard id
 //!  +56 u64 incarnation                +64 16 bytes boot id of the machine when the log was last known to be complete;
 //!                                     all 0xff: the node stopped with everything on its disk
+//!                                     all 0xfe: the log was begun anew, and has not caught up since
 //!  +80 u64 images from: image files with a lower number are void, whatever the manifest says
 //!  +88 u64 covered lsn: every record of the shard's log below it is in the image files; the log may begin there
 //!  +96 u32 1: incomplete, the data must be copied from a master; 2: outdated, the cluster knows a later start of this node than
