@@ -11,7 +11,7 @@ use holdfast_server::health::node_line::Fields;
 use holdfast_server::health::state::{ClusterState, obstacle_of};
 
 use crate::client::login::Login;
-use crate::client::nodes::{ConnectionLost, NodeClient, NodeLine, parse_address};
+use crate::client::nodes::{ConnectionLost, NodeClient, NodeLine, parse_address, parse_nodes};
 use crate::interrupt::check_interrupted;
 
 /// How long one step may take once all nodes answer.
@@ -188,17 +188,23 @@ pub(super) fn check_no_strangers(nodes: &[NodeToJoin]) -> Result<()> {
     Ok(())
 }
 
-/// Waits until each node knows all others.
+/// Waits until each node knows all others, with their addresses. The first node learns its own address only
+/// when it meets another one, and until then the others would redirect clients to an empty host.
 fn wait_until_all_are_known(nodes: &mut [NodeToJoin]) -> Result<()> {
     let total = nodes.len();
     for node in nodes {
         step(|| {
-            let count = node.client.cluster_nodes()?.len();
+            let count = count_known(&node.client.call::<String>(&["CLUSTER", "NODES"])?);
             ensure!(count == total, "{} knows only {count} nodes; its log says why", node.client.address);
             Ok(())
         })?;
     }
     Ok(())
+}
+
+/// How many nodes of a reply to CLUSTER NODES a client can be sent to.
+fn count_known(nodes: &str) -> usize {
+    parse_nodes(nodes).iter().filter(|line| line.has("myself") || !line.host.is_empty()).count()
 }
 
 /// Collects the cluster's state over the named addresses, because the announced ones may need TLS.
@@ -292,6 +298,14 @@ mod tests {
             client.call(&["PING"])
         });
         assert!(format!("{:#}", failed.unwrap_err()).contains("gone away"));
+    }
+
+    #[test]
+    fn another_node_is_known_only_with_its_address() {
+        let nodes = "07c3 :7000@17000 myself,master - 0 0 0 connected\n\
+                     18d4 :7001@17001 master - 0 0 0 connected\n\
+                     29e5 10.0.0.3:7002@17002 master - 0 0 0 connected\n";
+        assert_eq!(count_known(nodes), 2);
     }
 
     #[test]
