@@ -1,6 +1,6 @@
 # For a tag such as v1.0.0: runs all checks, then publishes the program, the Debian package, the image and the chart,
-# with their checksums, an SBOM, and signed provenance.
-# docs/releases.md has the steps before it.
+# with their checksums, an SBOM, and signed provenance. Then it publishes the manual on GitHub Pages.
+# docs/reference/releases.md has the steps before it.
 name: release
 on:
   push:
@@ -54,3 +54,26 @@ jobs:
         run: |
           cp "$PROVENANCE" "target/files/holdfast-${GITHUB_REF_NAME#v}.sigstore.json"
           gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file target/files/NOTES target/files/holdfast* target/files/SHA256SUMS
+
+  manual:
+    needs: release
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: read
+      pages: write
+      id-token: write
+    environment:
+      name: github-pages
+      url: ${{ steps.pages.outputs.page_url }}
+    steps:
+      - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+      - name: Build the book
+        run: |
+          micromamba create -q -y -p "$RUNNER_TEMP/book" --override-channels -c conda-forge mdbook=0.5 lychee=0.23
+          PATH=$PATH:$RUNNER_TEMP/book/bin HOLDFAST_FILES_URL=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME .ci/book
+      - uses: actions/upload-pages-artifact@v3
+        with:
+          path: target/book
+      - id: pages
+        uses: actions/deploy-pages@v4

@@ -1,5 +1,5 @@
 # Six nodes on one machine, to try holdfast and to develop against it. They survive the loss of containers, not of the machine.
-# docs/containers.md has the commands. Clients must be in this network, because nodes send them to each other's addresses.
+# docs/start/containers.md has the commands. Clients must be in this network, because nodes send them to each other's addresses.
 x-node: &node
   image: ${HOLDFAST_IMAGE:-localhost/holdfast:1.0.0}
   restart: unless-stopped

@@ -1,5 +1,5 @@
 # A replica set on one machine, to try holdfast and to develop against it. It survives the loss of a container, not of the machine.
-# docs/containers.md has the commands. In this network a:6379, b:6379 and c:6379 all lead to the master.
+# docs/start/containers.md has the commands. In this network a:6379, b:6379 and c:6379 all lead to the master.
 x-member: &member
   image: ${HOLDFAST_IMAGE:-localhost/holdfast:1.0.0}
   restart: unless-stopped

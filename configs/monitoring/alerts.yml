@@ -1,4 +1,4 @@
-# Prometheus's alert rules for holdfast. docs/monitoring.md says how to install them.
+# Prometheus's alert rules for holdfast. docs/operations/monitoring.md says how to install them.
 #
 # They expect one job for each cluster, whose name begins with "holdfast", and that is scraped every 10 s or more often.
 # A fault gives one alert: a rule for a consequence is silent while the alert for its cause is pending or firing ("unless ... ALERTS").
@@ -13,7 +13,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No node of {{ $labels.job }} answers"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastallnodesdown
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastallnodesdown
       - alert: HoldfastNodeDown
         expr: |
           up{job=~"holdfast.*"} == 0
@@ -22,7 +22,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not answer"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastnodedown
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastnodedown
       - alert: HoldfastMajorityLost
         expr: |
           count by (job) (holdfast_cluster_down{reason="no_majority_of_voters_heard"} == 1)
@@ -31,7 +31,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} serves nothing: most voters are gone, or cannot reach each other"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastmajoritylost
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastmajoritylost
       - alert: HoldfastSlotsNotServed
         expr: |
           (
@@ -47,7 +47,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} does not serve all slots"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastslotsnotserved
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastslotsnotserved
       - alert: HoldfastSecretsDiffer
         expr: |
           holdfast_cluster_refused_nodes > 0 and holdfast_serves == 0
@@ -55,7 +55,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} and the other nodes refuse each other"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastsecretsdiffer
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastsecretsdiffer
       - alert: HoldfastNodeHangs
         expr: |
           holdfast_hangs == 1
@@ -65,20 +65,20 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} or its disk hangs"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastnodehangs
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastnodehangs
       - alert: HoldfastDiskFull
         expr: holdfast_log_health{state="disk_full"} == 1
         for: 15s
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} is full"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastdiskfull
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastdiskfull
       - alert: HoldfastDiskFailed
         expr: holdfast_log_health{state="disk_failed"} == 1
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} has failed"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastdiskfailed
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastdiskfailed
       - alert: HoldfastNodeDoesNotServe
         expr: |
           (holdfast_serves == 0 and on (job) holdfast_serves == 1)
@@ -87,7 +87,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} serves nothing, while other nodes do"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastnodedoesnotserve
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastnodedoesnotserve
       - alert: HoldfastDiskNearlyFull
         expr: |
           holdfast_disk_free_bytes < holdfast_checkpoint_needs_bytes
@@ -96,7 +96,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} may be too small for the next checkpoint"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastdisknearlyfull
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastdisknearlyfull
       - alert: HoldfastDiskSlow
         expr: |
           quantile_over_time(0.5, holdfast_log_last_fsync_seconds[1m]) > 0.1
@@ -105,7 +105,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Fsyncs of {{ $labels.instance }} take {{ $value | humanizeDuration }}"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastdiskslow
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastdiskslow
       - alert: HoldfastCheckpointsFail
         expr: |
           holdfast_failed_checkpoints > 0
@@ -114,14 +114,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Checkpoints of {{ $labels.instance }} fail"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastcheckpointsfail
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastcheckpointsfail
       - alert: HoldfastDamageNotRepaired
         expr: holdfast_damage_unrepaired > 0
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "Files of {{ $labels.instance }} are damaged, and no other node could repair them"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastdamagenotrepaired
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastdamagenotrepaired
       - alert: HoldfastMemoryNearlyFull
         expr: |
           redis_memory_used_bytes / (redis_memory_max_bytes > 0) > 0.9
@@ -130,14 +130,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of maxmemory"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastmemorynearlyfull
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastmemorynearlyfull
       - alert: HoldfastMemoryLimitTooLow
         expr: holdfast_memory_limit_too_low == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has no maxmemory, or one that is too close to its memory limit"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastmemorylimittoolow
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastmemorylimittoolow
       - alert: HoldfastTooManyClients
         expr: |
           redis_connected_clients / redis_max_clients > 0.9
@@ -146,14 +146,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of maxclients"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfasttoomanyclients
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfasttoomanyclients
       - alert: HoldfastTooFewReplicas
         expr: holdfast_min_replicas_missing > 0 and on (job, instance) holdfast_master == 1
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} takes no writes: it has fewer replicas than min-replicas-to-write"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfasttoofewreplicas
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfasttoofewreplicas
       - alert: HoldfastCannotVote
         expr: |
           holdfast_metadata_can_vote == 0
@@ -162,7 +162,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot vote"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastcannotvote
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastcannotvote
       - alert: HoldfastReplicaOutOfSync
         expr: |
           (
@@ -175,7 +175,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Replica {{ or $labels.address $labels.instance }} is out of sync"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastreplicaoutofsync
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastreplicaoutofsync
       - alert: HoldfastNoMetadataLeader
         expr: |
           max by (job) (holdfast_metadata_has_leader and redis_cluster_known_nodes > 1) == 0
@@ -184,7 +184,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The voters of {{ $labels.job }} have no leader"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastnometadataleader
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastnometadataleader
       - alert: HoldfastNoMachineMayFail
         expr: |
           max by (job) (holdfast_machines_that_may_fail and redis_cluster_known_nodes > 1) == 0
@@ -193,7 +193,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} would not survive the loss of one machine"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastnomachinemayfail
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastnomachinemayfail
       - alert: HoldfastUncleanFailover
         expr: |
           max by (job, shard) (holdfast_last_unclean_failover_epoch)
@@ -201,13 +201,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Shard {{ $labels.shard }} of {{ $labels.job }} may have lost acknowledged writes"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastuncleanfailover
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastuncleanfailover
       - alert: HoldfastHistoryForked
         expr: holdfast_log_forked == 1
         labels: {severity: critical}
         annotations:
           summary: "The history of {{ $labels.job }} has forked: acknowledged writes may be only in the quarantine of {{ $labels.instance }}"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfasthistoryforked
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfasthistoryforked
       - alert: HoldfastWritesQuarantined
         expr: |
           (
@@ -218,99 +218,99 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has quarantined writes that may have been acknowledged"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastwritesquarantined
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastwritesquarantined
       - alert: HoldfastStartsSlowly
         expr: redis_loading_dump_file == 1 and on (job, instance) holdfast_build_info
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has been loading its data for ten minutes"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfaststartsslowly
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfaststartsslowly
       - alert: HoldfastRestartsOften
         expr: changes(redis_start_time_seconds[15m]) > 3 and on (job, instance) holdfast_build_info
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has started {{ $value }} times in 15 minutes"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastrestartsoften
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastrestartsoften
       - alert: HoldfastFullCopiesOften
         expr: increase(redis_replica_resyncs_full[1h]) > 3.5 and on (job, instance) holdfast_build_info
         labels: {severity: warning}
         annotations:
           summary: "Replicas of {{ $labels.instance }} copy everything again and again"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastfullcopiesoften
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastfullcopiesoften
       - alert: HoldfastArchiveBehind
         expr: sum without (state) (holdfast_archive_state{state=~"starting|behind|gap"}) > 0
         for: 30s
         labels: {severity: warning}
         annotations:
           summary: "The archive lacks writes of {{ $labels.instance }}"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastarchivebehind
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts-archive.md#holdfastarchivebehind
       - alert: HoldfastArchiveNotRestorable
         expr: sum without (state) (holdfast_archive_state{state=~"damaged|forked|unshared"}) > 0
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "The data of {{ $labels.instance }} cannot be restored from the archive as it is"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastarchivenotrestorable
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts-archive.md#holdfastarchivenotrestorable
       - alert: HoldfastArchiveLostMoments
         expr: holdfast_archive_lost_until_timestamp_seconds > 0
         for: 30s
         labels: {severity: warning}
         annotations:
           summary: "The archive of {{ $labels.instance }} has lost the moments before {{ $value | humanizeTimestamp }}"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastarchivelostmoments
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts-archive.md#holdfastarchivelostmoments
       - alert: HoldfastArchiveSettingsDiffer
         expr: max by (job) (holdfast_archive_keep_seconds) != min by (job) (holdfast_archive_keep_seconds)
         for: 30s
         labels: {severity: warning}
         annotations:
           summary: "The nodes of {{ $labels.job }} have different values of archive-keep"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastarchivesettingsdiffer
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts-archive.md#holdfastarchivesettingsdiffer
       - alert: HoldfastArchiveBacklogNearlyFull
         expr: holdfast_archive_backlog_bytes / (holdfast_archive_backlog_max_bytes > 0) > 0.8
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of archive-backlog"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastarchivebacklognearlyfull
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts-archive.md#holdfastarchivebacklognearlyfull
       - alert: HoldfastStandbyBehind
         expr: holdfast_standby_behind_seconds > 10 or holdfast_standby_has_trouble > 0 or on (job, instance) holdfast_standby_role{role="copying"} > 0
         for: 30s
         labels: {severity: warning}
         annotations:
           summary: "The standby {{ $labels.instance }} lacks writes of its source"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfaststandbybehind
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts-archive.md#holdfaststandbybehind
       - alert: HoldfastStandbyBacklogNearlyFull
         expr: holdfast_standby_backlog_bytes > 0.8 * holdfast_standby_backlog_max_bytes
         for: 30s
         labels: {severity: warning}
         annotations:
           summary: "The standby of {{ $labels.instance }} will soon need a new copy, or does"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfaststandbybacklognearlyfull
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts-archive.md#holdfaststandbybacklognearlyfull
       - alert: HoldfastTwoWritableClusters
         expr: holdfast_standby_source_unfenced > 0
         for: 15s
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} was promoted, and its old source may still take writes"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfasttwowritableclusters
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts-archive.md#holdfasttwowritableclusters
       - alert: HoldfastFenced
         expr: holdfast_standby_role{role=~"switching|fenced"} > 0
         for: 15s
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} takes no writes, because its standby is taking over or has"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastfenced
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts-archive.md#holdfastfenced
       - alert: HoldfastCertificateEnds
         expr: holdfast_tls_certificate_end_timestamp_seconds - time() < 7 * 86400
         for: 15s
         labels: {severity: warning}
         annotations:
           summary: "The TLS certificate of {{ $labels.instance }} ends within a week, or has ended"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastcertificateends
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastcertificateends
       - alert: HoldfastLoginsFail
         expr: increase(redis_acl_access_denied_auth_total[5m]) > 20 and on (job, instance) holdfast_build_info
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has refused many passwords within five minutes"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastloginsfail
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastloginsfail

@@ -140,7 +140,7 @@ async fn send_to_all(
         let message: Bytes = match body::encode(&published) {
             Ok(message) => message.into(),
             Err(error) => {
-                tracing::error!(%error, "a published message cannot be written");
+                tracing::error!(%error, "a published message cannot be encoded");
                 continue;
             }
         };

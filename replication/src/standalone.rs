@@ -114,7 +114,7 @@ impl Standalone {
             match self.lead(epoch) {
                 Err(RoleError::Append(AppendError::NoSpace)) => {}
                 Ok(()) | Err(RoleError::Append(AppendError::Ended)) => return,
-                Err(error) => return tracing::error!(%error, "this node takes no writes: start it again"),
+                Err(error) => return tracing::error!(%error, "this node takes no writes: restart it"),
             }
         }
     }

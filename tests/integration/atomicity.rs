@@ -143,7 +143,7 @@ pub fn check(master: SocketAddr, readers: &[SocketAddr]) {
 }
 
 /// As [`check`], for a standby. It gets function libraries apart from the keys of their transaction, which is
-/// a known defect (`docs/standby.md`).
+/// a known defect (`docs/operations/standby.md`).
 pub fn check_keys(master: SocketAddr, readers: &[SocketAddr]) {
     let mut broken = broken_invariants(master, readers);
     broken.retain(|read| !read.contains("FUNCTION LIST"));

@@ -213,8 +213,7 @@ fn a_client_that_has_closed_its_side_gets_all_replies() {
 
 #[test]
 fn the_example_program_in_the_document_works() {
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/partitioned-sorted-sets.md");
-    let page = std::fs::read_to_string(page).expect("the page");
+    let page = holdfast_harness::book::pages(&["applications/leaderboards"]);
     let program = page.split_once("```python\n").and_then(|(_, after)| after.split_once("```"));
     let python = python(env!("CARGO_TARGET_TMPDIR")).unwrap_or_else(cannot_run);
     let cluster = CLUSTERS.lend();

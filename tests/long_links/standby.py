@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """Measures a standby behind a long link: lag, the source's processor time, bytes on the link, a switch and a
-promotion. docs/performance.md has the results.
+promotion. docs/reference/performance.md has the results.
 
 Both sides are replica sets of a master, a replica and a witness. The service reaches the source through a
 relay that delays each direction by half of the round trip, and a new connection by a whole one.

@@ -3,6 +3,7 @@
 //! `tests/integration`.
 
 mod archive;
+mod book;
 mod clients;
 mod cluster;
 mod moving;

@@ -73,7 +73,7 @@ impl Run {
         assert!(self.findings.acknowledged as u64 > length.as_secs(), "{}", self.findings);
     }
 
-    /// A line of the table in docs/safety-redis-comparison.md.
+    /// A line of the table in docs/internals/safety-redis-comparison.md.
     fn row(&self) -> String {
         let of =
             |kind: ConflictKind| self.verdict.conflicts().filter(|conflict| conflict.kind == kind).count();

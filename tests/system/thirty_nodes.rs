@@ -13,7 +13,7 @@ const NODES: usize = 30;
 /// Two processor cores are enough: nodes have one thread for clients each, and small files.
 const OPTIONS: &[&str] = &["--io-threads", "1", "--wal-segment-size", "1mb"];
 /// What a node logs when it begins to use registry sync.
-const USES_SYNC: &str = "another node tells this one what the metadata group decides";
+const USES_SYNC: &str = "this node gets the registry from another node";
 
 /// Waits until every running node knows `count` nodes.
 fn wait_until_all_know(cluster: &ClusterUnderTest, count: usize) {

@@ -7,8 +7,8 @@ use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
 use holdfast_server::platform::time::utc;
 
-use crate::archives::{DEFAULT_NODE, Position};
-use crate::client::login::Login;
+use crate::archives::Position;
+use crate::client::named_node::NamedNode;
 use crate::client::nodes::NodeClient;
 use crate::print::print_line;
 use crate::restore_point::connect_to_masters;
@@ -25,14 +25,12 @@ pub struct ArchiveArguments {
 
 #[derive(Subcommand)]
 enum Action {
-    /// Read every object, and upload afresh what is missing or garbled. Of two branches, this cluster's is
-    /// chosen. Moments that cannot be repaired are named once, and no longer reported
+    /// Make the masters read every object, and upload again what is missing or garbled. If the archive has
+    /// two branches, this cluster's branch is chosen. Lost moments are listed once, and then no longer
+    /// reported
     Repair {
-        /// Any node of the cluster, or a lone node
-        #[arg(long, value_name = "HOST:PORT", default_value = DEFAULT_NODE)]
-        node: String,
         #[command(flatten)]
-        login: Login,
+        node: NamedNode,
     },
 }
 
@@ -41,11 +39,15 @@ enum Action {
 /// # Errors
 /// When a master has no archive, or its archive is not `ok` afterwards.
 pub fn archive(arguments: &ArchiveArguments) -> Result<()> {
-    let Action::Repair { node, login } = &arguments.action;
-    let mut masters = connect_to_masters(node, login)?;
+    let Action::Repair { node } = &arguments.action;
+    let mut masters = connect_to_masters(node)?;
     for master in &mut masters {
         let has_archive = !Position::ask(master, "POSITION")?.text("url").is_empty();
-        ensure!(has_archive, "{} has no archive: see `archive` in docs/backup.md", master.address);
+        ensure!(
+            has_archive,
+            "{} has no archive: see `archive` in docs/operations/archive.md",
+            master.address
+        );
     }
     masters.iter_mut().try_for_each(|master| Position::ask(master, "REPAIR").map(drop))?;
     let troubles: Vec<String> = masters
@@ -68,7 +70,7 @@ fn wait(master: &mut NodeClient) -> Result<()> {
             now.text("repaired").lines().for_each(|line| print_line(format!("{address}: {line}")));
             let since = utc(now.number("restorable_from_ms"));
             print_line(format!(
-                "{address}: all of its shard was read; every moment since {since} can be restored"
+                "{address}: the shard's whole archive was read; every moment since {since} can be restored"
             ));
             return Ok(());
         }

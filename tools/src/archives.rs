@@ -18,11 +18,10 @@ use holdfast_protocol::resp::quoting;
 use holdfast_server::platform::time::utc;
 
 use crate::client::login::Login;
+use crate::client::named_node::NamedNode;
 use crate::client::nodes::{NodeClient, masters, parse_address, writable_node};
 use crate::print::human_bytes;
 
-/// The node that is asked when none is named: the first one of `holdfast up`.
-pub const DEFAULT_NODE: &str = "127.0.0.1:7000";
 /// How long to wait for the masters' pending uploads before the archive is read as it is.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -33,14 +32,10 @@ pub struct ArchiveOptions {
     /// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and AWS_REGION or AWS_ENDPOINT_URL
     #[arg(long, value_name = "URL", help_heading = "Archive")]
     pub archive: Option<String>,
-    /// Any node of the running cluster; its masters first upload what the archive lacks. Default:
-    /// the node of --into, else 127.0.0.1:7000
-    #[arg(long, value_name = "HOST:PORT", help_heading = "Archive")]
-    pub node: Option<String>,
     /// The beginning of a cluster's id, if the archive has several; `holdfast wal ls URL` shows them
     #[arg(long, value_name = "ID", help_heading = "Archive")]
     pub cluster: Option<String>,
-    /// Do without this shard, or this timeline of its log (SHARD/TIMELINE)
+    /// Leave out this shard, or this timeline of its log (SHARD/TIMELINE)
     #[arg(long, value_name = "SHARD", value_parser = parse_shard, help_heading = "Archive")]
     pub without: Vec<String>,
     /// If a clock went back, so that a time came twice: `last` if it had been ahead, `first` if it was right
@@ -49,9 +44,9 @@ pub struct ArchiveOptions {
     /// The keys of an encrypted archive.
     #[command(flatten)]
     pub keys: KeyOption,
-    /// The login at the nodes.
+    /// A node of the running cluster. Its masters first upload what the archive lacks.
     #[command(flatten)]
-    pub login: Login,
+    pub node: NamedNode,
 }
 
 /// The option of every command that opens an archive.
@@ -185,20 +180,44 @@ pub struct Archive {
 }
 
 impl ArchiveOptions {
-    /// Opens and lists the archive. `node` is asked if the options name no other.
+    /// The login at the nodes.
+    pub fn login(&self) -> &Login {
+        &self.node.login
+    }
+
+    /// Makes `--into` a plain address, and takes the login from it if it is a URL. It is also the node that
+    /// is asked, unless the command line names another: HOLDFAST_NODE must not choose whose data are copied.
+    ///
+    /// # Errors
+    /// When it names no node.
+    pub fn note_target(&mut self, into: &mut String) -> Result<()> {
+        let target = NamedNode::parse(into, self.login().clone()).context("--into")?;
+        // A node that does not answer is reported by the step that needs it.
+        *into = target.data_address().unwrap_or_else(|_| target.address());
+        match self.node.is_typed {
+            true => self.node.login = target.login,
+            false => self.node = NamedNode { is_typed: false, ..target },
+        }
+        Ok(())
+    }
+
+    /// Opens and lists the archive.
     ///
     /// # Errors
     /// When neither the options nor the node name an archive, or it cannot be read, or is empty.
-    pub fn open(&self, node: Option<&str>) -> Result<Archive> {
-        let address = self.node.as_deref().or(node).unwrap_or(DEFAULT_NODE);
-        let named = parse_address(address)?;
+    pub fn open(&self) -> Result<Archive> {
+        let (login, mut address) = (self.login(), self.node.address());
         let ask = |(host, port): (String, u16)| {
-            Position::ask(&mut NodeClient::connect(&host, port, &self.login)?, "POSITION")
+            Position::ask(&mut NodeClient::connect(&host, port, login)?, "POSITION")
         };
-        // A witness has no archive, so ask its master.
-        let asked = ask(named).map(|own| match own.text("url") {
-            "" => writable_node(address, &self.login).and_then(ask).unwrap_or(own),
-            _ => own,
+        let asked = self.node.data_address().and_then(|found| {
+            address = found;
+            let own = ask(parse_address(&address)?)?;
+            // A witness has no archive, so ask its master.
+            Ok(match own.text("url") {
+                "" => writable_node(&address, login).and_then(ask).unwrap_or(own),
+                _ => own,
+            })
         });
         let (url, asked) = match (&self.archive, asked) {
             (Some(url), asked) => {
@@ -215,8 +234,8 @@ impl ArchiveOptions {
         };
         if asked.is_some() {
             let (mut reached, mut troubles) = (Vec::new(), Vec::new());
-            for (host, port) in masters(address, &self.login)?.0 {
-                match NodeClient::connect(&host, port, &self.login) {
+            for (host, port) in masters(&address, login)?.0 {
+                match NodeClient::connect(&host, port, login) {
                     Ok(master) => reached.push(master),
                     Err(error) => troubles.push(error.to_string()),
                 }

@@ -16,8 +16,9 @@ use holdfast_ids::{ClusterId, Lsn};
 use holdfast_server::platform::time::utc;
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::archives::{DEFAULT_NODE, KeyOption, Position};
+use crate::archives::{KeyOption, Position};
 use crate::client::login::Login;
+use crate::client::named_node::NamedNode;
 use crate::client::nodes::NodeClient;
 use crate::print::{counted, human_bytes, print_line};
 use crate::restore_point::{RestorePointArguments, connect_to_masters, prepare, present_moment, store};
@@ -30,13 +31,10 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub struct BackupArguments {
     /// s3://bucket/path, or file:///path on this machine. It may have earlier backups; they stay
     url: String,
-    /// Any node of the cluster, or a lone node
-    #[arg(long, value_name = "HOST:PORT", default_value = DEFAULT_NODE)]
-    node: String,
     #[command(flatten)]
     keys: KeyOption,
     #[command(flatten)]
-    login: Login,
+    node: NamedNode,
 }
 
 /// State shared by the threads, one for each master.
@@ -55,13 +53,13 @@ struct Backup {
 /// When a master or the storage fails. The objects written until then never count as a backup.
 pub fn backup(arguments: &BackupArguments) -> Result<()> {
     let url = &arguments.url;
-    let mut masters = connect_to_masters(&arguments.node, &arguments.login)?;
+    let mut masters = connect_to_masters(&arguments.node)?;
     let first = Position::ask(&mut masters[0], "POSITION")?;
     let cluster = first.text("cluster").parse()?;
     let objects = arguments.keys.open(url, true, Some(&first))?;
     let name =
         |restore_point: &RestorePoint| format!("backup-{}", utc(restore_point.at_ms).replace(['-', ':'], ""));
-    let name = make(masters, &arguments.login, objects, cluster, &name, None)?;
+    let name = make(masters, &arguments.node.login, objects, cluster, &name, None)?;
     print_line(format!(
         "To bring it back: holdfast restore --archive {url} --cluster {cluster:.8} --until {name} --into HOST:PORT",
         cluster = cluster.to_string()
@@ -76,7 +74,7 @@ pub fn backup(arguments: &BackupArguments) -> Result<()> {
 pub fn kept_restore_point(arguments: &RestorePointArguments) -> Result<()> {
     let (masters, first, objects) = prepare(arguments)?;
     let (cluster, days) = (first.text("cluster").parse()?, arguments.keep.filter(|days| *days > 0));
-    let name = make(masters, &arguments.login, objects, cluster, &|_| arguments.name.clone(), days)?;
+    let name = make(masters, &arguments.node.login, objects, cluster, &|_| arguments.name.clone(), days)?;
     let kept = days.map_or("for ever".to_owned(), |days| format!("for {}", counted(days.into(), "day")));
     print_line(format!(
         "It is kept {kept}. To bring keys back: holdfast restore --until {name} --into HOST:PORT"

@@ -40,13 +40,13 @@ const GONE_TIMEOUT_MS: u64 = 120_000;
 /// Arguments of `holdfast feed`.
 #[derive(Args)]
 pub struct FeedArguments {
-    /// Keeps the position of each shard, and goes on from there. After a kill some lines may come again
+    /// Store each shard's position in this file, and continue from it. After a kill some lines may come again
     #[arg(long, value_name = "FILE")]
     resume: Option<PathBuf>,
     /// Without a position: begin at this time, such as -10m; default: with the oldest change
     #[arg(long, value_parser = time::parse, allow_hyphen_values = true, value_name = "MOMENT")]
     since: Option<u64>,
-    /// End when all that the archive has is printed
+    /// Exit at the end of the archive, instead of waiting for more
     #[arg(long)]
     once: bool,
     #[command(flatten)]
@@ -78,7 +78,7 @@ struct ShardReader {
 /// and prints a gap for log that is missing or damaged.
 pub fn feed(arguments: &FeedArguments, out: &mut dyn Write) -> Result<()> {
     let mut shard_readers = arguments.resume.as_deref().map(read_positions).transpose()?.unwrap_or_default();
-    let mut archive = arguments.from.open(None)?;
+    let mut archive = arguments.from.open()?;
     archive.prefer(|catalog| {
         catalog.timelines.iter().any(|timeline| shard_readers.contains_key(&timeline.id.shard))
     });
@@ -111,7 +111,7 @@ pub fn feed(arguments: &FeedArguments, out: &mut dyn Write) -> Result<()> {
                 std::thread::sleep(PERIOD);
                 catalog.list_new_log()?;
             } else if let Some(shard) = awaited.map(short) {
-                bail!("slots move next, and the archive of the shard {shard} has not come as far. Run this again later, or with --without {shard}");
+                bail!("the next change is a slot migration, and the archive of the shard {shard} does not reach that moment yet. Run this again later, or with --without {shard}");
             }
             Ok(())
         });

@@ -1,4 +1,4 @@
-//! The `holdfast` command: a local cluster (`up`, `down`), the state of a cluster (`status`), imports from
+//! The `holdfast` command: a local cluster (`up`, `down`), commands (`cli`), health (`status`), imports from
 //! other servers (`import`), a second region (`standby`), past moments (`restore`, `undo`, `restore_point`,
 //! `backup`, `feed`), the offline log tool (`wal`), slots and recovery of a cluster (`cluster`), damaged logs
 //! (`salvage`). It is a library, so that the tests run the same entry point. Modules in layer order, lowest
@@ -45,6 +45,10 @@ mod cluster;
 mod up;
 /// `holdfast salvage`: repairs a damaged log, or lets its node go on without the lost part.
 mod salvage;
+/// `holdfast cli`: sends commands.
+mod cli;
+/// The examples with which each help ends.
+mod examples;
 /// Manual pages and completions, for packages.
 mod manuals;
 
@@ -52,11 +56,12 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-/// A Redis Cluster whose acknowledged writes survive.
+/// holdfast is a Redis whose acknowledged writes survive. It runs as one node, as a replica set with automatic
+/// failover, or as a sharded cluster.
 #[derive(Parser)]
-#[command(name = "holdfast", version, about, max_term_width = 100)]
+#[command(name = "holdfast", bin_name = "holdfast", version, max_term_width = 100)]
 struct Arguments {
     #[command(subcommand)]
     verb: Verb,
@@ -64,47 +69,52 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Start a local cluster or replica set and keep it running until Ctrl-C; started again, it comes back
-    /// with its data
+    /// Start a replica set or a cluster on this machine, or start it again with its data
     Up(up::UpArguments),
-    /// Stop a local cluster that runs in the background
+    /// Stop the nodes that `up --detach` has started
     Down(up::DownArguments),
-    /// Show the nodes of a running cluster: roles, slots, log positions, lag
+    /// Send one command, or get a prompt
+    Cli(cli::CliArguments),
+    /// Show whether all is well, what to do if not, and each node's role and lag
     Status(status::StatusArguments),
-    /// Move in from Redis or Valkey, live or from files; or copy keys from a backup that runs as a lone node
-    Import(Box<import::ImportArguments>),
-    /// Keep a second cluster up to date in another region, and let it take over
-    Standby(Box<standby::StandbyArguments>),
-    /// Bring back keys as they were at a past moment, from the archive or a backup; or from a quarantine
-    Restore(Box<restore::RestoreArguments>),
-    /// Bring back exactly what a flush or one writer has deleted; `holdfast wal diff` prints the command
-    Undo(Box<restore::UndoArguments>),
-    /// Make one backup of a running cluster, as of one moment
-    Backup(backup::BackupArguments),
-    /// Give the present moment a name in the archive, exactly over all shards
-    RestorePoint(restore_point::RestorePointArguments),
-    /// Have the masters read their whole archive, and repair what is wrong there
-    Archive(archive_repair::ArchiveArguments),
-    /// Print every change in the archive as a line of JSON, and wait for more
-    Feed(feed::FeedArguments),
-    /// Find out what was changed, when and by whom: reads the archive or a node's log, without changing it
-    Wal(wal::WalArguments),
-    /// Create a replica set or a cluster, add and remove nodes, move slots, or recover when a majority is
-    /// lost
-    Cluster(cluster::ClusterArguments),
-    /// Let a stopped node whose log is damaged start again; first shows what would be lost
-    Salvage(salvage::SalvageArguments),
-    /// Write manual pages and completions into a folder
-    #[command(hide = true)]
-    WriteManuals { folder: PathBuf },
-    /// Run one node: server [CONFIG] [--OPTION VALUE …]
+    /// Run one node
     #[command(disable_help_flag = true, long_about = holdfast_server::lifecycle::start::HELP)]
-    #[allow(rustdoc::broken_intra_doc_links, reason = "the comment is clap's help text")]
+    #[command(override_help = holdfast_server::lifecycle::start::HELP)]
     Server {
         /// A configuration file, and directives as options.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<OsString>,
     },
+    /// Create a replica set or a cluster, add and remove nodes, move slots, recover from lost machines
+    Cluster(cluster::ClusterArguments),
+    /// Move in from Redis or Valkey, live or from files
+    Import(Box<import::ImportArguments>),
+    /// Make a backup of all data, as of one moment
+    Backup(backup::BackupArguments),
+    /// Bring back keys as they were at a past moment, from the archive, a backup or a quarantine
+    Restore(Box<restore::RestoreArguments>),
+    /// Bring back what a flush or one client has deleted; `holdfast wal diff` prints the command
+    Undo(Box<restore::UndoArguments>),
+    /// Give the present moment a name, for a later restore
+    RestorePoint(restore_point::RestorePointArguments),
+    /// Check the archive, and repair it
+    Archive(archive_repair::ArchiveArguments),
+    /// Find out what was changed, when and by whom, from the archive or a node's log
+    Wal(wal::WalArguments),
+    /// Print every change in the archive as a line of JSON, and wait for more
+    Feed(feed::FeedArguments),
+    /// Keep a standby up to date in another region, and let it take over
+    Standby(Box<standby::StandbyArguments>),
+    /// Repair the damaged log of a stopped node; first shows what would be lost
+    Salvage(salvage::SalvageArguments),
+    /// Write manual pages and completions into a folder
+    #[command(hide = true)]
+    WriteManuals { folder: PathBuf },
+}
+
+/// The whole command line, with its helps.
+fn command() -> clap::Command {
+    examples::add_to(Arguments::command(), "")
 }
 
 /// Entry point of the `holdfast` command.
@@ -116,12 +126,13 @@ pub fn main() -> ExitCode {
     {
         return holdfast_server::main(arguments.to_vec());
     }
-    match run(Arguments::parse_from(args).verb) {
+    let parsed = Arguments::from_arg_matches(&command().get_matches_from(args));
+    match run(parsed.unwrap_or_else(|error| error.exit()).verb) {
         Ok(code) => code,
         // The reader has closed the pipe, as `| head` does. That is no failure.
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("holdfast: {error:#}");
+            eprintln!("holdfast: {}", client::errors::chain_of(&error));
             ExitCode::FAILURE
         }
     }
@@ -141,16 +152,15 @@ pub async fn run_simulated(line: &str) -> anyhow::Result<ExitCode> {
 fn run(verb: Verb) -> anyhow::Result<ExitCode> {
     let done = match verb {
         Verb::Server { arguments } => return Ok(holdfast_server::main(arguments)),
-        Verb::WriteManuals { folder } => {
-            permissions::as_started(|| manuals::write(Arguments::command(), &folder))
-        }
+        Verb::WriteManuals { folder } => permissions::as_started(|| manuals::write(command(), &folder)),
         Verb::Up(arguments) => up::up(&arguments),
         Verb::Down(arguments) => up::down(&arguments),
+        Verb::Cli(arguments) => return cli::cli(arguments),
         Verb::Status(arguments) => return status::status(&arguments),
         Verb::Import(arguments) => import::import(&arguments),
         Verb::Standby(arguments) => return standby::standby(&arguments),
-        Verb::Restore(arguments) => restore::restore(&arguments),
-        Verb::Undo(arguments) => restore::undo(&arguments),
+        Verb::Restore(arguments) => restore::restore(*arguments),
+        Verb::Undo(arguments) => restore::undo(*arguments),
         Verb::Backup(arguments) => backup::backup(&arguments),
         Verb::Archive(arguments) => archive_repair::archive(&arguments),
         Verb::RestorePoint(arguments) if arguments.keep.is_some() => backup::kept_restore_point(&arguments),
@@ -172,8 +182,35 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_protocol::resp::quoting;
+
+    use super::*;
+
     #[test]
     fn no_two_options_of_a_command_have_the_same_name() {
-        <super::Arguments as clap::CommandFactory>::command().debug_assert();
+        command().debug_assert();
+    }
+
+    /// The words that name each command that is shown.
+    fn paths(command: &clap::Command, path: &[String]) -> Vec<Vec<String>> {
+        let below = command.get_subcommands().filter(|below| !below.is_hide_set());
+        let below = below.flat_map(|below| paths(below, &[path, &[below.get_name().to_owned()]].concat()));
+        [path.to_vec()].into_iter().chain(below).collect()
+    }
+
+    #[test]
+    fn every_help_fits_80_columns_and_ends_with_examples_that_are_accepted() {
+        for path in paths(&command(), &[]) {
+            let words = ["holdfast", "help"].into_iter().chain(path.iter().map(String::as_str));
+            let help = command().term_width(80).try_get_matches_from(words).unwrap_err().to_string();
+            assert!(help.lines().all(|line| line.chars().count() <= 80), "{help}");
+            let examples = help.rsplit_once("\nExample").expect(&help).1.trim_end().lines().skip(1);
+            for line in examples {
+                let line = line.replace("PLACE", "0123abcd/1:0-4096");
+                let words = quoting::split(line.as_bytes()).unwrap().into_iter().map(String::from_utf8);
+                let parsed = Arguments::try_parse_from(words.map(Result::unwrap));
+                assert!(line.starts_with("  holdfast ") && parsed.is_ok(), "{line}: {:?}", parsed.err());
+            }
+        }
     }
 }

@@ -15,8 +15,8 @@ use holdfast_archive::plan::{Moment, plan};
 use holdfast_ids::{ClusterId, ShardId};
 use holdfast_server::platform::time::utc;
 
-use crate::archives::{DEFAULT_NODE, KeyOption, Position, bring_up_to_date};
-use crate::client::login::Login;
+use crate::archives::{KeyOption, Position, bring_up_to_date};
+use crate::client::named_node::NamedNode;
 use crate::client::nodes::{NodeClient, masters};
 use crate::print::print_line;
 
@@ -33,21 +33,19 @@ pub struct RestorePointArguments {
     /// backup does
     #[arg(long, value_name = "DAYS")]
     pub(crate) keep: Option<u16>,
-    /// Any node of the cluster
-    #[arg(long, value_name = "HOST:PORT", default_value = DEFAULT_NODE)]
-    node: String,
-    /// The archive, if this machine has it under another URL than the nodes
+    /// The archive's URL on this machine, if it differs from the nodes' `archive`
     #[arg(long, value_name = "URL")]
     archive: Option<String>,
     #[command(flatten)]
     keys: KeyOption,
     #[command(flatten)]
-    pub(crate) login: Login,
+    pub(crate) node: NamedNode,
 }
 
 /// Connects to all masters with slots.
-pub(crate) fn connect_to_masters(node: &str, login: &Login) -> Result<Vec<NodeClient>> {
-    let all = masters(node, login)?.0;
+pub(crate) fn connect_to_masters(node: &NamedNode) -> Result<Vec<NodeClient>> {
+    let (login, node) = (&node.login, node.data_address()?);
+    let all = masters(&node, login)?.0;
     ensure!(!all.is_empty(), "{node} knows no master with slots");
     all.iter().map(|(host, port)| NodeClient::connect(host, *port, login)).collect()
 }
@@ -62,7 +60,7 @@ pub(crate) fn prepare(
         is_restore_point_name(name),
         "a restore point's name begins with a letter, and has up to 100 letters, digits, `-`, `_` and `.`"
     );
-    let mut masters = connect_to_masters(&arguments.node, &arguments.login)?;
+    let mut masters = connect_to_masters(&arguments.node)?;
     let first = Position::ask(&mut masters[0], "POSITION")?;
     let (own_url, cluster) = (first.text("url"), first.text("cluster").parse()?);
     ensure!(
@@ -119,7 +117,7 @@ pub(crate) fn present_moment(masters: &mut [NodeClient]) -> Result<(RestorePoint
         let is_free = Position::ask(master, "POSITION")?.number("paused") == 0;
         ensure!(
             is_free,
-            "{} holds writes back for someone else (CLIENT PAUSE, or a handover): try again in a moment",
+            "{} has paused writes already (CLIENT PAUSE, or a handover): try again in a moment",
             master.address
         );
     }
@@ -166,6 +164,6 @@ pub(crate) fn present_moment(masters: &mut [NodeClient]) -> Result<(RestorePoint
         }
     }
     bail!(
-        "{TRIES} times the masters have not all held writes back until they had answered, so there is no exact moment"
+        "{TRIES} times a master took writes again before all masters had paused, so there is no exact moment"
     )
 }

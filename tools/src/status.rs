@@ -5,7 +5,7 @@ use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use clap::Args;
 use holdfast_ids::Cause;
 use holdfast_server::health::node_line::Fields;
@@ -14,6 +14,7 @@ use holdfast_server::health::state::{self, Answer, ClusterState, NoAnswer};
 use holdfast_server::health::{memory_limit, safety, standby, summary};
 
 use crate::client::login::Login;
+use crate::client::named_node::NamedNode;
 use crate::client::nodes::{NodeClient, NodeLine};
 use crate::print::{Colour, Painter, human_bytes, print_line, table};
 
@@ -27,14 +28,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Arguments of `holdfast status`.
 #[derive(Args)]
 pub struct StatusArguments {
-    /// Host of any node of the cluster
-    #[arg(long, default_value = "127.0.0.1")]
-    host: String,
-    /// Data port of that node
-    #[arg(long, short, default_value_t = 7000)]
-    port: u16,
-    #[command(flatten)]
-    login: Login,
     /// Show also IDs, epochs, log positions, voters, and what writes wait for
     #[arg(long, short)]
     wide: bool,
@@ -44,6 +37,8 @@ pub struct StatusArguments {
     /// Show the state again every SECONDS (2 by default), until Ctrl-C
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "2")]
     watch: Option<u64>,
+    #[command(flatten)]
+    node: NamedNode,
 }
 
 /// Prints whether anything needs attention, how far the cluster is from trouble, and a row for each node. The
@@ -71,10 +66,15 @@ pub fn status(arguments: &StatusArguments) -> Result<ExitCode> {
 /// # Errors
 /// When that node does not answer.
 pub(crate) fn ask(host: &str, port: u16, login: &Login) -> Result<ClusterState> {
-    let mut entry = NodeClient::connect_within(ANSWER_TIMEOUT, host, port, login)?;
+    let entry = NodeClient::connect_within(ANSWER_TIMEOUT, host, port, login).map_err(|error| {
+        match error.to_string().contains("Connection refused") {
+            true => anyhow!("{error}.\nOr ask another node, with --node HOST:PORT. A service-port is closed while it has no master: name the own port"),
+            false => error,
+        }
+    });
+    let mut entry = entry?.at_own_port(login)?;
     // This also fails early for a user without permissions, who would see all nodes as dead.
     if !entry.is_in_cluster_mode()? {
-        entry.check_own_port()?;
         return Ok(ClusterState::for_lone_node(host, port, entry.fields(&["INFO", "everything"])?));
     }
     let info = entry.fields(&["CLUSTER", "INFO"])?;
@@ -117,7 +117,7 @@ fn fields_of(line: &NodeLine, login: &Login) -> Result<Answer> {
 }
 
 fn show(arguments: &StatusArguments) -> Result<ExitCode> {
-    let cluster = ask(&arguments.host, arguments.port, &arguments.login)?;
+    let cluster = ask(&arguments.node.host, arguments.node.port, &arguments.node.login)?;
     if arguments.json {
         print_line(serde_json::to_string(&cluster)?);
     } else {

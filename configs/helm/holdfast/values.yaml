@@ -1,7 +1,7 @@
 # Where you have pushed the image. Without a tag, the chart's appVersion.
 image: ""
 
-# The Secret that you have made, with the keys "cluster-secret" and "password" (docs/containers.md). The chart makes none: one that an
+# The Secret that you have made, with the keys "cluster-secret" and "password" (docs/start/kubernetes.md). The chart makes none: one that an
 # upgrade or a new installation replaced would lock the nodes out of each other.
 secret: holdfast
 # While you change to another Secret: the one from before. Its password and its cluster-secret stay valid until you empty this.
@@ -15,7 +15,7 @@ replicaSet: main
 members: 3
 # To try it out: lets members share a machine.
 oneMachine: false
-# When the volumes of all other members are lost for good: the pod that is to go on alone, such as shop-0 (docs/containers.md).
+# When the volumes of all other members are lost for good: the pod that is to go on alone, such as shop-0 (docs/operations/runbook/majority-lost.md).
 recover: ""
 
 # A sharded cluster has masters x (1 + replicas) pods. It is made at the installation. Before you lower the numbers, drain and remove the
@@ -30,13 +30,13 @@ storage:
   size: 20Gi
   className: ""
 
-# The limit must be at least 2 x maxmemory + 128Mi (docs/operations.md#memory-limits).
+# The limit must be at least 2 x maxmemory + 128Mi (docs/operations/sizing.md#memory).
 maxmemory: 900mb
 resources:
   requests: {cpu: 500m, memory: 2Gi}
   limits: {memory: 2Gi}
 
-# Patterns of job queues that a crash must not cost a job; a job may then run twice (docs/job-queues.md). For Sidekiq, Celery, RQ, Resque
+# Patterns of job queues that a crash must not cost a job; a job may then run twice (docs/applications/job-queues.md). For Sidekiq, Celery, RQ, Resque
 # and Huey: "queue:* celery celery???[0-9] rq:queue:* resque:queue:* huey.redis.*"
 atLeastOnceKeys: ""
 
@@ -58,7 +58,7 @@ networkPolicy:
   # For a Prometheus elsewhere: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]
   metrics: [{podSelector: {}}]
 
-# The service that keeps a standby in a second region up to date (docs/standby.md). Set `from` in the standby's release, and `to` in the
+# The service that keeps a standby in a second region up to date (docs/operations/standby.md). Set `from` in the standby's release, and `to` in the
 # source's: HOST:PORT of the other cluster. Allow the other region in networkPolicy.clients.
 standby:
   from: ""

@@ -23,7 +23,7 @@ pub async fn serve(run: impl Fn() -> Option<Arc<Run>>, connection: BusConnection
         while let Some(question) = reader.next().await? {
             let run = run();
             if run.as_ref().is_some_and(|run| !run.identity.starts.is_present(peer, start)) {
-                tracing::warn!(%peer, "another start has taken this node's place; its connection is closed");
+                tracing::warn!(%peer, "a newer process has the peer's id; the connection to the older process is closed");
                 return Ok(());
             }
             let answer = match body::decode::<Request>(&question) {
@@ -33,7 +33,7 @@ pub async fn serve(run: impl Fn() -> Option<Arc<Run>>, connection: BusConnection
             match body::encode(&answer) {
                 Ok(answer) => writer.send(&answer).await?,
                 Err(error) => {
-                    tracing::error!(%error, "an answer to a member of the metadata group cannot be written");
+                    tracing::error!(%error, "an answer to a member of the metadata group cannot be encoded");
                     return Ok(());
                 }
             }

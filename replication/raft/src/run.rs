@@ -334,7 +334,7 @@ async fn follow(mut metrics: watch::Receiver<Metrics>, publisher: Publisher) {
         if let Err(error) = state {
             publisher.set_stopped();
             if !publisher.has_ended() {
-                tracing::error!(%error, "the metadata group's Raft has stopped on this node: another node gets its vote, and other members tell it what the group decides. Look at the disk, and restart the node");
+                tracing::error!(%error, "the metadata group's Raft has stopped on this node: another node takes over its vote, and this node gets the registry from other members. Check the disk, and restart the node");
             }
             return;
         }

@@ -88,7 +88,7 @@ pub enum StartError {
     /// The configured `replica-set` differs from the one that this data directory was used with.
     #[error(
         "this directory belongs to a node with {before}, and the node is started with {now}. Set it back. To change it, start new \
-         nodes with empty directories, and copy the keys with `holdfast import`; docs/replica-set.md says when that is not needed",
+         nodes with empty directories, and copy the keys with `holdfast import`; docs/reference/replica-set.md says when that is not needed",
         before = directive(before.as_deref()),
         now = directive(now.as_deref())
     )]
@@ -108,7 +108,7 @@ pub enum StartError {
     #[error(
         "this node's cluster has members on other machines ({ip}), and the node has no cluster-secret. Give every node of the cluster the \
          same one, made with `openssl rand -hex 32`, in its configuration file: cluster-secret SECRET. How to do that while the cluster \
-         serves: docs/operations.md, \"The secret\""
+         serves: docs/operations/secret.md"
     )]
     NoSecret {
         /// The address of one such member.
@@ -128,7 +128,7 @@ pub enum StartError {
         source: io::Error,
     },
     /// A joining node could not fetch the member key.
-    #[error("no member tells the cluster's key: {0}")]
+    #[error("no member has sent the cluster's key: {0}")]
     NoMemberKey(String),
     /// The data directory's header cannot be written.
     #[error(transparent)]

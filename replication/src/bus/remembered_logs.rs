@@ -26,7 +26,7 @@ pub type RememberedLogs = BTreeMap<NodeId, SyncedLog>;
 /// that file. The node can run without the file, so errors are only logged.
 pub fn open(metadata: PathBuf) -> watch::Sender<RememberedLogs> {
     let logs = read(&metadata).unwrap_or_else(|error| {
-        tracing::warn!(%error, file = %metadata.join(FILE).display(), "what this node knew of other nodes' logs cannot be read");
+        tracing::warn!(%error, file = %metadata.join(FILE).display(), "the stored log positions of other nodes cannot be read");
         RememberedLogs::new()
     });
     let (sender, mut receiver) = watch::channel(logs);
@@ -37,7 +37,7 @@ pub fn open(metadata: PathBuf) -> watch::Sender<RememberedLogs> {
             let written = platform::spawn_blocking(move || write(&metadata, &text)).await;
             let error = written.map_err(io::Error::other).flatten().err();
             if let (Some(error), false) = (&error, has_failed) {
-                tracing::warn!(%error, "what this node knows of other nodes' logs cannot be stored: after a restart it may not notice that a snapshot of a master was put back");
+                tracing::warn!(%error, "the log positions of other nodes cannot be stored: after a restart this node may not notice that a snapshot of a master was put back");
             }
             has_failed = error.is_some();
         }

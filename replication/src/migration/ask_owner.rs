@@ -180,7 +180,7 @@ async fn ask(
             Message::Ordered => return Ok(Answer::Queued),
             Message::Cancelled => return Ok(Answer::Cancelled),
             Message::Refused { reason } => return Err(PeerError::Refused(reason)),
-            _ => return Err(PeerError::UnexpectedMessage("it is not the answer to the question")),
+            _ => return Err(PeerError::UnexpectedMessage("the reply does not match the request")),
         }
     }
 }

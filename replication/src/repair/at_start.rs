@@ -41,7 +41,8 @@ const REPLACED_IMAGES_MAX: usize = 64;
 pub type SetStatus<'a> = &'a dyn Fn(&str);
 
 /// The status text while the log waits to be repaired.
-const WAITING_STATUS: &str = "waiting for another member of its shard: its log is damaged and is repaired with the same bytes from there";
+const WAITING_STATUS: &str =
+    "waiting for another member of its shard, to repair its damaged log with that member's copy";
 
 /// This node's shard, as far as the node's own metadata knows it.
 struct KnownShard {
@@ -68,7 +69,7 @@ pub fn open_without_repair(root: &Path, config: &StoreConfig) -> Result<(Arc<Sto
     match DataDir::open_read_only(root) {
         Ok(directory) if directory.identity().outdated => {
             tracing::warn!(
-                "these data are from before this node's last start: it leads nothing before it has copied everything from another member \
+                "these data are from before this node's last start: it cannot become master until it has copied everything from another member \
                  of its shard. If no other member has the data: holdfast salvage {}",
                 root.display()
             );
@@ -139,7 +140,7 @@ pub fn open_store(
                     }
                     store.note_repaired_at_start(&repaired);
                     tracing::warn!(
-                        "slot images are damaged: this node serves nothing, and leads nothing, before it has copied everything from \
+                        "slot images are damaged: this node serves nothing until it has copied everything from \
                          another member of its shard"
                     );
                     return Ok((store, restart));

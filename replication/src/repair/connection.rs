@@ -68,7 +68,7 @@ impl LogByteConnection {
                 Err(LogByteError::OtherHistory { epoch: Epoch(epoch), same: Lsn(same) })
             }
             Message::Refused { reason } => Err(PeerError::Refused(reason).into()),
-            _ => Err(PeerError::UnexpectedMessage("it is not the answer to the question").into()),
+            _ => Err(PeerError::UnexpectedMessage("the reply does not match the request").into()),
         }
     }
 
@@ -88,7 +88,7 @@ impl LogByteConnection {
                 Message::Image { bytes, .. } => chunks.push(bytes),
                 Message::CopyEnds { .. } => return Ok(chunks),
                 Message::Refused { reason } => return Err(PeerError::Refused(reason).into()),
-                _ => return Err(PeerError::UnexpectedMessage("it is not the answer to the question").into()),
+                _ => return Err(PeerError::UnexpectedMessage("the reply does not match the request").into()),
             }
         }
     }

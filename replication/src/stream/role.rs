@@ -175,7 +175,7 @@ impl RoleKeeper {
                 && !matches!(error, RoleError::Append(AppendError::Ended))
             {
                 // The reported positions do not show the action as done, so the cluster does not rely on it.
-                tracing::error!(%error, action = what, "what the cluster decided could not be carried out on this node");
+                tracing::error!(%error, action = what, "this node could not carry out a decision of the cluster");
             }
         }
         self.leave_role().await;
@@ -442,7 +442,7 @@ pub(crate) fn begin_to_lead(
         return Err(RoleError::Damaged);
     }
     if !store.is_complete() && store.log().end().lsn > Lsn::ZERO {
-        tracing::error!("this node leads with data that a copy left incomplete");
+        tracing::error!("this node is master with the data of an unfinished full copy");
         store.keep_unfinished_copy()?;
     } else if !store.is_complete() {
         store.mark_complete()?;

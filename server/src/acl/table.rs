@@ -130,7 +130,7 @@ impl Users {
         } else if sources.stored.is_none() && !ignored.is_empty() {
             tracing::warn!(
                 users = ?ignored,
-                "this node's files describe users otherwise than they are stored, and the stored ones count. ACL SAVE updates aclfile, and ACL LOAD stores its users. Without aclfile, CONFIG REWRITE updates the configuration"
+                "the users in this node's files differ from the stored users, which apply. ACL SAVE updates aclfile, and ACL LOAD stores its users. Without aclfile, CONFIG REWRITE updates the configuration"
             );
         }
         (sources.stored, sources.stored_since) = (Some(stored.clone()), self.version() + 1);
@@ -201,7 +201,7 @@ impl Users {
                         tracing::error!(
                             user = name,
                             why,
-                            "another version has stored this user: it may do nothing on this node"
+                            "another version has stored this user, who has no permissions on this node"
                         );
                         User::new(name, false)
                     }))

@@ -49,7 +49,9 @@ pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
                 return Err(CommandError::NotInTransaction);
             }
             let stored = stored_names(node, context.session, pairs)?;
-            set(node, pairs, caller)?;
+            let changed = set(node, pairs, caller)?;
+            let moves_ports = changed.iter().any(|name| ["bind", "port", "tls-port"].contains(name));
+            let reopening = moves_ports.then(|| node.ports.reopen());
             let storing = node.cluster.clone().filter(|_| !stored.is_empty()).map(|cluster| {
                 let values = stored.into_iter().filter_map(|name| Some((name, node.config.value(name)?)));
                 let change = shared_settings::change(&cluster.view().registry, values);
@@ -72,6 +74,12 @@ pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             }
             if changes_user {
                 return acl::set_default_password(context, &node.config.snapshot().requirepass);
+            }
+            if let Some(reopening) = reopening.filter(|_| !context.in_transaction) {
+                let failed = |why| CommandError::Text(format!("ERR CONFIG SET failed - {why}").into());
+                return Ok(Next::ok_later(context.session.protocol, async move {
+                    reopening.await.map_err(failed)
+                }));
             }
             reply.ok();
         }
@@ -127,7 +135,8 @@ fn get(node: &Node, patterns: &[&[u8]], caller: Caller, reply: &mut ReplyWriter<
     }
 }
 
-fn set(node: &Node, args: &[&[u8]], caller: Caller) -> CommandResult {
+/// Returns the names of the directives that have changed.
+fn set(node: &Node, args: &[&[u8]], caller: Caller) -> CommandResult<Vec<&'static str>> {
     let (pairs, []) = args.as_chunks::<2>() else { return Err(CommandError::Syntax) };
     let pairs: Vec<(&[u8], &[u8])> = pairs.iter().map(|&[name, value]| (name, value)).collect();
     let announced = pairs.iter().find(|(name, _)| name.eq_ignore_ascii_case(b"cluster-announce-ip"));
@@ -142,10 +151,10 @@ fn set(node: &Node, args: &[&[u8]], caller: Caller) -> CommandResult {
     }
     let changed = node
         .config
-        .set(&pairs, caller)
+        .set_if(&pairs, caller, |old, new| node.ports.prepare(old, new))
         .map_err(|error: SetError| CommandError::Text(error.to_string().into()))?;
     node.apply_config(&changed);
-    Ok(())
+    Ok(changed)
 }
 
 #[cfg(test)]

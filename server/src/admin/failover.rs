@@ -22,7 +22,7 @@ pub fn failover(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         return Err(refused(match context.node.cluster {
             Some(_) => "FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.",
             None => {
-                "FAILOVER needs a replica set, and this node is alone. docs/replica-set.md says how it becomes one"
+                "FAILOVER needs a replica set, and this node is alone. docs/operations/grow.md says how it becomes one"
             }
         }));
     };

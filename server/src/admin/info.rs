@@ -154,6 +154,9 @@ fn server(node: &Node, text: &mut String) {
         "io_threads_active": u8::from(node.worker_count > 1),
         "tls_certificate_ends_at": node.stats.certificate_ends_at_s.get(),
     );
+    if let Some(address) = node.member_address() {
+        fields!(text, "member_address": address);
+    }
 }
 
 fn clients(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {

@@ -123,7 +123,7 @@ pub async fn look_after(node: Arc<dyn Host>) {
         if std::mem::replace(&mut was_on, is_on) || is_on {
             let store = node.store().clone();
             if let Err(error) = platform::spawn_blocking(move || store.release_archived_log()).await {
-                tracing::error!(%error, "log that the archive has could not be released");
+                tracing::error!(%error, "archived log could not be released");
             }
         }
         erase_if_due(&*node, &config, &mut erased);
@@ -347,7 +347,7 @@ fn back_up(node: &dyn Host, client: &Arc<ToClient>) -> Result<()> {
         let (timeline, archived) = (uploader.progress.timeline, uploader.progress.archived);
         if timeline.is_none() || *first.get_or_insert(timeline) != timeline {
             return Err(ArchiveError::Node(
-                "this node is no master with slots now, or has released log that the backup lacks".into(),
+                "this node is not a master with slots now, or has released log that the backup lacks".into(),
             ));
         }
         *node.archive().backup.lock() = archived;

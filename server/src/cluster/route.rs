@@ -149,7 +149,7 @@ pub fn on_own_port(routes: &Routes) -> OnOwnPort {
         (_, Some(DownReason::Copy)) => "MASTERDOWN This node runs on a copy of another member's directory",
         (Owner::Other(_), _) => "MASTERDOWN This member holds no data. Its service-port leads to the master",
         (_, Some(DownReason::Minority)) => {
-            "MASTERDOWN Most members of the replica set do not answer this one"
+            "MASTERDOWN Most members of the replica set do not answer this member"
         }
         (Owner::Me(_), _) => return OnOwnPort::Waits,
         (Owner::MyMaster(_), _) if routes.held_for.is_some() => return OnOwnPort::Waits,

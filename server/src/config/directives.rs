@@ -51,8 +51,8 @@ pub struct Directive {
     pub changes_at_run_time: bool,
     /// Who may see it.
     pub secrecy: Secrecy,
-    /// The directive says where data are stored, or can shorten their retention. `enable-protected-configs`
-    /// says who may change it.
+    /// The directive says where data are stored, can shorten their retention, or says whose certificates are
+    /// trusted. `enable-protected-configs` says who may change it.
     pub is_protected: bool,
     /// What holdfast does with it.
     pub status: Status,
@@ -181,7 +181,7 @@ const NO_LAZY: &str = "huge collections are always freed by a thread of their ow
 const STREAMED: &str = "the shard's log is streamed: no backlog, no RDB transfer";
 const CLUSTER_SECRET: &str = "nodes authenticate with cluster-secret";
 const ONE_CERTIFICATE: &str = "a node shows tls-cert-file to other nodes, also when it dials them";
-const CIPHERS: &str = "all ciphers that are spoken are safe";
+const CIPHERS: &str = "holdfast offers only safe ciphers";
 const NO_RESUMPTION: &str = "no session is resumed, so every connection's certificate is checked";
 const EVICTION: &str = "eviction samples five keys and needs no tuning";
 const MODULES: &str = "there are no modules";
@@ -214,9 +214,9 @@ pub fn stand_in(line: &[String]) -> Option<&'static str> {
 /// Every directive, in the order of a configuration file.
 pub static DIRECTIVES: &[Directive] = &[
     // Network.
-    row("bind", ValueKind::Words, "* -::*").fixed(),
+    row("bind", ValueKind::Words, "* -::*"),
     flag("protected-mode", "yes"),
-    integer("port", 0, 65535, "6379").fixed(),
+    integer("port", 0, 65535, "6379"),
     count("tcp-backlog", "511").fixed(),
     count("timeout", "0"),
     count("login-timeout", "30"),
@@ -243,11 +243,11 @@ pub static DIRECTIVES: &[Directive] = &[
     count("max-new-tls-connections-per-cycle", "1").not_needed(ACCEPTS),
     row("bind-source-addr", ValueKind::IpAddress, ""),
     integer("socket-mark-id", 0, u32::MAX as i64, "0").unsupported("connections are not marked"),
-    row("tls-port", ValueKind::PortOrDistance, "0").fixed(),
-    flag("tls-cluster", "no").fixed(),
-    flag("tls-replication", "no").fixed(),
-    text("tls-cert-file", "").fixed(),
-    text("tls-key-file", "").fixed(),
+    row("tls-port", ValueKind::PortOrDistance, "0"),
+    flag("tls-cluster", "no").protected(),
+    flag("tls-replication", "no").protected(),
+    text("tls-cert-file", ""),
+    text("tls-key-file", ""),
     text("tls-key-file-pass", "")
         .secret()
         .unsupported("the key file must have no passphrase; only the node may read it"),
@@ -255,13 +255,13 @@ pub static DIRECTIVES: &[Directive] = &[
     text("tls-client-key-file", "").unsupported(ONE_CERTIFICATE),
     text("tls-client-key-file-pass", "").secret().unsupported(ONE_CERTIFICATE),
     text("tls-dh-params-file", "").fixed().not_needed("keys are agreed on over elliptic curves"),
-    text("tls-ca-cert-file", "").fixed(),
-    text("tls-ca-cert-dir", "").fixed(),
-    row("tls-auth-clients", ValueKind::OneOf(TlsAuthClients::NAMES), "yes").fixed(),
-    row("tls-auth-clients-user", ValueKind::OneOf(CertificateUser::NAMES), "off").fixed(),
+    text("tls-ca-cert-file", "").protected(),
+    text("tls-ca-cert-dir", "").protected(),
+    row("tls-auth-clients", ValueKind::OneOf(TlsAuthClients::NAMES), "yes").protected(),
+    row("tls-auth-clients-user", ValueKind::OneOf(CertificateUser::NAMES), "off").protected(),
     count("tls-auto-reload-interval", "0")
         .not_needed("TLS files are read again within half a minute after they change"),
-    row("tls-protocols", ValueKind::Words, "").fixed(),
+    row("tls-protocols", ValueKind::Words, ""),
     text("tls-ciphers", "").unsupported(CIPHERS),
     text("tls-ciphersuites", "").unsupported(CIPHERS),
     flag("tls-prefer-server-ciphers", "no").unsupported(CIPHERS),
@@ -278,7 +278,7 @@ pub static DIRECTIVES: &[Directive] = &[
     text("pidfile", "").fixed(),
     row("loglevel", ValueKind::OneOf(LogLevel::NAMES), "notice"),
     text("logfile", "").fixed(),
-    row("log-format", ValueKind::OneOf(LogFormat::NAMES), "text").fixed(),
+    row("log-format", ValueKind::OneOf(LogFormat::NAMES), "text"),
     row("log-timestamp-format", ValueKind::OneOf(&["legacy", "iso8601", "milliseconds"]), "legacy")
         .not_needed("the log has one format of times"),
     flag("hide-user-data-from-log", "no")
@@ -449,9 +449,9 @@ pub static DIRECTIVES: &[Directive] = &[
     // second.
     integer("cluster-node-timeout", 1000, i32::MAX as i64, "4000"),
     integer("cluster-lease-time", 100, 60_000, "900"),
-    flag("cluster-require-full-coverage", "yes").fixed(),
+    flag("cluster-require-full-coverage", "yes"),
     flag("cluster-allow-reads-when-down", "no"),
-    count("cluster-replica-validity-factor", "10").alias("cluster-slave-validity-factor").fixed(),
+    count("cluster-replica-validity-factor", "10").alias("cluster-slave-validity-factor"),
     flag("cluster-replica-no-failover", "no").alias("cluster-slave-no-failover"),
     count("cluster-migration-barrier", "1"),
     flag("cluster-allow-replica-migration", "yes"),
@@ -477,18 +477,18 @@ pub static DIRECTIVES: &[Directive] = &[
         .not_needed("requests for shard channels are refused with CLUSTERDOWN while the cluster is down"),
     // Replicas.
     row("write-ack", ValueKind::OneOf(WriteAck::NAMES), "in-sync"),
-    count("replica-lag-max", "2000").fixed(),
+    count("replica-lag-max", "2000"),
     count("min-replicas-to-write", "0").alias("min-slaves-to-write"),
     count("min-replicas-max-lag", "10").alias("min-slaves-max-lag"),
     row("replicaof", ValueKind::Words, "").alias("slaveof").unsupported(
-        "for copies and failover use a replica set (docs/replica-set.md); to follow a Redis or Valkey server, holdfast import --follow",
+        "for copies and failover use a replica set (docs/start/replica-set.md); to follow a Redis or Valkey server, holdfast import --follow",
     ),
     flag("replica-serve-stale-data", "yes")
         .alias("slave-serve-stale-data")
         .not_needed("a replica answers READONLY clients with what it has, committed or not; see cluster-allow-reads-when-down"),
     flag("replica-read-only", "yes").alias("slave-read-only").not_needed("a replica is always read-only"),
     flag("replica-lazy-flush", "no").alias("slave-lazy-flush").not_needed(STREAMED),
-    count("replica-priority", "100").alias("slave-priority").fixed(),
+    count("replica-priority", "100").alias("slave-priority"),
     text("replica-announce-ip", "")
         .alias("slave-announce-ip")
         .not_needed("cluster-announce-ip is the one announced"),
@@ -497,7 +497,7 @@ pub static DIRECTIVES: &[Directive] = &[
         .not_needed("cluster-announce-port is the one announced"),
     flag("replica-announced", "yes").not_needed("every member is announced"),
     flag("replica-ignore-maxmemory", "yes").alias("slave-ignore-maxmemory").not_needed(EVICTION),
-    flag("replica-ignore-disk-write-errors", "no").not_needed("a replica that cannot log is no replica"),
+    flag("replica-ignore-disk-write-errors", "no").not_needed("a replica that cannot write its log leaves the in-sync set"),
     row("propagation-error-behavior", ValueKind::OneOf(&["ignore", "panic", "panic-on-replicas"]), "ignore")
         .not_needed(STREAMED),
     memory("repl-backlog-size", "1048576").not_needed(STREAMED),
@@ -517,7 +517,7 @@ pub static DIRECTIVES: &[Directive] = &[
     integer("repl-ping-replica-period", 1, i32::MAX as i64, "10")
         .alias("repl-ping-slave-period")
         .not_needed(STREAMED),
-    integer("repl-timeout", 1, i32::MAX as i64, "60").fixed(),
+    integer("repl-timeout", 1, i32::MAX as i64, "60"),
     // Monitoring.
     integer("slowlog-log-slower-than", -1, i64::MAX, "10000").alias("commandlog-execution-slower-than"),
     integer("slowlog-max-len", 0, i64::MAX, "128").alias("commandlog-slow-execution-max-len"),

@@ -28,7 +28,7 @@ pub(crate) mod shared;
 pub(crate) mod file_limit;
 /// Passwords: where requests and options contain them, and how they are hidden.
 pub mod secrets;
-/// Writes docs/configuration.md from the table.
+/// Writes docs/reference/configuration.md from the table.
 #[cfg(test)]
 mod reference;
 

@@ -1,4 +1,4 @@
-//! Writes docs/configuration.md from the table of directives, so that the document always agrees with the
+//! Writes docs/reference/configuration.md from the table of directives, so that the document always agrees with the
 //! code. After a change write it again with
 //! `HOLDFAST_WRITE_DOCS=1 cargo test -p holdfast-server --lib config::reference`.
 
@@ -26,19 +26,25 @@ const OWN: &str = "holdfast's own.";
 
 /// What differs from Redis, by directive.
 const NOTES: &[(&str, &str)] = &[
-    ("bind", "With a secret the bus listens on the same addresses, without one on 127.0.0.1 and ::1."),
+    (
+        "bind",
+        "With a secret the bus listens on the same addresses, without one on 127.0.0.1 and ::1. `CONFIG SET` moves the ports for clients; the bus moves at the next start.",
+    ),
     (
         "announced-version",
         "holdfast's own. For clients that choose features by the version. It changes no command.",
     ),
-    ("port", "0 with a `tls-port`: none. Otherwise Redis: 0 means no port."),
+    (
+        "port",
+        "0 with a `tls-port`: none. Otherwise Redis: 0 means no port. After `CONFIG SET` the bus and `metrics-port` keep their numbers until the next start.",
+    ),
     (
         "tls-port",
         "`+100` means 100 above `port`, so that several nodes can read the same file. Redis: only a port.",
     ),
     (
         "metrics-port",
-        "holdfast's own. HTTP for [metrics, health checks and the page](monitoring.md); 0 for none. `+2000` means 2000 above `port`.",
+        "holdfast's own. HTTP for [metrics, health checks and the page](../operations/monitoring.md); 0 for none. `+2000` means 2000 above `port`.",
     ),
     (
         "metrics-bind",
@@ -49,7 +55,10 @@ const NOTES: &[(&str, &str)] = &[
         "holdfast's own. Addresses, `localhost`, the machine's name and the announced names are always answered. Another `Host` gets 421.",
     ),
     ("login-timeout", OWN),
-    ("replica-set", "holdfast's own. See [replica sets](replica-set.md). It needs no `cluster-enabled`."),
+    (
+        "replica-set",
+        "holdfast's own. See [replica sets](../concepts/layouts.md#a-replica-set). It needs no `cluster-enabled`.",
+    ),
     ("service-port", "holdfast's own. `+100` means 100 above `port`."),
     ("sentinel-port", "holdfast's own. `+100` means 100 above `port`."),
     ("sentinel-auth", OWN),
@@ -75,7 +84,7 @@ const NOTES: &[(&str, &str)] = &[
     ),
     (
         "tls-replication",
-        "For all connections between nodes, which always speak TLS: [operations.md](operations.md#certificates-for-nodes).",
+        "For all connections between nodes, which always speak TLS: [node-certificates.md](../operations/node-certificates.md).",
     ),
     ("maxclients", "Fewer where the process may open fewer files: 512 of them are left to the node itself."),
     (
@@ -111,7 +120,7 @@ const NOTES: &[(&str, &str)] = &[
     ),
     (
         "archive",
-        "holdfast's own. Where masters copy their log and slot images to, so that any past moment can be restored ([backup.md](backup.md)). The same on all nodes.",
+        "holdfast's own. Where masters copy their log and slot images to, so that any past moment can be restored ([archive.md](../operations/archive.md)). The same on all nodes.",
     ),
     ("archive-delay", "holdfast's own. Seconds that the archive may be behind."),
     (
@@ -124,11 +133,11 @@ const NOTES: &[(&str, &str)] = &[
     ),
     (
         "standby-backlog",
-        "holdfast's own. The most log that a node keeps for a [standby](standby.md) that is behind; percent are of its disk. It is released before writers are slowed.",
+        "holdfast's own. The most log that a node keeps for a [standby](../operations/standby.md) that is behind; percent are of its disk. It is released before writers are slowed.",
     ),
     (
         "archive-key-file",
-        "holdfast's own. One key in a line; the first encrypts, and each decrypts ([backup.md](backup.md#encryption)).",
+        "holdfast's own. One key in a line; the first encrypts, and each decrypts ([archive.md](archive.md#encryption)).",
     ),
     (
         "scrub-rate",
@@ -144,7 +153,7 @@ const NOTES: &[(&str, &str)] = &[
     ),
     (
         "cluster-announce-ip",
-        "Members also look the host name up again when a node does not answer: [operations.md](operations.md#addresses-that-change).",
+        "Members also look the host name up again when a node does not answer: [addresses.md](../operations/addresses.md).",
     ),
     (
         "aclfile",
@@ -152,24 +161,27 @@ const NOTES: &[(&str, &str)] = &[
     ),
     (
         "requirepass-previous",
-        "holdfast's own, for the time of a change of the password: [operations.md](operations.md#changing-the-secret).",
+        "holdfast's own, for the time of a change of the password: [secret.md](../operations/secret.md#change-the-secret-or-the-password).",
     ),
-    ("users-from-file", "holdfast's own, for when [no password is known](users.md#locked-out)."),
+    (
+        "users-from-file",
+        "holdfast's own, for when [no password is known](../operations/runbook/locked-out.md).",
+    ),
     (
         "cluster-seeds",
-        "holdfast's own, for nodes that come back with other addresses: [operations.md](operations.md#addresses-that-change). A name may have several addresses.",
+        "holdfast's own, for nodes that come back with other addresses: [addresses.md](../operations/addresses.md). A name may have several addresses.",
     ),
     (
         "cluster-auto-join",
-        "holdfast's own. The node replaces a silent member with its host and port, or is a further member of a replica set: [operations.md](operations.md#a-disk-is-lost).",
+        "holdfast's own. The node replaces a silent member with its host and port, or is a further member of a replica set: [disk-lost.md](../operations/runbook/disk-lost.md).",
     ),
     (
         "cluster-secret",
-        "holdfast's own; in a cluster it takes the place of masterauth. Without it the bus listens on this machine alone, and a node that is to be reached by other machines does not start. [Then](operations.md#the-secret) nodes join by the password of `default`.",
+        "holdfast's own; in a cluster it takes the place of masterauth. Without it the bus listens on this machine alone, and a node that is to be reached by other machines does not start. [Then](../operations/secret.md) nodes join by the password of `default`.",
     ),
     (
         "cluster-secret-previous",
-        "holdfast's own, for the time of a change of the secret: [operations.md](operations.md#changing-the-secret).",
+        "holdfast's own, for the time of a change of the secret: [secret.md](../operations/secret.md#change-the-secret-or-the-password).",
     ),
     ("cluster-zone", "holdfast's own. The nodes that vote on who is master are spread over the zones."),
     (
@@ -199,7 +211,7 @@ const NOTES: &[(&str, &str)] = &[
     ("cluster-rebalance-slots-delay", OWN),
     (
         "cluster-rebalance-slots",
-        "holdfast's own. When a master has more than 10 % above the mean number of slots, it gives some to the master with the fewest, once all has been well and no other slots have moved for `cluster-rebalance-slots-delay`. Masters without slots get none. The metadata leader's setting counts: [operations.md](operations.md#slots).",
+        "holdfast's own. When a master has more than 10 % above the mean number of slots, it gives some to the master with the fewest, once all has been well and no other slots have moved for `cluster-rebalance-slots-delay`. Masters without slots get none. The metadata leader's setting counts: [cluster-nodes.md](../operations/cluster-nodes.md#move-slots-by-hand).",
     ),
     (
         "unclean-failover",
@@ -217,7 +229,10 @@ const NOTES: &[(&str, &str)] = &[
         "shutdown-timeout",
         "How long a stopping master waits for a replica to take over; Redis: for its replicas to catch up.",
     ),
-    ("at-least-once-keys", "holdfast's own. It holds for all nodes: see [job queues](job-queues.md)."),
+    (
+        "at-least-once-keys",
+        "holdfast's own. It holds for all nodes: see [job queues](../applications/job-queues.md).",
+    ),
     ("at-least-once-confirm-time", "holdfast's own. It holds for all nodes."),
     ("tracking-table-max-keys", "A key counts once more for each KB of its name."),
     (
@@ -238,7 +253,7 @@ const HEAD: &str = "\
 
 `holdfast server [FILE] [--NAME VALUE …]`: the file has redis.conf's syntax (`#` comments, quotes, `include`), `-` reads it from standard
 input, and an option wins over the file. An unknown or malformed directive is refused with its file and line, and the directive
-that was probably meant. Sizes: `1k` is 1000 bytes, `1kb` is 1024, and so on with `m` and `g`. [configs/holdfast.conf](../configs/holdfast.conf)
+that was probably meant. Sizes: `1k` is 1000 bytes, `1kb` is 1024, and so on with `m` and `g`. [configs/holdfast.conf](../../configs/holdfast.conf)
 is a commented file to start from.
 
 *Run time* says whether `CONFIG SET` may change the directive; *protected* ones only as `enable-protected-configs` allows.
@@ -370,7 +385,7 @@ fn size(bytes: u64) -> String {
 
 #[test]
 fn the_document_says_what_the_table_says() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/configuration.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/configuration.md");
     let wanted = document();
     if std::env::var_os("HOLDFAST_WRITE_DOCS").is_some() {
         std::fs::write(&path, &wanted).unwrap();
@@ -379,7 +394,7 @@ fn the_document_says_what_the_table_says() {
     let different = found.lines().zip(wanted.lines()).find(|(found, wanted)| found != wanted);
     assert!(
         found == wanted,
-        "docs/configuration.md is not what the table says; first difference: {different:?}. Write it anew: \
+        "docs/reference/configuration.md is not what the table says; first difference: {different:?}. Write it anew: \
          HOLDFAST_WRITE_DOCS=1 cargo test -p holdfast-server --lib config::reference"
     );
 }

@@ -26,7 +26,7 @@ macro_rules! settings {
             /// The directives that have a field.
             pub const FIELDS: &[&str] = &[$($name,)*];
 
-            /// The meaning of each field, for docs/configuration.md.
+            /// The meaning of each field, for docs/reference/configuration.md.
             pub const MEANINGS: &[&str] = &[$(concat!($($meaning),+),)*];
 
             /// Reads all fields. `value` gives a directive's text, which was checked against the table.
@@ -338,6 +338,11 @@ impl Config {
     /// `port`, or `tls-port` if that is the only one. The bus's port is derived from it.
     pub fn any_port(&self) -> u16 {
         if self.port == 0 { self.tls_port } else { self.port }
+    }
+
+    /// The member's own port that speaks as `service-port` and `sentinel-port` do: with TLS or without.
+    pub fn port_beside_service(&self) -> u16 {
+        if self.tls_port == 0 { self.port } else { self.tls_port }
     }
 
     /// The port of the bus.

@@ -1,4 +1,4 @@
-//! Puts back popped elements that their client has not got (docs/job-queues.md, decision 0026).
+//! Puts back popped elements that their client has not got (docs/reference/delivery.md, decision 0026).
 //!
 //! * Any pop is undone if its connection ends before a byte of the reply was sent.
 //! * A pop from a list of `at-least-once-keys` stays in flight, as data in the log. Its *ticket* travels with

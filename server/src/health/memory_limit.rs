@@ -3,7 +3,7 @@
 
 use super::report::human_bytes;
 
-/// What a node needs whatever its data, bytes. docs/operations.md has the measurements.
+/// What a node needs whatever its data, bytes. docs/operations/sizing.md has the measurements.
 const FIXED_BYTES: u64 = 128 << 20;
 
 /// The largest `maxmemory` for this limit. When the sizes of values change, the allocator's half-empty

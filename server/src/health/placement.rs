@@ -67,10 +67,7 @@ pub fn alone(nodes: &[Node]) -> Vec<Problem> {
     let problem = |master: &Node| Problem {
         node: Some(master.address.clone()),
         what: format!("slots {} have no replica: they are lost with this node", master.slots.join(" ")),
-        remedy: vec![format!(
-            "add one: holdfast cluster add NEW:PORT --replica --host {} --port {}",
-            master.host, master.port
-        )],
+        remedy: vec![format!("add one: holdfast cluster add NEW:PORT --replica --node {}", master.address)],
     };
     masters().filter(|master| !has_replica(master)).map(problem).collect()
 }
@@ -122,7 +119,7 @@ fn separate(shard: &Members<'_>, shards: &[Members<'_>]) -> Option<Problem> {
         shards.iter().filter(lack_it)
     };
     let command = |node: &Node, master: &Node| {
-        format!("redis-cli -h {} -p {} cluster replicate {}", node.host, node.port, master.id)
+        format!("holdfast cli --node {} cluster replicate {}", node.address, master.id)
     };
     // Move the replica to a shard with fewer copies, if there is one. Otherwise swap replicas with another
     // shard in two steps; between them that shard has one extra copy.
@@ -153,8 +150,7 @@ mod tests {
     fn cluster(nodes: &[(&str, &str, &str)]) -> Vec<Node> {
         let node = |&(id, machine, master): &(&str, &str, &str)| Node {
             id: id.into(),
-            host: machine.into(),
-            port: 7000,
+            address: format!("{machine}:7000"),
             machine: machine.into(),
             master: (!master.is_empty()).then(|| master.into()),
             slots: if master.is_empty() { vec!["0-9".into()] } else { Vec::new() },
@@ -205,7 +201,7 @@ mod tests {
     #[test]
     fn two_copies_on_one_machine_are_separated_if_another_machine_has_room() {
         let replicate = |machine: &str, master: &str| {
-            format!("redis-cli -h {machine} -p 7000 cluster replicate {master}")
+            format!("holdfast cli --node {machine}:7000 cluster replicate {master}")
         };
         let remedies = |nodes: &[(&str, &str, &str)]| -> Vec<Vec<String>> {
             doubled(&cluster(nodes)).into_iter().map(|problem| problem.remedy).collect()

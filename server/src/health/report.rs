@@ -29,12 +29,6 @@ pub struct Node {
     pub id: String,
     /// Where clients reach it.
     pub address: String,
-    /// The host of its address.
-    #[serde(skip)]
-    pub host: String,
-    /// The port of its address.
-    #[serde(skip)]
-    pub port: u16,
     /// The machine (`cluster-zone`) that it is on.
     pub machine: String,
     /// `master` or `replica`; in a replica set also `witness`, or `idle` for a member that has no role yet.
@@ -167,7 +161,7 @@ pub struct Standby {
 pub struct Archive {
     /// Its URL; empty for none.
     pub url: String,
-    /// `off`, `ok`, or one of the troubles that docs/backup.md lists.
+    /// `off`, `ok`, or one of the troubles that docs/reference/archive.md lists.
     pub state: String,
     /// How far the archive lags behind the acknowledged writes, in seconds.
     pub behind_s: u64,

@@ -99,8 +99,7 @@ fn of_replica_set(nodes: &[Node]) -> Vec<Problem> {
     let Some(master) = nodes.iter().find(|node| node.is_of_replica_set && !node.slots.is_empty()) else {
         return Vec::new();
     };
-    let add =
-        |new: &str| vec![format!("holdfast cluster add {new} --host {} --port {}", master.host, master.port)];
+    let add = |new: &str| vec![format!("holdfast cluster add {new} --node {}", master.address)];
     let with_data = || nodes.iter().filter(|node| !node.is_witness);
     let idle = with_data().filter(|node| node.is_alive && node.master.is_none() && node.slots.is_empty());
     let of_idle = idle.map(|node| Problem {
@@ -111,7 +110,7 @@ fn of_replica_set(nodes: &[Node]) -> Vec<Problem> {
     let lack = match (nodes.len(), with_data().count()) {
         (1, _) => Some("the replica set has only 1 member: a failover needs three"),
         (2, _) => Some("the replica set has only 2 members: a failover needs three"),
-        (_, 1) => Some("only the master holds data: they are lost with it"),
+        (_, 1) => Some("only the master holds data: if its disk is lost, so are the data"),
         _ => None,
     };
     of_idle
@@ -150,7 +149,7 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
             let replicas = nodes.iter().filter(|other| other.master.as_ref() == Some(&node.id));
             let fullest = replicas.chain([node]).max_by_key(|member| member.written_lsn).unwrap_or(node);
             let way_out = format!(
-                "start the nodes that have them; if their data are lost for good: holdfast cluster accept-loss {}",
+                "start the nodes that have the newest writes; if their data are lost for good: holdfast cluster accept-loss {}",
                 fullest.address
             );
             return Some((node.state.clone(), way_out));
@@ -169,7 +168,7 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
             return standby::closed(node);
         }
         () if node.state == HANGS => "bring its disk back; a replica in sync takes over by itself",
-        () if begins("PAUSED") => "wait for the end of CLIENT PAUSE, or on it: CLIENT UNPAUSE",
+        () if begins("PAUSED") => "wait for the end of CLIENT PAUSE, or send this node CLIENT UNPAUSE",
         () if begins("BUSY") => "wait, or on it: SCRIPT KILL",
         () if is_down(Cause::SlotUnassigned) && nodes.len() == 1 => {
             "it is in no cluster: holdfast cluster create, or add it to one: holdfast cluster add"
@@ -196,12 +195,14 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
         }
         () if !node.is_alive => "start it; if its disk or machine is lost, replace it",
         () if node.state == TOO_FEW_REPLICAS => "start or add replicas, or lower min-replicas-to-write",
-        () if node.state == NOT_PROMOTED => "start its master, or on it: CLUSTER FAILOVER FORCE",
-        () if begins("TAKES NO WRITES: import") => "holdfast import --switch, or --cancel (docs/moving.md)",
+        () if node.state == NOT_PROMOTED => "start its master, or send this replica CLUSTER FAILOVER FORCE",
+        () if begins("TAKES NO WRITES: import") => {
+            "holdfast import --switch, or --cancel (docs/operations/import-live.md)"
+        }
         () if begins("TAKES NO WRITES") => "free space on its disk, or replace the disk",
         () if begins("master gone: WILL") => "nothing: it takes over in a moment",
         () if is_down(Cause::Minority) || begins("master gone: NO MAJORITY") => {
-            "start the nodes that do not answer; if most are lost for good: holdfast cluster recover (docs/operations.md)"
+            "start the nodes that do not answer; if most are lost for good: holdfast cluster recover (docs/operations/runbook/majority-lost.md)"
         }
         () if begins("master gone") || begins("DOWN") => "start the nodes that do not answer",
         () => "nothing if it was just started; else its log says why",
@@ -212,8 +213,7 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
 fn fork(node: &Node) -> Found {
     let note = node.stats.as_ref().map(|stats| &stats.fork_note).filter(|note| !note.is_empty())?;
     let what = "the cluster's history has forked: acknowledged writes may be only in this node's quarantine";
-    let remedy =
-        format!("read the quarantine (docs/operations.md#the-history-has-forked), then delete {note}");
+    let remedy = format!("read the quarantine (docs/operations/runbook/fork.md), then delete {note}");
     Some((what.to_owned(), remedy))
 }
 
@@ -248,7 +248,7 @@ fn databases(node: &Node, nodes: &[Node]) -> Found {
     (own < most).then(|| {
         (
             format!(
-                "it has {directive} {own}, others have {most}: while it is master, no client reaches the rest"
+                "it has {directive} {own}, others have {most}: while it is master, clients cannot use the higher databases"
             ),
             format!("restart it with {directive} {most}"),
         )
@@ -309,7 +309,7 @@ fn checkpoints(node: &Node) -> Found {
         1 => "its last checkpoint has failed".to_owned(),
         count => format!("its last {count} checkpoints have failed"),
     };
-    Some((what, "its log says why; until one succeeds, the disk fills".to_owned()))
+    Some((what, "its log says why; until a checkpoint succeeds, the disk fills".to_owned()))
 }
 
 fn certificate(node: &Node, now_s: u64) -> Found {
@@ -358,7 +358,9 @@ fn archive(node: &Node, nodes: &[Node]) -> Found {
             format!("the archive has two branches of its shard, so a restore asks which is meant{why}")
         }
         "unshared" => {
-            format!("the archive that it sees is not whole, so nothing can be restored from it{why}")
+            format!(
+                "the archive that this node sees is not whole, so nothing can be restored from there{why}"
+            )
         }
         _ => return None,
     };
@@ -374,10 +376,11 @@ fn archive(node: &Node, nodes: &[Node]) -> Found {
             "give all nodes the same mounted folder or S3 endpoint, and the same archive-key-file".to_owned()
         }
         _ if own.error.is_empty() => {
-            "nothing, if it catches up; else look at the storage and the way to it".to_owned()
+            "nothing, if the archive catches up; else check the storage and the network to it".to_owned()
         }
         _ => {
-            "make the storage answer; nothing is lost while the backlog has room (docs/backup.md)".to_owned()
+            "make the storage answer; nothing is lost while the backlog has room (docs/operations/archive.md)"
+                .to_owned()
         }
     };
     Some((what, remedy))
@@ -390,7 +393,7 @@ fn archive_loss(node: &Node) -> Found {
             "objects of the archive were deleted or changed: moments of its shard before {until} are lost"
         ),
         format!(
-            "find out by whom, and put them back if you can; then holdfast archive repair --node {}",
+            "find out who did that, and put the objects back if you can; then holdfast archive repair --node {}",
             node.address
         ),
     ))

@@ -10,7 +10,7 @@ const SILENT_S_MAX: u64 = 60;
 /// The percentage of `standby-backlog` from which it is a problem.
 const BACKLOG_PERCENT_MAX: u64 = 80;
 
-const LOOK: &str = "start holdfast standby follow, or read what it prints (docs/standby.md)";
+const LOOK: &str = "start holdfast standby follow, or read what it prints (docs/operations/standby.md)";
 
 fn of(node: &Node) -> Option<&Standby> {
     Some(&node.stats.as_ref().filter(|_| !node.slots.is_empty())?.standby)

@@ -265,8 +265,6 @@ fn node(
     Node {
         id: line.id.clone(),
         address: line.address(),
-        host: line.host.clone(),
-        port: line.port,
         machine: own.and_then(|own| own.get("cluster_my_zone")).unwrap_or(&line.host).clone(),
         is_witness: line.has("witness"),
         master: line.master.clone(),

@@ -156,7 +156,7 @@ fn can_be_dropped(view: &View) -> bool {
 pub async fn pass_vote_on(node: &Node) {
     let Some(cluster) = &node.cluster else { return };
     if !matches!(platform::within_ms(LEAVE_SET_MS_MAX, cluster.pass_vote_on()).await, Some(Ok(()))) {
-        tracing::info!("no other node votes in place of this one yet: the others will see to it");
+        tracing::info!("this node's vote has not moved yet; the other members will move it");
     }
 }
 

@@ -35,6 +35,7 @@ use crate::health::memory_limit;
 use crate::logging;
 use crate::metrics::{self, Endpoints};
 use crate::net::listener;
+use crate::net::ports::{self, Kind, Place};
 use crate::net::tls::Tls;
 use crate::net::worker::Accepted;
 use crate::node::shared_settings;
@@ -65,16 +66,19 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
 pub const HELP: &str = "\
 Usage: holdfast server [--check] [CONFIG] [--OPTION VALUE …]
 
-CONFIG is a file in redis.conf's syntax, or - for standard input. Every directive of the file can be an option, and an option
-wins over the file:
+Runs one node. CONFIG is a file in redis.conf's syntax, or - for standard
+input. Every directive of the file can be an option, and an option wins over
+the file. Give passwords in the environment: HOLDFAST_REQUIREPASS and
+HOLDFAST_CLUSTER_SECRET.
 
-    holdfast server /etc/holdfast/holdfast.conf --port 7000 --cluster-enabled yes --dir /var/lib/holdfast/7000
+Options:
+      --check    Say whether the settings are valid, and start nothing
+  -h, --help     Print help
+  -v, --version  Print version
 
-Passwords are better given in the environment: HOLDFAST_REQUIREPASS and HOLDFAST_CLUSTER_SECRET.
-
-        --check      say whether the settings are valid, and start nothing
-    -h, --help       this text
-    -v, --version    the version";
+Examples:
+  holdfast server --port 6379 --dir data
+  holdfast server --check /etc/holdfast/holdfast.conf";
 
 fn run(arguments: Vec<OsString>) -> Result<(), String> {
     let mut arguments = arguments.into_iter().peekable();
@@ -131,7 +135,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     // Serve `metrics-port` before loading the data, so that a slow start is not mistaken for a dead process.
     let endpoints = watch(&snapshot)?;
     let tls = Tls::of(&snapshot)?;
-    let certificates = tls.as_ref().map(Tls::of_bus).unwrap_or_default();
+    let certificates = tls.of_bus();
     let (store, restart) = open_store(&snapshot, &bus_settings::bus_secrets(&config, &users), &certificates)
         .map_err(|error| refusal_text(&snapshot, &error))?;
     if let Some(why) = &restart.recovery.torn {
@@ -326,30 +330,19 @@ fn serve(
     config: SharedConfig,
     users: Arc<Users>,
     snapshot: &Config,
-    tls: Option<Tls>,
+    tls: Tls,
     shown: &Arc<Endpoints>,
 ) -> Result<(), String> {
     let workers = worker_count(snapshot);
-    let certificates = tls.as_ref().map(Tls::of_bus).unwrap_or_default();
-    let backlog = snapshot.tcp_backlog.min(i32::MAX as u64) as i32;
-    let mut listeners = Vec::new();
-    if snapshot.port != 0 || snapshot.tls_port == 0 {
-        let plain = listener::bind(&snapshot.bind, snapshot.port, backlog, "port")?;
-        listeners.extend(plain.into_iter().map(|listener| (listener, None)));
-    }
-    if let Some(tls) = tls.as_ref().filter(|_| snapshot.tls_port != 0) {
-        let with_tls = listener::bind(&snapshot.bind, snapshot.tls_port, backlog, "tls-port")?;
-        listeners.extend(with_tls.into_iter().map(|listener| (listener, Some(tls.clone()))));
-    }
-    let sentinel_listeners = match snapshot.sentinel_port {
-        0 => None,
-        port => Some(listener::bind(&snapshot.bind, port, backlog, "sentinel-port")?),
+    let certificates = tls.of_bus();
+    let open = |kind| {
+        let place = Place::of(kind, snapshot);
+        place.open().map(|bound| (place, bound))
     };
-    if snapshot.service_port != 0 {
-        // A trial bind: the port opens only once it has a target, but the start should fail now if it is in
-        // use.
-        listener::bind_service_port(snapshot)?;
-    }
+    let (own_ports, sentinel_port) = ([open(Kind::Plain)?, open(Kind::Tls)?], open(Kind::Sentinel)?);
+    let service_port = open(Kind::Service)?;
+    // A trial bind: the port opens only once it has a target, but the start should fail now if it is in use.
+    service_port.0.bind()?;
     platform::set_source_address(bus_settings::source_address(snapshot));
     let parts = BusParts::new(users, &store);
     let (senders, receivers): (Vec<_>, Vec<_>) = (0..workers).map(|_| mpsc::unbounded_channel()).unzip();
@@ -365,6 +358,10 @@ fn serve(
     }
     let (checkpoint_wanted, checkpoints) = mpsc::unbounded_channel();
     let node = Node::new(store, config, cluster, standalone, parts, workers, checkpoint_wanted);
+    let changing = tls.clone();
+    node.ports.prepare_by(Box::new(move |old, new| {
+        ports::check_change(old, new).and_then(|()| changing.configure(new))
+    }));
     delivery::return_at_start(&node);
     let mut watchdog = Watchdog::new(snapshot);
     for (index, accepted) in receivers.into_iter().enumerate() {
@@ -381,10 +378,10 @@ fn serve(
     };
     let work = move || block_on(heartbeat.run(work));
     threads::spawn("expiry", work).map_err(|error| format!("cannot start the expiry thread: {error}"))?;
-    if let Some(listeners) = sentinel_listeners {
+    if snapshot.sentinel_port != 0 {
         // A thread of its own, so that unauthenticated Sentinel clients cannot delay data clients.
-        let (node, tls) = (node.clone(), tls.clone().filter(|_| snapshot.tls_port != 0));
-        threads::spawn("sentinel", move || block_on(sentinel::serve(node, listeners, tls)))
+        let (node, tls) = (node.clone(), tls.clone());
+        threads::spawn("sentinel", move || block_on(sentinel::serve(node, sentinel_port, tls)))
             .map_err(|error| format!("cannot start the thread of sentinel-port: {error}"))?;
     }
     let (endpoints, heartbeat) = (node.clone(), watchdog.watch_thread("main"));
@@ -394,23 +391,19 @@ fn serve(
     block_on(heartbeat.run(async {
         tokio::spawn(service::watch_master(node.clone()));
         tokio::spawn(shared_settings::follow(node.clone()));
-        if snapshot.service_port != 0 {
-            let tls = tls.clone().filter(|_| snapshot.tls_port != 0);
-            tokio::spawn(listener::accept_on_service_port(node.clone(), tls, senders.clone()));
-        }
-        if let Some(tls) = tls {
-            tokio::spawn(tls.follow_files(node.clone()));
-        }
-        for (listener, tls) in listeners {
-            let address = listener.local_addr().map(|address| address.to_string()).unwrap_or_default();
-            tracing::info!(address, tls = tls.is_some(), "ready to accept connections");
-            let accept = listener::accept(node.clone(), listener, tls, senders.clone());
+        tokio::spawn(tls.clone().follow_files(node.clone()));
+        for port in own_ports {
+            let (node, tls, workers) = (node.clone(), tls.clone(), senders.clone());
             tokio::spawn(async move {
-                if let Err(error) = accept.await {
-                    tracing::error!(%error, address, "no more connections are accepted here");
-                }
+                let accept = |bound, tls| listener::accept_on_all(&node, bound, tls, &workers);
+                ports::keep_open(&node, port, &tls, accept).await;
             });
         }
+        let (member, workers) = (node.clone(), senders.clone());
+        tokio::spawn(async move {
+            let accept = |_, tls| listener::accept_on_service_port(member.clone(), tls, workers.clone());
+            ports::keep_open(&member, service_port, &tls, accept).await;
+        });
         tokio::spawn(housekeeping::once_a_second(node.clone()));
         tokio::spawn(housekeeping::take_checkpoints(node.clone(), checkpoints));
         tokio::spawn(housekeeping::scrub(node.clone()));

@@ -2,6 +2,7 @@
 //! systemd's journal reads it.
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::fmt::FmtContext;
@@ -10,14 +11,17 @@ use tracing_subscriber::registry::LookupSpan;
 
 use super::names;
 
+/// Which of the two formatters writes.
+pub static ARE_JSON: AtomicBool = AtomicBool::new(false);
+
 /// A log formatter that post-processes the lines of `inner`.
 pub struct Lines<F> {
     /// Formats the line as tracing does.
     pub inner: F,
     /// systemd's journal reads the lines: `<3>` at the beginning marks an error (sd-daemon(3)).
     pub for_journal: bool,
-    /// Ids are replaced by names, for lines that people read.
-    pub with_names: bool,
+    /// `inner` writes JSON. Otherwise people read the lines, so ids are replaced by names.
+    pub is_json: bool,
 }
 
 impl<S, N, F> FormatEvent<S, N> for Lines<F>
@@ -32,12 +36,15 @@ where
         mut writer: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
+        if self.is_json != ARE_JSON.load(Ordering::Relaxed) {
+            return Ok(());
+        }
         let mut line = String::new();
         self.inner.format_event(context, Writer::new(&mut line), event)?;
         if self.for_journal {
             write!(writer, "<{}>", priority(*event.metadata().level()))?;
         }
-        writer.write_str(&if self.with_names { names::with_names(&line) } else { line.as_str().into() })
+        writer.write_str(&if self.is_json { line.as_str().into() } else { names::with_names(&line) })
     }
 }
 

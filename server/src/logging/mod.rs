@@ -1,5 +1,5 @@
-//! The node's own log: where it is written, in which format, and how much of it. The level can be changed
-//! while the node runs.
+//! The node's own log: where it is written, in which format, and how much of it. Format and level can be
+//! changed while the node runs.
 
 /// The format of a line.
 mod lines;
@@ -8,12 +8,13 @@ pub mod names;
 
 use std::fs::File;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{Registry, reload};
+use tracing_subscriber::{Layer as _, Registry, reload};
 
 use crate::config::{Config, LogFormat, LogLevel};
 use lines::Lines;
@@ -43,39 +44,39 @@ fn filter(level: LogLevel) -> Targets {
 /// When the log file cannot be opened, or when the process logs already.
 pub fn start(config: &Config) -> Result<(), String> {
     let to_file = !config.logfile.is_empty();
-    let writer: Box<dyn Fn() -> Box<dyn std::io::Write> + Send + Sync> = if to_file {
-        let path = Path::new(&config.dir).join(&config.logfile);
-        let file = File::options().create(true).append(true).open(&path);
-        let file =
-            Arc::new(file.map_err(|error| format!("cannot open logfile {}: {error}", path.display()))?);
-        Box::new(move || Box::new(file.clone()))
-    } else {
-        Box::new(|| Box::new(std::io::stdout()))
+    let path = Path::new(&config.dir).join(&config.logfile);
+    let file = to_file.then(|| File::options().create(true).append(true).open(&path).map(Arc::new));
+    let file =
+        file.transpose().map_err(|error| format!("cannot open logfile {}: {error}", path.display()))?;
+    let writer = move || -> Box<dyn std::io::Write> {
+        match &file {
+            Some(file) => Box::new(file.clone()),
+            None => Box::new(std::io::stdout()),
+        }
     };
     let (filter, handle) = reload::Layer::new(filter(config.loglevel));
     // Logging can be started only once, so a second call keeps the first handle.
     RELOAD.set(handle).ok();
-    let filtered = tracing_subscriber::registry().with(filter);
-    let output = tracing_subscriber::fmt::layer()
-        .with_target(false)
-        .with_ansi(false)
-        // Otherwise tracing would report a failed write on standard error, and end the process when that is
-        // on the same full disk.
-        .log_internal_errors(false)
-        .with_writer(writer);
-    let for_journal = !to_file && lines::go_to_journal();
-    let set = match config.log_format {
-        LogFormat::Json => {
-            let lines =
-                output.json().map_event_format(|inner| Lines { inner, for_journal, with_names: false });
-            filtered.with(lines).try_init()
-        }
-        LogFormat::Text => {
-            let lines = output.map_event_format(|inner| Lines { inner, for_journal, with_names: true });
-            filtered.with(lines).try_init()
-        }
+    set_format(config.log_format);
+    let output = || {
+        tracing_subscriber::fmt::layer()
+            .with_target(false)
+            .with_ansi(false)
+            // Otherwise tracing would report a failed write on standard error, and end the process when that
+            // is on the same full disk.
+            .log_internal_errors(false)
+            .with_writer(writer.clone())
     };
+    let for_journal = !to_file && lines::go_to_journal();
+    let json = output().json().map_event_format(|inner| Lines { inner, for_journal, is_json: true });
+    let text = output().map_event_format(|inner| Lines { inner, for_journal, is_json: false });
+    let set = tracing_subscriber::registry().with(filter).with(text.and_then(json)).try_init();
     set.map_err(|error| format!("cannot start logging: {error}"))
+}
+
+/// CONFIG SET log-format: changes the format of the running log.
+pub fn set_format(format: LogFormat) {
+    lines::ARE_JSON.store(format == LogFormat::Json, Ordering::Relaxed);
 }
 
 /// CONFIG SET loglevel: changes the level of the running log.

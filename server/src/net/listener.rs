@@ -73,11 +73,32 @@ pub async fn accept(
     accept_as(&node, listener, tls.as_ref(), &workers, false).await
 }
 
+/// As [`accept`], on all these listeners. Errors are logged.
+pub async fn accept_on_all(
+    node: &Arc<Node>,
+    listeners: Vec<Bound>,
+    tls: Option<Tls>,
+    workers: &[UnboundedSender<Accepted>],
+) {
+    let mut accepting = JoinSet::new();
+    for listener in listeners {
+        let address = listener.local_addr().map(|address| address.to_string()).unwrap_or_default();
+        tracing::info!(address, tls = tls.is_some(), "ready to accept connections");
+        let accept = accept(node.clone(), listener, tls.clone(), workers.to_vec());
+        platform::spawn_in(&mut accepting, async move {
+            if let Err(error) = accept.await {
+                tracing::error!(%error, address, "no more connections are accepted here");
+            }
+        });
+    }
+    accepting.join_all().await;
+}
+
 /// Binds `service-port`.
 ///
 /// # Errors
 /// As [`bind`].
-pub fn bind_service_port(config: &Config) -> Result<Vec<Bound>, String> {
+fn bind_service_port(config: &Config) -> Result<Vec<Bound>, String> {
     let backlog = i32::try_from(config.tcp_backlog).unwrap_or(i32::MAX);
     bind(&config.bind, config.service_port, backlog, "service-port")
 }

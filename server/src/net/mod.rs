@@ -11,3 +11,5 @@ pub(crate) mod connection;
 pub mod tls;
 /// The data port.
 pub(crate) mod listener;
+/// Moves the ports when CONFIG SET asks for it.
+pub(crate) mod ports;

@@ -6,9 +6,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use arc_swap::ArcSwap;
+use arc_swap::ArcSwapOption;
 pub use holdfast_net::wire::certificates::provider;
 use holdfast_net::wire::certificates::{Authorities, Certificates, TlsSetup, now};
+use parking_lot::Mutex;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -26,15 +27,25 @@ const CHECK_PERIOD_MS: u64 = 5_000;
 const AUTHORITIES: &str = "tls-ca-cert-file, tls-ca-cert-dir";
 
 /// The TLS configuration for new connections.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Tls {
-    current: Arc<ArcSwap<ServerConfig>>,
-    /// The TLS setup of the bus. `None` without an authority: the bus then does not present the certificate.
-    bus: Option<Arc<ArcSwap<TlsSetup>>>,
-    settings: Arc<Settings>,
+    /// `None` until the configuration has needed a certificate.
+    current: Arc<ArcSwapOption<ServerConfig>>,
+    bus: Certificates,
+    /// `None` while the configuration needs no certificate.
+    loaded: Arc<Mutex<Option<Loaded>>>,
+}
+
+/// The settings in use, and what their files held when they were last read.
+struct Loaded {
+    settings: Settings,
+    files: Result<Files, String>,
+    /// When the certificate in use expires, seconds since 1970.
+    ends_at_s: u64,
 }
 
 /// The values of the directives.
+#[derive(PartialEq)]
 struct Settings {
     certificate: PathBuf,
     key: PathBuf,
@@ -55,11 +66,97 @@ struct Files {
 }
 
 impl Tls {
-    /// The TLS of this configuration; `None` if it needs no certificate.
+    /// The TLS of this configuration.
     ///
     /// # Errors
     /// The directive or file that cannot be used.
-    pub fn of(config: &Config) -> Result<Option<Self>, String> {
+    pub fn of(config: &Config) -> Result<Self, String> {
+        let tls = Self::default();
+        tls.configure(config).map(|()| tls)
+    }
+
+    /// Follows this configuration from now on.
+    ///
+    /// # Errors
+    /// The directive or file that cannot be used. Nothing has changed then.
+    pub fn configure(&self, config: &Config) -> Result<(), String> {
+        let (wanted, mut loaded) = (Settings::of(config)?, self.loaded.lock());
+        match wanted {
+            None => {
+                *loaded = None;
+                self.bus.replace(None);
+            }
+            Some(settings) if loaded.as_ref().is_some_and(|loaded| loaded.settings == settings) => {}
+            Some(settings) => {
+                if config.tls_cluster && config.cluster_enabled && !settings.checks_nodes {
+                    tracing::warn!(
+                        "tls-cluster is set without an authority: nodes speak TLS and prove cluster-secret, but their certificates are not checked. For that, set tls-ca-cert-file"
+                    );
+                }
+                let files = settings.read()?;
+                let ends_at_s = self.replace(&settings, &files)?;
+                *loaded = Some(Loaded { settings, files: Ok(files), ends_at_s });
+            }
+        }
+        Ok(())
+    }
+
+    /// The certificates that the bus presents and accepts.
+    pub fn of_bus(&self) -> Certificates {
+        self.bus.clone()
+    }
+
+    /// Uses these files from now on, for clients and for the bus, and returns when the certificate expires.
+    /// On an error, neither is changed.
+    fn replace(&self, settings: &Settings, files: &Files) -> Result<u64, String> {
+        let for_clients = settings.build(files)?;
+        // A node presents its certificate even if it checks none, so a running cluster can turn checks on.
+        let has_authority = !settings.authorities.is_empty() || settings.authority_directory.is_some();
+        self.bus.replace(has_authority.then(|| settings.build_for_bus(files)).transpose()?);
+        self.current.store(Some(for_clients));
+        let first = certificates_in(&files.certificate).into_iter().next();
+        Ok(first.and_then(|it| certificate::end_s(&it)).unwrap_or(0))
+    }
+
+    /// The configuration for a connection that begins now, on a port that speaks TLS.
+    pub fn current(&self) -> Arc<ServerConfig> {
+        self.current.load_full().expect("the certificate is loaded before tls-port is set")
+    }
+
+    /// Reloads the files when they change, for as long as this future is polled. Also records the
+    /// certificate's expiry time for INFO.
+    pub async fn follow_files(self, node: Arc<Node>) {
+        loop {
+            node.stats.certificate_ends_at_s.set(self.reload().unwrap_or(0));
+            platform::sleep_ms(CHECK_PERIOD_MS).await;
+        }
+    }
+
+    /// Returns when the certificate in use expires, if there is one.
+    fn reload(&self) -> Option<u64> {
+        let mut loaded = self.loaded.lock();
+        let Loaded { settings, files: last, ends_at_s } = loaded.as_mut()?;
+        let files = settings.read();
+        if files != *last {
+            match files.as_ref().map_err(String::clone).and_then(|files| self.replace(settings, files)) {
+                Ok(end_s) => {
+                    *ends_at_s = end_s;
+                    tracing::info!(certificate = %settings.certificate.display(), "new connections use the changed TLS files");
+                }
+                Err(error) => tracing::warn!(
+                    error,
+                    "the changed TLS files cannot be used; new connections use the previous ones"
+                ),
+            }
+            *last = files;
+        }
+        Some(*ends_at_s)
+    }
+}
+
+impl Settings {
+    /// `None` if this configuration needs no certificate.
+    fn of(config: &Config) -> Result<Option<Self>, String> {
         let has_authority = !config.tls_ca_cert_file.is_empty() || !config.tls_ca_cert_dir.is_empty();
         if config.tls_replication && !has_authority {
             return Err("tls-replication yes asks nodes for certificates, and there is no authority to check them: set \
@@ -67,81 +164,10 @@ impl Tls {
                 .to_owned());
         }
         let is_tls_cluster = config.tls_cluster && config.cluster_enabled;
-        if is_tls_cluster && !has_authority {
-            tracing::warn!(
-                "tls-cluster is set without an authority: nodes speak TLS and prove cluster-secret, but their certificates are not checked. For that, set tls-ca-cert-file"
-            );
-        }
         let checks_nodes = has_authority && (config.tls_replication || is_tls_cluster);
         if config.tls_port == 0 && !checks_nodes {
             return Ok(None);
         }
-        let settings = Settings::of(config, checks_nodes)?;
-        let files = settings.read()?;
-        let current = Arc::new(ArcSwap::new(settings.build(&files)?));
-        // A node presents its certificate even if it checks none, so a running cluster can turn checks on.
-        let bus = has_authority.then(|| settings.build_for_bus(&files)).transpose()?;
-        Ok(Some(Self {
-            current,
-            bus: bus.map(|setup| Arc::new(ArcSwap::new(setup))),
-            settings: Arc::new(settings),
-        }))
-    }
-
-    /// The certificates that the bus presents and accepts.
-    pub fn of_bus(&self) -> Certificates {
-        self.bus.clone().map(Certificates::following).unwrap_or_default()
-    }
-
-    /// Uses these files from now on, for clients and for the bus. On an error, neither is changed.
-    fn replace(&self, files: &Files) -> Result<(), String> {
-        let for_clients = self.settings.build(files)?;
-        if let Some(bus) = &self.bus {
-            bus.store(self.settings.build_for_bus(files)?);
-        }
-        self.current.store(for_clients);
-        Ok(())
-    }
-
-    /// The configuration for a connection that begins now.
-    pub fn current(&self) -> Arc<ServerConfig> {
-        self.current.load_full()
-    }
-
-    /// Reloads the files when they change, for as long as this future is polled. Also records the
-    /// certificate's expiry time for INFO.
-    pub async fn follow_files(self, node: Arc<Node>) {
-        let note_end = |files: &Files| {
-            let first = certificates_in(&files.certificate).into_iter().next();
-            node.stats.certificate_ends_at_s.set(first.and_then(|it| certificate::end_s(&it)).unwrap_or(0));
-        };
-        // The files may have changed while the data were loaded, so the first check counts as a change.
-        let mut last = None;
-        loop {
-            let files = self.settings.read();
-            if last.as_ref() != Some(&files) {
-                let used = files.as_ref().map_err(String::clone);
-                match used.and_then(|files| self.replace(files).map(|()| files)) {
-                    Ok(files) => {
-                        note_end(files);
-                        if last.is_some() {
-                            tracing::info!(certificate = %self.settings.certificate.display(), "new connections use the changed TLS files");
-                        }
-                    }
-                    Err(error) => tracing::warn!(
-                        error,
-                        "the changed TLS files cannot be used; new connections use the previous ones"
-                    ),
-                }
-                last = Some(files);
-            }
-            platform::sleep_ms(CHECK_PERIOD_MS).await;
-        }
-    }
-}
-
-impl Settings {
-    fn of(config: &Config, checks_nodes: bool) -> Result<Self, String> {
         for (name, value) in
             [("tls-cert-file", &config.tls_cert_file), ("tls-key-file", &config.tls_key_file)]
         {
@@ -175,7 +201,7 @@ impl Settings {
             [] => vec![&TLS12, &TLS13],
             names => names.iter().map(|name| version(name)).collect::<Result<_, _>>()?,
         };
-        Ok(Self {
+        Ok(Some(Self {
             certificate: config.tls_cert_file.clone().into(),
             key: config.tls_key_file.clone().into(),
             authorities,
@@ -183,7 +209,7 @@ impl Settings {
             auth_clients: config.tls_auth_clients,
             checks_nodes,
             versions,
-        })
+        }))
     }
 
     fn read(&self) -> Result<Files, String> {
@@ -287,7 +313,7 @@ fn version(name: &str) -> Result<&'static SupportedProtocolVersion, String> {
         "TLSv1.2" => Ok(&TLS12),
         "TLSv1.3" => Ok(&TLS13),
         _ => Err(format!(
-            "tls-protocols: {name:?} is refused: TLSv1.2 and TLSv1.3 are spoken, older versions are broken"
+            "tls-protocols: {name:?} is refused: holdfast has TLSv1.2 and TLSv1.3; older versions are not safe"
         )),
     }
 }

@@ -1,6 +1,8 @@
 //! The node: brings store, cluster, clients and configuration together. `lifecycle/start.rs` starts and stops
 //! it.
 
+/// How CONFIG SET reaches the ports for clients.
+pub(crate) mod ports;
 /// The node's memory, and what is left of `maxmemory`.
 mod memory;
 /// Records the cost of commands.
@@ -107,6 +109,8 @@ pub struct Node {
     pub databases: Databases,
     /// The connected clients.
     pub clients: Clients,
+    /// The ports for clients.
+    pub ports: ports::Ports,
     /// The target of `service-port`.
     pub service: ServiceState,
     /// What is to become of popped elements.
@@ -211,6 +215,7 @@ impl Node {
             cluster,
             standalone,
             clients: if snapshot.is_replica_set() { Clients::for_member() } else { Clients::default() },
+            ports: ports::Ports::default(),
             service: ServiceState::default(),
             users,
             denials: Denials::default(),
@@ -423,10 +428,7 @@ impl Node {
     /// Asks for a checkpoint in the background.
     pub fn checkpoint_in_background(&self, reason: &'static str) {
         if self.checkpoint_wanted.send(reason).is_err() {
-            tracing::warn!(
-                reason,
-                "the node is stopping; the checkpoint asked for is taken at the stop or not at all"
-            );
+            tracing::warn!(reason, "the node is stopping; the requested checkpoint is left to the stop");
         }
     }
 }

@@ -33,18 +33,20 @@ fn why_not_in_role(view: &View, state: RoleState) -> Option<&'static str> {
         Some(DownReason::Minority) => return Some("waiting for a majority of the voters"),
         Some(DownReason::CatchingUp) => return Some("catching up with the metadata group"),
         Some(DownReason::NoLease) => return Some("waiting for the voters to let it serve"),
-        Some(DownReason::Copy) => return Some("a copy of a node that runs: it takes part in nothing"),
+        Some(DownReason::Copy) => {
+            return Some("this is a copy of a running node's directory, and serves nothing");
+        }
         Some(DownReason::SlotUnassigned | DownReason::SlotFailed) | None => {}
     }
     let Some(me) = view.myself() else { return Some("waiting to join the cluster") };
     if state.is_damaged {
         return Some(match me.replica_of {
-            None => "its slot images are damaged: waiting for another member of its shard in sync to lead",
+            None => "its slot images are damaged: waiting for an in-sync member to become master",
             Some(_) => "its slot images are damaged: waiting to copy everything from its master",
         });
     }
     match me.replica_of {
-        None if !state.is_open => Some("a master that waits to be sure that it still is one"),
+        None if !state.is_open => Some("a master that waits until its role is confirmed: start its replicas"),
         None => None,
         Some(master) => {
             let is_well = view.node(master).is_some_and(|node| node.liveness.health == Health::Fine);

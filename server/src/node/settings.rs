@@ -4,6 +4,7 @@ use super::Node;
 use crate::client::client_memory;
 use crate::cluster::bus_settings;
 use crate::config::file_limit;
+use crate::health::node_line::address_text;
 use crate::{logging, platform};
 
 impl Node {
@@ -32,6 +33,7 @@ impl Node {
                 }
                 "archive" | "archive-backlog" => self.archive.keep_log(&self.store, &config),
                 "loglevel" => logging::set_level(config.loglevel),
+                "log-format" => logging::set_format(config.log_format),
                 "wal-segment-size" => self.store.log().set_segment_size(config.wal_segment_size),
                 "checkpoint-log-size" | "wal-retain-size" => {
                     self.store.set_log_limits(config.checkpoint_log_size, config.wal_retain_size);
@@ -42,9 +44,14 @@ impl Node {
                 | "cluster-announce-tls-port"
                 | "cluster-announce-hostname"
                 | "cluster-seeds"
+                | "port"
+                | "tls-port"
+                | "tls-cluster"
+                | "replica-priority"
                 | "cluster-replica-no-failover" => {
-                    // The bus would not run without a port.
-                    if let (Some(cluster), Ok(bus_port)) = (&self.cluster, config.bus_port()) {
+                    // The bus keeps its port until the next start, and would not run without one.
+                    if let (Some(cluster), Ok(bus_port)) = (&self.cluster, self.config.at_start().bus_port())
+                    {
                         cluster.announce(bus_settings::announced(&config, bus_port));
                     }
                 }
@@ -56,6 +63,9 @@ impl Node {
                 | "cluster-node-timeout"
                 | "cluster-lease-time"
                 | "cluster-auto-join"
+                | "cluster-require-full-coverage"
+                | "cluster-replica-validity-factor"
+                | "replica-lag-max"
                 | "unclean-failover"
                 | "write-ack" => {
                     if let Some(cluster) = &self.cluster {
@@ -65,6 +75,18 @@ impl Node {
                 _ => {}
             }
         }
+    }
+
+    /// In a replica set: this member's own address, for a tool that has come through a `service-port`. The
+    /// host is empty until the member has met another one.
+    pub fn member_address(&self) -> Option<String> {
+        let (view, config) = (self.replica_set()?.view(), self.config.snapshot());
+        let own = &view.node(view.routes.me)?.record.address;
+        let has_tls = config.tls_port != 0;
+        // Certificates are issued for names.
+        let host = if has_tls && !own.hostname.is_empty() { &own.hostname } else { &own.ip };
+        let port = if has_tls == config.announces_tls() { own.port } else { config.port_beside_service() };
+        Some(address_text(host, port))
     }
 
     pub(super) fn configure_tracking(&self) {

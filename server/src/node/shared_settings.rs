@@ -106,7 +106,7 @@ impl Node {
                     name,
                     configured,
                     stored = value,
-                    "the value that is stored for all nodes counts, not the one in this node's configuration; CONFIG SET changes it"
+                    "the value that is stored for all nodes overrides this node's configuration; CONFIG SET changes it"
                 );
             }
         }

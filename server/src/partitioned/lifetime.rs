@@ -133,7 +133,8 @@ async fn create_alias(
     name: &[u8],
 ) -> CommandResult {
     let found = find(masters, database, name).await?;
-    let directory = found.ok_or_else(|| refused("ERR the key after ALIAS is no partitioned sorted set"))?;
+    let directory =
+        found.ok_or_else(|| refused("ERR the key after ALIAS is not a partitioned sorted set"))?;
     name_set(masters, database, key, Directory { is_alias: true, ..directory }).await
 }
 

@@ -263,7 +263,7 @@ async fn receive(reader: &mut FrameReader<impl AsyncRead + Unpin>, unanswered: &
             waiter.answers.send(answers.ok_or(Lost::Unknown)).ok();
         }
         if !is_readable {
-            tracing::warn!("a master with parts gave an answer that cannot be read");
+            tracing::warn!("a master's answer about a partitioned sorted set cannot be read");
             return End::GivenUp;
         }
     }

@@ -97,7 +97,7 @@ impl PartServer {
         let BusConnection { peer, mut reader, mut writer, .. } = match adopt(connection) {
             Ok(connection) => connection,
             Err(error) => {
-                return tracing::warn!(%error, "a node's connection for parts could not be taken over");
+                return tracing::warn!(%error, "a node's connection for partitioned sorted sets could not be accepted");
             }
         };
         if !self.serve_frames(&mut reader, &mut writer, REPLIES_BYTES_MAX).await {

@@ -99,8 +99,11 @@ mod tests {
 
     /// The first cells of all table rows in the documents that explain causes.
     fn explained() -> String {
-        let documents =
-            [include_str!("../../../docs/failure-modes.md"), include_str!("../../../docs/operations.md")];
+        let documents = [
+            include_str!("../../../docs/operations/runbook/clusterdown.md"),
+            include_str!("../../../docs/operations/runbook/replica-out-of-sync.md"),
+            include_str!("../../../docs/operations/runbook/README.md"),
+        ];
         let rows = documents.iter().flat_map(|text| text.lines()).filter_map(|line| line.strip_prefix("| "));
         rows.filter_map(|row| row.split(" | ").next()).collect::<std::vec::Vec<_>>().join("\n")
     }
@@ -116,7 +119,7 @@ mod tests {
             let in_a_reason = std::format!("({name})`");
             assert!(
                 explained.contains(&in_a_row) || explained.contains(&in_a_reason),
-                "neither failure-modes.md nor operations.md has a row for {name}"
+                "the runbook has no row for {name}"
             );
         }
     }

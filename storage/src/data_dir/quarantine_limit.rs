@@ -28,7 +28,7 @@ pub(crate) fn keep_within(folder: &Path, prefix: &str, bytes_max: u64) -> io::Re
             tracing::warn!(
                 path = %path.display(),
                 bytes_max,
-                "what was quarantined takes more than wal-retain-size: the oldest of it is removed"
+                "the quarantined logs take more than wal-retain-size: the oldest are removed"
             );
             files::remove_directory(&path)?;
         }

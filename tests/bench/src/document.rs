@@ -1,4 +1,4 @@
-//! The report of all sections, as Markdown. It goes to standard output and into docs/performance.md, between
+//! The report of all sections, as Markdown. It goes to standard output and into docs/reference/performance.md, between
 //! two markers, with its plots beside it.
 
 use std::fmt::Write as _;

@@ -2,7 +2,7 @@
 //! reports the ratios. The peers are Valkey and the newest Redis, or those of `--peer`.
 //!
 //! * `cargo run --release -p holdfast-bench --features full --
-//!   --all`: measures every row of the table in docs/performance.md against its goal, in about 25 minutes,
+//!   --all`: measures every row of the table in docs/reference/performance.md against its goal, in about 25 minutes,
 //!   and writes that document. `--section NAME` measures only one section of it.
 //! * Without these options: only redis-benchmark's tests, by default all of its default list.
 //!
@@ -122,7 +122,7 @@ fn run_standard_tests(options: &Options) -> Result<()> {
 fn run_sections(options: &Options) -> Result<()> {
     ensure!(options.scale > 0.0, "--scale {}: it must be above 0", options.scale);
     let sections = sections::chosen(if options.all { &[] } else { &options.section })?;
-    let docs = options.docs.clone().or_else(|| options.all.then(|| PathBuf::from("docs")));
+    let docs = options.docs.clone().or_else(|| options.all.then(|| PathBuf::from("docs/reference")));
     let cores = Cores::choose();
     cores.pin_this_process(CoreChoice::LoadCore)?;
     let directory = tempfile::tempdir().context("cannot make a temporary directory")?;

@@ -45,7 +45,7 @@ pub struct Options {
     /// Seconds of the measurement that --moves makes before slots move
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
     pub seconds: u64,
-    /// Measure every row of the table in docs/performance.md, and write that document and its plots; see
+    /// Measure every row of the table in docs/reference/performance.md, and write that document and its plots; see
     /// --docs
     #[arg(long)]
     pub all: bool,
@@ -55,7 +55,7 @@ pub struct Options {
     /// Measure only these rows of the section front or replica-set, separated by commas
     #[arg(long, value_delimiter = ',')]
     pub rows: Vec<String>,
-    /// Directory of performance.md; --all writes there (default: docs), --section only when this option is
+    /// Directory of performance.md; --all writes there (default: docs/reference), --section only if this is
     /// given
     #[arg(long)]
     pub docs: Option<PathBuf>,

@@ -13,7 +13,7 @@ DATABASE = int(os.environ["DATABASE"])
 URL = f"redis://127.0.0.1:{os.environ['PORTS']}/{DATABASE}"
 # Empty if the application is to use the one address.
 SENTINELS = [(host, int(port)) for host, port in (one.split(":") for one in os.environ["SENTINELS"].split())]
-# What docs/replica-set.md advises against a silent member. Without it, all settings are the defaults.
+# What docs/reference/replica-set.md advises against a silent member. Without it, all settings are the defaults.
 HAS_TIMEOUTS = "TIMEOUTS" in os.environ
 KEEPALIVE = {socket.TCP_KEEPIDLE: 2, socket.TCP_KEEPINTVL: 1, socket.TCP_USER_TIMEOUT: 5000}
 TIMEOUTS = {"socket_connect_timeout": 1, "socket_keepalive": True, "socket_keepalive_options": KEEPALIVE} if HAS_TIMEOUTS else {}

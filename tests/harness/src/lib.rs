@@ -59,7 +59,11 @@ pub mod prometheus;
 pub mod browser;
 /// A cluster that `holdfast up` runs on this machine.
 pub mod local_cluster;
-/// Runs the commands of docs/operations.md exactly as they are printed there.
+/// Reads pages of the book.
+pub mod book;
+/// Runs a program on a terminal.
+pub mod terminal;
+/// Runs the commands of the book exactly as they are printed there.
 #[cfg(feature = "full")]
 pub mod operations;
 /// Formed clusters that tests borrow.

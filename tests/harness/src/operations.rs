@@ -1,4 +1,4 @@
-//! Runs the commands of docs/operations.md, or of another page, exactly as they are printed there. A test
+//! Runs the commands of the runbook, or of other pages, exactly as they are printed there. A test
 //! names the beginning of a command, and fails when the document has no such command. Only what differs
 //! between machines is replaced: directories, addresses, the journal.
 
@@ -6,7 +6,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
-const DOCUMENT: &str = include_str!("../../../docs/operations.md");
+use crate::book::{RUNBOOK, pages};
 
 /// Runs commands of the document, as an operator would.
 pub struct Operator {
@@ -24,7 +24,7 @@ impl Operator {
         let tools = tempfile::tempdir().expect("a temporary directory");
         std::os::unix::fs::symlink(Path::new(binary), tools.path().join("holdfast"))
             .expect("a link to the binary");
-        Self { tools, document: DOCUMENT, variables: &[] }
+        Self { tools, document: pages(&[RUNBOOK]), variables: &[] }
     }
 
     /// The same operator, who has exported these variables.
@@ -105,13 +105,14 @@ mod tests {
 
     #[test]
     fn commands_are_found_in_code_blocks_and_inline_code() {
+        let runbook = pages(&[RUNBOOK]);
         assert_eq!(
-            command(DOCUMENT, "redis-cli info persistence").as_deref(),
-            Some("redis-cli info persistence | grep scrub")
+            command(runbook, "holdfast cli info persistence").as_deref(),
+            Some("holdfast cli info persistence | grep scrub")
         );
         assert!(
-            command(DOCUMENT, "holdfast salvage").is_some_and(|line| line.contains("/var/lib/holdfast/7000"))
+            command(runbook, "holdfast salvage").is_some_and(|line| line.contains("/var/lib/holdfast/7000"))
         );
-        assert_eq!(command(DOCUMENT, "what is no command"), None);
+        assert_eq!(command(runbook, "what is no command"), None);
     }
 }

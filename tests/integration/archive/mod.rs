@@ -1,5 +1,5 @@
 //! The archive, with real processes and a real S3 server: restore, undo, backups, who did what. The commands
-//! are those of docs/backup.md and docs/operations.md.
+//! are those of the book.
 
 /// `archive-key-file`.
 mod encryption;
@@ -14,6 +14,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, SystemTime};
 
 use holdfast_harness::background_writers::BackgroundWriters;
+use holdfast_harness::book::pages;
 use holdfast_harness::client::{Client, Reply};
 use holdfast_harness::cluster::{ClusterUnderTest, Suite, redis_cli, slot_of, text_of};
 use holdfast_harness::cluster_view::info;
@@ -128,11 +129,12 @@ impl Storage {
         Command::new(SUITE.binary).args(args).envs(self.variables()).output().unwrap()
     }
 
-    /// Runs a command of docs/backup.md, or else of docs/operations.md. It must succeed.
+    /// Runs a command of the book's pages about the archive. It must succeed.
     fn documented(&self, begins: &str, replaced: &[(&str, &str)]) -> String {
-        const PAGE: &str = include_str!("../../../docs/backup.md");
-        let operator = Operator::with(SUITE.binary);
-        let operator = if PAGE.contains(begins) { operator.reading(PAGE) } else { operator };
+        let tasks =
+            ["archive", "restore", "backup", "history", "runbook/all-machines-lost", "runbook/deleted-data"];
+        let text: String = tasks.map(|task| pages(&[&format!("operations/{task}")])).concat();
+        let operator = Operator::with(SUITE.binary).reading(text.leak());
         succeeded(&operator.shell(begins, replaced).envs(self.variables()).output().unwrap())
     }
 }

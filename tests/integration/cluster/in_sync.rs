@@ -86,7 +86,7 @@ impl Shard<'_> {
         let log = self.cluster.nodes[self.master].log();
         assert!(
             log.lines()
-                .any(|line| line.contains("it is to leave the in-sync set") && line.contains(&expected)),
+                .any(|line| line.contains("will be removed from the in-sync set") && line.contains(&expected)),
             "{log}"
         );
         let (text, row) = self.status();

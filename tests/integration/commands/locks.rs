@@ -131,8 +131,7 @@ fn a_fenced_command_runs_only_while_its_token_holds_the_lock() {
 
 #[test]
 fn the_example_programs_in_the_locks_document_work() {
-    let page =
-        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/locks.md")).expect("the page");
+    let page = holdfast_harness::book::pages(&["applications/locks"]);
     let program = |language: &str| {
         let after = page.split_once(&format!("```{language}\n")).expect("a program").1;
         after.split_once("```").expect("its end").0.to_owned()

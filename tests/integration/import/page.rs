@@ -1,9 +1,10 @@
-//! Every command of docs/moving.md, as it is printed there.
+//! Every command of docs/operations/import-live.md, as it is printed there.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::process::Command;
 
+use holdfast_harness::book::pages;
 use holdfast_harness::certificates::make_certificates;
 use holdfast_harness::cluster::text_of;
 use holdfast_harness::operations::Operator;
@@ -14,9 +15,9 @@ use holdfast_test_support::wait::wait_for;
 use super::support::{Import, TIMEOUT, directory, lone_node, newest_peer, server, wait_for_answer};
 use crate::BINARY;
 
-const PAGE: &str = include_str!("../../../docs/moving.md");
+const PAGES: [&str; 3] = ["operations/import-live", "operations/import-offline", "operations/export"];
 
-/// Runs the commands of docs/moving.md, and records which ones it has run.
+/// Runs the commands of [`PAGES`], and records which ones it has run.
 struct Reader {
     operator: Operator,
     directory: std::path::PathBuf,
@@ -59,13 +60,12 @@ impl Reader {
 }
 
 fn commands() -> impl Iterator<Item = &'static str> {
-    let (before, after) = PAGE.split_once(recipe()).unwrap();
-    commands_in(before).chain(commands_in(after))
+    commands_in(pages(&PAGES))
 }
 
-/// The section that `sentinels.rs` follows.
+/// The page that `sentinels.rs` follows.
 pub fn recipe() -> &'static str {
-    PAGE.split("\n## ").find(|section| section.starts_with("Sidekiq with")).unwrap()
+    pages(&["operations/import-sentinel"])
 }
 
 pub fn commands_in(text: &str) -> impl Iterator<Item = &str> {
@@ -113,7 +113,7 @@ fn every_command_of_the_page_works() {
         ("./point-clients-at-holdfast", "touch pointed".to_owned()),
     ];
     let reader = Reader {
-        operator: Operator::with(BINARY).reading(PAGE),
+        operator: Operator::with(BINARY).reading(pages(&PAGES)),
         directory: directory.clone(),
         used: RefCell::default(),
         addresses,

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use holdfast_harness::book::pages;
 use holdfast_harness::certificates::make_certificates;
 use holdfast_harness::loop_device::{Frozen, MountedImage};
 use holdfast_harness::ports::free_port;
@@ -29,13 +30,20 @@ fn read(name: &str) -> String {
 
 #[test]
 fn every_rule_fires_in_its_test_and_links_to_its_remedy() {
-    let (rules, cases, remedies) =
-        (read("alerts.yml"), read("alerts-test.yml"), read("../../docs/failure-modes.md"));
+    let (rules, cases, remedies) = (
+        read("alerts.yml"),
+        read("alerts-test.yml"),
+        ["alerts", "alerts-archive"].map(|name| (name, pages(&[&format!("operations/runbook/{name}")]))),
+    );
     for rule in rules.split("- alert: ").skip(1) {
         let name = rule.lines().next().expect("a rule has a name");
         assert!(cases.contains(&format!("alertname=\"{name}\"")), "no case fires {name}");
-        assert!(rule.contains(&format!("failure-modes.md#{}\n", name.to_lowercase())), "{name} has no link");
-        assert!(remedies.contains(&format!("\n### {name}\n")), "{name} has no remedy");
+        let remedy = remedies.iter().find(|(_, text)| text.contains(&format!("\n### {name}\n")));
+        let (page, _) = remedy.unwrap_or_else(|| panic!("{name} has no remedy"));
+        assert!(
+            rule.contains(&format!("/runbook/{page}.md#{}\n", name.to_lowercase())),
+            "{name} has no link"
+        );
     }
     require_programs(&["promtool"]);
     for (args, file) in [(["test", "rules"], "alerts-test.yml"), (["check", "config"], "prometheus.yml")] {
@@ -53,7 +61,7 @@ fn metrics_in(text: &str) -> BTreeSet<&str> {
 
 /// Rules, dashboard and documents name only metrics that nodes have, and each panel has something to draw.
 fn assert_all_queries_find_something(prometheus: &Prometheus) {
-    let texts = [read("alerts.yml"), read("grafana.json"), read("../../docs/monitoring.md")].concat();
+    let texts = [read("alerts.yml"), read("grafana.json"), pages(&["reference/metrics"]).to_owned()].concat();
     let mut queries: Vec<String> =
         metrics_in(&texts).into_iter().filter(|name| *name != "redis_exporter").map(str::to_owned).collect();
     // A member that is alone would set off alerts, so Prometheus does not watch it.

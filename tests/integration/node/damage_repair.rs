@@ -454,7 +454,7 @@ fn salvage_rebuilds_a_damaged_image_from_the_log() {
     assert_eq!(node.client().call(&["DBSIZE"]).integer(), 100);
 }
 
-/// The remedy of failure-modes.md for `metadata is empty`.
+/// The remedy of the runbook for `metadata is empty`.
 #[test]
 fn the_keys_of_a_master_that_has_lost_its_metadata_are_imported() {
     let mut cluster = ClusterUnderTest::lone_nodes(SUITE, "no-metadata", 3, OPTIONS);

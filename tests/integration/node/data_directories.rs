@@ -152,7 +152,7 @@ fn a_snapshot_of_a_lone_master_leads_only_when_an_operator_accepts_the_loss() {
     cluster.wait_until_whole();
 }
 
-/// The remedy of failure-modes.md for `may lack its shard's newest writes`.
+/// The remedy of the runbook for `may lack its shard's newest writes`.
 #[test]
 fn a_master_that_was_started_on_an_older_directory_leads_again_with_the_newer_one() {
     let mut cluster = ClusterUnderTest::formed(SUITE.with_medium_timers(), "newer_back", &[]);
@@ -307,7 +307,7 @@ fn the_last_copy_of_slots_is_not_removed_by_a_command_and_a_lost_node_that_is_ba
         (value != "value").then_some(value)
     });
 
-    // Follow operations.md for a shard that is lost for good, although this node is not really lost.
+    // Follow the runbook for a shard that is lost for good, although this node is not really lost.
     cluster.kill9(replica);
     let slots = cluster_view::nodes(cluster.nodes[witness].port).unwrap();
     let lost = slots.iter().find(|node| has_slot(node, slot_of(&key))).unwrap();

@@ -177,11 +177,11 @@ fn an_up_that_is_starting_nodes_excludes_another_and_leaves_no_open_node_when_it
 fn fewer_than_three_masters_are_refused_with_the_reason() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let dir = directory.path().to_str().expect("the temporary directory's path is text");
-    for masters in ["0", "1", "2"] {
+    for (masters, why) in [("0", "majority"), ("1", "is a replica set"), ("2", "majority")] {
         let output = holdfast(&["up", "--dir", dir, "--masters", masters]);
         assert!(!output.status.success());
         let text = text_of(&output);
-        assert!(text.contains("refused") && text.contains("majority"), "{text}");
+        assert!(text.contains(why) && text.contains("holdfast up --replica-set"), "{text}");
     }
 }
 

@@ -1,9 +1,11 @@
 //! The commands and procedures in the documents, carried out as an operator would.
 
+mod command_line;
 mod examples;
 mod local_cluster;
 mod procedures;
 mod release;
 mod remedies;
 mod rolling_update;
+mod run_time;
 mod systemd;

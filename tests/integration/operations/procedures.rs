@@ -1,4 +1,4 @@
-//! What an operator sees and does at three in the morning, with the commands of docs/operations.md: import
+//! What an operator sees and does at three in the morning, with the commands of the runbook: import
 //! the keys of a Redis, restore a backup, see whether a cluster is well, and find the lines of the journal
 //! that matter.
 
@@ -7,6 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use holdfast_harness::book::pages;
 use holdfast_harness::client::{Client, Reply};
 use holdfast_harness::cluster::{ClusterUnderTest, Suite, text_of};
 use holdfast_harness::cluster_pool::ClusterPool;
@@ -245,7 +246,7 @@ fn partitioned_set(cluster: &ClusterUnderTest, master: usize) -> String {
 
 #[test]
 fn backups_of_replicas_restore_flushed_keys() {
-    let operator = Operator::with(SUITE.binary).reading(include_str!("../../../docs/backup.md"));
+    let operator = Operator::with(SUITE.binary).reading(pages(&["operations/directories"]));
     let mut cluster = CLUSTERS.lend();
     let addresses = cluster.addresses();
     write(&mut connect(&addresses), "kept", 0..300);
@@ -386,7 +387,7 @@ fn journal_lines_have_priorities_and_name_the_client_of_a_config_change() {
     assert!(text.lines().all(|line| line.starts_with('<')) && text.contains("<6>"), "{text}");
 }
 
-/// A night with docs/operations.md and nothing else: a client has emptied a node, a bit flips, a shard is
+/// A night with the runbook and nothing else: a client has emptied a node, a bit flips, a shard is
 /// left with one damaged copy, and in the end two of three machines are lost.
 #[test]
 fn the_documented_commands_solve_a_series_of_incidents() {
@@ -405,7 +406,7 @@ fn the_documented_commands_solve_a_series_of_incidents() {
     };
     let status = |of: usize| run("holdfast status", &[("status", &format!("status --port {}", ports[of]))]);
     let why_down =
-        |of: usize| run("redis-cli -h … cluster info", &[("-h …", &format!("-p {}", ports[of]))]).1;
+        |of: usize| run("holdfast cli --node HOST:PORT cluster info", &[("HOST:PORT", &addresses[of])]).1;
     let wait_for_text = |what: &str, text: &dyn Fn() -> String| {
         wait_for(what, TIMEOUT, || Some(text()).filter(|text| !text.contains(what)));
     };
@@ -434,8 +435,7 @@ fn the_documented_commands_solve_a_series_of_incidents() {
     };
     flip(&segment(), 4096 + 500_000);
     assert!(cluster.ask(master, &["CONFIG", "SET", "scrub-rate", "100mb"]).is_ok());
-    let scrub =
-        || run("redis-cli info persistence", &[("redis-cli", &format!("redis-cli -p {}", ports[master]))]).1;
+    let scrub = || run("holdfast cli info persistence", &[("cli", &format!("cli -p {}", ports[master]))]).1;
     wait_for_text("scrub_damage_repaired:1", &scrub);
 
     // The disk of one member is lost, and the other copy has a flipped bit.

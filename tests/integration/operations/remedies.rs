@@ -1,10 +1,11 @@
-//! Carries out the remedies of failure-modes.md and operations.md that no other test does: each test causes
+//! Carries out the remedies of the runbook that no other test does: each test causes
 //! the trouble, finds the message that the document quotes, does what it says, and looks at the data.
 //! `tests/tidy/remedies.txt` names the test of every remedy.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use holdfast_harness::book::{RUNBOOK, pages};
 use holdfast_harness::cluster::{ClusterUnderTest, Suite, slot_of, text_of};
 use holdfast_harness::cluster_view::{self, cluster_info};
 use holdfast_harness::process::Node;
@@ -12,8 +13,6 @@ use holdfast_test_support::files::{copy, files, flip};
 use holdfast_test_support::wait::{TIMEOUT, wait_for, wait_until};
 
 const SUITE: Suite = crate::suite("remedies");
-const DOCUMENTS: [&str; 2] =
-    [include_str!("../../../docs/failure-modes.md"), include_str!("../../../docs/operations.md")];
 /// Options for a log of many segments, none of which is removed.
 const SEGMENTS: [&str; 6] =
     ["--wal-segment-size", "1mb", "--checkpoint-log-size", "1gb", "--scrub-rate", "0"];
@@ -21,7 +20,7 @@ const SEGMENTS: [&str; 6] =
 /// Waits until `text` has a message that the documents quote.
 #[track_caller]
 fn sees(message: &str, mut text: impl FnMut() -> String) {
-    assert!(DOCUMENTS.iter().any(|document| document.contains(message)), "no document has {message:?}");
+    assert!(pages(&[RUNBOOK]).contains(message), "the runbook lacks {message:?}");
     wait_for(message, TIMEOUT, || Some(text()).filter(|text| !text.contains(message)));
 }
 

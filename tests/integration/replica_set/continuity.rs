@@ -107,7 +107,7 @@ fn a_new_pattern_in_one_file_holds_for_all_members_and_an_old_one_takes_nothing_
         await_value(&set, "new");
         set.wait_until_settled();
     }
-    assert!(set.nodes[2].log().contains("the value that is stored for all nodes counts"));
+    assert!(set.nodes[2].log().contains("the value that is stored for all nodes overrides"));
 }
 
 #[test]

@@ -311,7 +311,8 @@ fn a_session_whose_user_is_off_does_not_move() {
 #[test]
 fn a_successor_does_not_wait_for_a_subscriber_that_has_disconnected() {
     let set = ReplicaSet::formed(SUITE, "gone", &[]);
-    let waits = |member: usize| set.nodes[member].log().matches("have not all arrived").count();
+    let waits =
+        |member: usize| set.nodes[member].log().matches("begins to serve before all subscribers").count();
     // On a busy machine the successor may time out for other reasons.
     let has_not_waited = (0..6).any(|round| {
         let (master, successor) = (round % 3, (round + 1) % 3);
@@ -436,7 +437,7 @@ fn a_successor_does_not_wait_for_a_subscriber_that_a_stopping_member_has_closed(
         set.hand_over_to(successor);
         dialogue(&mut set.service_client(successor), &[("PING", "PONG")]);
         set.wait_until_settled();
-        !set.nodes[successor].log().contains("have not all arrived")
+        !set.nodes[successor].log().contains("begins to serve before all subscribers")
     });
     assert!(has_not_waited);
 }
@@ -450,7 +451,8 @@ fn a_master_that_stops_closes_no_connection_until_its_successor_runs_commands() 
     set.nodes[0].signal(libc::SIGTERM);
     set.wait_until("the successor to begin", TIMEOUT, || {
         let reply = client.try_call(&["GET", "k"]);
-        let has_begun = set.nodes.iter().any(|node| node.log().contains("have not all arrived"));
+        let has_begun =
+            set.nodes.iter().any(|node| node.log().contains("begins to serve before all subscribers"));
         assert!(reply.is_ok(), "a request that waited for the successor has not run\n{}", set.logs());
         (!has_begun).then(String::new)
     });

@@ -204,10 +204,6 @@ fn two_copies_and_a_witness_lose_nothing_whichever_is_killed() {
     assert_eq!(set.wait_until_settled(), 1);
     assert_eq!((key_count(&set, 1), key_count(&set, 0)), (10, 10));
     assert_eq!(cluster_view::info_number(set.nodes[2].address(), "log_written_lsn").ok(), Some(0));
-    assert_has(
-        &tool(&format!("status --port {}", set.service_address(2).port())).unwrap_err(),
-        &["own port"],
-    );
 
     // Two machines are lost for good.
     set.kill9_all();
@@ -236,7 +232,7 @@ fn tools_say_what_members_lack_and_one_that_stops_waits_for_a_slow_master() {
     set.nodes[2].add_options(&["--metrics-port", &metrics_port.to_string(), "--write-ack", "local"]);
     set.restart_all();
     let all = set.addresses();
-    let on_sentinel_port = tool(&format!("status --port {}", set.sentinel_address(0).port()));
+    let on_sentinel_port = tool(&format!("cluster create {}", set.sentinel_address(0)));
     assert_has(&on_sentinel_port.unwrap_err(), &["answers as a Sentinel"]);
     let at = format!("--port {}", set.nodes[0].port);
     let status = || tool(&format!("status {at}")).unwrap_or_else(|text| text);

@@ -219,8 +219,9 @@ fn a_standby_keeps_its_password_and_says_when_its_memory_is_full() {
 #[test]
 fn the_user_of_the_manual_can_follow_and_switch_and_is_audited() {
     let ((source, from), (standby, to)) = (lone_node("user-source", &[]), lone_node("user-standby", &[]));
-    let rules =
-        include_str!("../../../docs/standby.md").lines().find_map(|line| line.split_once("'>secret'"));
+    let rules = holdfast_harness::book::pages(&["operations/standby"])
+        .lines()
+        .find_map(|line| line.split_once("'>secret'"));
     let user = format!("ACL SETUSER standby on nopass{}", rules.unwrap().1.replace('\'', ""));
     source.client().run_all(&[&user, "SET k hunter2"]);
     standby.client().run_all(&[&user]);

@@ -1,5 +1,6 @@
-//! The source is lost: the drill of docs/standby.md, with its commands as they are printed there.
+//! The source is lost: the drill of docs/operations/standby.md, with its commands as they are printed there.
 
+use holdfast_harness::book::pages;
 use holdfast_harness::cluster::text_of;
 use holdfast_harness::operations::Operator;
 use holdfast_harness::router::Router;
@@ -9,16 +10,17 @@ use super::support::*;
 use crate::BINARY;
 use crate::tool::{assert_has, holdfast_answering, succeeded, tool};
 
-const PAGE: &str = include_str!("../../../docs/standby.md");
+const PAGES: [&str; 3] =
+    ["operations/standby", "operations/runbook/region-lost", "operations/standby-switch"];
 
 #[test]
 fn the_region_is_lost_the_application_runs_in_the_other_and_goes_back() {
     let (mut east, west) = (cluster("drill-east", 3, 0), cluster("drill-west", 2, 0));
     let (from, to) = (east.addresses().remove(0), west.addresses().remove(0));
     let (operator, both) =
-        (Operator::with(BINARY).reading(PAGE), [("10.1.0.1:7000", &*from), ("10.2.0.1:7000", &*to)]);
+        (Operator::with(BINARY).reading(pages(&PAGES)), [("10.1.0.1:7000", &*from), ("10.2.0.1:7000", &*to)]);
     for port in [east.nodes[0].port, west.nodes[0].port] {
-        succeeded(&operator.run("redis-cli", &[("10.1.0.1 -p 7000", &format!("127.0.0.1 -p {port}"))]));
+        succeeded(&operator.run("holdfast cli", &[("10.1.0.1:7000", &format!("127.0.0.1:{port}"))]));
     }
     let operator =
         operator.with_variables(&[("HOLDFAST_PASSWORD", "secret"), ("HOLDFAST_FROM_PASSWORD", "secret")]);

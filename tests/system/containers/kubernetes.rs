@@ -1,5 +1,5 @@
 //! The Helm chart under real kubelets (`kubernetes.sh`), with the image of the Containerfile and the commands
-//! of docs/containers.md. Clients write through the Service. After each act, `holdfast status` must be OK
+//! of docs/start/containers.md. Clients write through the Service. After each act, `holdfast status` must be OK
 //! again and all acknowledged writes there, without any command but `helm upgrade`. Root only.
 
 use std::net::SocketAddr;
@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use holdfast_harness::background_writers::{BackgroundWriters, Written};
+use holdfast_harness::book::pages;
 use holdfast_harness::cluster::text_of;
 use holdfast_harness::machines::lan::enter_network;
 use holdfast_harness::machines::procedure::shell_blocks;
@@ -18,7 +19,7 @@ use serde_json::Value;
 
 use super::{IMAGE, Podman, TURN};
 
-const PAGE: &str = include_str!("../../../docs/containers.md");
+const PAGES: [&str; 3] = ["start/kubernetes", "operations/kubernetes", "operations/runbook/majority-lost"];
 /// The same image under another name, for an upgrade.
 const NEWER_IMAGE: &str = "localhost/holdfast:newer";
 /// All machines share the processors and the memory of this one.
@@ -141,7 +142,7 @@ impl Release {
         enter_network(&format!("/proc/{}/ns/net", pid.trim())).expect("root may enter it");
         let unknown = ([0, 0, 0, 0], 0).into();
         let mut release = Self { kubernetes, service: unknown, password: String::new(), written: Vec::new() };
-        let commands = shell_blocks(PAGE, "Kubernetes").remove(0);
+        let commands = shell_blocks(pages(&PAGES), "Kubernetes").remove(0);
         release.run(&commands.replace("registry.example.com/holdfast", &format!("{VALUES}{values}")));
         let service =
             release.ask("kubectl get service shop -o jsonpath={.spec.clusterIP}:{.spec.ports[0].port}");
@@ -242,7 +243,7 @@ impl Release {
     }
 
     fn lose_two_volumes(&mut self) {
-        let recovery = shell_blocks(PAGE, "Two lost volumes").remove(0);
+        let recovery = shell_blocks(pages(&PAGES), "Two lost volumes").remove(0);
         let refusal =
             self.kubernetes.run(&format!("{UPGRADE} --set recover=shop-9")).expect_err("it is refused");
         assert!(refusal.contains("must name a pod"), "{refusal}");
@@ -266,7 +267,7 @@ impl Release {
     }
 
     fn scale_up_and_down(&mut self) {
-        let scaling = shell_blocks(PAGE, "Scaling").remove(0);
+        let scaling = shell_blocks(pages(&PAGES), "Scaling").remove(0);
         let first_pods =
             |it: &Self| it.ask("kubectl get pods shop-0 shop-1 shop-2 -o jsonpath={..metadata.uid}");
         let before = first_pods(self);
@@ -299,7 +300,7 @@ impl Release {
     }
 
     fn change_both_secrets(&mut self) {
-        let steps = shell_blocks(PAGE, "Changing the password");
+        let steps = shell_blocks(pages(&PAGES), "Changing the password");
         let refusal =
             self.kubernetes.run(&format!("{UPGRADE} --set secret=other")).expect_err("it is refused");
         assert!(refusal.contains("set previousSecret=holdfast"), "{refusal}");

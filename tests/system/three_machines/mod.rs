@@ -1,6 +1,6 @@
 //! Three machines under systemd. Each boots a Debian of its own (see `tests/harness/src/machines/`). holdfast
 //! is installed there from its Debian package, and operated by the commands of
-//! configs/three-machines/README.md, while clients write. Whatever is done to the machines, no acknowledged
+//! the book, while clients write. Whatever is done to the machines, no acknowledged
 //! write may be lost. And what an operator does by the book must not make any write fail.
 //!
 //! Root only. The first run makes a Debian file system (debootstrap, two minutes); later runs take less than
@@ -51,7 +51,6 @@ impl Clients {
 
 struct Scenario {
     testbed: Testbed,
-    repository: PathBuf,
     written: Vec<(&'static str, Written)>,
 }
 
@@ -86,17 +85,16 @@ fn timed_from_the_package_to_tls_users_and_alerts_and_the_data_outlast_the_packa
     let mut scenario = Scenario::boot(&["1.0.0"]);
     let stopwatch = Instant::now();
     scenario.install_and_form();
-    let Scenario { testbed, repository, .. } = &scenario;
-    let run =
-        |heading, machine| testbed.run_documented_commands(repository, heading, machine).expect(heading);
+    let Scenario { testbed, .. } = &scenario;
+    let run = |heading, machine| testbed.run_documented_commands(heading, machine).expect(heading);
     assert_eq!(run("Users, once", 0), "OK\nOK");
-    testbed.make_and_share_files(repository, "A certificate, once").expect("it is made");
+    testbed.make_and_share_files("A certificate, once").expect("it is made");
     (0..3).for_each(|machine| drop(run("TLS, on each machine", machine)));
     testbed.wait_until_whole().expect("the cluster is whole");
     // For a moment after its restart, others still take a node for failed.
     let mut checked = String::new();
     wait_for("all to be well under TLS", TIMEOUT, || {
-        let outcome = testbed.run_documented_commands(repository, "Check TLS", 0);
+        let outcome = testbed.run_documented_commands("Check TLS", 0);
         outcome.map(|text| checked = text).err().map(|error| format!("{error:#}"))
     });
     assert!(
@@ -142,21 +140,17 @@ impl Scenario {
         packages
             .iter()
             .for_each(|package| testbed.copy_to_all(package).expect("the package is on the machines"));
-        Self { testbed, repository, written: Vec::new() }
+        Self { testbed, written: Vec::new() }
     }
 
     fn install_and_form(&mut self) {
         let testbed = &self.testbed;
         for machine in 0..3 {
-            testbed
-                .run_documented_commands(&self.repository, "Install, on each machine", machine)
-                .expect("installed");
+            testbed.run_documented_commands("Install, on each machine", machine).expect("installed");
         }
-        testbed.make_and_share_files(&self.repository, "Make the files, once").expect("they are made");
+        testbed.make_and_share_files("Make the files, once").expect("they are made");
         for machine in 0..3 {
-            testbed
-                .run_documented_commands(&self.repository, "Start, on each machine", machine)
-                .expect("started");
+            testbed.run_documented_commands("Start, on each machine", machine).expect("started");
             for port in [7000, 7001] {
                 let state = testbed
                     .property(NodeLocation { machine, port }, "StatusText")
@@ -164,12 +158,9 @@ impl Scenario {
                 assert_eq!(state, "serving", "enable --now returns when the node serves");
             }
         }
-        testbed.run_documented_commands(&self.repository, "Form, once", 0).expect("formed");
+        testbed.run_documented_commands("Form, once", 0).expect("formed");
         testbed.wait_until_whole().expect("the cluster is whole");
-        println!(
-            "{}",
-            testbed.run_documented_commands(&self.repository, "Check", 0).expect("all is as the page says")
-        );
+        println!("{}", testbed.run_documented_commands("Check", 0).expect("all is as the page says"));
         self.assert_shards_are_spread();
         let rating =
             testbed.on(A, "systemd-analyze security --no-pager %.service | tail -n 1").expect("rated");
@@ -359,7 +350,6 @@ END
     }
 
     fn upgrade_all_and_go_back(&mut self) {
-        let repository = self.repository.clone();
         self.under_load("rolling upgrade", Clients::NoFailure, |testbed| {
             let install = |version: &str| {
                 let before = testbed.property(A, "MainPID").expect("systemctl answers");
@@ -377,9 +367,7 @@ END
             install("1.0.1");
             install("1.0.0");
             for machine in 0..3 {
-                testbed
-                    .run_documented_commands(&repository, "Upgrade, one machine", machine)
-                    .expect("upgraded");
+                testbed.run_documented_commands("Upgrade, one machine", machine).expect("upgraded");
             }
         });
         for node in Testbed::nodes() {

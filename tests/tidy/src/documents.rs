@@ -33,19 +33,24 @@ pub fn dead_links(files: &Files) -> Vec<Finding> {
     findings
 }
 
-/// Finds messages of failure-modes.md and procedures of operations.md that are missing from the list of
-/// remedies. Also finds lines of that list whose message or test is gone.
+/// Finds messages, incidents and tasks of the part Operations that are missing from the list of remedies.
+/// Also finds lines of that list whose message or test is gone.
 pub fn remedies_without_a_test(files: &Files, sources: &[Source]) -> Vec<Finding> {
     const LIST: &str = "tests/tidy/remedies.txt";
-    let (messages, procedures) = ("docs/failure-modes.md", "docs/operations.md");
-    let rows = prose(files[messages]).filter_map(|(line, text)| {
-        let first = text.strip_prefix("| `")?.split(" | ").next()?.replace('`', "");
-        let needs_nothing = text.rsplit(" | ").next()?.to_lowercase().starts_with("nothing");
-        (!needs_nothing && first != "why").then_some((messages, line, first))
-    });
-    let sections = prose(files[procedures])
-        .filter_map(|(line, text)| Some((procedures, line, text.strip_prefix("### ")?.to_owned())));
-    let remedies: Vec<_> = rows.chain(sections).collect();
+    let mut remedies = Vec::new();
+    for (path, text) in files.iter().filter(|(path, _)| path.starts_with("docs/operations/")) {
+        let page = path.rsplit('/').next().unwrap_or_default();
+        if page.starts_with("messages-") {
+            remedies.extend(prose(text).filter_map(|(line, text)| {
+                let first = text.strip_prefix("| `")?.split(" | ").next()?.replace('`', "");
+                let remedy = text.rsplit(" | ").next()?.to_lowercase();
+                (!remedy.starts_with("nothing") && !remedy.starts_with("report"))
+                    .then_some((path, line, first))
+            }));
+        } else if page != "README.md" {
+            remedies.push((path, 1, path["docs/operations/".len()..].trim_end_matches(".md").to_owned()));
+        }
+    }
     let listed =
         files[LIST].lines().enumerate().filter_map(|(at, line)| Some((at + 1, line.split_once(" | ")?)));
     let listed: Vec<_> = listed.collect();
@@ -74,7 +79,7 @@ pub fn remedies_without_a_test(files: &Files, sources: &[Source]) -> Vec<Finding
 }
 
 /// The lines outside of code blocks, with their numbers.
-fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
+pub fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut is_code = false;
     text.lines().enumerate().filter_map(move |(index, line)| {
         let is_fence = line.trim_start().starts_with("```");
@@ -84,7 +89,7 @@ fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
 }
 
 /// The targets of links in a line, except those to other sites.
-fn links(line: &str) -> impl Iterator<Item = &str> {
+pub fn links(line: &str) -> impl Iterator<Item = &str> {
     let targets = line.split("](").skip(1).filter_map(|rest| rest.split(')').next());
     targets.filter(|target| !target.contains("://") && !target.starts_with("mailto:"))
 }
@@ -155,6 +160,18 @@ const UNKNOWN_IN_COMMENTS: [&str; 5] =
 pub fn unknown_documents(files: &Files, sources: &[Source]) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut check = |path: &str, line: usize, text: &str, unknown: &[&str]| {
+        if text
+            .to_lowercase()
+            .split("issue ")
+            .skip(1)
+            .any(|rest| rest.starts_with(|it: char| it.is_ascii_digit()))
+        {
+            findings.push(Finding::new(
+                path,
+                line,
+                "readers cannot look an issue up: say what it says".into(),
+            ));
+        }
         let (text, has_link) = (text.to_lowercase(), text.contains("](") || text.contains(".md"));
         for words in unknown.iter().filter(|words| !has_link && text.contains(**words)) {
             let text = format!(

@@ -1,4 +1,4 @@
-//! Formats and their document: each file whose head says `FORMAT:` has a row in docs/formats.md, with a test
+//! Formats and their document: each file whose head says `FORMAT:` has a row in docs/internals/formats.md, with a test
 //! and a hash. So a format does not change without its document.
 //!
 //! The hash covers the drawing in the file's head, and the types and constants in the code. Functions are not
@@ -13,7 +13,7 @@ use crate::source::{Source, declarations};
 use crate::tokens::{Kind, Token};
 
 /// The document.
-pub const DOCUMENT: &str = "docs/formats.md";
+pub const DOCUMENT: &str = "docs/internals/formats.md";
 
 /// The columns of the document's tables that are compared with the code.
 const COLUMNS: [&str; 3] = ["defined in", "test", "hash"];
@@ -149,7 +149,8 @@ fn a_format_and_its_document_change_together() {
         "| what | defined in | test | hash |\n|---|---|---|---|\n| b | `a/b.rs` | `known` | `0` |\n\nmore\n";
     let (findings, document) = check(&[format()], document);
     assert!(
-        findings.len() == 1 && findings[0].text.starts_with("docs/formats.md:3: a/b.rs has changed"),
+        findings.len() == 1
+            && findings[0].text.starts_with("docs/internals/formats.md:3: a/b.rs has changed"),
         "{findings:?}"
     );
     assert_eq!(check(&[format()], &document).0, []);
@@ -169,9 +170,12 @@ fn a_format_and_its_document_change_together() {
     }
     assert_eq!(
         texts(&[format()], &document.replace("`known`", "`gone`")),
-        ["docs/formats.md:3: there is no test"]
+        ["docs/internals/formats.md:3: there is no test"]
     );
-    assert_eq!(texts(&[format()], &document.replace("`known`", "")), ["docs/formats.md:3: no test is named"]);
+    assert_eq!(
+        texts(&[format()], &document.replace("`known`", "")),
+        ["docs/internals/formats.md:3: no test is named"]
+    );
     assert_eq!(texts(&[format()], &document.replace("`a/b.rs`", "`a/`")), [""; 0]);
     let other = source("a/c.rs", "//! FORMAT: c.");
     assert_eq!(texts(&[format(), other], &document), ["a/c.rs:1: this format has no row in"]);

@@ -28,6 +28,8 @@ mod platform;
 mod formats;
 /// Links and names of files in texts.
 mod documents;
+/// Rules of the book.
+mod book;
 /// Module docs, reasons for lint exceptions, safety comments, and sizes of files.
 mod habits;
 /// Commands that random tests do not send.
@@ -107,6 +109,16 @@ fn no_text_refers_to_a_document_that_is_not_here() {
 #[test]
 fn every_remedy_names_its_test() {
     expect_none(&documents::remedies_without_a_test(&FILES, &SOURCES));
+}
+
+#[test]
+fn guides_are_short_and_every_page_is_in_the_book() {
+    expect_none(&book::pages_against_the_rules(&FILES));
+}
+
+#[test]
+fn every_error_line_is_in_the_runbook() {
+    expect_none(&book::errors_without_a_row(&FILES, &SOURCES));
 }
 
 #[test]

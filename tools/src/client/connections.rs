@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use redis::cluster::{ClusterConnection, cluster_pipe};
-use redis::{Arg, Cmd, FromRedisValue, RedisError, RedisResult, ServerError, Value, cmd};
+use redis::{Arg, Cmd, FromRedisValue, RedisResult, ServerError, Value, cmd};
 
+pub(crate) use super::errors::{answer_of, text_of};
 use super::login::Login;
 use super::nodes::{NodeClient, address_text, writable_node};
 
@@ -132,16 +133,6 @@ fn batch(commands: Vec<Cmd>) -> redis::Pipeline {
     let mut pipe = redis::pipe();
     commands.into_iter().for_each(|command| _ = pipe.add_command(command));
     pipe
-}
-
-/// The error with which the server has answered a command of a batch; `None` when the connection has failed.
-pub(crate) fn answer_of(error: &RedisError) -> Option<ServerError> {
-    error.clone().into_server_errors()?.first().map(|(_, answer)| answer.clone())
-}
-
-/// The server's error text.
-pub(crate) fn text_of(answer: &ServerError) -> String {
-    [answer.code(), answer.details().unwrap_or_default()].join(" ")
 }
 
 /// A command whose first argument is a key.

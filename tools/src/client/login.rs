@@ -18,19 +18,19 @@ pub struct Login {
     /// Name of the user, if it is not `default`
     #[arg(long, env = "HOLDFAST_USER", help_heading = "Login")]
     pub user: Option<String>,
-    /// The password; better given in HOLDFAST_PASSWORD
+    /// The password. The variable is safer: it stays out of the shell's history
     #[arg(long, short = 'a', env = "HOLDFAST_PASSWORD", hide_env_values = true, help_heading = "Login")]
     pub password: Option<String>,
-    /// Connect under TLS; each option below implies this
+    /// Connect with TLS. --cacert and --cert imply this
     #[arg(long, help_heading = "Login")]
     pub tls: bool,
-    /// The authority that has signed the nodes' certificates; default: those that this machine trusts
+    /// The CA certificate that signed the nodes' certificates. Default: the CAs that this machine trusts
     #[arg(long, alias = "to-cacert", value_name = "FILE", help_heading = "Login")]
     pub cacert: Option<PathBuf>,
-    /// A certificate to show to the nodes
+    /// A client certificate
     #[arg(long, alias = "to-cert", value_name = "FILE", requires = "key", help_heading = "Login")]
     pub cert: Option<PathBuf>,
-    /// Its private key
+    /// The private key of --cert
     #[arg(long, alias = "to-key", value_name = "FILE", requires = "cert", help_heading = "Login")]
     pub key: Option<PathBuf>,
 }
@@ -42,7 +42,7 @@ pub struct SourceLogin {
     /// Name of the user at the source; --user and the other options of Login are for the target
     #[arg(long, env = "HOLDFAST_FROM_USER")]
     from_user: Option<String>,
-    /// Password of the source; better given in HOLDFAST_FROM_PASSWORD
+    /// The password at the source
     #[arg(long, env = "HOLDFAST_FROM_PASSWORD", hide_env_values = true)]
     from_password: Option<String>,
     /// As --tls, for the source
@@ -82,6 +82,21 @@ impl Login {
             .into_iter()
             .filter_map(|(name, value)| Some(format!(" --{prefix}{name} {}", shell_word(&value?))));
         tls.then(|| format!(" --{prefix}tls")).into_iter().chain(with_values).collect()
+    }
+
+    /// Takes the user, the password and TLS from `[SCHEME://][USER[:PASSWORD]@]REST`. Returns the scheme and
+    /// the rest.
+    pub fn take_from_url<'t>(&mut self, text: &'t str) -> (&'t str, &'t str) {
+        let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
+        let (who, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let (user, password) = who.split_once(':').unwrap_or((who, ""));
+        for (own, given) in [(&mut self.user, user), (&mut self.password, password)] {
+            if !given.is_empty() {
+                *own = Some(percent_encoding::percent_decode_str(given).decode_utf8_lossy().into_owned());
+            }
+        }
+        self.tls |= scheme == "rediss";
+        (scheme, rest)
     }
 
     /// The command that logs in, if one is needed.
@@ -162,7 +177,8 @@ impl Login {
         let scheme = if self.uses_tls() { "rediss" } else { "redis" };
         format!("{scheme}://{address}")
             .into_connection_info()
-            .with_context(|| format!("{address} is no valid address"))
+            .ok()
+            .with_context(|| format!("{address:?} is not a valid address: write HOST:PORT"))
     }
 
     fn certificates(&self) -> Result<Option<TlsCertificates>> {

@@ -1,10 +1,14 @@
 //! How the tools talk to servers: they log in, find the masters, and repeat what may succeed later. Modules
 //! in layer order, lowest first.
 
+/// The client library's errors in plain words.
+pub(crate) mod errors;
 /// Credentials and TLS options.
 pub(crate) mod login;
 /// A connection to one node.
 pub mod nodes;
+/// How a command line names the node to ask.
+pub(crate) mod named_node;
 /// The servers that an operator has named, and their masters.
 pub(crate) mod servers;
 /// Connections for batches of commands with keys.

@@ -10,6 +10,7 @@ use holdfast_server::config::secrets;
 use holdfast_server::health::node_line::parse_fields;
 pub use holdfast_server::health::node_line::{NodeLine, address_text, parse_nodes};
 
+use super::errors::describe;
 use super::login::Login;
 use crate::runtime;
 
@@ -64,6 +65,7 @@ impl NodeClient {
         let address = address_text(host, port);
         let client = login.client(&address)?;
         let connection = runtime::connect(&client, timeout).map_err(|error| {
+            let error = describe(&error);
             anyhow!("{address} does not answer ({error}); check the address, and whether the node runs")
         })?;
         let mut client =
@@ -112,10 +114,9 @@ impl NodeClient {
                 Some("NOAUTH") => {
                     anyhow!("{what}: NOAUTH: give the password with --password or HOLDFAST_PASSWORD, and perhaps --user")
                 }
-                Some("NOPERM") => anyhow!("{what}: NOPERM {}", error.detail().unwrap_or_default()),
                 _ if error.is_timeout() => anyhow!("{what}: the node does not answer; try another node"),
-                _ if error.is_connection_dropped() => anyhow::Error::msg(ConnectionLost(format!("{what}: {error}"))),
-                _ => anyhow!("{what}: {error}"),
+                _ if error.is_connection_dropped() => anyhow::Error::msg(ConnectionLost(format!("{what}: {}", describe(&error)))),
+                _ => anyhow!("{what}: {}", describe(&error)),
             }
         })
     }
@@ -125,7 +126,9 @@ impl NodeClient {
     /// # Errors
     /// When the connection fails.
     pub fn send(&mut self, requests: &[u8]) -> Result<()> {
-        self.connection.send_packed_command(requests).map_err(|error| anyhow!("{}: {error}", self.address))
+        self.connection
+            .send_packed_command(requests)
+            .map_err(|error| anyhow!("{}: {}", self.address, describe(&error)))
     }
 
     /// The next reply, which may be an error.
@@ -133,7 +136,7 @@ impl NodeClient {
     /// # Errors
     /// When the connection fails. It must not be used again.
     pub fn receive(&mut self) -> Result<redis::Value> {
-        self.connection.recv_response().map_err(|error| anyhow!("{}: {error}", self.address))
+        self.connection.recv_response().map_err(|error| anyhow!("{}: {}", self.address, describe(&error)))
     }
 
     /// Whether the node is set up for a cluster or a replica set, and answers CLUSTER on this port. `false`
@@ -160,7 +163,41 @@ impl NodeClient {
         Ok(self.fields(&["INFO", "cluster"])?.remove("replica_set"))
     }
 
-    /// Checks that this is a member's own port, for commands about the members of a replica set.
+    /// The member's own port, if this is its `sentinel-port`.
+    ///
+    /// # Errors
+    /// When the connection fails.
+    pub fn port_behind_sentinel(&mut self) -> Result<Option<u16>> {
+        Ok(self.server_fields()?.get("member_port").and_then(|port| port.parse().ok()))
+    }
+
+    /// INFO server; empty for a user who may not run it.
+    fn server_fields(&mut self) -> Result<BTreeMap<String, String>> {
+        match self.fields(&["INFO", "server"]) {
+            Err(error) if error.to_string().contains("NOPERM") => Ok(BTreeMap::new()),
+            fields => fields,
+        }
+    }
+
+    /// This connection, unless it is to a `sentinel-port` or a `service-port`. Then a new one to the own port
+    /// of the member that answers there.
+    ///
+    /// # Errors
+    /// As [`Self::connect`] and [`Self::call`].
+    pub fn at_own_port(mut self, login: &Login) -> Result<Self> {
+        let fields = self.server_fields()?;
+        let (host, port) = match (fields.get("member_port"), fields.get("member_address")) {
+            (Some(port), _) => (String::new(), port.parse()?),
+            (None, Some(address)) if !self.is_in_cluster_mode()? => parse_address(address)?,
+            _ => return Ok(self),
+        };
+        let own = Self::connect(if host.is_empty() { &self.host } else { &host }, port, login);
+        own.with_context(|| {
+            format!("{} is for applications, and this command needs a member's own port", self.address)
+        })
+    }
+
+    /// Checks that this is a member's own port, for arguments that mean one certain member.
     ///
     /// # Errors
     /// When this is a `service-port` or a `sentinel-port`, and as [`Self::call`].

@@ -30,7 +30,7 @@ impl Attempts {
     /// Waits before the next attempt. When the time is over, fails with the reason of the last one.
     pub(crate) fn pause(&self, why: anyhow::Error) -> Result<()> {
         if self.0.elapsed() > TIMEOUT {
-            return Err(why.context(format!("the target has taken nothing for {} s", TIMEOUT.as_secs())));
+            return Err(why.context(format!("the target has accepted no write for {} s", TIMEOUT.as_secs())));
         }
         std::thread::sleep(PAUSE);
         Ok(())

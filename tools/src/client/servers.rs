@@ -59,15 +59,7 @@ impl Servers {
     /// `sentinel://[USER[:PASSWORD]@]HOST:PORT,…/NAME`. The user and the password are those at the data
     /// servers.
     pub fn parse(text: &str, mut login: Login, sentinel_password: Option<&str>) -> Result<Self> {
-        let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
-        let (who, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
-        let (user, password) = who.split_once(':').unwrap_or((who, ""));
-        let decoded = |text: &str| {
-            (!text.is_empty())
-                .then(|| percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned())
-        };
-        (login.user, login.password) = (decoded(user).or(login.user), decoded(password).or(login.password));
-        login.tls |= scheme == "rediss";
+        let (scheme, rest) = login.take_from_url(text);
         let (hosts, path) = rest.split_once('/').unwrap_or((rest, ""));
         let sentinels = match (scheme, path) {
             ("sentinel", "") => {
@@ -77,7 +69,7 @@ impl Servers {
                 name.to_owned(),
                 Login { user: None, password: sentinel_password.map(str::to_owned), ..login.clone() },
             )),
-            ("" | "redis" | "rediss", "") => None,
+            ("", "") | ("redis" | "rediss", "" | "0") => None,
             ("redis" | "rediss", _) => {
                 bail!("{scheme}://{rest} names a database, but all are copied: leave out /{path}")
             }
@@ -183,6 +175,9 @@ impl Servers {
         }
         let mut node = NodeClient::connect_within(LOOK_TIMEOUT, &host, port, &self.login)?;
         if !node.is_in_cluster_mode()? {
+            if let Some(own_port) = node.port_behind_sentinel()?.filter(|own| *own != port) {
+                return self.ask(&address_text(&host, own_port));
+            }
             let info = node.fields(&["INFO", "replication"])?;
             let master =
                 info.get("master_host").zip(info.get("master_port").and_then(|port| port.parse().ok()));

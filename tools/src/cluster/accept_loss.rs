@@ -22,7 +22,7 @@ const COMMAND: [&str; 5] = ["CLUSTER", "FAILOVER", "TAKEOVER", "ACCEPT-LOSS", "Y
 /// Arguments of `holdfast cluster accept-loss`.
 #[derive(Args)]
 pub struct AcceptLossArguments {
-    /// The node that is left and is to lead its shard
+    /// The surviving node, which becomes the master
     #[arg(value_name = "HOST:PORT")]
     node: String,
     #[command(flatten)]
@@ -71,7 +71,7 @@ pub fn accept_loss(
     // Saturate, because the nodes' clocks may differ, and round up.
     let seconds = until_ms.saturating_sub(newest_ms) / 1000 + 1;
     let lost = match newest_ms {
-        0 => "it may be that ALL writes of these slots".to_owned(),
+        0 => "possibly ALL writes of these slots".to_owned(),
         _ => format!("the writes of at most {seconds} s"),
     };
     writeln!(

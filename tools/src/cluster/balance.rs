@@ -14,7 +14,7 @@ use holdfast_server::health::placement::master_for;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::archives::{Position, bring_up_to_date};
-use crate::client::login::Login;
+use crate::client::named_node::NamedNode;
 use crate::client::nodes::{NodeClient, NodeLine, parse_address};
 use crate::status;
 
@@ -29,24 +29,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a new node may take to become a member of the cluster.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How to reach the cluster.
-#[derive(Args)]
-pub struct ClusterAddress {
-    /// Host of any node of the cluster
-    #[arg(long, default_value = "127.0.0.1")]
-    host: String,
-    /// Data port of that node
-    #[arg(long, short, default_value_t = 7000)]
-    port: u16,
-    #[command(flatten)]
-    pub(super) login: Login,
-}
-
 /// Arguments of `holdfast cluster rebalance`.
 #[derive(Args)]
 pub struct RebalanceArguments {
     #[command(flatten)]
-    cluster: ClusterAddress,
+    cluster: NamedNode,
     /// Weight of a master: one with weight 2 gets twice as many slots as the others, which have weight 1;
     /// one with weight 0 gets none
     #[arg(long, value_name = "HOST:PORT=WEIGHT", value_parser = weight)]
@@ -60,7 +47,7 @@ pub struct RebalanceArguments {
 #[derive(Args)]
 pub struct AddArguments {
     #[command(flatten)]
-    cluster: ClusterAddress,
+    cluster: NamedNode,
     /// The new node: it must run, be empty, and have the cluster's secret
     #[arg(value_name = "HOST:PORT")]
     node: String,
@@ -73,7 +60,7 @@ pub struct AddArguments {
 #[derive(Args)]
 pub struct DrainArguments {
     #[command(flatten)]
-    cluster: ClusterAddress,
+    cluster: NamedNode,
     /// The master that gives all its slots to the others
     #[arg(value_name = "HOST:PORT")]
     node: String,
@@ -121,7 +108,7 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
     let id: String = new.call(&["CLUSTER", "MYID"])?;
     // The next commands wait for the node's disk, and for the metadata group.
     new.set_answer_timeout(JOIN_TIMEOUT)?;
-    let mut known = connect(cluster)?;
+    let mut known = cluster.connect()?;
     ensure!(
         known
             .fields(&["CLUSTER", "INFO"])?
@@ -206,12 +193,7 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
 }
 
 /// Makes a new member a replica of the master that has no copy on its machine.
-fn follow_a_master(
-    cluster: &ClusterAddress,
-    new: &mut NodeClient,
-    id: &str,
-    out: &mut dyn Write,
-) -> Result<()> {
+fn follow_a_master(cluster: &NamedNode, new: &mut NodeClient, id: &str, out: &mut dyn Write) -> Result<()> {
     let state = status::ask(&cluster.host, cluster.port, &cluster.login)?;
     let machine = state.nodes.iter().find(|node| node.id == id).map(|node| node.machine.as_str());
     let machine = machine.context("the new node has left the cluster again; its log says why")?;
@@ -235,7 +217,7 @@ fn serves(node: &mut NodeClient, node_count: usize) -> Result<bool> {
 pub fn drain(arguments: &DrainArguments, out: &mut dyn Write) -> Result<()> {
     let DrainArguments { cluster, node } = arguments;
     balance(cluster, &[(node.clone(), 0.0)], false, out)?;
-    let lines = connect(cluster)?.cluster_nodes()?;
+    let lines = cluster.connect()?.cluster_nodes()?;
     if let Some(line) = lines.iter().find(|line| line.id.starts_with(node.as_str()) || line.is_at(node))
         && let Ok(mut drained) = NodeClient::connect(&line.host, line.port, &cluster.login)
         && let Ok(position) = Position::ask(&mut drained, "POSITION")
@@ -251,18 +233,8 @@ pub fn drain(arguments: &DrainArguments, out: &mut dyn Write) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn connect(cluster: &ClusterAddress) -> Result<NodeClient> {
-    let mut node = NodeClient::connect(&cluster.host, cluster.port, &cluster.login)?;
-    node.check_own_port().map(|()| node)
-}
-
-fn balance(
-    cluster: &ClusterAddress,
-    weights: &[(String, f64)],
-    dry_run: bool,
-    out: &mut dyn Write,
-) -> Result<()> {
-    let mut known = connect(cluster)?;
+fn balance(cluster: &NamedNode, weights: &[(String, f64)], dry_run: bool, out: &mut dyn Write) -> Result<()> {
+    let mut known = cluster.connect()?;
     if let Some(name) = known.replica_set()? {
         bail!(
             "{} is a member of replica set {name}, whose master has all slots: there is nothing to move",

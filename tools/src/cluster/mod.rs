@@ -35,8 +35,7 @@ pub struct ClusterArguments {
 
 #[derive(Subcommand)]
 enum ClusterVerb {
-    /// Make a replica set of nodes that have replica-set; or one cluster of empty nodes, with the copies of
-    /// each shard on different machines. What exists is left as it is
+    /// Form a replica set or a cluster from running nodes. Changes nothing if it exists already
     Create(create::CreateArguments),
     /// Spread the slots evenly over the masters, while they serve
     Rebalance(balance::RebalanceArguments),
@@ -45,14 +44,13 @@ enum ClusterVerb {
     Add(balance::AddArguments),
     /// Remove a replica, a witness, or a master without slots, whether it runs or not
     Remove(remove::RemoveArguments),
-    /// Remove all members of a replica set but these, after a handover if the master is among the others
+    /// Keep only these members of a replica set, and remove the others
     Shrink(shrink::ShrinkArguments),
     /// Give all slots of a master to the others, so that it can be removed
     Drain(balance::DrainArguments),
     /// Say whether these nodes may be restarted one after the other, as for an upgrade; changes nothing
     CheckRestart(check_restart::CheckRestartArguments),
-    /// Let a node lead its shard that lacks the newest writes, when every node that had them is lost; the
-    /// other shards serve on
+    /// Promote a node that lacks the newest writes, when every node that had them is lost for good
     AcceptLoss(accept_loss::AcceptLossArguments),
     /// Make a cluster of the surviving nodes when a majority of voters is lost for good; without --keep or
     /// --lost it only shows what a stopped node's directory knows

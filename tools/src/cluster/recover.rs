@@ -101,7 +101,7 @@ pub(super) fn recover(
     if after.registry.slots.assigned() < known.registry.slots.assigned() {
         writeln!(
             out,
-            "Slots without an owner keep the cluster down (cluster-require-full-coverage): give them to a master with\n  redis-cli … \
+            "Slots without an owner keep the cluster down (cluster-require-full-coverage): give them to a master with\n  holdfast cli --node HOST:PORT \
              CLUSTER ADDSLOTSRANGE first last\nThey begin empty."
         )?;
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 
-use super::balance::{ClusterAddress, connect};
+use crate::client::named_node::NamedNode;
 use crate::client::nodes::{NodeClient, NodeLine};
 
 /// How long the nodes may take to decide. A vote may have to move first, and that waits for a node timeout.
@@ -17,7 +17,7 @@ pub(super) const FORGET_TIMEOUT: Duration = Duration::from_secs(120);
 #[derive(Args)]
 pub struct RemoveArguments {
     #[command(flatten)]
-    cluster: ClusterAddress,
+    cluster: NamedNode,
     /// The member: its address, or its ID as holdfast status --wide shows it
     #[arg(value_name = "HOST:PORT|ID")]
     node: String,
@@ -29,7 +29,7 @@ pub struct RemoveArguments {
 /// When it is not found, is the master of slots, or the others refuse.
 pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
     let RemoveArguments { cluster, node } = arguments;
-    let mut known = connect(cluster)?;
+    let mut known = cluster.connect()?;
     let (lines, is_replica_set) = (known.cluster_nodes()?, known.replica_set()?.is_some());
     let leaving = find(&lines, node)?;
     ensure!(
@@ -64,7 +64,7 @@ pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
     }
     known.set_answer_timeout(FORGET_TIMEOUT)?;
     known.call::<()>(&["CLUSTER", "FORGET", &leaving.id])?;
-    writeln!(out, "{node} is no member any more. If it runs, it quarantines its data: stop it")?;
+    writeln!(out, "{node} is no longer a member. If it runs, it quarantines its data: stop it")?;
     if is_replica_set && lines.len() <= 3 {
         writeln!(out, "fewer than three members are left, so there is no failover: holdfast cluster add")?;
     }
@@ -74,7 +74,7 @@ pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
 fn find<'l>(lines: &'l [NodeLine], node: &str) -> Result<&'l NodeLine> {
     let is_it = |line: &&NodeLine| line.is_at(node) || node.len() >= 8 && line.id.starts_with(node);
     match lines.iter().filter(is_it).collect::<Vec<_>>()[..] {
-        [] => bail!("{node} is no member; `holdfast status --wide` lists the members"),
+        [] => bail!("{node} is not a member; `holdfast status --wide` lists the members"),
         [line] => Ok(line),
         // For example a member that has lost its disk, and its replacement at the same address.
         ref all => {

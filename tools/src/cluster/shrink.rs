@@ -55,7 +55,7 @@ pub fn shrink(arguments: &ShrinkArguments, out: &mut dyn Write) -> Result<()> {
     clients[master].set_answer_timeout(FORGET_TIMEOUT)?;
     for node in before.cluster.nodes.iter().filter(|node| staying.iter().all(|stays| stays.id != node.id)) {
         clients[master].call::<()>(&["CLUSTER", "FORGET", &node.id])?;
-        writeln!(out, "{} is no member any more", node.address)?;
+        writeln!(out, "{} is no longer a member", node.address)?;
     }
     // The removed members may be stopped next, so the others must not count on their votes.
     retry(FORGET_TIMEOUT, || {

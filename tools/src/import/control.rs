@@ -42,7 +42,7 @@ pub(super) fn ask_for_switch(target: &Arc<Target>) -> Result<()> {
     let state = first.change(&["STATE"])?;
     ensure!(state.is_closed(), no_import(target, &state));
     let run = state.get("run").to_owned();
-    ensure!(first.note(&run, STREAM, state.at(STREAM), ASKED)?, "somebody else is asking for the switch");
+    ensure!(first.note(&run, STREAM, state.at(STREAM), ASKED)?, "another command has asked for the switch");
     let began = Instant::now();
     let if_lost =
         format!("If the source is lost for good: holdfast standby promote --to {}", target.servers.name);

@@ -74,7 +74,8 @@ pub struct ImportArguments {
     #[allow(rustdoc::broken_intra_doc_links, reason = "the comment is clap's help text")]
     from: Vec<String>,
     /// The target: any member of a replica set or of a cluster, or a lone node
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
+    #[arg(long, visible_alias = "node", value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
+    #[arg(env = "HOLDFAST_NODE", hide_env_values = true)]
     to: String,
     /// Copy the source's users, too
     #[arg(long)]
@@ -107,7 +108,7 @@ pub struct ImportArguments {
     /// target
     #[arg(long, help_heading = LIVE)]
     keep_source: bool,
-    /// Where what the source sends waits for the target; default: the directory for temporary files
+    /// Directory that buffers the source's stream; default: the directory for temporary files
     #[arg(long, value_name = "DIR", help_heading = LIVE)]
     spool: Option<PathBuf>,
     #[command(flatten)]
@@ -250,7 +251,7 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
         }
         if writes_of(&mut node) != changes_before {
             print_line(format!(
-                "warning: {} has changed during the copy, which may lack that. Stop its writers first, or use --follow",
+                "warning: {} took writes during the copy, and the target may lack them. Stop its writers first, or use --follow",
                 node.address
             ));
         }

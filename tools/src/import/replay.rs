@@ -265,8 +265,10 @@ impl Replay {
         unread.extend_from_slice(bytes);
         let (mut at, mut counted) = (0, 0);
         let limits = Limits { bulk_max: isize::MAX as usize, authenticated: true };
-        while let Some(request) =
-            parser.next(&unread, &mut at, &limits).ok().context("there are bytes that are no command")?
+        while let Some(request) = parser
+            .next(&unread, &mut at, &limits)
+            .ok()
+            .context("the stream has bytes that are not a command")?
         {
             at += request.length();
             self.length += (at - std::mem::replace(&mut counted, at)) as u64;

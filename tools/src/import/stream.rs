@@ -129,7 +129,9 @@ impl ImportStream {
                     written.as_ref().ok().copied().context("the spool has failed")
                 });
                 written?;
-                read.map_err(|error| StartOver(format!("{address} has broken its file off: {error:#}")))?;
+                read.map_err(|error| {
+                    StartOver(format!("{address} stopped sending its RDB file: {error:#}"))
+                })?;
                 self.file.close();
             }
             Answer::Continue(new_id) => {

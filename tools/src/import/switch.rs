@@ -72,7 +72,7 @@ impl Switch<'_> {
         masters.iter_mut().try_for_each(|master| master.change(&["STATE"]).map(drop))?;
         ensure!(
             masters[0].note(run, fence::STREAM, "", &fence.note)?,
-            "the target has the note of another fence"
+            "the target records that another switch has fenced the source"
         );
         let mut paused = Instant::now();
         let prepared = (|| {

@@ -44,6 +44,9 @@ pub use undo::{UndoArguments, undo};
 
 /// Arguments of `holdfast restore`.
 #[derive(Args)]
+#[command(override_usage = "holdfast restore [OPTIONS] --into <HOST:PORT>\n       \
+    holdfast restore [OPTIONS] <--dir <DIR>|--rdb <FILE>>\n       \
+    holdfast restore [OPTIONS] <--verify|--show-config>")]
 #[command(group = ArgGroup::new("target").args(["into", "dir", "verify", "show_config", "rdb"]).required(true))]
 pub struct RestoreArguments {
     /// The moment: '2026-12-23 14:02:59' (UTC, or with +01:00), -10m for ten minutes ago, or the name of a
@@ -85,10 +88,10 @@ pub struct RestoreArguments {
     /// Only keys of this database; may be repeated
     #[arg(long, value_name = "NUMBER", conflicts_with = "verify")]
     database: Vec<u8>,
-    /// Write the names of all keys that exist now and stay to this file, one in a line
+    /// List in this file the keys that exist now and are left unchanged, one on each line
     #[arg(long, value_name = "FILE", conflicts_with_all = ["dir", "verify", "replace"])]
     list_kept: Option<PathBuf>,
-    /// Give keys that exist now their old values, too. Keys that did not exist then are never deleted
+    /// Also restore the old values of keys that exist now. Keys that did not exist then are never deleted
     #[arg(long, conflicts_with_all = ["dir", "verify"])]
     replace: bool,
     /// Say what would come back, and change nothing
@@ -107,7 +110,11 @@ pub struct RestoreArguments {
 ///
 /// # Errors
 /// When the archive does not have the moment or is damaged, or the target refuses keys.
-pub fn restore(arguments: &RestoreArguments) -> Result<()> {
+pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
+    if let Some(into) = &mut arguments.into {
+        arguments.from.note_target(into)?;
+    }
+    let arguments = &arguments;
     if !arguments.quarantine.is_empty() {
         return from_quarantine(arguments);
     }
@@ -115,10 +122,10 @@ pub fn restore(arguments: &RestoreArguments) -> Result<()> {
     if let Some(directory) = &arguments.dir {
         into_directory::check(directory)?;
     }
-    let (archive, login) = (arguments.from.open(arguments.into.as_deref())?, &arguments.from.login);
+    let (archive, login) = (arguments.from.open()?, arguments.from.login());
     let target = arguments.into.as_ref().and_then(|address| into_cluster::cluster_at(address, login));
-    let own = match &arguments.from.node {
-        Some(address) => into_cluster::cluster_at(address, login),
+    let own = match Some(&arguments.from.node).filter(|node| node.is_typed) {
+        Some(node) => node.data_address().ok().and_then(|address| into_cluster::cluster_at(&address, login)),
         // Do not assume the cluster of --into: it may be a new one that replaces the archived cluster.
         None if arguments.into.is_some() && arguments.until.is_none() && archive.catalogs.len() > 1 => None,
         None if arguments.into.is_some() => target,
@@ -163,7 +170,9 @@ pub fn restore(arguments: &RestoreArguments) -> Result<()> {
             if reading.is_all() && target != Some(catalog.cluster) {
                 let users = Users { replaces: false, ..users };
                 let restored = setups.latest().and_then(|setup| users.restore(setup, address, login));
-                restored.context("the keys are done, but the users are not; --users tries only them")?;
+                restored.context(
+                    "the keys are restored, but the users are not; to try only the users again, add --users",
+                )?;
                 print_line("The configuration is not restored; --show-config prints it");
             }
         }
@@ -195,7 +204,8 @@ pub fn restore(arguments: &RestoreArguments) -> Result<()> {
 }
 
 fn from_quarantine(arguments: &RestoreArguments) -> Result<()> {
-    let (login, wanted) = (&arguments.from.login, Wanted::new(arguments.pattern.as_deref(), &arguments.only));
+    let (login, wanted) =
+        (arguments.from.login(), Wanted::new(arguments.pattern.as_deref(), &arguments.only));
     let quarantine = Quarantine::read(&arguments.quarantine, wanted, arguments.database.clone())?;
     if let Some(file) = &arguments.rdb {
         quarantine.write_file(file)?;

@@ -46,7 +46,7 @@ pub(super) fn choose<'a>(archive: &Archive, catalog: &'a Catalog, until: Option<
             Moment::RestorePoint(catalog.restore_point(name)?)
         }
         (Some(name), None) => bail!(
-            "{url} has no restore point {name}, and that is no time such as '2026-12-23 14:02:59' or -10m\n\n{}",
+            "{url} has no restore point {name}, and that is not a time such as '2026-12-23 14:02:59' or -10m\n\n{}",
             contents()
         ),
         (None, None) if catalog.is_continuous() => Moment::Newest,
@@ -64,7 +64,7 @@ fn contents(archive: &Archive, catalog: &Catalog) -> String {
     match archive.catalogs.len() {
         1 => archive.contents(),
         _ => format!(
-            "That is about the cluster {}; --cluster ID chooses another\n\n{}",
+            "This concerns the cluster {}; --cluster ID chooses another\n\n{}",
             catalog.cluster,
             archive.contents()
         ),
@@ -95,11 +95,12 @@ fn describe(archive: &Archive, moment: &Moment, cuts: &[Cut]) -> Vec<String> {
         Moment::RestorePoint(_) => (format!("as of {first}, exactly over all shards"), ""),
         Moment::Time(_) => (
             format!("as of {first}"),
-            "Each shard is exact by its master's clock. Between shards the moment is as exact as these clocks agree",
+            "Each shard is restored to this time by its master's clock. If the masters' clocks differed, the shards differ by as much",
         ),
-        Moment::Newest => {
-            (format!("with all that it has, up to {last}"), "Each shard goes as far as its own archive")
-        }
+        Moment::Newest => (
+            format!("with all archived writes, up to {last}"),
+            "Each shard is restored up to its last archived write, so the shards may end at different times",
+        ),
     };
     let mut lines = vec![format!("Reading {} {what}", archive.url)];
     if cuts.len() > 1 && !caveat.is_empty() {

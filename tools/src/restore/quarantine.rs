@@ -112,7 +112,10 @@ impl Quarantine {
                 () if names.iter().any(|it| it == KEYS_FILE) => this.read_file(&path.join(KEYS_FILE)),
                 () if names.iter().any(|it| it == "images") => this.read_directory(path),
                 () if names.iter().any(|it| it.ends_with(".wal")) => this.read_log(path),
-                () => bail!("{} is no quarantine. If it holds several, name those", path.display()),
+                () => bail!(
+                    "{} is not a quarantine. If it holds several quarantines, name each of them",
+                    path.display()
+                ),
             };
             read.with_context(cannot)?;
         }

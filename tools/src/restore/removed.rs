@@ -211,7 +211,7 @@ impl<'c> Accident<'c> {
             })?;
             ensure!(
                 !slots.is_empty(),
-                "nothing like that was removed at {place}: copy the line that `holdfast wal diff` prints"
+                "no such deletion is at {place}: copy the line that `holdfast wal diff` prints"
             );
             replay.slots = slots;
             accident.replays.push(replay);
@@ -299,7 +299,7 @@ impl<'c> Accident<'c> {
         });
         read.map_err(|error| match error.downcast_ref() {
             Some(ArchiveError::Damaged { .. }) => error.context(
-                "it is not known which keys were deleted again since; `holdfast restore --until` does without that",
+                "it is not known which keys were deleted again since; `holdfast restore --until` does not need to know that",
             ),
             _ => error,
         })

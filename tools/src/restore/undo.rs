@@ -24,19 +24,19 @@ pub struct UndoArguments {
     /// Whose deletions, as `holdfast wal diff` prints it: NAME/USER@ADDRESS
     #[arg(long, required_if_eq("kind", "deletions"))]
     writer: Option<String>,
-    /// Any node of the cluster, or the lone node
+    /// Where the keys go, named as with --node. Default: the node that is asked
     #[arg(long, value_name = "HOST:PORT")]
-    into: String,
+    into: Option<String>,
     /// Only keys that match this pattern, as SCAN's MATCH
     #[arg(long)]
     pattern: Option<String>,
     /// Only this key; may be repeated. '"a\xff"' is read as screens print it
     #[arg(long, value_name = "KEY", conflicts_with = "pattern")]
     only: Vec<OsString>,
-    /// Write the names of all keys that exist now and stay to this file, one in a line
+    /// List in this file the keys that exist now and are left unchanged, one on each line
     #[arg(long, value_name = "FILE", conflicts_with = "replace")]
     list_kept: Option<PathBuf>,
-    /// Give keys that were written or deleted again since their old values, too
+    /// Also restore the old values of keys that were written or deleted again since
     #[arg(long)]
     replace: bool,
     /// Say what would come back, and change nothing
@@ -52,14 +52,16 @@ pub struct UndoArguments {
 ///
 /// # Errors
 /// When the archive does not have the places or is damaged, or the target refuses keys.
-pub fn undo(arguments: &UndoArguments) -> Result<()> {
-    let UndoArguments { kind, places, writer, into, from, .. } = arguments;
-    let mut archive = from.open(Some(into))?;
+pub fn undo(mut arguments: UndoArguments) -> Result<()> {
+    let into = &mut arguments.into.take().unwrap_or_else(|| arguments.from.node.address());
+    arguments.from.note_target(into)?;
+    let UndoArguments { kind, places, writer, from, .. } = &arguments;
+    let mut archive = from.open()?;
     archive.prefer(|catalog| catalog.timelines.iter().any(|timeline| places[0].is_in(timeline.id)));
     ensure!(archive.catalogs.len() == 1, "{} has no log with the place {}", archive.url, places[0]);
     let catalog = &archive.catalogs[0];
     ensure!(
-        from.cluster.is_some() || into_cluster::cluster_at(into, &from.login) == Some(catalog.cluster),
+        from.cluster.is_some() || into_cluster::cluster_at(into, from.login()) == Some(catalog.cluster),
         "this happened in the cluster {0}, and {into} does not say that it is of that cluster. To bring the keys there all the same, add --cluster {0}",
         catalog.cluster
     );
@@ -67,5 +69,5 @@ pub fn undo(arguments: &UndoArguments) -> Result<()> {
     let accident =
         Accident::find(catalog, (*kind, places, writer.clone()), wanted, arguments.memory.bytes())?;
     let terms = Terms { replaces: arguments.replace, is_dry: arguments.dry_run, raises_tokens: false };
-    into_cluster::restore(&accident, into, &from.login, terms, arguments.list_kept.as_deref())
+    into_cluster::restore(&accident, into, from.login(), terms, arguments.list_kept.as_deref())
 }

@@ -139,7 +139,7 @@ pub fn switch(mut side: Side, max_pause: Duration) -> Result<()> {
     let (source, term) = (&first.role.peer_name, first.role.standing.term);
     ensure!(
         first.role.asked.is_none_or(|it| it.until_ms < first.now_ms),
-        "somebody else has asked for a switch"
+        "another command has asked for a switch"
     );
     if let Some(defect) = side.masters.iter().find_map(|it| it.state.progress.defect()) {
         bail!("not switched: {defect}");

@@ -1,5 +1,5 @@
 //! `holdfast standby`: a second cluster, usually in another region, that follows the source and can take over
-//! (`docs/standby.md`). `follow` is a service without state of its own; everything that it knows is stored at
+//! (`docs/operations/standby.md`). `follow` is a service without state of its own; everything that it knows is stored at
 //! the masters, with the data. The other commands talk only to one cluster. Modules in layer order.
 
 /// Who may write: the rules for switches and promotions, and their model.
@@ -48,7 +48,7 @@ pub struct StandbyArguments {
 #[derive(Args)]
 struct To {
     /// The standby: any node of a cluster, or any member of a replica set; several with commas
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, visible_alias = "node", value_name = "HOST:PORT")]
     to: String,
     #[command(flatten)]
     login: Login,
@@ -79,7 +79,7 @@ impl Both {
 
 #[derive(Subcommand)]
 enum StandbyVerb {
-    /// Copy the source into an empty cluster, and follow it without end; after a switch, the other way round
+    /// Copy the source into an empty standby, and keep following it. After a switch the direction reverses
     Follow {
         /// First do what `copy-again` does. Not for a service, which would repeat that at each start
         #[arg(long)]
@@ -93,6 +93,7 @@ enum StandbyVerb {
         both: Both,
     },
     /// Show how far the standby is behind; the exit code is 1 if it needs attention
+    #[command(mut_arg("to", |to| to.env("HOLDFAST_NODE").hide_env_values(true)))]
     Status {
         /// Print one JSON object
         #[arg(long)]
@@ -100,7 +101,7 @@ enum StandbyVerb {
         #[command(flatten)]
         to: To,
     },
-    /// Planned: the standby catches up and takes the writes, and the source becomes its standby
+    /// Switch without loss: the standby catches up and takes the writes, and the source becomes its standby
     Switch {
         /// A switch that would stop writes for longer is undone
         #[arg(long, value_name = "TIME", value_parser = parse_pause, default_value = "2s")]

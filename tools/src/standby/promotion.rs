@@ -143,13 +143,13 @@ pub fn promote(mut side: Side, yes: bool, partial: bool, is_dry: bool) -> Result
             }
             if lag.is_source_alive() {
                 print_line(format!(
-                    "WARNING: {source} still answered a moment ago. This loses nothing: {}",
+                    "WARNING: {source} still answered a moment ago. A planned switch loses nothing: {}",
                     side.command("switch")
                 ));
             }
         }
         (None, Phase::Following) => {
-            print_line(format!("{name} was being opened, and not all of its masters are."))
+            print_line(format!("A promotion of {name} was interrupted: not all of its masters take writes."))
         }
         (None, Phase::Fenced) => print_line(format!(
             "WARNING: {source} HAS TAKEN OVER, and the application may be running there. {name} lacks all that was written since.\n\

@@ -145,7 +145,7 @@ impl Side {
                 text if text.contains("unknown command") => anyhow!(
                     "{address} is a sentinel-port, an older version, or not holdfast. From Redis: holdfast import --follow"
                 ),
-                text if text.contains("InvalidContentType") => anyhow!(
+                text if text.contains("does not speak TLS") => anyhow!(
                     "{address} does not speak TLS. Nodes that have both kinds of port need `tls-cluster yes`"
                 ),
                 _ => error,

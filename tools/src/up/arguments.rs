@@ -12,25 +12,29 @@ pub struct UpArguments {
     /// Start a replica set instead of a cluster: three members that look like one Redis. The three ports
     /// after their data ports lead to the master, and the next three answer as Sentinels
     #[arg(long, value_name = "NAME", num_args = 0..=1, default_missing_value = "main")]
-    #[arg(conflicts_with_all = ["masters", "replicas"])]
     #[arg(value_parser = |name: &str| holdfast_server::config::check_replica_set_name(name).map(|()| name.to_owned()))]
     pub(super) replica_set: Option<String>,
-    /// Number of masters; at least three, so that a majority is left when one machine fails
-    #[arg(long, default_value_t = 3)]
-    pub(super) masters: u16,
-    /// Replicas of each master
-    #[arg(long, default_value_t = 1)]
-    pub(super) replicas: u16,
-    /// Data port of the first node; the others take the next ports. Each bus port is 10000 above
-    #[arg(long, short, default_value_t = 7000)]
-    pub(super) port: u16,
-    /// Directory for the nodes' data
+    /// Number of masters of a cluster: at least three, so that a majority outlives one machine [default: 3]
+    #[arg(long)]
+    pub(super) masters: Option<u16>,
+    /// Replicas of each master of a cluster [default: 1]
+    #[arg(long)]
+    pub(super) replicas: Option<u16>,
+    /// Redis's name for what --replica-set starts.
+    #[arg(long, hide = true)]
+    pub(super) sentinel: bool,
+    /// Data port of the first node; the others take the next ports. Each bus port is 10000 above [default:
+    /// 7000]
+    #[arg(long, short)]
+    pub(super) port: Option<u16>,
+    /// Directory for the nodes' data. It remembers the layout, the ports and the options, so the next up
+    /// needs none of them
     #[arg(long, short, default_value = "data")]
     pub(super) dir: PathBuf,
-    /// Address to bind and announce
-    #[arg(long, default_value = "127.0.0.1")]
-    pub(super) host: String,
-    /// Leave the cluster running in the background
+    /// Address to bind and announce [default: 127.0.0.1]
+    #[arg(long)]
+    pub(super) host: Option<String>,
+    /// Leave the nodes running in the background
     #[arg(long)]
     pub(super) detach: bool,
     #[command(flatten)]

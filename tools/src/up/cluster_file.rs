@@ -18,7 +18,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_server::platform::replace_file;
 use serde::{Deserialize, Serialize};
 
@@ -83,35 +83,64 @@ impl LocalClusterConfig {
     }
 }
 
-/// The cluster stored in `--dir`, which must match the arguments; a new one if the directory has none.
+/// The cluster stored in `--dir`, which no argument may contradict; a new one if the directory has none.
 pub(super) fn config_for(arguments: &UpArguments) -> Result<LocalClusterConfig> {
-    let (masters, replicas) = match arguments.replica_set {
-        Some(_) => (1, 2),
-        None => (arguments.masters, arguments.replicas),
-    };
-    let wanted = LocalClusterConfig {
+    let UpArguments { replica_set, masters, replicas, host, port, dir, .. } = arguments;
+    let found = LocalClusterConfig::load(dir)?;
+    let new = LocalClusterConfig {
         version: CONFIG_VERSION,
-        host: arguments.host.clone(),
-        first_port: arguments.port,
-        masters,
-        replicas,
-        replica_set: arguments.replica_set.clone(),
+        host: "127.0.0.1".to_owned(),
+        first_port: 7000,
+        masters: if replica_set.is_some() { 1 } else { 3 },
+        replicas: if replica_set.is_some() { 2 } else { 1 },
+        replica_set: None,
         formed: false,
     };
-    let Some(found) = LocalClusterConfig::load(&arguments.dir)? else { return Ok(wanted) };
-    let same = LocalClusterConfig { formed: found.formed, ..wanted };
-    let kind = match &found.replica_set {
-        Some(name) => format!("a replica set (--replica-set {name})"),
-        None => format!("a cluster of {} masters with {} replicas each", found.masters, found.replicas),
+    let base = found.as_ref().unwrap_or(&new);
+    let wanted = LocalClusterConfig {
+        host: host.as_ref().unwrap_or(&base.host).clone(),
+        first_port: port.unwrap_or(base.first_port),
+        masters: masters.unwrap_or(base.masters),
+        replicas: replicas.unwrap_or(base.replicas),
+        replica_set: replica_set.clone().or_else(|| base.replica_set.clone()),
+        ..*base
     };
+    if let Some(found) = found.filter(|found| *found != wanted) {
+        let kind = match &found.replica_set {
+            Some(name) => format!("the replica set {name}"),
+            None => format!("a cluster of {} masters with {} replicas each", found.masters, found.replicas),
+        };
+        bail!(
+            "{0} holds {kind} at {1} from port {2}. To start it: holdfast up --dir {0}. For other nodes use another --dir",
+            dir.display(),
+            found.host,
+            found.first_port,
+        );
+    }
+    Ok(wanted)
+}
+
+/// Refuses a layout that `up` does not make, and says what it is called here.
+pub(super) fn check_layout(arguments: &UpArguments) -> Result<()> {
+    const SET: &str = "holdfast up --replica-set";
+    let UpArguments { replica_set, masters, replicas, sentinel, .. } = arguments;
     ensure!(
-        same == found,
-        "{} holds {kind} at {} from port {}; start it with these, or use another --dir",
-        arguments.dir.display(),
-        found.host,
-        found.first_port,
+        !sentinel,
+        "there are no separate Sentinels: each member of a replica set answers as one. Run {SET}"
     );
-    Ok(found)
+    match (replica_set, masters, replicas) {
+        (Some(_), None | Some(1), None | Some(2)) | (None, None | Some(3..), _) => Ok(()),
+        (Some(_), ..) => bail!(
+            "--replica-set starts one master and two replicas: leave out --masters and --replicas. More members join with \
+             holdfast cluster add. Several masters are a cluster: leave out --replica-set"
+        ),
+        (None, Some(1), Some(0)) => bail!("one master without replicas is a lone node. Run holdfast server"),
+        (None, Some(1), _) => bail!("one master with replicas is a replica set. Run {SET}"),
+        (None, Some(masters), _) => bail!(
+            "--masters {masters} is refused: failover needs a majority of masters, and with fewer than three the loss of one \
+             machine leaves none. Take at least three; or, for one master with replicas, run {SET}"
+        ),
+    }
 }
 
 #[cfg(test)]

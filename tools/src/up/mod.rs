@@ -32,7 +32,7 @@ use crate::client::nodes::address_text;
 use crate::cluster::forming::{NodeToJoin, form};
 use crate::interrupt::{INTERRUPTED, handle_interrupt};
 use crate::print::print_line;
-use cluster_file::{LocalClusterConfig, config_for};
+use cluster_file::{LocalClusterConfig, check_layout, config_for};
 use connect::{is_member, login, set_login};
 use down::stop_all;
 use options::{changed_names, keep_options, kept_options, merge, password, secret};
@@ -49,12 +49,7 @@ pub use down::down;
 /// When the arguments are refused, a port is taken, or the cluster does not begin to serve. Nodes that were
 /// started are then stopped again.
 pub fn up(arguments: &UpArguments) -> Result<()> {
-    ensure!(
-        arguments.masters >= 3,
-        "--masters {} is refused: failover needs a majority of masters, and with fewer than three the loss of one machine \
-         leaves none. Take at least three",
-        arguments.masters,
-    );
+    check_layout(arguments)?;
     fs::create_dir_all(&arguments.dir)
         .with_context(|| format!("cannot create {}", arguments.dir.display()))?;
     let lock = lock_directory(&arguments.dir)?;
@@ -84,7 +79,7 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
         .partition(|port| !config.formed || arguments.dir.join(port.to_string()).join("node").exists());
     if !gone.is_empty() {
         print_line(format!(
-            "not started, because {} has no data of these nodes: {gone:?}. To replace them join new ones with holdfast cluster add",
+            "not started, because {} has no data of these nodes: {gone:?}. To replace them, add new nodes with holdfast cluster add",
             arguments.dir.display()
         ));
     }

@@ -95,7 +95,7 @@ pub(super) fn merge(kept: &str, forget: &[String], words: &[String]) -> Result<(
 fn lines_of(words: &[String]) -> Result<String> {
     let Ok(Invocation::Run { source: None, options }) = Invocation::parse(words.iter().map(Into::into))
     else {
-        bail!("the words after -- are no options: write them as in -- --maxmemory 1gb")
+        bail!("the words after -- are not options: write them as in -- --maxmemory 1gb")
     };
     let mut text = String::new();
     for line in &options {
@@ -106,6 +106,14 @@ fn lines_of(words: &[String]) -> Result<String> {
                  holdfast server, and run holdfast cluster add"
             ),
             "replica-set" => bail!("--replica-set is an option of holdfast up itself: put it before --"),
+            "replicaof" | "slaveof" | "sentinel" => {
+                bail!("a master with replicas and Sentinels is a replica set. Run holdfast up --replica-set")
+            }
+            "cluster-enabled" if line.words[1..] == ["no"] => {
+                bail!(
+                    "one Redis without slots is a replica set (holdfast up --replica-set), or a lone node (holdfast server)"
+                )
+            }
             name if name.contains('=') => bail!("--{}: write a space before the value, not =", name_of(name)),
             // The nodes read the file.
             "include" => {}

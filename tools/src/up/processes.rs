@@ -183,7 +183,7 @@ impl LocalCluster {
                 if !*reported && let Some(status) = node.ended()? {
                     *reported = true;
                     eprintln!(
-                        "the node on port {} ended with {status}; see {}. To start it again: the same holdfast up with --detach, from another terminal",
+                        "the node on port {} ended with {status}; see {}. To start it again: holdfast up --detach, in another terminal and with the same --dir",
                         node.port,
                         node.log.display()
                     );

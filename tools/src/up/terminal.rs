@@ -47,6 +47,7 @@ pub(super) fn print_welcome(config: &LocalClusterConfig, ports: &[u16], argument
         config.host,
         arguments.dir.display()
     ));
+    let node = address_text(&config.host, first);
     match config.replica_set.as_ref().zip(config.set_ports(first)) {
         Some((name, [service, _])) => {
             let all = |kind: usize| {
@@ -56,10 +57,14 @@ pub(super) fn print_welcome(config: &LocalClusterConfig, ports: &[u16], argument
             print_line(format!("connect:  redis://{}/0", address_text(&config.host, service)));
             print_line(format!("service:  {}; each leads to the master", all(0)));
             print_line(format!("sentinel: {}; the master's name is {name}", all(1)));
+            print_line(format!("prompt:   holdfast cli --node {}", address_text(&config.host, service)));
         }
-        None => print_line(format!("connect:  redis-cli -c -h {} -p {first}", config.host)),
+        None => print_line(format!(
+            "connect:  holdfast cli --node {node}, or redis-cli -c -h {} -p {first}",
+            config.host
+        )),
     }
-    print_line(format!("status:   holdfast status --port {first}"));
+    print_line(format!("status:   holdfast status --node {node}"));
     print_line(format!("logs:     {}/PORT/node.log", arguments.dir.display()));
     if arguments.detach {
         print_line(format!("stop:     holdfast down --dir {}", arguments.dir.display()));

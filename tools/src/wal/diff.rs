@@ -20,7 +20,6 @@ use super::history::who;
 use super::removals::{ROWS_MAX, ROWS_SHOWN, Remedy, Removals, Who, print_deleted_users};
 use super::sources::{Logs, Span};
 use crate::accident::{Place, writer_word};
-use crate::archives::DEFAULT_NODE;
 use crate::print::{Colour, Painter, counted, grouped, quoted, shell_word, table};
 
 /// Approximate memory limit for per-key counts. Deleted keys are still recorded until twice this limit is
@@ -94,7 +93,7 @@ pub(super) fn diff(arguments: &DiffArguments, out: &mut dyn Write) -> Result<()>
     let more = if diff.uncounted > 0 { "more than " } else { "" };
     writeln!(
         out,
-        "{more}{} keys have changed {}; --since, --until, --pattern and --limit choose",
+        "{more}{} keys have changed {}; to see others, use --since, --until, --pattern or --limit",
         grouped(diff.keys.len() as u64),
         span.text()
     )?;
@@ -110,9 +109,9 @@ fn options_for(span: &Span, catalog: &Catalog, is_running: bool) -> String {
     }
     args.extend(options.keys.archive_key_file.clone().map(|file| ("archive-key-file", file)));
     args.extend(options.without.iter().map(|shard| ("without", shard.clone())));
-    let node = if is_running { options.node.as_deref().unwrap_or(DEFAULT_NODE) } else { "HOST:PORT" };
+    let node = if is_running { options.node.address() } else { "HOST:PORT".into() };
     let args: String = args.iter().map(|(name, value)| format!(" --{name} {}", shell_word(value))).collect();
-    format!("{args}{} --into {}", options.login.options(""), shell_word(node))
+    format!("{args}{} --into {}", options.login().options(""), shell_word(&node))
 }
 
 fn print_table(out: &mut dyn Write, head: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Result<()> {

@@ -53,7 +53,7 @@ fn url_of(place: &Path) -> Option<String> {
 pub(super) fn archive_at(place: &Path, keys: &KeyOption) -> Result<Option<Archive>> {
     url_of(place)
         .map(|url| {
-            ArchiveOptions { archive: Some(url), keys: keys.clone(), ..ArchiveOptions::default() }.open(None)
+            ArchiveOptions { archive: Some(url), keys: keys.clone(), ..ArchiveOptions::default() }.open()
         })
         .transpose()
 }
@@ -75,13 +75,13 @@ impl Span {
         ensure!(is_one || url.is_none(), "give directories or one archive, not both");
         if self.directories.is_empty() || url.is_some() {
             let options = ArchiveOptions { archive: url, ..self.options.clone() };
-            return Logs::for_archive(options.open(None)?);
+            return Logs::for_archive(options.open()?);
         }
         let mut logs = Vec::new();
         for directory in &self.directories {
             ensure!(
                 directory.exists() || !directory.to_string_lossy().contains(':'),
-                "{} is no directory; a node is named with --node",
+                "{} is not a directory; a node is named with --node",
                 directory.display()
             );
             logs.extend(logs_at(directory)?);

@@ -185,7 +185,7 @@ impl fmt::Display for Action {
             Self::Join { cluster, .. } => write!(f, "Joining cluster {cluster}"),
             Self::MoveSlots { slots, to } => write!(
                 f,
-                "cluster-rebalance-slots: having {} slots moved to {to} from the master with the most",
+                "cluster-rebalance-slots: moving {} slots to {to} from the master with the most slots",
                 slots.iter().map(|range| range_len(*range)).sum::<usize>()
             ),
             other => write!(f, "{other:?}"),

@@ -182,7 +182,7 @@ impl fmt::Display for Event {
             }
             Self::ElectionFirst { shard, doubt: Doubt::Damaged } => write!(
                 f,
-                "This node's slot images are damaged: it leads nothing, another member in sync is to lead shard {shard}"
+                "This node's slot images are damaged: another in-sync member must become the master of shard {shard}"
             ),
             Self::ElectionFirst { shard, doubt: Doubt::Untrusted } => write!(
                 f,
@@ -194,12 +194,12 @@ impl fmt::Display for Event {
             Self::ReplicaLeavesSet { node, why } => {
                 write!(
                     f,
-                    "a replica lags: it is to leave the in-sync set replica={node} why={:?}",
+                    "a replica lags, and will be removed from the in-sync set replica={node} why={:?}",
                     why.name()
                 )
             }
             Self::ReplicaJoinsSet(node) => {
-                write!(f, "Replica {node} has caught up: it is to join the in-sync set")
+                write!(f, "Replica {node} has caught up, and will be added to the in-sync set")
             }
             Self::NotServingYet(down) => write!(f, "The cluster does not serve yet ({})", down.name()),
             Self::Met { target } => {
@@ -227,7 +227,7 @@ impl fmt::Display for Event {
             }
             Self::RebalanceHandover { shard, to } => write!(
                 f,
-                "cluster-rebalance-masters: having shard {shard} handed over to {to}, so that no machine has more masters than it needs"
+                "cluster-rebalance-masters: handing shard {shard} over to {to}, so that no machine has more masters than it needs"
             ),
             Self::MigrateReplica { to } => write!(
                 f,

@@ -65,7 +65,7 @@ impl Obstacle {
             Self::WasRemoved => "stop it. To let it join again, restart it",
             Self::OtherName => "give it the replica-set of the members, or other cluster-seeds",
             Self::NoMajority => {
-                "start the members that do not answer, with their disks. If most are lost for good: holdfast cluster recover (docs/operations.md#the-majority-is-lost)"
+                "start the members that do not answer, with their disks. If most are lost for good: holdfast cluster recover (docs/operations/runbook/majority-lost.md)"
             }
             Self::NameInUse => {
                 "if it lasts, stop one of the two. For a further member, restart the empty one with another cluster-announce-hostname"
@@ -73,7 +73,7 @@ impl Obstacle {
             Self::NoPassword => "restart it with the cluster's requirepass, or with its `user` lines",
             Self::OtherKind => "give it the `witness` that the member had, or first: holdfast cluster remove",
             Self::OnlyCopy => {
-                "start the shard's other members, or bring the old disk back. If the newest writes are lost for good: holdfast cluster accept-loss, for a member that is left (docs/operations.md#a-shards-newest-writes-are-lost)"
+                "start the shard's other members, or bring the old disk back. If the newest writes are lost for good: holdfast cluster accept-loss, for a member that is left (docs/operations/runbook/newest-writes-lost.md)"
             }
             Self::NoNamesake => "choose its part: holdfast cluster add",
             Self::NotFailed | Self::NoMaster => {

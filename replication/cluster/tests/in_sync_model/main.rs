@@ -1,7 +1,7 @@
 //! A model of in-sync replication, checked exhaustively: one shard, its shard config in the metadata group,
 //! and every order of events within limits. The model calls the rules of holdfast-cluster themselves. No
 //! acknowledged write may be lost, and when any protection is switched off, one must be lost.
-//! docs/safety-tests.md has the results so far.
+//! docs/internals/safety-tests.md has the results so far.
 //!
 //! `cargo test -p holdfast-cluster --test in_sync_model -- --nocapture` prints the number of states. To
 //! search within other limits: `HOLDFAST_MODEL='members=3 epochs=4 writes=2 …' cargo test --release …

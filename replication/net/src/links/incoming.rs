@@ -133,7 +133,7 @@ async fn read_gossip(common: &Common, connection: BusConnection, from: SocketAdd
             }
         };
         if !starts.note_heard(peer, start) {
-            tracing::warn!(%peer, "another start has taken this node's place; its connection is closed");
+            tracing::warn!(%peer, "a newer process has the peer's id; the connection to the older process is closed");
             return;
         }
         if common.events.send(ConnectionEvent::Received { message, from }).await.is_err() {

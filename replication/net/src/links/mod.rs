@@ -146,7 +146,7 @@ pub async fn dial_server(
 
 fn bytes_of(message: Message) -> Option<Vec<u8>> {
     gossip::encode(message)
-        .inspect_err(|error| tracing::error!(%error, "a gossip message cannot be written"))
+        .inspect_err(|error| tracing::error!(%error, "a gossip message cannot be encoded"))
         .ok()
 }
 

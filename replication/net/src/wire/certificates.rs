@@ -9,7 +9,7 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
+use arc_swap::ArcSwapOption;
 use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature};
@@ -122,24 +122,22 @@ impl TlsSetup {
 
 /// A node's [`TlsSetup`], shared by all its connections. The default has no certificate of the operator.
 #[derive(Clone, Debug, Default)]
-pub struct Certificates(Option<Arc<ArcSwap<TlsSetup>>>);
+pub struct Certificates(Arc<ArcSwapOption<TlsSetup>>);
 
 impl Certificates {
-    /// Uses the current value of `setup`. When the value is replaced, open connections check their peers
-    /// again.
-    pub fn following(setup: Arc<ArcSwap<TlsSetup>>) -> Self {
-        Self(Some(setup))
+    /// Uses `setup` from now on, also in all clones. Open connections check their peers again.
+    pub fn replace(&self, setup: Option<Arc<TlsSetup>>) {
+        self.0.store(setup);
     }
 
     /// The setup for a connection that begins now.
     pub(super) fn current(&self) -> Result<Arc<TlsSetup>, Error> {
-        self.0.as_ref().map_or_else(|| SELF_SIGNED.clone(), |setup| Ok(setup.load_full()))
+        self.0.load_full().map_or_else(|| SELF_SIGNED.clone(), Ok)
     }
 
-    /// The setup that has replaced `known`, if one has.
+    /// The operator's setup that has replaced `known`, if one has.
     pub(super) fn newer_than(&self, known: &Arc<TlsSetup>) -> Option<Arc<TlsSetup>> {
-        let current = self.0.as_ref()?.load();
-        (!Arc::ptr_eq(&current, known)).then(|| Arc::clone(&current))
+        self.0.load().as_ref().filter(|current| !Arc::ptr_eq(current, known)).cloned()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Measures gossip, failure detection and changes of the registry with up to a thousand nodes, in virtual
 //! time: the real cluster core and the real metadata group of every node, and the real bytes of every
 //! message. `cargo run --release -p holdfast-raft --features simulation --example gossip-scale --
-//! --out docs/gossip-scale.md`
+//! --out docs/internals/gossip-scale.md`
 
 /// Makes the nodes of a cluster and its registry.
 mod cluster;

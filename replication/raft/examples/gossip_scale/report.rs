@@ -22,7 +22,7 @@ pub fn gossip(nodes: &[usize], seed: u64, tables: &[(u64, Vec<Stats>)]) -> Strin
     let mut text = String::from(HEAD);
     let _ = writeln!(
         text,
-        "```\n{COMMAND} -- --nodes {sizes} --timeout {timeouts} --seed {seed} --out docs/gossip-scale.md\n```"
+        "```\n{COMMAND} -- --nodes {sizes} --timeout {timeouts} --seed {seed} --out docs/internals/gossip-scale.md\n```"
     );
     for (timeout_ms, stats) in tables {
         let _ = writeln!(text, "\n## `cluster-node-timeout {timeout_ms}`\n");
@@ -73,7 +73,7 @@ pub fn changes(nodes: &[usize], timeout_ms: u64, seed: u64, stats: &[changes::St
     let mut text = CHANGES_TITLE.to_owned() + &CHANGES_HEAD.replace("MEMBERS", &members);
     let _ = writeln!(
         text,
-        "```\n{COMMAND} -- --only changes --nodes {} --timeout {timeout_ms} --seed {seed} --out docs/gossip-scale.md\n```\n",
+        "```\n{COMMAND} -- --only changes --nodes {} --timeout {timeout_ms} --seed {seed} --out docs/internals/gossip-scale.md\n```\n",
         sizes.join(",")
     );
     if stats.is_empty() {

@@ -63,7 +63,7 @@ fn every_node_has_a_change_at_once_and_the_leader_sends_it_to_few() {
 
 #[test]
 fn the_page_has_the_programs_text_and_each_part_can_be_measured_alone() {
-    let page = include_str!("../../../../docs/gossip-scale.md");
+    let page = include_str!("../../../../docs/internals/gossip-scale.md");
     let (gossip, changes) = report::parts(page);
     assert_eq!(format!("{gossip}{changes}"), page);
     let without_tables = |text: &str| {

@@ -159,20 +159,20 @@ pub async fn follow(
                 if node.times_wrong() > times_wrong {
                     tracing::error!(
                         sync_source = %target,
-                        "this node's registry differs from its feeder's of the same version: it takes the whole registry anew"
+                        "this node's registry differs from another node's of the same version; the whole registry is copied again"
                     );
                 }
             }
             Ok(Answer::NoSync) => node.on_refusal(platform::now_ms()),
             Ok(_) => node.on_failure(platform::now_ms()),
             Err(error) => {
-                tracing::debug!(%error, %target, "a member of the metadata group did not tell this node what is new");
+                tracing::debug!(%error, %target, "a member of the metadata group sent no update of the registry");
                 node.on_failure(platform::now_ms());
             }
         }
         let uses_sync = sync_client.publisher.uses_sync();
         if uses_sync && !used_sync {
-            tracing::info!(sync_source = %target, "another node tells this one what the metadata group decides");
+            tracing::info!(sync_source = %target, "this node gets the registry from another node");
         }
         used_sync = uses_sync;
     }
@@ -188,7 +188,7 @@ pub async fn keep(sync_client: SyncClient, store: LogStore) {
         if sync_client.publisher.uses_sync() && !Arc::ptr_eq(&registry, &kept) {
             if let Err(error) = store.save_synced(&registry, entry).await {
                 if !sync_client.publisher.has_ended() {
-                    tracing::error!(%error, "this node cannot keep the cluster's registry on its disk any more");
+                    tracing::error!(%error, "this node cannot write the cluster's registry to its disk");
                 }
                 return;
             }

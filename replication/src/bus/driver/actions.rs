@@ -63,7 +63,7 @@ impl Driver {
 
     fn pass_on(&self, action: RoleAction) {
         if self.stream.actions.send(action).is_err() {
-            tracing::error!("{}", ended());
+            tracing::error!(why = %ended(), "this node could not carry out a decision of the cluster");
         }
     }
 

@@ -33,7 +33,7 @@ impl Driver {
         platform::spawn(async move {
             let noted = platform::spawn_blocking(move || store.directory().note_start_recorded()).await;
             if let Ok(Err(error)) = noted {
-                tracing::warn!(%error, "that this start is recorded could not be stored; the next start names it again");
+                tracing::warn!(%error, "the note that the cluster has recorded this start could not be stored; the next start reports it again");
             }
         });
     }
@@ -104,8 +104,7 @@ impl Driver {
             Verdict::Copy { at } => {
                 tracing::error!(
                     node = %self.me.identity().node,
-                    "this directory is a copy: its node runs at {at}. This process takes part in nothing. To read the copy, start it with \
-                     --cluster-enabled no. To have it take the node's place, stop that one first, and then start this one again"
+                    "this directory is a copy: its node runs at {at}. This process serves nothing. To read the copy, start it with --cluster-enabled no. To replace the running node with the copy, stop that node, and restart this process"
                 );
                 self.group.stop().await;
                 self.links.keep_only(|_| false);
@@ -115,8 +114,7 @@ impl Driver {
             Verdict::Outdated { .. } if self.is_backed_by_others() => {}
             Verdict::Outdated { recorded } => {
                 tracing::warn!(
-                    "this directory is older than its node's last start: it may lack acknowledged writes. This node leads nothing before it has \
-                     copied everything from another member of its shard. If no other member has the data, holdfast status names the command that accepts the loss"
+                    "this directory is older than its node's last start: it may lack acknowledged writes. This node cannot become master until it has copied everything from another member of its shard. If no other member has the data, holdfast status names the command that accepts the loss"
                 );
                 if let Err(error) = self.follow_later_start(recorded).await {
                     tracing::error!(%error, "this node's directory is older than its node's last start, and that could not be stored; it tries again");

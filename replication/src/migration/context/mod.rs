@@ -275,7 +275,7 @@ impl MigrationContext {
                         }
                     }
                     Ok(Err(error @ MigrationError::Quarantine(_))) => {
-                        tracing::error!(%error, "these slots cannot move back here until there is space");
+                        tracing::error!(%error, "slots cannot move back to this node until its disk has space");
                         platform::sleep_ms(QUARANTINE_RETRY_MS).await;
                     }
                     Ok(Err(error)) => {

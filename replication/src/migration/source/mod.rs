@@ -130,7 +130,7 @@ pub enum SourceError {
     #[error("the other master did not take the last records within {} ms", SENDING_MS_MAX)]
     Stuck,
     /// The target does not keep up with the writes to the slots.
-    #[error("clients write to the slots faster than the other master takes it")]
+    #[error("clients write to the slots faster than the other master can receive the changes")]
     TooFast,
     /// The metadata group did not change the slots' owner.
     #[error("the metadata group did not hand the slots over: {0}")]
@@ -498,7 +498,11 @@ impl OutgoingMigration<'_> {
                 Message::Ready { number, target } if number == closing => return Ok(target),
                 // An answer to an earlier, abandoned attempt, or a sign that the target is busy.
                 Message::Ready { .. } | Message::Waiting => {}
-                _ => return Err(PeerError::UnexpectedMessage("it is not the answer to the last one").into()),
+                _ => {
+                    return Err(
+                        PeerError::UnexpectedMessage("the reply does not match the last request").into()
+                    );
+                }
             }
         }
     }
@@ -518,7 +522,11 @@ impl OutgoingMigration<'_> {
                     return Ok(platform::now_ms().saturating_sub(began_ms));
                 }
                 Message::Ready { .. } | Message::Waiting => {}
-                _ => return Err(PeerError::UnexpectedMessage("it is not the answer to the last one").into()),
+                _ => {
+                    return Err(
+                        PeerError::UnexpectedMessage("the reply does not match the last request").into()
+                    );
+                }
             }
         }
     }

@@ -223,7 +223,7 @@ impl FollowTask {
                 Ok(Err(error)) => error.to_string(),
                 Err(error) => error.to_string(),
             };
-            return tracing::error!(error, "what the master had sent could not be applied");
+            return tracing::error!(error, "records from the master could not be applied");
         }
     }
 
@@ -253,9 +253,9 @@ impl FollowTask {
         let since_ms = *self.failing_since_ms.get_or_insert_with(platform::now_ms);
         let is_early = matches!(error, FollowError::Peer(_)) && platform::now_ms() < since_ms + SETTLING_MS;
         if is_early || self.last_logged.as_ref() == Some(&text) {
-            tracing::debug!(master = %self.target.master, error = text, "the master is not followed");
+            tracing::debug!(master = %self.target.master, error = text, "replication from the master has failed");
         } else {
-            tracing::warn!(master = %self.target.master, error = text, "the master is not followed; tried again");
+            tracing::warn!(master = %self.target.master, error = text, "replication from the master has failed; this node tries again");
             self.last_logged = Some(text);
         }
     }

@@ -169,6 +169,11 @@ impl SharedConfig {
         self.values.lock().lines_that_differ(&Values::default())
     }
 
+    /// The configuration with which the node was started.
+    pub fn at_start(&self) -> Config {
+        self.first.config()
+    }
+
     /// The present value of a directive, as CONFIG GET shows it.
     pub fn value(&self, name: &str) -> Option<String> {
         Some(self.values.lock().text(find(name)?).to_owned())
@@ -203,6 +208,20 @@ impl SharedConfig {
     /// # Errors
     /// The first pair that cannot be set. Nothing has changed then.
     pub fn set(&self, pairs: &[(&[u8], &[u8])], caller: Caller) -> Result<Vec<&'static str>, SetError> {
+        self.set_if(pairs, caller, |_, _| Ok(()))
+    }
+
+    /// As [`Self::set`], if `accepts` agrees. It gets the old and the new configuration, only if they differ,
+    /// and no other change can come between its answer and this one.
+    ///
+    /// # Errors
+    /// As [`Self::set`], and the refusal of `accepts`.
+    pub fn set_if(
+        &self,
+        pairs: &[(&[u8], &[u8])],
+        caller: Caller,
+        accepts: impl FnOnce(&Config, &Config) -> Result<(), String>,
+    ) -> Result<Vec<&'static str>, SetError> {
         let mut values = self.values.lock();
         let mut next = values.clone();
         let mut seen: Vec<usize> = Vec::new();
@@ -235,7 +254,12 @@ impl SharedConfig {
                 changed.push(directive.name);
             }
         }
-        self.current.store(Arc::new(next.config()));
+        let config = next.config();
+        if let Some(&name) = changed.first() {
+            accepts(&self.current.load(), &config)
+                .map_err(|why| SetError::Refused { name: name.into(), why })?;
+        }
+        self.current.store(Arc::new(config));
         *values = next;
         Ok(changed)
     }

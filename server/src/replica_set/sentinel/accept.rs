@@ -10,11 +10,12 @@ use std::sync::Arc;
 
 use holdfast_replication::Handle;
 use tokio::sync::watch;
-use tokio::task::{AbortHandle, LocalSet, spawn_local};
+use tokio::task::{AbortHandle, JoinSet, LocalSet, spawn_local};
 
 use super::connection;
 use super::topology::Topology;
 use crate::config::file_limit::{self, OWN_FILES};
+use crate::net::ports::{self, Place};
 use crate::net::tls::Tls;
 use crate::net::worker;
 use crate::node::Node;
@@ -29,7 +30,6 @@ const REFRESH_MS: u64 = 1000;
 struct Port {
     node: Arc<Node>,
     cluster: Handle,
-    tls: Option<Tls>,
     topology: watch::Receiver<Arc<Topology>>,
     connections: RefCell<Connections>,
 }
@@ -68,18 +68,25 @@ impl Connections {
     }
 }
 
-/// Serves these ports for as long as the node runs. With `tls` clients must speak TLS.
-pub async fn serve(node: Arc<Node>, listeners: Vec<Bound>, tls: Option<Tls>) {
+/// Serves the port, beginning with these listeners, for as long as the node runs.
+pub async fn serve(node: Arc<Node>, opened: (Place, Vec<Bound>), tls: Tls) {
     let Some(cluster) = node.replica_set().cloned() else { return };
     let newest = || Topology::of(&cluster.view(), &node.config.snapshot());
     let mut views = cluster.view_changes();
     let (sender, topology) = watch::channel(Arc::new(newest()));
     let connections = RefCell::default();
-    let port = Rc::new(Port { node: node.clone(), cluster: cluster.clone(), tls, topology, connections });
+    let port = Rc::new(Port { node: node.clone(), cluster: cluster.clone(), topology, connections });
     let tasks = LocalSet::new();
-    for listener in listeners {
-        tasks.spawn_local(accept(port.clone(), listener));
-    }
+    tasks.spawn_local(async move {
+        let accept_on_all = |listeners: Vec<Bound>, tls: Option<Tls>| {
+            let mut accepting = JoinSet::new();
+            for listener in listeners {
+                accepting.spawn_local(accept(port.clone(), listener, tls.clone()));
+            }
+            async { drop(accepting.join_all().await) }
+        };
+        ports::keep_open(&port.node, opened, &tls, accept_on_all).await;
+    });
     // Most views differ only in ping times. Publish only real changes, so that connections are not woken.
     let follow = async {
         while !matches!(platform::within_ms(REFRESH_MS, views.changed()).await, Some(Err(_))) {
@@ -92,7 +99,7 @@ pub async fn serve(node: Arc<Node>, listeners: Vec<Bound>, tls: Option<Tls>) {
     tasks.run_until(follow).await;
 }
 
-async fn accept(port: Rc<Port>, listener: Bound) {
+async fn accept(port: Rc<Port>, listener: Bound, tls: Option<Tls>) {
     let listener = match platform::listen(listener) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, "sentinel-port accepts no connections"),
@@ -100,7 +107,7 @@ async fn accept(port: Rc<Port>, listener: Bound) {
     loop {
         match listener.accept().await {
             Ok((stream, address)) => {
-                if let Err(error) = admit(&port, stream, address) {
+                if let Err(error) = admit(&port, stream, address, tls.as_ref()) {
                     tracing::debug!(%error, %address, "a new connection to sentinel-port has failed");
                 }
             }
@@ -115,7 +122,7 @@ async fn accept(port: Rc<Port>, listener: Bound) {
     }
 }
 
-fn admit(port: &Rc<Port>, stream: TcpStream, address: SocketAddr) -> io::Result<()> {
+fn admit(port: &Rc<Port>, stream: TcpStream, address: SocketAddr, tls: Option<&Tls>) -> io::Result<()> {
     let (node, config) = (&port.node, port.node.config.snapshot());
     let refusal = match platform::leaves_room_for(&stream, OWN_FILES) {
         true => worker::protected_mode_refusal(node, address),
@@ -124,12 +131,12 @@ fn admit(port: &Rc<Port>, stream: TcpStream, address: SocketAddr) -> io::Result<
     if let Some(text) = refusal {
         node.stats.rejected_connections.add(1);
         // With TLS, send no error text: the client could read it only after a handshake.
-        return if port.tls.is_some() { Ok(()) } else { platform::write_at_once(stream, text.as_bytes()) };
+        return if tls.is_some() { Ok(()) } else { platform::write_at_once(stream, text.as_bytes()) };
     }
     platform::configure(&stream, config.tcp_keepalive)?;
     platform::limit_buffers(&stream, SOCKET_BYTES_MAX)?;
     let info = Arc::new(node.clients.new_client(address, stream.local_addr()?, platform::wall_clock_ms()));
-    let stream = platform::adopt(platform::release(stream, port.tls.as_ref().map(Tls::current))?)?;
+    let stream = platform::adopt(platform::release(stream, tls.map(Tls::current))?)?;
     let mut connections = port.connections.borrow_mut();
     if connections.count >= file_limit::sentinel_connections_max(&config) {
         connections.close_one();

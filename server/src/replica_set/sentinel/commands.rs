@@ -251,10 +251,11 @@ impl Client {
     fn info(&self, sections: Arguments<'_>, reply: &mut ReplyWriter<'_>) {
         let (config, topology) = (self.node.config.snapshot(), self.topology.borrow().clone());
         let server = format!(
-            "# Server\r\nredis_version:{}\r\nredis_mode:sentinel\r\nrun_id:{}\r\ntcp_port:{}\r\n",
+            "# Server\r\nredis_version:{}\r\nredis_mode:sentinel\r\nrun_id:{}\r\ntcp_port:{}\r\nmember_port:{}\r\n",
             config.announced_version,
             self.cluster.view().routes.me,
-            config.sentinel_port
+            config.sentinel_port,
+            config.port_beside_service()
         );
         let master = self.replies(&topology).map(|replies| replies.info_line());
         let sentinel = format!(

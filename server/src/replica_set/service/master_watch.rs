@@ -240,7 +240,7 @@ async fn open_after_arrivals(node: Arc<Node>, epoch: Epoch) {
             waited_ms = ARRIVAL_MS_MAX,
             subscribers,
             announced,
-            "this master begins although subscribers, scripts or replicas have not all arrived"
+            "this master begins to serve before all subscribers, scripts and replicas have arrived"
         );
     }
     arrivals.open(epoch);

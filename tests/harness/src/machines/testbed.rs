@@ -1,5 +1,5 @@
 //! The three machines of configs/three-machines. They are installed and formed to a cluster with the exact
-//! commands of that folder's README.md.
+//! commands of the book.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -13,6 +13,7 @@ use super::machine::{Machine, Parts};
 use super::procedure::shell_blocks;
 use super::{cgroup, debian};
 use crate::background_writers::BackgroundWriters;
+use crate::book::pages;
 use crate::client::Client;
 use crate::cluster_view::field;
 use crate::peers;
@@ -22,6 +23,15 @@ use holdfast_test_support::needs::require_programs;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const PORTS: [u16; 2] = [7000, 7001];
+/// The pages that are written for these three machines.
+pub const GUIDE: [&str; 5] = [
+    "start/cluster",
+    "operations/tls",
+    "operations/monitoring",
+    "operations/upgrade",
+    "operations/replace-machine",
+];
+
 /// The test's own address in the machines' network.
 const WORKSTATION: &str = "192.0.2.1/24";
 /// Password of the cluster.
@@ -124,25 +134,20 @@ impl Testbed {
     ///
     /// # Errors
     /// When a command fails.
-    pub fn make_and_share_files(&self, repository: &Path, heading: &str) -> anyhow::Result<()> {
-        self.run_documented_commands(repository, heading, 0)?;
+    pub fn make_and_share_files(&self, heading: &str) -> anyhow::Result<()> {
+        self.run_documented_commands(heading, 0)?;
         self.copy_to_all(&self.machines[0].root().join("root/three-machines"))
     }
 
-    /// Runs the shell blocks under a heading of configs/three-machines/README.md on one machine. The page
+    /// Runs the shell blocks under a heading of [`GUIDE`] on one machine. The page
     /// writes them for machine a, so names and addresses are replaced for the others.
     ///
     /// # Errors
     /// When a command fails.
-    pub fn run_documented_commands(
-        &self,
-        repository: &Path,
-        heading: &str,
-        machine: usize,
-    ) -> anyhow::Result<String> {
-        let page = fs::read_to_string(repository.join("configs/three-machines/README.md"))?;
+    pub fn run_documented_commands(&self, heading: &str, machine: usize) -> anyhow::Result<String> {
+        let page = pages(&GUIDE);
         let mut printed = String::new();
-        for block in shell_blocks(&page, heading) {
+        for block in shell_blocks(page, heading) {
             let script = block
                 .replace("your password", PASSWORD)
                 .replace("a.conf", &format!("{}.conf", NAMES[machine]));

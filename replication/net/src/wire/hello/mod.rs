@@ -199,7 +199,7 @@ pub enum HelloError {
     #[error("another process has this node's id: one of the two runs on a copy of the other's directory")]
     Twin,
     /// The other node does not accept this process as the node that it claims to be.
-    #[error("node {by} does not take this process for the node whose directory it has: {}", verdict_text(.verdict))]
+    #[error("node {by} does not accept this process as the owner of its directory: {}", verdict_text(.verdict))]
     NotTaken {
         /// The other node.
         by: NodeId,
@@ -209,7 +209,7 @@ pub enum HelloError {
         start: Incarnation,
     },
     /// The other end claims a member's id, but this node does not accept its incarnation.
-    #[error("what says to be node {claimed} is not that node: {}", verdict_text(.verdict))]
+    #[error("the peer claims to be node {claimed}, but is not: {}", verdict_text(.verdict))]
     NotTheNode {
         /// The id that it claims.
         claimed: NodeId,
@@ -267,7 +267,7 @@ struct Claimed(NodeId);
 
 impl std::fmt::Display for Claimed {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "somebody who says to be node {}", self.0)
+        write!(f, "a peer that claims to be node {}", self.0)
     }
 }
 

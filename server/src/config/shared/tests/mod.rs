@@ -166,8 +166,8 @@ fn set_changes_all_or_nothing() {
             "ERR CONFIG SET failed (possibly related to argument 'hz') - duplicate parameter",
         ),
         (
-            &[("hz", "20"), ("port", "1")],
-            "ERR CONFIG SET failed (possibly related to argument 'port') - can't set immutable config",
+            &[("hz", "20"), ("databases", "1")],
+            "ERR CONFIG SET failed (possibly related to argument 'databases') - can't set immutable config",
         ),
     ] {
         assert_eq!(set(&config, pairs), Err(refusal.to_owned()));

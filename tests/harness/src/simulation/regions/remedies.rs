@@ -1,4 +1,4 @@
-//! What operations.md and standby.md say for a cluster or a pair that is not whole.
+//! What the runbook says for a cluster or a pair that is not whole.
 
 use std::time::Duration;
 

@@ -22,7 +22,7 @@ pub(super) type Contents = BTreeMap<String, Reply>;
 const FORGOTTEN: [&str; 3] = ["seen-time", "active-time", "iids-duplicates"];
 
 /// The questions for a key of a type. Those with `!` show times, which differ from server to server.
-/// `docs/safety.md` lists what is left out: "What a restart forgets".
+/// `docs/reference/guarantees.md` lists what is left out: "What a restart forgets".
 fn questions(kind: &str) -> &'static [&'static str] {
     match kind {
         "string" => &["GET KEY"],

@@ -491,7 +491,7 @@ impl Simulation {
             }
             ScriptedScenario::Laggard => {
                 self.set_isolated(third, true);
-                self.run_until_traced("it is to leave the in-sync set", Duration::from_secs(8));
+                self.run_until_traced("will be removed from the in-sync set", Duration::from_secs(8));
                 let millis = self.rng.u64(300..1500);
                 self.run_for(Duration::from_millis(millis));
                 self.kill(replica);
@@ -500,7 +500,7 @@ impl Simulation {
                 self.restart(master);
                 self.run_until_traced(&format!("n{master} INFO a replica follows"), Duration::from_secs(3));
                 self.set_held_between(master, third, true);
-                self.run_until_traced("it is to join the in-sync set", Duration::from_millis(900));
+                self.run_until_traced("will be added to the in-sync set", Duration::from_millis(900));
                 let millis = self.rng.u64(20..150);
                 self.run_for(Duration::from_millis(millis));
                 self.kill(master);
@@ -509,9 +509,9 @@ impl Simulation {
             }
             ScriptedScenario::ReplicaDiesWhileJoining => {
                 self.set_isolated(third, true);
-                self.run_until_traced("it is to leave the in-sync set", Duration::from_secs(8));
+                self.run_until_traced("will be removed from the in-sync set", Duration::from_secs(8));
                 self.set_isolated(third, false);
-                self.run_until_traced("it is to join the in-sync set", Duration::from_secs(8));
+                self.run_until_traced("will be added to the in-sync set", Duration::from_secs(8));
                 // Node 0 is the metadata leader.
                 self.set_cut_between(&[master], &[0], true);
                 self.set_cut_between(&[0], &[master], true);

@@ -1,0 +1,155 @@
+//! Keeps each port for clients where the configuration says, also after CONFIG SET of `bind`, `port` or
+//! `tls-port`. Connections that are open stay open.
+
+use std::future::pending;
+
+use super::listener;
+use super::tls::Tls;
+use crate::cluster::bus_address;
+use crate::config::Config;
+use crate::node::Node;
+use crate::platform::{self, Bound};
+
+/// The ports for clients.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// `port`
+    Plain,
+    /// `tls-port`
+    Tls,
+    /// `service-port`
+    Service,
+    /// `sentinel-port`
+    Sentinel,
+}
+
+/// Where and how one port listens.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Place {
+    kind: Kind,
+    addresses: Vec<String>,
+    /// `None`: the port is turned off.
+    port: Option<u16>,
+    backlog: i32,
+    speaks_tls: bool,
+}
+
+impl Place {
+    /// What the configuration says of this port.
+    pub fn of(kind: Kind, config: &Config) -> Self {
+        let port = match kind {
+            Kind::Plain => config.port,
+            Kind::Tls => config.tls_port,
+            Kind::Service => config.service_port,
+            Kind::Sentinel => config.sentinel_port,
+        };
+        Self {
+            kind,
+            addresses: config.bind.clone(),
+            // `port 0` without TLS lets the system choose.
+            port: Some(port).filter(|port| *port != 0 || kind == Kind::Plain && config.tls_port == 0),
+            backlog: i32::try_from(config.tcp_backlog).unwrap_or(i32::MAX),
+            speaks_tls: kind != Kind::Plain && config.tls_port != 0,
+        }
+    }
+
+    /// Binds the port on all its addresses; none if it is turned off.
+    ///
+    /// # Errors
+    /// As [`listener::bind`].
+    pub fn bind(&self) -> Result<Vec<Bound>, String> {
+        let directive = match self.kind {
+            Kind::Plain => "port",
+            Kind::Tls => "tls-port",
+            Kind::Service => "service-port",
+            Kind::Sentinel => "sentinel-port",
+        };
+        self.port
+            .map_or(Ok(Vec::new()), |port| listener::bind(&self.addresses, port, self.backlog, directive))
+    }
+
+    /// The port's listeners. The task of `service-port` binds by itself, while the port has a target.
+    ///
+    /// # Errors
+    /// As [`Self::bind`].
+    pub fn open(&self) -> Result<Vec<Bound>, String> {
+        if self.kind == Kind::Service { Ok(Vec::new()) } else { self.bind() }
+    }
+}
+
+/// Checks that the ports can be moved as CONFIG SET asks, and that the node would start like this.
+///
+/// # Errors
+/// What stands against it.
+pub fn check_change(old: &Config, new: &Config) -> Result<(), String> {
+    if (&old.bind, old.port, old.tls_port) == (&new.bind, new.port, new.tls_port) {
+        return Ok(());
+    }
+    if new.any_port() == 0 {
+        return Err("port and tls-port would both be 0, and no client could connect".into());
+    }
+    new.check_replica_set()?;
+    if new.cluster_enabled {
+        new.bus_port()?;
+        bus_address::of_cluster_node(new)?;
+    }
+    let mut trials = Vec::new();
+    for kind in [Kind::Plain, Kind::Tls, Kind::Service, Kind::Sentinel] {
+        let (before, mut after) = (Place::of(kind, old), Place::of(kind, new));
+        // This node holds the port itself, so only the addresses can be tried.
+        if before.port == after.port {
+            after.port = after.port.map(|_| 0);
+        }
+        trials.push(after.bind()?);
+    }
+    Ok(())
+}
+
+/// Runs `serve` on the listeners `bound` of `place`, and anew each time the port is moved. Never returns.
+pub async fn keep_open<F: Future<Output = ()>>(
+    node: &Node,
+    (mut place, mut bound): (Place, Vec<Bound>),
+    tls: &Tls,
+    serve: impl Fn(Vec<Bound>, Option<Tls>) -> F,
+) {
+    let mut requests = node.ports.requests();
+    loop {
+        let serving = async {
+            if place.port.is_some() {
+                serve(bound, place.speaks_tls.then(|| tls.clone())).await;
+            }
+            pending().await
+        };
+        let moved = async {
+            loop {
+                let Some(request) = requests.recv().await else { return pending().await };
+                let wanted = Place::of(place.kind, &node.config.snapshot());
+                if wanted != place {
+                    return (wanted, request);
+                }
+            }
+        };
+        let (wanted, request) = tokio::select! {
+            moved = moved => moved,
+            never = serving => never,
+        };
+        // Lets aborted tasks close their listeners.
+        tokio::task::yield_now().await;
+        bound = match wanted.open() {
+            Ok(bound) => {
+                place = wanted;
+                bound
+            }
+            Err(error) => {
+                tracing::error!(error, "a port cannot be moved as CONFIG SET asks, and stays where it was");
+                request.send(format!("{error}. The port stays where it was: set another value")).ok();
+                loop {
+                    match place.open() {
+                        Ok(bound) => break bound,
+                        Err(_) => platform::sleep_ms(1000).await,
+                    }
+                }
+            }
+        };
+    }
+}

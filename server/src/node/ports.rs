@@ -1,0 +1,51 @@
+//! How CONFIG SET reaches the ports for clients. Tasks of other threads own the listeners.
+
+use std::sync::OnceLock;
+
+use parking_lot::Mutex;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+
+use crate::config::Config;
+
+/// Checks a change from the first configuration to the second, and loads its certificates.
+type Prepare = Box<dyn Fn(&Config, &Config) -> Result<(), String> + Send + Sync>;
+
+/// Asks a port to follow the configuration. Its task sends an error, if it has one, and drops the request.
+pub type Reopen = UnboundedSender<String>;
+
+/// The node's link to its ports.
+#[derive(Default)]
+pub struct Ports {
+    prepare: OnceLock<Prepare>,
+    tasks: Mutex<Vec<UnboundedSender<Reopen>>>,
+}
+
+impl Ports {
+    /// Sets what [`Self::prepare`] does. Only the first call counts.
+    pub fn prepare_by(&self, prepare: Prepare) {
+        self.prepare.get_or_init(|| prepare);
+    }
+
+    /// The last step of CONFIG SET that may refuse.
+    ///
+    /// # Errors
+    /// When an address cannot be bound, or a certificate cannot be used. Nothing has changed then.
+    pub fn prepare(&self, old: &Config, new: &Config) -> Result<(), String> {
+        self.prepare.get().map_or(Ok(()), |prepare| prepare(old, new))
+    }
+
+    /// The requests for the task of one port.
+    pub fn requests(&self) -> UnboundedReceiver<Reopen> {
+        let (sender, receiver) = unbounded_channel();
+        self.tasks.lock().push(sender);
+        receiver
+    }
+
+    /// Asks all ports at once to follow the configuration. The future ends when they have, or with the error
+    /// of one that could not.
+    pub fn reopen(&self) -> impl Future<Output = Result<(), String>> + use<> {
+        let (request, mut errors) = unbounded_channel();
+        self.tasks.lock().retain(|task| task.send(request.clone()).is_ok());
+        async move { errors.recv().await.map_or(Ok(()), Err) }
+    }
+}

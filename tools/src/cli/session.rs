@@ -1,0 +1,150 @@
+//! One connection that follows redirections, and comes back after it was lost.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use redis::Value;
+
+use crate::client::named_node::NamedNode;
+use crate::client::nodes::{NodeClient, address_text, parse_address};
+
+/// A command that is redirected more often than this is in a loop.
+const REDIRECTIONS_MAX: usize = 16;
+/// Blocking commands and subscriptions wait for as long as the user does.
+const NO_TIMEOUT: Duration = Duration::from_secs(u32::MAX as u64);
+
+/// The connection, and what a new one must be told again.
+pub(super) struct Session {
+    /// Its host and port follow MOVED, its database SELECT, and its login AUTH.
+    node: NamedNode,
+    client: Option<NodeClient>,
+    /// Between MULTI and EXEC. Another node would run the commands at once, so no redirection is followed.
+    in_transaction: bool,
+    /// After WATCH. On another connection EXEC would not notice changes.
+    is_watching: bool,
+}
+
+impl Session {
+    /// # Errors
+    /// When the node does not answer, or refuses the login or the database.
+    pub(super) fn open(node: NamedNode) -> Result<Self> {
+        let mut session = Self { node, client: None, in_transaction: false, is_watching: false };
+        session.client = Some(session.connect(&session.node.host, session.node.port)?);
+        Ok(session)
+    }
+
+    fn connect(&self, host: &str, port: u16) -> Result<NodeClient> {
+        let mut client = NodeClient::connect(host, port, &self.node.login)?;
+        if let Some(database) = self.node.database.filter(|database| *database != 0) {
+            client.call::<()>(&["SELECT", &database.to_string()])?;
+        }
+        client.set_answer_timeout(NO_TIMEOUT).map(|()| client)
+    }
+
+    /// The text before the cursor.
+    pub(super) fn prompt(&self) -> String {
+        let database = self.node.database.filter(|database| *database != 0).map(|it| format!("[{it}]"));
+        let mark = if self.in_transaction { "(TX)" } else { "" };
+        format!("{}{}{mark}> ", self.node.address(), database.unwrap_or_default())
+    }
+
+    /// Sends a command to the node that serves it, and returns the reply, which may be an error.
+    ///
+    /// # Errors
+    /// When the connection fails. The command is not repeated, as it may have run. The next call reconnects.
+    pub(super) fn call(&mut self, words: &[Vec<u8>]) -> Result<Value> {
+        let request = redis::Cmd::new().arg(words).get_packed_command();
+        let name = words[0].to_ascii_lowercase();
+        if self.client.is_none() && (self.in_transaction || self.is_watching) {
+            if matches!(&*name, b"exec" | b"discard" | b"unwatch") {
+                (self.in_transaction, self.is_watching) = (false, false);
+            }
+            bail!("not sent: the connection was lost after MULTI or WATCH. DISCARD begins anew");
+        }
+        let mut asked = None;
+        for _ in 0..REDIRECTIONS_MAX {
+            let reply = match &mut asked {
+                Some(other) => exchange(other, &request)?,
+                None => {
+                    let kept = self.client.take();
+                    let mut client =
+                        kept.map_or_else(|| self.connect(&self.node.host, self.node.port), Ok)?;
+                    let reply = exchange(&mut client, &request)?;
+                    self.client = Some(client);
+                    reply
+                }
+            };
+            let redirection = self.redirection(&reply).filter(|_| !self.in_transaction && !self.is_watching);
+            let Some((is_moved, host, port)) = redirection else {
+                self.note(&name, words, &reply);
+                return Ok(reply);
+            };
+            let mut other =
+                self.connect(&host, port).with_context(|| format!("{} redirects", self.node.address()))?;
+            if is_moved {
+                (self.node.host, self.node.port, self.client, asked) = (host, port, Some(other), None);
+            } else {
+                other.call::<()>(&["ASKING"])?;
+                asked = Some(other);
+            }
+        }
+        bail!(
+            "redirected {REDIRECTIONS_MAX} times, last to {}",
+            address_text(&self.node.host, self.node.port)
+        )
+    }
+
+    /// The next message of a subscription or of MONITOR.
+    ///
+    /// # Errors
+    /// When the connection fails.
+    pub(super) fn receive(&mut self) -> Result<Value> {
+        let received = self.client.as_mut().context("the connection was lost")?.receive();
+        received.inspect_err(|_| self.client = None)
+    }
+
+    /// Whether a redirection is MOVED rather than ASK, and where it leads.
+    fn redirection(&self, reply: &Value) -> Option<(bool, String, u16)> {
+        let Value::ServerError(error) = reply else { return None };
+        let is_moved = ["ASK", "MOVED"].into_iter().position(|code| code == error.code())? == 1;
+        let (host, port) = parse_address(error.details()?.split(' ').nth(1)?).ok()?;
+        // An empty host stands for the one that was asked.
+        Some((is_moved, if host.is_empty() { self.node.host.clone() } else { host }, port))
+    }
+
+    /// Keeps what a command has changed about the connection.
+    fn note(&mut self, name: &[u8], words: &[Vec<u8>], reply: &Value) {
+        let text = |word: &Vec<u8>| String::from_utf8_lossy(word).into_owned();
+        match (name, &words[1..], *reply == Value::Okay) {
+            (b"multi", _, true) => self.in_transaction = true,
+            (b"watch", _, true) => self.is_watching = true,
+            (b"unwatch", _, true) => self.is_watching = false,
+            (b"exec" | b"discard", [], _) if self.in_transaction => {
+                (self.in_transaction, self.is_watching) = (false, false);
+            }
+            (b"reset", [], _) => {
+                (self.in_transaction, self.is_watching, self.node.database) = (false, false, None)
+            }
+            (b"select", [database], true) => self.node.database = text(database).parse().ok(),
+            (b"auth", [user @ .., password], true) => {
+                (self.node.login.user, self.node.login.password) =
+                    (user.first().map(text), Some(text(password)));
+            }
+            _ => {}
+        }
+    }
+}
+
+fn exchange(client: &mut NodeClient, request: &[u8]) -> Result<Value> {
+    let mut attempt = || {
+        client.send(request)?;
+        loop {
+            match client.receive()? {
+                // An invalidation is not the reply to this command.
+                Value::Push { kind: redis::PushKind::Invalidate, .. } => {}
+                reply => return anyhow::Ok(reply),
+            }
+        }
+    };
+    attempt().context("the connection was lost, and the command may or may not have run")
+}
