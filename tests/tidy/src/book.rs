@@ -81,7 +81,7 @@ fn errors(source: &Source) -> Vec<(usize, String)> {
         .windows(3)
         .enumerate()
         .filter(|(_, it)| [it[0].text, it[1].text, it[2].text] == ["error", "!", "("]);
-    let message = |(at, _)| {
+    let message = |(at, _): (usize, _)| {
         let (mut depth, mut message) = (0, "");
         for token in &source.tokens[at + 2..] {
             match token.text {

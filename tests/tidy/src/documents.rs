@@ -169,7 +169,7 @@ pub fn unknown_documents(files: &Files, sources: &[Source]) -> Vec<Finding> {
             findings.push(Finding::new(
                 path,
                 line,
-                "readers cannot look an issue up: say what it says".into(),
+                "readers cannot look an issue up: say what it says",
             ));
         }
         let (text, has_link) = (text.to_lowercase(), text.contains("](") || text.contains(".md"));
