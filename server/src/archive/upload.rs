@@ -41,6 +41,7 @@ pub fn role(node: &dyn Host) -> Role {
         return Role {
             cluster: ClusterId(shard.0),
             leads,
+            follows: false,
             slots: SlotRange::fold(SlotId::all()),
             shards: [shard].into(),
         };
@@ -61,7 +62,13 @@ pub fn role(node: &dyn Host) -> Role {
         && is_in_use
         && view.registry.cluster != ClusterId::default()
         && (slots.is_empty() || cluster.has_lease());
-    Role { cluster: view.registry.cluster, leads, slots, shards: owners.map(|owner| owner.id).collect() }
+    Role {
+        cluster: view.registry.cluster,
+        leads,
+        follows: node.is_replica(),
+        slots,
+        shards: owners.map(|owner| owner.id).collect(),
+    }
 }
 
 /// The uploader's settings for this configuration.

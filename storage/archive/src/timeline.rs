@@ -3,8 +3,8 @@
 //!
 //! Chunks may overlap, because an old master may still upload while its successor begins. Within an epoch the
 //! same LSN means the same bytes. A newer epoch takes precedence from its first LSN on: an older epoch's
-//! records beyond that LSN were lost in a way that docs/reference/guarantees.md allows. Every other difference begins a new
-//! timeline (`branches.rs`).
+//! records beyond that LSN were lost in a way that docs/reference/guarantees.md allows. Every other
+//! difference begins a new timeline (`branches.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

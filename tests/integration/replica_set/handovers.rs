@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use holdfast_harness::client::{Client, Reply};
 use holdfast_harness::cluster_view::info_number;
 use holdfast_harness::replica_set::ReplicaSet;
-use holdfast_test_support::wait::TIMEOUT;
+use holdfast_test_support::wait::{TIMEOUT, wait_until};
 
 use super::SUITE;
 use super::one_redis::{assert_closed, dialogue, say, send, wait_for_blocked};
@@ -535,4 +535,22 @@ fn a_password_that_is_set_on_the_service_port_guards_every_member() {
     set.wait_until("the handover", TIMEOUT, || Some(say(&mut admin, "FAILOVER")).filter(|it| it != "OK"));
     dialogue(&mut admin, &[("SET k v", "OK")]);
     dialogue(&mut set.service_client(0), &[("GET k", "NOAUTH"), ("AUTH secret", "OK")]);
+}
+
+#[test]
+fn the_old_master_no_longer_counts_itself_as_the_one_that_archives() {
+    let folder = tempfile::tempdir().unwrap();
+    let set = ReplicaSet::formed(
+        SUITE,
+        "archiving",
+        &["--archive", &format!("file://{}", folder.path().display())],
+    );
+    let old = set.wait_until_settled();
+    let archives =
+        |member: usize| !set.nodes[member].say("INFO everything").contains("archive_restorable_from_ms:0");
+    wait_until("the master to archive", || archives(old));
+    for (from, to) in [(old, (old + 1) % 3), ((old + 1) % 3, old)] {
+        set.hand_over_to(to);
+        wait_until("only the new master to archive", || archives(to) && !archives(from));
+    }
 }

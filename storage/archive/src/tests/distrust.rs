@@ -136,7 +136,8 @@ fn a_garbled_image_is_found_without_being_asked_and_a_loss_is_reported_until_it_
     let name = first_named(&objects, ".img");
     garble(&objects, &name);
     let shards = [shard.store.shard_id()].into();
-    let role = Role { cluster: CLUSTER, leads: true, slots: SlotRange::fold(SlotId::all()), shards };
+    let role =
+        Role { cluster: CLUSTER, leads: true, follows: false, slots: SlotRange::fold(SlotId::all()), shards };
     // A changed `archive-keep` makes a check due at once.
     let often = Settings { delay_ms: 1, keep_ms: Some(2 * DAY_MS), ..settings(RARELY) };
     for _ in 0..100_000 {
@@ -196,6 +197,7 @@ fn a_master_that_sees_nothing_of_another_shard_says_so() {
     let role = Role {
         cluster: CLUSTER,
         leads: true,
+        follows: false,
         slots: SlotRange::fold(SlotId::all()),
         shards: [one.store.shard_id(), other.store.shard_id()].into(),
     };
@@ -392,7 +394,8 @@ fn a_key_that_is_removed_too_early_is_reported_until_it_is_back() {
     // Remove the old key. Only a check that re-reads old objects notices that.
     *file.lock() = new.clone();
     let shards = [shard.store.shard_id()].into();
-    let role = Role { cluster: CLUSTER, leads: true, slots: SlotRange::fold(SlotId::all()), shards };
+    let role =
+        Role { cluster: CLUSTER, leads: true, follows: false, slots: SlotRange::fold(SlotId::all()), shards };
     // A changed `archive-keep` makes a check due at once.
     let often = Settings { delay_ms: 1, keep_ms: Some(2 * DAY_MS), ..settings(RARELY) };
     let mut error = |settings| {
@@ -416,7 +419,8 @@ fn masters_with_different_keys_say_so() {
     let [mut one, mut other] =
         [0, 1].map(|at| Shard::open(&root.path().join(at.to_string()), &encrypted(&stored, &files[at])));
     let shards = [one.store.shard_id(), other.store.shard_id()].into();
-    let role = Role { cluster: CLUSTER, leads: true, slots: SlotRange::fold(SlotId::all()), shards };
+    let role =
+        Role { cluster: CLUSTER, leads: true, follows: false, slots: SlotRange::fold(SlotId::all()), shards };
     other.upload(RARELY);
     let mut other_key = || {
         one.uploader.hurry();

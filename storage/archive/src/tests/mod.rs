@@ -97,6 +97,7 @@ impl Shard {
         let role = Role {
             cluster: CLUSTER,
             leads: true,
+            follows: false,
             slots: SlotRange::fold(SlotId::all()),
             shards: [self.store.shard_id()].into(),
         };

@@ -130,7 +130,9 @@ impl Uploader {
         let era = store.log().positions().era();
         let role = role_now();
         let place = (role.cluster, store.shard_id());
-        let is_over = |own: &mut Leading| own.era != era || (own.id.cluster, own.id.shard) != place;
+        // A handover loses no record, so the old master stays in its era.
+        let is_over =
+            |own: &mut Leading| role.follows || own.era != era || (own.id.cluster, own.id.shard) != place;
         if self.leading.take_if(is_over).or(self.left.take_if(is_over)).is_some() {
             (self.progress.timeline, self.next_complete_ms) = (None, 0);
             self.checks.reset();

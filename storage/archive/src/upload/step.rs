@@ -29,6 +29,8 @@ pub struct Role {
     pub cluster: ClusterId,
     /// The node is its shard's master now.
     pub leads: bool,
+    /// The node is a replica. A master that only lacks its lease neither leads nor follows.
+    pub follows: bool,
     /// The slots of its shard.
     pub slots: Vec<SlotRange>,
     /// All shards that have slots.
