@@ -1,5 +1,6 @@
 //! CONFIG GET|SET|REWRITE|RESETSTAT|HELP
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use holdfast_commands::context::CommandResult;
@@ -14,7 +15,8 @@ use super::context::{Next, NodeContext};
 use crate::acl::{DEFAULT, Subject, lines};
 use crate::client::session::Session;
 use crate::cluster::bus_address;
-use crate::config::{Caller, SetError};
+use crate::config::directives::{DIRECTIVES, find};
+use crate::config::{Caller, Config, SetError};
 use crate::node::Node;
 use crate::node::shared_settings::{self, VALUE_BYTES_MAX};
 use crate::platform;
@@ -49,9 +51,20 @@ pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
                 return Err(CommandError::NotInTransaction);
             }
             let stored = stored_names(node, context.session, pairs)?;
-            let changed = set(node, pairs, caller)?;
-            let moves_ports = changed.iter().any(|name| ["bind", "port", "tls-port"].contains(name));
-            let reopening = moves_ports.then(|| node.ports.reopen());
+            // Whether a port could move is known only later, and everything must then be undone.
+            let may_move_ports = !context.in_transaction
+                && !context.session.info.is_of_service_port
+                && !changes_user
+                && stored.is_empty();
+            let before = set(node, pairs, caller, may_move_ports)?;
+            if before.iter().any(|(name, _)| ["bind", "port", "tls-port"].contains(name)) {
+                // A task of its own, because the client may leave.
+                let moving = platform::spawn(move_ports(context.node.clone(), before));
+                return Ok(Next::ok_later(context.session.protocol, async {
+                    let moved = moving.await.unwrap_or_else(|error| Err(error.to_string()));
+                    moved.map_err(|why| CommandError::Text(format!("ERR CONFIG SET failed - {why}").into()))
+                }));
+            }
             let storing = node.cluster.clone().filter(|_| !stored.is_empty()).map(|cluster| {
                 let values = stored.into_iter().filter_map(|name| Some((name, node.config.value(name)?)));
                 let change = shared_settings::change(&cluster.view().registry, values);
@@ -74,12 +87,6 @@ pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             }
             if changes_user {
                 return acl::set_default_password(context, &node.config.snapshot().requirepass);
-            }
-            if let Some(reopening) = reopening.filter(|_| !context.in_transaction) {
-                let failed = |why| CommandError::Text(format!("ERR CONFIG SET failed - {why}").into());
-                return Ok(Next::ok_later(context.session.protocol, async move {
-                    reopening.await.map_err(failed)
-                }));
             }
             reply.ok();
         }
@@ -135,8 +142,20 @@ fn get(node: &Node, patterns: &[&[u8]], caller: Caller, reply: &mut ReplyWriter<
     }
 }
 
-/// Returns the names of the directives that have changed.
-fn set(node: &Node, args: &[&[u8]], caller: Caller) -> CommandResult<Vec<&'static str>> {
+/// The directives that a CONFIG SET has changed, with their old values.
+type Before = Vec<(&'static str, String)>;
+
+/// Moves the ports to where the configuration says. If one cannot move, the old values are set again.
+async fn move_ports(node: Arc<Node>, before: Before) -> Result<(), String> {
+    let Err(why) = node.ports.reopen().await else { return Ok(()) };
+    let pairs = Vec::from_iter(before.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())));
+    // Only the certificates are loaded again. The old ports cannot be tried, as this node may hold them.
+    let undone = node.config.set_if(&pairs, Caller::ADMINISTRATOR, |_, old| node.ports.prepare(old, old));
+    node.apply_config(&undone.map_err(|error| format!("{why}; the old values were refused, too: {error}"))?);
+    node.ports.reopen().await.and(Err(why))
+}
+
+fn set(node: &Node, args: &[&[u8]], caller: Caller, may_move_ports: bool) -> CommandResult<Before> {
     let (pairs, []) = args.as_chunks::<2>() else { return Err(CommandError::Syntax) };
     let pairs: Vec<(&[u8], &[u8])> = pairs.iter().map(|&[name, value]| (name, value)).collect();
     let announced = pairs.iter().find(|(name, _)| name.eq_ignore_ascii_case(b"cluster-announce-ip"));
@@ -149,12 +168,30 @@ fn set(node: &Node, args: &[&[u8]], caller: Caller) -> CommandResult<Vec<&'stati
         let text = "ERR CONFIG SET failed - a lone node has no replica to wait for: write-ack in-sync needs a replica set or a cluster";
         return Err(CommandError::Text(text.into()));
     }
+    let old_value = |(name, _): &(&[u8], &[u8])| {
+        let name = DIRECTIVES[find(str::from_utf8(name).ok()?)?].name;
+        Some((name, node.config.value(name)?))
+    };
+    // A longer list has a duplicate, and is refused.
+    let mut before = Vec::from_iter(pairs.iter().take(DIRECTIVES.len()).filter_map(old_value));
+    let accepts = |old: &Config, new: &Config| {
+        if !may_move_ports && !old.has_same_ports(new) {
+            return Err("change bind, port and tls-port at the node's own port, outside MULTI, and apart from settings that hold for all nodes".into());
+        }
+        if let Some(view) = node.cluster.as_ref().map(|cluster| cluster.view())
+            && let Some(own) = view.node(view.routes.me)
+        {
+            bus_address::check_kept(old, new, &own.record.address.ip)?;
+        }
+        node.ports.prepare(old, new)
+    };
     let changed = node
         .config
-        .set_if(&pairs, caller, |old, new| node.ports.prepare(old, new))
+        .set_if(&pairs, caller, accepts)
         .map_err(|error: SetError| CommandError::Text(error.to_string().into()))?;
     node.apply_config(&changed);
-    Ok(changed)
+    before.retain(|(name, _)| changed.contains(name));
+    Ok(before)
 }
 
 #[cfg(test)]
@@ -177,7 +214,9 @@ mod tests {
         let (mut local, mut remote) = (test.client(), test.client());
         let address = ([192, 0, 2, 1], 1).into();
         remote.session = Session::new(test.node.clients.connect(address, address, 0), test.node.new_login());
-        assert!(remote.call("CONFIG SET archive-keep 1").contains("can't set protected config"));
+        for change in ["archive-keep 1", "port 1", "bind ::1", "tls-auth-clients no"] {
+            assert!(remote.call(&format!("CONFIG SET {change}")).contains("can't set protected config"));
+        }
         assert_eq!(local.call("CONFIG SET archive-keep 1"), "OK");
     }
 }

@@ -47,6 +47,20 @@ pub fn check_announced(config: &Config, host: &str) -> Result<(), String> {
     }
 }
 
+/// Checks that a new `bind` keeps the address `own`, to which the other nodes send clients.
+///
+/// # Errors
+/// When the node listens there now, and would no longer.
+pub fn check_kept(old: &Config, new: &Config, own: &str) -> Result<(), String> {
+    let has_own = |config: &Config| config.bind.iter().any(|it| is_wildcard(it) || host(it) == own);
+    if !own.is_empty() && has_own(old) && !has_own(new) {
+        return Err(format!(
+            "clients and other nodes know this node as {own}: keep that address, or change bind in the file and restart the node"
+        ));
+    }
+    Ok(())
+}
+
 /// An address without the `-` that marks it as optional.
 fn host(address: &str) -> &str {
     address.strip_prefix('-').unwrap_or(address)

@@ -51,8 +51,8 @@ pub struct Directive {
     pub changes_at_run_time: bool,
     /// Who may see it.
     pub secrecy: Secrecy,
-    /// The directive says where data are stored, can shorten their retention, or says whose certificates are
-    /// trusted. `enable-protected-configs` says who may change it.
+    /// The directive says where data are stored, can shorten their retention, or says who can connect.
+    /// `enable-protected-configs` says who may change it.
     pub is_protected: bool,
     /// What holdfast does with it.
     pub status: Status,
@@ -214,9 +214,9 @@ pub fn stand_in(line: &[String]) -> Option<&'static str> {
 /// Every directive, in the order of a configuration file.
 pub static DIRECTIVES: &[Directive] = &[
     // Network.
-    row("bind", ValueKind::Words, "* -::*"),
+    row("bind", ValueKind::Words, "* -::*").protected(),
     flag("protected-mode", "yes"),
-    integer("port", 0, 65535, "6379"),
+    integer("port", 0, 65535, "6379").protected(),
     count("tcp-backlog", "511").fixed(),
     count("timeout", "0"),
     count("login-timeout", "30"),
@@ -243,7 +243,7 @@ pub static DIRECTIVES: &[Directive] = &[
     count("max-new-tls-connections-per-cycle", "1").not_needed(ACCEPTS),
     row("bind-source-addr", ValueKind::IpAddress, ""),
     integer("socket-mark-id", 0, u32::MAX as i64, "0").unsupported("connections are not marked"),
-    row("tls-port", ValueKind::PortOrDistance, "0"),
+    row("tls-port", ValueKind::PortOrDistance, "0").protected(),
     flag("tls-cluster", "no").protected(),
     flag("tls-replication", "no").protected(),
     text("tls-cert-file", ""),

@@ -1,6 +1,6 @@
-//! Writes docs/reference/configuration.md from the table of directives, so that the document always agrees with the
-//! code. After a change write it again with
-//! `HOLDFAST_WRITE_DOCS=1 cargo test -p holdfast-server --lib config::reference`.
+//! Writes docs/reference/configuration.md from the table of directives, so that the document always agrees
+//! with the code. After a change write it again with `HOLDFAST_WRITE_DOCS=1 cargo test -p holdfast-server
+//! --lib config::reference`.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -36,7 +36,7 @@ const NOTES: &[(&str, &str)] = &[
     ),
     (
         "port",
-        "0 with a `tls-port`: none. Otherwise Redis: 0 means no port. After `CONFIG SET` the bus and `metrics-port` keep their numbers until the next start.",
+        "0 with a `tls-port`: none. Otherwise Redis: 0 means no port. `CONFIG SET` leaves the bus where it is, and stores its number in `cluster-port`; `cluster-seeds` keep the old port. A relative `metrics-port` moves at the next start.",
     ),
     (
         "tls-port",

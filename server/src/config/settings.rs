@@ -260,6 +260,7 @@ settings! {
     /// Whether reads go on while the cluster is down because slots of other masters are not served.
     cluster_allow_reads_when_down: bool = "cluster-allow-reads-when-down",
     /// Node timeouts after which a replica without its master is too old to be promoted; 0 for never.
+    /// Only the time before the master failed counts.
     cluster_replica_validity_factor: u64 = "cluster-replica-validity-factor",
     /// Whether this node is promoted only by `CLUSTER FAILOVER`, or when it alone has writes that were
     /// acknowledged. A change is in force when `CLUSTER NODES` shows `nofailover`.
@@ -343,6 +344,11 @@ impl Config {
     /// The member's own port that speaks as `service-port` and `sentinel-port` do: with TLS or without.
     pub fn port_beside_service(&self) -> u16 {
         if self.tls_port == 0 { self.port } else { self.tls_port }
+    }
+
+    /// Whether clients connect to the same addresses and ports with both configurations.
+    pub fn has_same_ports(&self, other: &Self) -> bool {
+        (&self.bind, self.port, self.tls_port) == (&other.bind, other.port, other.tls_port)
     }
 
     /// The port of the bus.

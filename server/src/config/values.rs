@@ -5,6 +5,9 @@ use super::file::Problem;
 use super::settings::Config;
 use super::value_kind::ValueKind;
 
+/// The directives that may be a distance from `port`, such as `+100`.
+const RELATIVE_PORTS: [&str; 4] = ["tls-port", "metrics-port", "service-port", "sentinel-port"];
+
 /// A text for every row of [`DIRECTIVES`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct Values {
@@ -29,7 +32,7 @@ impl Values {
     /// The typed configuration that these texts mean.
     pub fn config(&self) -> Config {
         let text = |name: &str| find(name).map_or("", |index| self.text(index));
-        let ports = ["tls-port", "metrics-port", "service-port", "sentinel-port"].map(|name| {
+        let ports = RELATIVE_PORTS.map(|name| {
             let distance = text(name).strip_prefix('+')?.parse::<u16>().ok()?;
             Some((name, text("port").parse::<u16>().unwrap_or(0).saturating_add(distance).to_string()))
         });
@@ -43,6 +46,26 @@ impl Values {
             config.archive.clear();
         }
         config
+    }
+
+    /// Completes a change of the client ports at run time. The bus cannot move, so `cluster-port` is pinned:
+    /// otherwise nodes that all restart after CONFIG REWRITE would not find each other.
+    ///
+    /// # Errors
+    /// When `port` becomes 0, and another port is a distance from it.
+    pub fn follow_ports(&mut self, old: &Config) -> Result<(), String> {
+        let new = self.config();
+        let is_relative = |name: &&str| find(name).is_some_and(|index| self.text(index).starts_with('+'));
+        if new.port == 0
+            && old.port != 0
+            && let Some(name) = RELATIVE_PORTS.into_iter().find(is_relative)
+        {
+            return Err(format!("{name} is a distance from port, so port cannot be 0"));
+        }
+        if new.cluster_enabled && new.any_port() != old.any_port() {
+            self.set("cluster-port", &old.bus_port()?.to_string())?;
+        }
+        Ok(())
     }
 
     /// The lines of all directives whose value differs from `before`, with passwords redacted.
@@ -99,7 +122,10 @@ impl Values {
     pub fn set(&mut self, name: &str, text: &str) -> Result<(&'static Directive, bool), String> {
         let index = find(name).ok_or_else(|| "unknown".to_owned())?;
         let directive = &DIRECTIVES[index];
-        let text = directive.kind.normalize(&directive.kind.split(text), &self.texts[index])?;
+        // Another eviction policy than the one that was asked for must not be answered with OK.
+        let other = stand_in(&[name.to_owned(), text.to_owned()]).filter(|_| directive.name == "log-format");
+        let text =
+            directive.kind.normalize(&directive.kind.split(other.unwrap_or(text)), &self.texts[index])?;
         let changed = self.texts[index] != text;
         self.texts[index] = text;
         Ok((directive, changed))

@@ -169,7 +169,7 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
         }
         () if node.state == HANGS => "bring its disk back; a replica in sync takes over by itself",
         () if begins("PAUSED") => "wait for the end of CLIENT PAUSE, or send this node CLIENT UNPAUSE",
-        () if begins("BUSY") => "wait, or on it: SCRIPT KILL",
+        () if begins("BUSY") => "wait, or send this node SCRIPT KILL",
         () if is_down(Cause::SlotUnassigned) && nodes.len() == 1 => {
             "it is in no cluster: holdfast cluster create, or add it to one: holdfast cluster add"
         }
@@ -195,7 +195,9 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
         }
         () if !node.is_alive => "start it; if its disk or machine is lost, replace it",
         () if node.state == TOO_FEW_REPLICAS => "start or add replicas, or lower min-replicas-to-write",
-        () if node.state == NOT_PROMOTED => "start its master, or send this replica CLUSTER FAILOVER FORCE",
+        () if node.state == NOT_PROMOTED => {
+            "start its master, or send this replica CLUSTER FAILOVER FORCE: it has replica-priority 0 or cluster-replica-no-failover"
+        }
         () if begins("TAKES NO WRITES: import") => {
             "holdfast import --switch, or --cancel (docs/operations/import-live.md)"
         }

@@ -10,6 +10,10 @@ use crate::config::Config;
 use crate::node::Node;
 use crate::platform::{self, Bound};
 
+/// How often a port that moves is tried again, and the pause before each try.
+const OPEN_TRIES: usize = 10;
+const OPEN_PAUSE_MS: u64 = 5;
+
 /// The ports for clients.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
@@ -82,7 +86,7 @@ impl Place {
 /// # Errors
 /// What stands against it.
 pub fn check_change(old: &Config, new: &Config) -> Result<(), String> {
-    if (&old.bind, old.port, old.tls_port) == (&new.bind, new.port, new.tls_port) {
+    if old.has_same_ports(new) {
         return Ok(());
     }
     if new.any_port() == 0 {
@@ -90,18 +94,17 @@ pub fn check_change(old: &Config, new: &Config) -> Result<(), String> {
     }
     new.check_replica_set()?;
     if new.cluster_enabled {
-        new.bus_port()?;
         bus_address::of_cluster_node(new)?;
     }
-    let mut trials = Vec::new();
-    for kind in [Kind::Plain, Kind::Tls, Kind::Service, Kind::Sentinel] {
-        let (before, mut after) = (Place::of(kind, old), Place::of(kind, new));
-        // This node holds the port itself, so only the addresses can be tried.
-        if before.port == after.port {
-            after.port = after.port.map(|_| 0);
-        }
-        trials.push(after.bind()?);
-    }
+    let places =
+        |config| [Kind::Plain, Kind::Tls, Kind::Service, Kind::Sentinel].map(|kind| Place::of(kind, config));
+    // A port that this node holds itself cannot be tried. If it then cannot move, CONFIG SET is undone.
+    let held = places(old).map(|place| place.port);
+    places(new)
+        .iter()
+        .filter(|place| !held.contains(&place.port))
+        .map(Place::bind)
+        .collect::<Result<Vec<_>, _>>()?;
     Ok(())
 }
 
@@ -133,16 +136,22 @@ pub async fn keep_open<F: Future<Output = ()>>(
             moved = moved => moved,
             never = serving => never,
         };
-        // Lets aborted tasks close their listeners.
-        tokio::task::yield_now().await;
-        bound = match wanted.open() {
+        // Aborted tasks have yet to close their listeners, also those of another port that had this number.
+        let mut opened = wanted.open();
+        for _ in 0..OPEN_TRIES {
+            if opened.is_err() {
+                platform::sleep_ms(OPEN_PAUSE_MS).await;
+                opened = wanted.open();
+            }
+        }
+        bound = match opened {
             Ok(bound) => {
                 place = wanted;
                 bound
             }
             Err(error) => {
                 tracing::error!(error, "a port cannot be moved as CONFIG SET asks, and stays where it was");
-                request.send(format!("{error}. The port stays where it was: set another value")).ok();
+                request.send(error).ok();
                 loop {
                     match place.open() {
                         Ok(bound) => break bound,

@@ -214,14 +214,15 @@ impl Settings {
 
     fn read(&self) -> Result<Files, String> {
         let read = |path: &Path| {
-            platform::read_file(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+            platform::read_regular_file(path)
+                .map_err(|error| format!("cannot read {}: {error}", path.display()))
         };
         let mut authorities =
             self.authorities.iter().map(|path| read(path)).collect::<Result<Vec<_>, _>>()?;
         if let Some(directory) = &self.authority_directory {
             let unreadable = |error| format!("cannot read tls-ca-cert-dir {}: {error}", directory.display());
             for name in platform::list_directory(directory).map_err(unreadable)? {
-                match platform::read_file(&directory.join(name)) {
+                match platform::read_regular_file(&directory.join(name)) {
                     Ok(bytes) => authorities.push(bytes),
                     Err(error) if error.kind() == io::ErrorKind::IsADirectory => {}
                     Err(error) => return Err(unreadable(error)),

@@ -49,9 +49,8 @@ impl Node {
                 | "tls-cluster"
                 | "replica-priority"
                 | "cluster-replica-no-failover" => {
-                    // The bus keeps its port until the next start, and would not run without one.
-                    if let (Some(cluster), Ok(bus_port)) = (&self.cluster, self.config.at_start().bus_port())
-                    {
+                    // The bus would not run without a port.
+                    if let (Some(cluster), Ok(bus_port)) = (&self.cluster, config.bus_port()) {
                         cluster.announce(bus_settings::announced(&config, bus_port));
                     }
                 }

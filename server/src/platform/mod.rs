@@ -178,6 +178,25 @@ pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     std::fs::read(path)
 }
 
+/// As [`read_file`], for a path that a client may have chosen: a pipe would block the node, and a device or a
+/// huge file would fill its memory.
+///
+/// # Errors
+/// Also when it is not a regular file of at most 64 MiB.
+pub fn read_regular_file(path: &Path) -> io::Result<Vec<u8>> {
+    const BYTES_MAX: u64 = 64 << 20;
+    let found = std::fs::metadata(path)?;
+    if found.is_dir() {
+        return Err(io::ErrorKind::IsADirectory.into());
+    }
+    if !found.is_file() || found.len() > BYTES_MAX {
+        return Err(io::Error::other("it is not a regular file of at most 64 MiB"));
+    }
+    // Some files in /proc claim to be empty, and never end.
+    let mut bytes = vec![0; found.len() as usize];
+    io::Read::read_exact(&mut std::fs::File::open(path)?, &mut bytes).map(|()| bytes)
+}
+
 /// All of standard input.
 ///
 /// # Errors

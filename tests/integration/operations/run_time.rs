@@ -24,6 +24,13 @@ fn a_running_node_gets_another_port_tls_and_another_log_format() {
     assert_eq!(node.say("CONFIG GET hz"), "hz 10");
     drop(taken);
     assert_has(&client.say("CONFIG SET port 0"), &["no client could connect"]);
+    // Only the move itself finds out that an address is taken.
+    let refused = client.call(&["CONFIG", "SET", "hz", "20", "bind", "127.0.0.1 127.0.0.2 127.0.0.2"]);
+    assert_has(&refused.flat(), &["cannot listen"]);
+    assert_eq!(node.say("CONFIG GET hz"), "hz 10");
+    assert_has(&client.say("CONFIG SET port 0 tls-port +3"), &["a distance from port"]);
+    client.run_all(&["CONFIG SET log-format legacy", "MULTI", &format!("CONFIG SET port {port}")]);
+    assert_has(&client.say("EXEC"), &["outside MULTI"]);
     client.run_all(&["CONFIG SET log-format json", &format!("CONFIG SET port {port}")]);
     assert_eq!(Client::connect(port).unwrap().say("PING"), "PONG");
     assert!(TcpStream::connect(node.address()).is_err());
@@ -40,6 +47,11 @@ fn a_running_node_gets_another_port_tls_and_another_log_format() {
     assert_has(&client.say(&set("missing.crt")), &["cannot read"]);
     assert!(ping().is_err());
     client.run_all(&[&set("node.crt")]);
+    assert_eq!(ping().unwrap(), "PONG\n");
+    assert_has(&client.say("CONFIG SET tls-cert-file /dev/null"), &["not a regular file"]);
+    client.run_all(&[&format!("CONFIG SET port {tls_port} tls-port {port}")]);
+    assert_eq!(Client::connect(tls_port).unwrap().say("PING"), "PONG");
+    client.run_all(&[&format!("CONFIG SET port 0 tls-port {tls_port}")]);
     assert_eq!(ping().unwrap(), "PONG\n");
     client.run_all(&[&format!("CONFIG SET tls-auth-clients yes tls-ca-cert-file {}", file("ca.crt"))]);
     assert!(ping().is_err());
@@ -58,6 +70,8 @@ fn a_running_member_changes_its_addresses_and_its_part_in_failovers() {
         assert!(client.call(&["CONFIG", "SET", "bind", bind]).is_ok());
         wait_until("all three ports to follow", || ports.map(is_open) == [is_wanted; 3]);
     }
+    assert_has(&client.say("CONFIG SET bind 127.0.0.2"), &["know this node as 127.0.0.1"]);
+    assert_has(&set.service_client(master).say(&format!("CONFIG SET port {port}")), &["own port"]);
     client.run_all(&[
         "CONFIG SET cluster-replica-validity-factor 0 cluster-require-full-coverage no repl-timeout 9",
         "CONFIG SET replica-priority 0",
@@ -70,5 +84,6 @@ fn a_running_member_changes_its_addresses_and_its_part_in_failovers() {
     is_listed("nofailover");
     client.run_all(&[&format!("CONFIG SET port {port}")]);
     is_listed(&format!(":{port}@{}", ports[0] + 10_000));
+    assert_eq!(client.say("CONFIG GET cluster-port"), format!("cluster-port {}", ports[0] + 10_000));
     wait_for("status", TIMEOUT, || tool(&format!("status --port {port}")).err());
 }

@@ -169,11 +169,6 @@ impl SharedConfig {
         self.values.lock().lines_that_differ(&Values::default())
     }
 
-    /// The configuration with which the node was started.
-    pub fn at_start(&self) -> Config {
-        self.first.config()
-    }
-
     /// The present value of a directive, as CONFIG GET shows it.
     pub fn value(&self, name: &str) -> Option<String> {
         Some(self.values.lock().text(find(name)?).to_owned())
@@ -254,12 +249,13 @@ impl SharedConfig {
                 changed.push(directive.name);
             }
         }
-        let config = next.config();
         if let Some(&name) = changed.first() {
-            accepts(&self.current.load(), &config)
+            let old = self.current.load();
+            next.follow_ports(&old)
+                .and_then(|()| accepts(&old, &next.config()))
                 .map_err(|why| SetError::Refused { name: name.into(), why })?;
         }
-        self.current.store(Arc::new(config));
+        self.current.store(Arc::new(next.config()));
         *values = next;
         Ok(changed)
     }
