@@ -15,6 +15,8 @@ use crate::{SMALL_LOG, SUITE};
 const PORTS: std::ops::Range<u16> = 7000..7009;
 /// Where the tutorial's reader works.
 const FOLDER: &str = "/home/ada/tutorial";
+/// How `up` lists the options that this test adds.
+const ADDED_OPTIONS: &str = ", cluster-lease-time, cluster-node-timeout, replica-lag-max, wal-segment-size";
 
 #[test]
 fn the_tutorial_prints_what_it_shows() {
@@ -80,6 +82,7 @@ fn follow(page: &str, at_least: usize) {
         let may_repeat = is_exact || line.starts_with("holdfast status");
         wait_for(&line, TIMEOUT, || {
             screen = shell.run(&line).replace(&folder, FOLDER);
+            screen = screen.replace(ADDED_OPTIONS, "");
             let is_same =
                 if is_exact { screen.trim() == shown.trim() } else { shape(&screen) == shape(shown) };
             assert!(is_same || may_repeat, "$ {line}\n{screen}");
@@ -91,8 +94,12 @@ fn follow(page: &str, at_least: usize) {
 /// A screen without what differs from run to run: numbers, ids, units of size, the order of lines, and the
 /// warnings about this machine.
 fn shape(screen: &str) -> Vec<Vec<&str>> {
+    let is_id = |word: &str| word.len() == 8 && word.bytes().all(|it| it.is_ascii_hexdigit());
     let is_variable = |word: &&str| {
-        word.contains(|letter: char| letter.is_ascii_digit()) || word.contains("iB") || *word == "B"
+        word.contains(|letter: char| letter.is_ascii_digit())
+            || word.contains("iB")
+            || *word == "B"
+            || is_id(word)
     };
     let lines = screen.lines().filter(|line| !line.is_empty() && !line.starts_with("warning "));
     let mut lines = Vec::from_iter(

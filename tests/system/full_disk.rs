@@ -104,8 +104,8 @@ fn a_node_with_a_full_disk_refuses_writes_serves_reads_and_recovers() {
     drop(node);
 }
 
-/// The disk has the size that docs/operations/sizing.md names: twice the data, and twice both log sizes. Its writers
-/// are much faster than its checkpoints.
+/// The disk has the size that docs/operations/sizing.md names: twice the data, and twice both log sizes. Its
+/// writers are much faster than its checkpoints.
 #[test]
 fn overwriting_never_fills_a_disk_of_the_recommended_size() {
     const KEYS: usize = 600;

@@ -1,6 +1,6 @@
 //! Every pair of parts of the three-machine layout fails at once: processes, machines, and paths between
-//! machines. docs/reference/guarantees.md says what happens; this walks its table on three network namespaces (root only),
-//! and prints how long writes were unavailable.
+//! machines. docs/reference/guarantees.md says what happens; this walks its table on three network namespaces
+//! (root only), and prints how long writes were unavailable.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

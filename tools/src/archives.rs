@@ -192,6 +192,13 @@ impl ArchiveOptions {
     /// When it names no node.
     pub fn note_target(&mut self, into: &mut String) -> Result<()> {
         let target = NamedNode::parse(into, self.login().clone()).context("--into")?;
+        for node in [&target, &self.node].into_iter().filter(|node| node.is_typed) {
+            if let Some(database @ 1..) = node.database {
+                bail!(
+                    "keys go back to the databases that they came from: leave /{database} out of the URL. To restore only one database, use holdfast restore --database {database}"
+                );
+            }
+        }
         // A node that does not answer is reported by the step that needs it.
         *into = target.data_address().unwrap_or_else(|_| target.address());
         match self.node.is_typed {

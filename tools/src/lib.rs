@@ -58,8 +58,8 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-/// holdfast is a Redis whose acknowledged writes survive. It runs as one node, as a replica set with automatic
-/// failover, or as a sharded cluster.
+/// holdfast is a Redis whose acknowledged writes survive. It runs as one node, as a replica set with
+/// automatic failover, or as a sharded cluster.
 #[derive(Parser)]
 #[command(name = "holdfast", bin_name = "holdfast", version, max_term_width = 100)]
 struct Arguments {
@@ -74,6 +74,8 @@ enum Verb {
     /// Stop the nodes that `up --detach` has started
     Down(up::DownArguments),
     /// Send one command, or get a prompt
+    // As in `redis-cli`, -h names the host. A script that printed the help instead would seem to succeed.
+    #[command(disable_help_flag = true, mut_arg("host", |it| it.short('h')), mut_arg("named_node", |it| it.short('u')))]
     Cli(cli::CliArguments),
     /// Show whether all is well, what to do if not, and each node's role and lag
     Status(status::StatusArguments),
@@ -126,16 +128,29 @@ pub fn main() -> ExitCode {
     {
         return holdfast_server::main(arguments.to_vec());
     }
-    let parsed = Arguments::from_arg_matches(&command().get_matches_from(args));
-    match run(parsed.unwrap_or_else(|error| error.exit()).verb) {
+    let verb = match command().try_get_matches_from(&args).and_then(|it| Arguments::from_arg_matches(&it)) {
+        Ok(parsed) => parsed.verb,
+        Err(error) if error.use_stderr() => {
+            eprint!("{}", without_logins(error.to_string(), &args));
+            return ExitCode::from(2);
+        }
+        Err(help) => help.exit(),
+    };
+    match run(verb) {
         Ok(code) => code,
         // The reader has closed the pipe, as `| head` does. That is no failure.
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("holdfast: {}", client::errors::chain_of(&error));
+            eprintln!("holdfast: {}", without_logins(client::errors::chain_of(&error), &args));
             ExitCode::FAILURE
         }
     }
+}
+
+/// Removes `USER:PASSWORD@` from the URLs of the command line that an error quotes.
+fn without_logins(error: String, args: &[OsString]) -> String {
+    let logins = args.iter().filter_map(|word| Some(word.to_str()?.split_once("://")?.1.rsplit_once('@')?.0));
+    logins.fold(error, |error, login| error.replace(&format!("://{login}@"), "://"))
 }
 
 /// Runs a command line on the current host of a simulation. That works for `standby`, `salvage`, `cluster

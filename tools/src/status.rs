@@ -15,7 +15,7 @@ use holdfast_server::health::{memory_limit, safety, standby, summary};
 
 use crate::client::login::Login;
 use crate::client::named_node::NamedNode;
-use crate::client::nodes::{NodeClient, NodeLine};
+use crate::client::nodes::{ConnectionLost, NodeClient, NodeLine};
 use crate::print::{Colour, Painter, human_bytes, print_line, table};
 
 /// At most this many problems are shown; `--json` has all.
@@ -67,8 +67,8 @@ pub fn status(arguments: &StatusArguments) -> Result<ExitCode> {
 /// When that node does not answer.
 pub(crate) fn ask(host: &str, port: u16, login: &Login) -> Result<ClusterState> {
     let entry = NodeClient::connect_within(ANSWER_TIMEOUT, host, port, login).map_err(|error| {
-        match error.to_string().contains("Connection refused") {
-            true => anyhow!("{error}.\nOr ask another node, with --node HOST:PORT. A service-port is closed while it has no master: name the own port"),
+        match error.to_string().contains("Connection refused") || error.is::<ConnectionLost>() {
+            true => anyhow!("{error}.\nOr ask another node, with --node HOST:PORT. Without a master, only the members' own ports answer"),
             false => error,
         }
     });
@@ -84,8 +84,12 @@ pub(crate) fn ask(host: &str, port: u16, login: &Login) -> Result<ClusterState> 
         "{host}:{port} runs on a copy of a node's directory, and takes part in nothing: ask another node"
     );
     let lines = entry.cluster_nodes()?;
+    let distance = entry.distance_to_tls(&lines)?;
+    let ask = |line: &NodeLine| {
+        ask_node(&NodeLine { port: line.port.wrapping_add(distance), ..line.clone() }, login)
+    };
     let answers: Vec<Answer> = std::thread::scope(|scope| {
-        let asked: Vec<_> = lines.iter().map(|line| scope.spawn(|| ask_node(line, login))).collect();
+        let asked: Vec<_> = lines.iter().map(|line| scope.spawn(|| ask(line))).collect();
         let answers = asked.into_iter().map(|asked| asked.join());
         answers.map(|answer| answer.unwrap_or(Err(NoAnswer::Silent))).collect()
     });

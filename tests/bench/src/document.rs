@@ -1,5 +1,5 @@
-//! The report of all sections, as Markdown. It goes to standard output and into docs/reference/performance.md, between
-//! two markers, with its plots beside it.
+//! The report of all sections, as Markdown. It goes to standard output and into
+//! docs/reference/performance.md, between two markers, with its plots beside it.
 
 use std::fmt::Write as _;
 use std::path::Path;

@@ -2,8 +2,8 @@
 //! reports the ratios. The peers are Valkey and the newest Redis, or those of `--peer`.
 //!
 //! * `cargo run --release -p holdfast-bench --features full --
-//!   --all`: measures every row of the table in docs/reference/performance.md against its goal, in about 25 minutes,
-//!   and writes that document. `--section NAME` measures only one section of it.
+//!   --all`: measures every row of the table in docs/reference/performance.md against its goal, in about 25
+//!   minutes, and writes that document. `--section NAME` measures only one section of it.
 //! * Without these options: only redis-benchmark's tests, by default all of its default list.
 //!
 //! All servers run all the time. Each round measures every test on one server after the other; the order

@@ -45,8 +45,8 @@ pub struct Options {
     /// Seconds of the measurement that --moves makes before slots move
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
     pub seconds: u64,
-    /// Measure every row of the table in docs/reference/performance.md, and write that document and its plots; see
-    /// --docs
+    /// Measure every row of the table in docs/reference/performance.md, and write that document and its
+    /// plots; see --docs
     #[arg(long)]
     pub all: bool,
     /// Measure only these sections of --all, separated by commas, and print the report

@@ -1,4 +1,5 @@
-//! The built-in dashboard in a real browser. The pictures that it takes are those of docs/operations/monitoring.md.
+//! The built-in dashboard in a real browser. The pictures that it takes are those of
+//! docs/operations/monitoring.md.
 
 use std::time::Instant;
 

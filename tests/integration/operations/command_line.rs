@@ -2,10 +2,14 @@
 
 use std::process::Command;
 
+use holdfast_harness::certificates::make_certificates;
 use holdfast_harness::cluster::{ClusterUnderTest, Suite, text_of};
+use holdfast_harness::local_cluster::LocalCluster;
+use holdfast_harness::ports::free_ports;
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_harness::terminal::Terminal;
+use holdfast_harness::timers::MEDIUM_TIMERS;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 use crate::BINARY;
@@ -34,6 +38,10 @@ fn every_command_takes_any_port_of_any_member_in_every_form() {
         let by_variable =
             Command::new(BINARY).args(["wal", "history", "key"]).env("HOLDFAST_NODE", &as_url).output();
         assert_has(&succeeded(&by_variable.unwrap()), &["SetString"]);
+        assert_has(
+            &tool(&format!("standby promote --dry-run --node {as_url}")).unwrap_err(),
+            &["is no standby"],
+        );
     }
 }
 
@@ -48,6 +56,8 @@ fn the_variable_does_not_choose_whose_data_are_restored() {
         node
     });
     blog.client().run_all(&["FLUSHALL"]);
+    let into_one = tool(&format!("restore --until before --into redis://{}/3", blog.address()));
+    assert_has(&into_one.unwrap_err(), &["--database 3"]);
     let mut restore = Command::new(BINARY);
     restore.args(["restore", "--until", "before", "--into", &blog.address().to_string()]);
     succeeded(&restore.env("HOLDFAST_NODE", shop.address().to_string()).output().unwrap());
@@ -76,7 +86,10 @@ fn the_prompt_keeps_its_history_and_its_database_and_repeats_nothing() {
         Terminal::start(cli)
     };
     let mut terminal = start();
-    terminal.answer("> ", "select 3\r");
+    terminal.answer("> ", "multi\r");
+    terminal.answer("(TX)> ", "select 3\r");
+    terminal.answer("QUEUED", "");
+    terminal.answer("(TX)> ", "exec\r");
     terminal.answer("[3]> ", "auth hunter2\r");
     terminal.answer("(error)", "");
     terminal.answer("[3]> ", "multi\r");
@@ -99,4 +112,53 @@ fn the_prompt_keeps_its_history_and_its_database_and_repeats_nothing() {
     terminal.answer("> ", "quit\r");
     terminal.screen();
     assert!(!std::fs::read_to_string(home.path().join(".holdfast_history")).unwrap().contains("hunter2"));
+}
+
+#[test]
+fn the_cli_runs_no_command_in_another_place_than_the_user_means() {
+    let node = Node::temporary(BINARY, &[]);
+    let port = node.port.to_string();
+    assert_eq!(tool(&format!("cli -h 127.0.0.1 -p {port} set key 1")).unwrap(), "OK\n");
+    assert_has(&tool(&format!("cli -p {port} del key -n 3")).unwrap_err(), &["put -n before"]);
+    let script = |lines| holdfast_answering(&["cli", "-p", &port], lines);
+    assert_has(&text_of(&script("select 99\nflushdb\n")), &["were not sent"]);
+    assert!(!script("multi\nlpop key\nexec\n").status.success());
+    assert!(succeeded(&script("unsubscribe a b\nget key\nexit\ndel key\n")).ends_with("b\n0\n1\n"));
+}
+
+#[test]
+fn a_url_in_the_wrong_place_is_refused_without_its_password() {
+    for command in ["status", "cluster check-restart", "cluster accept-loss"] {
+        let error = tool(&format!("{command} redis://:hunter2@127.0.0.1:1")).unwrap_err();
+        assert!(error.contains("redis://127.0.0.1:1") && !error.contains("hunter2"), "{error}");
+    }
+}
+
+#[test]
+fn up_replaces_a_lost_directory_and_status_sees_that_over_tls() {
+    let (mut local, folder) = (LocalCluster::new(BINARY), tempfile::tempdir().unwrap());
+    local.first_port = free_ports(12);
+    make_certificates(folder.path());
+    let (up, port, files) =
+        (format!("up --detach --dir {}", local.dir), local.first_port, folder.path().display());
+    let tls = format!(
+        "--tls-port +9 --tls-auth-clients no --tls-cert-file {files}/node.crt --tls-key-file {files}/node.key"
+    );
+    let welcome = tool(&format!(
+        "{up} --replica-set --port {port} -- {tls} --wal-segment-size 8mb {}",
+        MEDIUM_TIMERS.join(" ")
+    ));
+    assert_has(&welcome.unwrap(), &["rediss://"]);
+    let service = format!("--port {} --cacert {files}/ca.crt", port + 4);
+    wait_for("a write", TIMEOUT, || tool(&format!("cli {service} set key value")).err());
+    local.kill(port);
+    std::fs::remove_dir_all(format!("{}/{port}", local.dir)).unwrap();
+    assert_has(&tool(&up).unwrap_err(), &["--replace-lost"]);
+    assert_has(&tool(&format!("{up} --replace-lost")).unwrap(), &["3 nodes on"]);
+    // The test's certificates expire soon, so status is not OK.
+    wait_for("three copies", TIMEOUT, || {
+        Some(tool(&format!("status {service}")).unwrap_or_else(|text| text))
+            .filter(|text| !text.contains("copies   3"))
+    });
+    assert_eq!(tool(&format!("cli --port {port} get key")).unwrap(), "value\n");
 }

@@ -449,7 +449,7 @@ fn the_documented_commands_solve_a_series_of_incidents() {
     wait_for_text("has sent the log's lost bytes yet", &|| cluster.nodes[master].log());
     cluster.kill9(master);
     let dir = [("/var/lib/holdfast/7000", dirs[master].as_str())];
-    let (is_done, output) = run("holdfast salvage /var/lib/holdfast/7000 ", &dir);
+    let (is_done, output) = run("holdfast salvage /var/lib/holdfast/7000  ", &dir);
     assert!(is_done && output.contains("LOST") && output.contains("does not answer"), "{output}");
     let lost: Vec<&String> = keys.iter().filter(|key| output.contains(&format!("\"{key}\""))).collect();
     let (is_done, output) = run("holdfast salvage /var/lib/holdfast/7000 --accept-loss", &dir);

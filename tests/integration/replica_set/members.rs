@@ -308,8 +308,8 @@ fn up_starts_a_replica_set_that_comes_back_with_its_data() {
     );
     assert!(ask(port, &["MSET", "a", "1", "b", "2"]).is_ok());
     assert_has(&tool(&format!("down --dir {dir}")).unwrap(), &["3 nodes stopped"]);
-    assert_has(&up("").unwrap_err(), &["--replica-set main"]);
-    up(" --replica-set").unwrap();
+    assert_has(&up(" --masters 3").unwrap_err(), &["holds the replica set main"]);
+    tool(&format!("up --detach --dir {dir}")).unwrap();
     assert_eq!(ask(port + 5, &["MGET", "a", "b"]).flat(), "1 2");
     assert_has(&ask(port + 8, &["SENTINEL", "MASTERS"]).flat(), &["main"]);
 }

@@ -1,4 +1,5 @@
-//! A standby, with real processes: following, switches, promotions, and the drill of docs/operations/standby.md.
+//! A standby, with real processes: following, switches, promotions, and the drill of
+//! docs/operations/standby.md.
 
 /// Services, writers and a link that can fail.
 mod support;

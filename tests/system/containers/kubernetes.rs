@@ -1,6 +1,6 @@
 //! The Helm chart under real kubelets (`kubernetes.sh`), with the image of the Containerfile and the commands
-//! of docs/start/containers.md. Clients write through the Service. After each act, `holdfast status` must be OK
-//! again and all acknowledged writes there, without any command but `helm upgrade`. Root only.
+//! of docs/start/kubernetes.md. Clients write through the Service. After each act, `holdfast status` must be
+//! OK again and all acknowledged writes there, without any command but `helm upgrade`. Root only.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -166,11 +166,7 @@ pub fn unknown_documents(files: &Files, sources: &[Source]) -> Vec<Finding> {
             .skip(1)
             .any(|rest| rest.starts_with(|it: char| it.is_ascii_digit()))
         {
-            findings.push(Finding::new(
-                path,
-                line,
-                "readers cannot look an issue up: say what it says",
-            ));
+            findings.push(Finding::new(path, line, "readers cannot look an issue up: say what it says"));
         }
         let (text, has_link) = (text.to_lowercase(), text.contains("](") || text.contains(".md"));
         for words in unknown.iter().filter(|words| !has_link && text.contains(**words)) {

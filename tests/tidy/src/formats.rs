@@ -1,5 +1,5 @@
-//! Formats and their document: each file whose head says `FORMAT:` has a row in docs/internals/formats.md, with a test
-//! and a hash. So a format does not change without its document.
+//! Formats and their document: each file whose head says `FORMAT:` has a row in docs/internals/formats.md,
+//! with a test and a hash. So a format does not change without its document.
 //!
 //! The hash covers the drawing in the file's head, and the types and constants in the code. Functions are not
 //! hashed: nearly every commit to these files has changed one, and few have changed the bytes. When a
@@ -155,7 +155,7 @@ fn a_format_and_its_document_change_together() {
     );
     assert_eq!(check(&[format()], &document).0, []);
     let texts = |sources: &[Source], document: &str| -> Vec<String> {
-        check(sources, document).0.iter().map(|finding| finding.text.chars().take(35).collect()).collect()
+        check(sources, document).0.iter().map(|finding| finding.text.chars().take(45).collect()).collect()
     };
     // Words and functions may change, drawings and constants may not.
     for (old, new, is_change) in [
@@ -178,7 +178,10 @@ fn a_format_and_its_document_change_together() {
     );
     assert_eq!(texts(&[format()], &document.replace("`a/b.rs`", "`a/`")), [""; 0]);
     let other = source("a/c.rs", "//! FORMAT: c.");
-    assert_eq!(texts(&[format(), other], &document), ["a/c.rs:1: this format has no row in"]);
+    assert_eq!(
+        texts(&[format(), other], &document),
+        [&format!("a/c.rs:1: this format has no row in {DOCUMENT}")[..45]]
+    );
 }
 
 #[test]

@@ -11,7 +11,7 @@ use std::io::{BufRead as _, IsTerminal as _, Write as _, stdin, stdout};
 use std::os::unix::ffi::OsStringExt as _;
 use std::process::ExitCode;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, bail, ensure};
 use clap::Args;
 use holdfast_protocol::resp::quoting;
 use holdfast_server::config::secrets::password_positions;
@@ -38,6 +38,11 @@ const WITH_TEXT: [&str; 8] = [
 /// Commands after which the node sends messages without end.
 const WITH_MESSAGES: [&str; 4] = ["subscribe", "psubscribe", "ssubscribe", "monitor"];
 
+/// Commands that get one reply for each argument.
+const WITH_REPLY_FOR_EACH: [&str; 3] = ["unsubscribe", "punsubscribe", "sunsubscribe"];
+/// Options that choose where a command runs. Behind the command they would be data for the default node.
+const CHOOSING_OPTIONS: [&str; 8] = ["--node", "--host", "--port", "--database", "-u", "-h", "-p", "-n"];
+
 /// Arguments of `holdfast cli`.
 #[derive(Args)]
 pub struct CliArguments {
@@ -56,6 +61,9 @@ pub struct CliArguments {
     /// Accepted for those who are used to `redis-cli -c`.
     #[arg(short = 'c', hide = true)]
     _follows_redirections: bool,
+    /// Print help
+    #[arg(long, action = clap::ArgAction::Help)]
+    help: Option<bool>,
     #[command(flatten)]
     node: NamedNode,
 }
@@ -65,6 +73,12 @@ pub struct CliArguments {
 /// # Errors
 /// When the node does not answer. Except at the prompt, also when the connection is lost.
 pub fn cli(CliArguments { words, database, raw, no_raw, node, .. }: CliArguments) -> Result<ExitCode> {
+    let mut names = words.iter().filter_map(|word| word.to_str()?.split('=').next());
+    if let Some(option) = names.find(|name| CHOOSING_OPTIONS.contains(name)) {
+        bail!(
+            "nothing was sent: put {option} before the command. If it is data, give the command on standard input"
+        );
+    }
     let is_raw = raw || !no_raw && !stdout().is_terminal();
     let mut session = Session::open(NamedNode { database: database.or(node.database), ..node })?;
     let mut all_succeeded = true;
@@ -75,7 +89,19 @@ pub fn cli(CliArguments { words, database, raw, no_raw, node, .. }: CliArguments
         prompt(&mut session, is_raw)?;
     } else {
         for line in stdin().lock().split(b'\n') {
-            all_succeeded &= run(&mut session, &words_of(&line?)?, is_raw)?;
+            let (words, asked) = (words_of(&line?)?, session.address());
+            if begins_with(&words, &["quit", "exit"]) {
+                break;
+            }
+            let has_succeeded = run(&mut session, &words, is_raw)?;
+            ensure!(
+                has_succeeded || !begins_with(&words, &["select", "auth", "multi"]),
+                "the remaining lines were not sent, because they rely on this command"
+            );
+            if session.address() != asked {
+                eprintln!("holdfast: redirected to {}; the next lines go there, too", session.address());
+            }
+            all_succeeded &= has_succeeded;
         }
     }
     Ok(if all_succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -116,7 +142,11 @@ fn prompt(session: &mut Session, is_raw: bool) -> Result<()> {
 }
 
 fn is_for_history(words: &[Vec<u8>]) -> bool {
-    !words.is_empty() && password_positions(&Vec::from_iter(words.iter().map(Vec::as_slice))).is_empty()
+    let all = Vec::from_iter(words.iter().map(Vec::as_slice));
+    // `redis-cli` takes a number of repetitions before the command.
+    !all.is_empty()
+        && [&all[..], &all[1..]].into_iter().all(|command| password_positions(command).is_empty())
+        && !begins_with(words, &["sentinel set", "sentinel config set"])
 }
 
 fn begins_with(words: &[Vec<u8>], commands: &[&str]) -> bool {
@@ -134,7 +164,16 @@ fn run(session: &mut Session, words: &[Vec<u8>], is_raw: bool) -> Result<bool> {
         return Ok(true);
     }
     let mut reply = session.call(words)?;
+    let mut further = match () {
+        () if matches!(&reply, Value::SimpleString(it) if it == "QUEUED") => 0,
+        () if begins_with(words, &WITH_MESSAGES) => usize::MAX,
+        () if begins_with(words, &WITH_REPLY_FOR_EACH) => words.len().saturating_sub(2),
+        () => 0,
+    };
     loop {
+        if let Value::Push { kind, data } = &mut reply {
+            data.insert(0, Value::BulkString(kind.to_string().into()));
+        }
         let is_text = matches!(reply, Value::BulkString(_)) && begins_with(words, &WITH_TEXT);
         let text = if is_raw || is_text { reply::bare(&reply) } else { reply::typed(&reply).into() };
         stdout().write_all(&[&text[..], b"\n"].concat())?;
@@ -148,10 +187,11 @@ fn run(session: &mut Session, words: &[Vec<u8>], is_raw: bool) -> Result<bool> {
             }
             return Ok(false);
         }
-        if !begins_with(words, &WITH_MESSAGES) || matches!(&reply, Value::SimpleString(it) if it == "QUEUED")
-        {
-            return Ok(true);
+        if further == 0 {
+            // EXEC has its errors among its elements.
+            return Ok(reply.extract_error().is_ok());
         }
+        further -= 1;
         reply = session.receive()?;
     }
 }
@@ -164,8 +204,15 @@ mod tests {
     fn a_password_stays_out_of_the_history() {
         let is_kept = |line: &str| is_for_history(&words_of(line.as_bytes()).unwrap());
         assert!(is_kept("GET auth"));
-        for line in ["AUTH pw", "acl setuser app >pw", "CONFIG SET requirepass pw", "HELLO 3 AUTH app pw", ""]
-        {
+        for line in [
+            "AUTH pw",
+            "1 auth pw",
+            "sentinel set main auth-pass pw",
+            "acl setuser app >pw",
+            "CONFIG SET requirepass pw",
+            "HELLO 3 AUTH app pw",
+            "",
+        ] {
             assert!(!is_kept(line), "{line}");
         }
     }

@@ -22,13 +22,16 @@ pub(super) struct Session {
     in_transaction: bool,
     /// After WATCH. On another connection EXEC would not notice changes.
     is_watching: bool,
+    /// The commands since MULTI. They change the connection only at EXEC.
+    queued: Vec<Vec<Vec<u8>>>,
 }
 
 impl Session {
     /// # Errors
     /// When the node does not answer, or refuses the login or the database.
     pub(super) fn open(node: NamedNode) -> Result<Self> {
-        let mut session = Self { node, client: None, in_transaction: false, is_watching: false };
+        let mut session =
+            Self { node, client: None, in_transaction: false, is_watching: false, queued: Vec::new() };
         session.client = Some(session.connect(&session.node.host, session.node.port)?);
         Ok(session)
     }
@@ -39,6 +42,11 @@ impl Session {
             client.call::<()>(&["SELECT", &database.to_string()])?;
         }
         client.set_answer_timeout(NO_TIMEOUT).map(|()| client)
+    }
+
+    /// The node that gets the next command.
+    pub(super) fn address(&self) -> String {
+        self.node.address()
     }
 
     /// The text before the cursor.
@@ -116,11 +124,19 @@ impl Session {
     fn note(&mut self, name: &[u8], words: &[Vec<u8>], reply: &Value) {
         let text = |word: &Vec<u8>| String::from_utf8_lossy(word).into_owned();
         match (name, &words[1..], *reply == Value::Okay) {
-            (b"multi", _, true) => self.in_transaction = true,
+            _ if self.in_transaction && matches!(reply, Value::SimpleString(it) if it == "QUEUED") => {
+                self.queued.push(words.to_vec())
+            }
+            (b"multi", _, true) => (self.in_transaction, self.queued) = (true, Vec::new()),
             (b"watch", _, true) => self.is_watching = true,
             (b"unwatch", _, true) => self.is_watching = false,
             (b"exec" | b"discard", [], _) if self.in_transaction => {
                 (self.in_transaction, self.is_watching) = (false, false);
+                for (words, reply) in
+                    std::mem::take(&mut self.queued).iter().zip(reply.as_sequence().unwrap_or_default())
+                {
+                    self.note(&words[0].to_ascii_lowercase(), words, reply);
+                }
             }
             (b"reset", [], _) => {
                 (self.in_transaction, self.is_watching, self.node.database) = (false, false, None)
@@ -129,6 +145,11 @@ impl Session {
             (b"auth", [user @ .., password], true) => {
                 (self.node.login.user, self.node.login.password) =
                     (user.first().map(text), Some(text(password)));
+            }
+            (b"hello", options, _) if !matches!(reply, Value::ServerError(_)) => {
+                if let Some(auth) = options.windows(3).find(|it| it[0].eq_ignore_ascii_case(b"auth")) {
+                    self.note(b"auth", auth, &Value::Okay);
+                }
             }
             _ => {}
         }

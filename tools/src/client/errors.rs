@@ -29,10 +29,20 @@ pub(crate) fn describe(error: &RedisError) -> String {
 
 /// The usual errors of TLS, which rustls prints as the names of its variants.
 fn describe_tls(text: &str) -> Option<&'static str> {
-    const TEXTS: [(&str, &str); 6] = [
+    const TEXTS: [(&str, &str); 10] = [
         ("corrupt message", "the port does not speak TLS"),
         ("UnknownIssuer", "the node's certificate is from an unknown authority: name it with --cacert"),
         ("BadSignature", "the node's certificate is not signed by the authority in --cacert"),
+        (
+            "not valid for name",
+            "the node's certificate is not valid for this host: use a name that the certificate has",
+        ),
+        ("certificate expired", "the node's certificate has expired"),
+        (
+            "invalid peer certificate",
+            "the node's certificate is not accepted: check --cacert and the clock; a CA's own certificate cannot serve a node",
+        ),
+        ("KeyMismatch", "--key is not the key of --cert"),
         ("CertificateRequired", "the node asks for a certificate: give --cert and --key"),
         ("UnknownCA", "the node does not trust the authority of the certificate in --cert"),
         (

@@ -76,7 +76,8 @@ impl NamedNode {
         let database = database.ok().context("only the number of a database may follow the / of a URL")?;
         let has_port = address.contains(':') && !address.ends_with(']');
         let (host, port) = match (has_port, scheme) {
-            (true, _) => parse_address(address)?,
+            // If the host was forgotten, the password stands in the port's place.
+            (true, _) => parse_address(address).ok().context("the address is not HOST:PORT")?,
             (false, "") if address.parse::<u16>().is_ok() => {
                 bail!("{address} lacks a host: write {}:{address}", DEFAULT.0)
             }
@@ -197,6 +198,7 @@ mod tests {
         for (node, hint) in [
             ("7000", "127.0.0.1:7000"),
             ("db1", "db1:7000"),
+            ("redis://app:hunter2", "HOST:PORT"),
             ("http://:hunter2@a:1", "redis://"),
             ("redis://:hunter2@a:1/x", "database"),
             ("redis://a:1?password=hunter2", "Login"),

@@ -22,10 +22,14 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// When the text is not of this form.
 pub fn parse_address(address: &str) -> Result<(String, u16)> {
+    ensure!(
+        !address.contains(['/', '@']),
+        "{address:?} is not HOST:PORT. This argument takes no URL: use the options under Login in --help"
+    );
     let wrong = || format!("{address:?} is not HOST:PORT");
     let (host, port) = address.rsplit_once(':').with_context(wrong)?;
     let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    Ok((bare.unwrap_or(host).to_owned(), port.parse().with_context(wrong)?))
+    Ok((bare.unwrap_or(host).to_owned(), port.parse().ok().with_context(wrong)?))
 }
 
 /// The error of a call after which the [`NodeClient`] is useless. It holds the message.
@@ -113,6 +117,9 @@ impl NodeClient {
             match error.code() {
                 Some("NOAUTH") => {
                     anyhow!("{what}: NOAUTH: give the password with --password or HOLDFAST_PASSWORD, and perhaps --user")
+                }
+                _ if error.to_string().contains("cluster support disabled") => {
+                    anyhow!("{what}: {}. If this is a service-port, name the member's own port", describe(&error))
                 }
                 _ if error.is_timeout() => anyhow!("{what}: the node does not answer; try another node"),
                 _ if error.is_connection_dropped() => anyhow::Error::msg(ConnectionLost(format!("{what}: {}", describe(&error)))),
@@ -247,6 +254,18 @@ impl NodeClient {
             nodes.iter_mut().for_each(|node| node.port = plain_port(node));
         }
         Ok(nodes)
+    }
+
+    /// What to add to the ports in `lines` to reach the nodes as this one was reached; the sum may wrap. It
+    /// is 0 unless this is a `tls-port`, and the nodes announce their plain ports. For the others it is a
+    /// guess.
+    ///
+    /// # Errors
+    /// As [`Self::call`].
+    pub fn distance_to_tls(&mut self, lines: &[NodeLine]) -> Result<u16> {
+        let Some(own) = lines.iter().find(|line| self.uses_tls && line.has("myself")) else { return Ok(0) };
+        let is_plain = self.server_fields()?.get("tcp_port") == Some(&own.port.to_string());
+        Ok(if is_plain { self.port.wrapping_sub(own.port) } else { 0 })
     }
 
     /// Sends INFO or CLUSTER INFO, and returns the `name:value` lines of the reply.

@@ -92,11 +92,15 @@ pub fn accept_loss(
             "This node has no keys in slots {slots}, which have moved to this shard. If one of them came while the node was away, all its keys are LOST, too."
         )?;
     }
+    writeln!(
+        out,
+        "An archive may have most of these writes, but a restore finds them only until you go on. Save them first: holdfast restore --archive URL --rdb FILE"
+    )?;
     confirm(arguments.yes, input, out)?;
     node.call::<()>(&COMMAND)?;
     writeln!(
         out,
-        "{} leads its shard. Remove the lost nodes with CLUSTER FORGET, and add new replicas.",
+        "{} leads its shard. Remove the lost nodes with holdfast cluster remove, and add new replicas.",
         arguments.node
     )?;
     Ok(())

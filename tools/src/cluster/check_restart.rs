@@ -156,7 +156,7 @@ fn judge(cluster: &ClusterState, named: &[(&str, Option<&str>)]) -> Result<()> {
             false => format!("holdfast cluster drain {address}, then "),
         };
         bail!(
-            "{address} is a member, and is not among the nodes that stay. First: {drain}holdfast cluster remove {address}"
+            "{address} is a member, and is not named. Name all members, unless this one is to leave for good. In that case, first: {drain}holdfast cluster remove {address}"
         );
     }
     let Some(first) = named.iter().position(|(_, id)| is_well(*id)) else { return Ok(()) };
@@ -207,6 +207,6 @@ mod tests {
         }
         assert!(refusal("b", "c b a").starts_with("c would be restarted while b is not well"));
         assert!(refusal("c", "b a").starts_with("b would be restarted while c is not well"));
-        assert!(refusal("", "b a").ends_with("First: holdfast cluster remove c"));
+        assert!(refusal("", "b a").ends_with("first: holdfast cluster remove c"));
     }
 }

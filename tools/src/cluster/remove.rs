@@ -64,7 +64,10 @@ pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
     }
     known.set_answer_timeout(FORGET_TIMEOUT)?;
     known.call::<()>(&["CLUSTER", "FORGET", &leaving.id])?;
-    writeln!(out, "{node} is no longer a member. If it runs, it quarantines its data: stop it")?;
+    writeln!(
+        out,
+        "{node} is no longer a member. If it still runs with its old directory, it quarantines its data: stop it"
+    )?;
     if is_replica_set && lines.len() <= 3 {
         writeln!(out, "fewer than three members are left, so there is no failover: holdfast cluster add")?;
     }

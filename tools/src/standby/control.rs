@@ -162,7 +162,9 @@ pub fn switch(mut side: Side, max_pause: Duration) -> Result<()> {
                     "switched: {name} takes writes, and {source} is its standby. {}",
                     role.answer
                 ));
-                print_line(format!("Send the clients to {name} now."));
+                print_line(
+                    "Send the clients there now; in a replica set, to its service-port or its Sentinels.",
+                );
                 return Ok(());
             }
             Phase::Open if is_silent => {

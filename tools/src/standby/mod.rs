@@ -1,6 +1,7 @@
 //! `holdfast standby`: a second cluster, usually in another region, that follows the source and can take over
-//! (`docs/operations/standby.md`). `follow` is a service without state of its own; everything that it knows is stored at
-//! the masters, with the data. The other commands talk only to one cluster. Modules in layer order.
+//! (`docs/operations/standby.md`). `follow` is a service without state of its own; everything that it knows
+//! is stored at the masters, with the data. The other commands talk only to one cluster. Modules in layer
+//! order.
 
 /// Who may write: the rules for switches and promotions, and their model.
 mod rules;

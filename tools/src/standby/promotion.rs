@@ -192,7 +192,9 @@ pub fn promote(mut side: Side, yes: bool, partial: bool, is_dry: bool) -> Result
         ..Role::default()
     };
     open(&mut side, &role)?;
-    print_line(format!("promoted: {name} takes writes. Send the clients there now."));
+    print_line(format!(
+        "promoted: {name} takes writes. Send the clients there now; in a replica set, to its service-port or its Sentinels."
+    ));
     if let Err(error) = side.check_whole() {
         bail!(
             "some of its slots are not served: {error:#}. holdfast standby follow opens their masters when they are back"

@@ -20,6 +20,8 @@ const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a change of a role may take. It waits for replicas and for the disk.
 pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
+const IN_NO_CLUSTER: &str = "is in no cluster: first run holdfast cluster create";
+
 /// Connects to a node. Each answer may take `timeout`.
 pub fn connect(address: &str, login: &Login, timeout: Duration) -> Result<NodeClient> {
     let (host, port) = parse_address(address)?;
@@ -83,7 +85,10 @@ impl Side {
     /// The cluster at these addresses. Nothing is asked yet.
     pub fn new(name: &str, login: Login) -> Result<Self> {
         let servers = Servers::parse(name, login, None)?;
-        ensure!(!servers.has_sentinels(), "name the members' own ports, not their sentinel-port");
+        ensure!(
+            !servers.has_sentinels(),
+            "sentinel:// is only for holdfast import: name a member as HOST:PORT"
+        );
         let (seeds, Servers { name, login, .. }) = (servers.addresses(), servers);
         // A certificate that cannot be read is no reason to wait.
         login.client(&seeds[0])?;
@@ -141,16 +146,27 @@ impl Side {
 
     fn look_at(&self, address: &str) -> Result<(State, Vec<String>)> {
         self.with_link(address, LOOK_TIMEOUT, |client, members| {
-            let state: State = ask(client, "STATE", &[]).map_err(|error| match error.to_string() {
+            let answer = ask(client, "STATE", &[]);
+            if answer.as_ref().is_err_and(|error| error.to_string().contains("unknown command"))
+                && client.port_behind_sentinel()?.is_some()
+            {
+                // A sentinel-port only leads to the members, which are asked next.
+                let mut own = client.connect_again(&self.login)?.at_own_port(&self.login)?;
+                let members = own.cluster_nodes()?.iter().map(|node| node.address()).collect();
+                let state: State = ask(&mut own, "STATE", &[])?;
+                ensure!(state.cluster != Id::default(), "{address} {IN_NO_CLUSTER}");
+                return Ok((State { leads: false, ..state }, members));
+            }
+            let state: State = answer.map_err(|error| match error.to_string() {
                 text if text.contains("unknown command") => anyhow!(
-                    "{address} is a sentinel-port, an older version, or not holdfast. From Redis: holdfast import --follow"
+                    "{address} is an older version, or not holdfast. From Redis: holdfast import --follow"
                 ),
                 text if text.contains("does not speak TLS") => anyhow!(
                     "{address} does not speak TLS. Nodes that have both kinds of port need `tls-cluster yes`"
                 ),
                 _ => error,
             })?;
-            ensure!(state.cluster != Id::default(), "{address} is in no cluster: first run holdfast cluster create");
+            ensure!(state.cluster != Id::default(), "{address} {IN_NO_CLUSTER}");
             if members.as_ref().is_none_or(|(version, _)| *version != state.registry_version) {
                 let nodes = if client.is_in_cluster_mode()? { client.cluster_nodes()? } else { Vec::new() };
                 *members = Some((state.registry_version, nodes.iter().map(|node| node.address()).collect()));

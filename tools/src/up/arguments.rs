@@ -37,6 +37,9 @@ pub struct UpArguments {
     /// Leave the nodes running in the background
     #[arg(long)]
     pub(super) detach: bool,
+    /// Start empty nodes in place of those whose directory is gone. They copy the data from the others
+    #[arg(long)]
+    pub(super) replace_lost: bool,
     #[command(flatten)]
     pub(super) login: Login,
     /// Remove an option that an earlier up was given: --forget requirepass, --forget 'user app'

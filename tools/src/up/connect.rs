@@ -23,8 +23,9 @@ pub(super) fn connect(host: &str, port: u16) -> Result<NodeClient> {
     NodeClient::connect(host, port, LOGIN.get().unwrap_or(&Login::default()))
 }
 
-/// Whether the node on this port knows other nodes.
+/// Whether the node on this port knows other nodes, or has slots as the only survivor.
 pub(super) fn is_member(host: &str, port: u16) -> bool {
     let info = connect(host, port).and_then(|mut node| node.fields(&["CLUSTER", "INFO"]));
-    info.is_ok_and(|info| info.get("cluster_known_nodes").is_none_or(|known| known != "1"))
+    let when_empty = [("cluster_known_nodes", "1"), ("cluster_slots_assigned", "0")];
+    info.is_ok_and(|info| when_empty.iter().any(|(name, empty)| info.get(*name).is_none_or(|it| it != empty)))
 }

@@ -35,9 +35,9 @@ use crate::print::print_line;
 use cluster_file::{LocalClusterConfig, check_layout, config_for};
 use connect::{is_member, login, set_login};
 use down::stop_all;
-use options::{changed_names, keep_options, kept_options, merge, password, secret};
+use options::{changed_names, has_tls, keep_options, kept_options, merge, password, secret};
 use processes::{LocalCluster, LocalNode, Process, running_nodes};
-use readiness::wait_until_serves;
+use readiness::{wait_until_joined, wait_until_serves};
 use terminal::{Progress, print_welcome};
 
 pub use arguments::{DownArguments, UpArguments};
@@ -77,13 +77,19 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
     let (mut ports, gone): (Vec<u16>, Vec<u16>) = config
         .ports()
         .partition(|port| !config.formed || arguments.dir.join(port.to_string()).join("node").exists());
-    if !gone.is_empty() {
-        print_line(format!(
-            "not started, because {} has no data of these nodes: {gone:?}. To replace them, add new nodes with holdfast cluster add",
-            arguments.dir.display()
-        ));
-    }
     ensure!(!ports.is_empty(), "no node has data any more: use another --dir for a new cluster");
+    let mut joining = String::new();
+    if arguments.replace_lost && config.formed {
+        let seeds = Vec::from_iter(ports.iter().map(|port| address_text(&config.host, *port)));
+        joining = format!("cluster-auto-join yes\ncluster-seeds {}\n", seeds.join(" "));
+        ports = config.ports().collect();
+    } else if !gone.is_empty() {
+        let lost = format!(
+            "the nodes on ports {gone:?} have lost their directories, and are not started. To start empty nodes in their place, add --replace-lost"
+        );
+        ensure!(running.len() < ports.len(), "{lost}");
+        print_line(lost);
+    }
     // An `up` that was killed may have left its nodes running, but not yet joined.
     ensure!(
         running.len() < ports.len() || !config.formed,
@@ -108,7 +114,12 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
         config.save(&arguments.dir)?;
     }
     handle_interrupt()?;
-    let configuration = secret(&arguments.dir)? + &options;
+    let configuration = secret(&arguments.dir)? + &options + &joining;
+    if !config.formed && arguments.login.password.is_some() && password(&configuration).is_none() {
+        print_line(
+            "warning: --password only logs in. To give the nodes a password, add: -- --requirepass PASSWORD",
+        );
+    }
     set_login(&arguments.login, password(&configuration));
     if !kept_names.is_empty() {
         let names = Vec::from_iter(kept_names).join(", ");
@@ -134,13 +145,17 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
         config.formed = true;
         config.save(&arguments.dir)?;
     }
+    if arguments.replace_lost {
+        wait_until_joined(&config, &ports, &progress)?;
+    }
     // Do not wait for a node that was removed from the cluster: it is on its own now.
     ports.retain(|&port| is_member(&config.host, port));
+    ensure!(!ports.is_empty(), "none of the nodes that run is a member of a cluster: their logs say why");
     wait_until_serves(&mut cluster, &config, &ports, &progress)?;
     progress.done();
     // From now on a second `up` may restart a node.
     drop(lock);
-    print_welcome(&config, &ports, arguments);
+    print_welcome(&config, &ports, arguments, has_tls(&options));
     if arguments.detach {
         cluster.detached = true;
         ensure!(failed.is_empty(), "the cluster serves, but the nodes on ports {failed:?} do not answer");
@@ -185,7 +200,8 @@ fn start_nodes(
     if (1..ports.len()).contains(&running.len()) {
         let started: Vec<String> =
             ports.iter().filter(|port| !running.contains_key(port)).map(u16::to_string).collect();
-        print_line(format!("{} nodes run already; started: {}", running.len(), started.join(", ")));
+        let run = if running.len() == 1 { "node runs" } else { "nodes run" };
+        progress.print(&format!("{} {run} already; started: {}", running.len(), started.join(", ")));
     }
     progress.show("waiting for the nodes to answer");
     let mut failed = Vec::new();

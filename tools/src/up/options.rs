@@ -106,6 +106,9 @@ fn lines_of(words: &[String]) -> Result<String> {
                  holdfast server, and run holdfast cluster add"
             ),
             "replica-set" => bail!("--replica-set is an option of holdfast up itself: put it before --"),
+            "port" | "service-port" | "sentinel-port" => {
+                bail!("holdfast up gives each node its ports. To move them all, put --port before --")
+            }
             "replicaof" | "slaveof" | "sentinel" => {
                 bail!("a master with replicas and Sentinels is a replica set. Run holdfast up --replica-set")
             }
@@ -131,10 +134,18 @@ pub(super) fn kept_password(dir: &Path) -> Option<String> {
 }
 
 pub(super) fn password(configuration: &str) -> Option<String> {
+    value_of("requirepass", configuration)
+}
+
+pub(super) fn has_tls(configuration: &str) -> bool {
+    value_of("tls-port", configuration).is_some_and(|port| port != "0")
+}
+
+fn value_of(name: &str, configuration: &str) -> Option<String> {
     let words = |line: &str| quoting::split(line.as_bytes()).ok().filter(|words| words.len() == 2);
     let mut lines = configuration.lines().filter_map(words);
-    let line = lines.rfind(|words| words[0].eq_ignore_ascii_case(b"requirepass"))?;
-    String::from_utf8(line[1].clone()).ok().filter(|password| !password.is_empty())
+    let line = lines.rfind(|words| words[0].eq_ignore_ascii_case(name.as_bytes()))?;
+    String::from_utf8(line[1].clone()).ok().filter(|value| !value.is_empty())
 }
 
 #[cfg(test)]

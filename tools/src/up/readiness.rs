@@ -7,12 +7,13 @@ use anyhow::{Result, bail};
 use holdfast_cluster::registry::voters::VOTERS;
 
 use super::cluster_file::LocalClusterConfig;
-use super::connect::connect;
+use super::connect::{connect, login};
 use super::processes::{LocalCluster, TIMEOUT};
 use super::terminal::Progress;
 use crate::client::nodes::NodeLine;
 use crate::cluster::forming::voters_known_to_all;
 use crate::interrupt::check_interrupted;
+use crate::status;
 
 /// How long the cluster may take to serve when some nodes do not answer: without them it may never serve.
 const TIMEOUT_WITHOUT_ALL: Duration = Duration::from_secs(20);
@@ -61,6 +62,24 @@ fn wait_for_voters(
         }
         progress.show(&format!("waiting for voters: {voters} of {wanted}"));
         std::thread::sleep(Duration::from_millis(200));
+    }
+    Ok(())
+}
+
+/// Waits until the empty nodes among these have joined.
+pub(super) fn wait_until_joined(
+    config: &LocalClusterConfig,
+    ports: &[u16],
+    progress: &Progress,
+) -> Result<()> {
+    for &port in ports {
+        wait_for(&format!("the node on port {port} to join"), TIMEOUT, || {
+            let state = status::ask(&config.host, port, login())?;
+            let [alone] = &state.nodes[..] else { return Ok(true) };
+            let Some(obstacle) = alone.obstacle else { return Ok(!alone.slots.is_empty()) };
+            progress.show(&format!("port {port} waits to join: {obstacle}"));
+            bail!("the node on port {port} has not joined: {obstacle}. What to do: {}", obstacle.remedy())
+        })?;
     }
     Ok(())
 }

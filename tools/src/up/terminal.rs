@@ -30,12 +30,22 @@ impl Progress {
         self.bar.set_message(what.to_owned());
     }
 
+    /// Prints a line that stays, without the spinner in front of it.
+    pub(super) fn print(&self, line: &str) {
+        self.bar.suspend(|| print_line(line));
+    }
+
     pub(super) fn done(&self) {
         self.bar.finish_and_clear();
     }
 }
 
-pub(super) fn print_welcome(config: &LocalClusterConfig, ports: &[u16], arguments: &UpArguments) {
+pub(super) fn print_welcome(
+    config: &LocalClusterConfig,
+    ports: &[u16],
+    arguments: &UpArguments,
+    has_tls: bool,
+) {
     let painter = Painter::for_stdout();
     let serves = config.replica_set.as_ref().map(|name| format!("replica set {name} serves"));
     print_line(painter.paint(serves.as_deref().unwrap_or("cluster_state:ok"), Colour::Green));
@@ -54,10 +64,14 @@ pub(super) fn print_welcome(config: &LocalClusterConfig, ports: &[u16], argument
                 let ports = ports.iter().filter_map(|port| config.set_ports(*port));
                 ports.map(|ports| address_text(&config.host, ports[kind])).collect::<Vec<_>>().join(" ")
             };
-            print_line(format!("connect:  redis://{}/0", address_text(&config.host, service)));
+            let (scheme, login) = if has_tls { ("rediss", " --cacert FILE") } else { ("redis", "") };
+            print_line(format!("connect:  {scheme}://{}/0", address_text(&config.host, service)));
             print_line(format!("service:  {}; each leads to the master", all(0)));
             print_line(format!("sentinel: {}; the master's name is {name}", all(1)));
-            print_line(format!("prompt:   holdfast cli --node {}", address_text(&config.host, service)));
+            print_line(format!(
+                "prompt:   holdfast cli --node {}{login}",
+                address_text(&config.host, service)
+            ));
         }
         None => print_line(format!(
             "connect:  holdfast cli --node {node}, or redis-cli -c -h {} -p {first}",

@@ -1,9 +1,9 @@
 //! Chooses the members of the metadata group. There are five voters, or seven with more than five zones
 //! (machines). They are spread so that the loss of one zone, or of any two processes, leaves a majority
-//! (docs/reference/guarantees.md lists which other failures do). A vote moves as soon as its node cannot use it any more.
-//! In a small cluster all other nodes are members as well. In a large one only some are, the learners; they
-//! are the sync sources of the remaining nodes, and can become voters at once. Pure; the metadata leader
-//! proposes the results as `Change::SetVoters` and `Change::SetLearners`.
+//! (docs/reference/guarantees.md lists which other failures do). A vote moves as soon as its node cannot use
+//! it any more. In a small cluster all other nodes are members as well. In a large one only some are, the
+//! learners; they are the sync sources of the remaining nodes, and can become voters at once. Pure; the
+//! metadata leader proposes the results as `Change::SetVoters` and `Change::SetLearners`.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;

@@ -55,8 +55,8 @@ fn survived(lost_votes: &[usize], size: usize) -> (usize, usize) {
     (left, all)
 }
 
-/// The table in docs/reference/guarantees.md. Every row has the best numbers that any choice of voters could have: of two
-/// sets that have no node in common only one can have a majority.
+/// The table in docs/reference/guarantees.md. Every row has the best numbers that any choice of voters could
+/// have: of two sets that have no node in common only one can have a majority.
 #[test]
 fn votes_are_spread_so_that_any_machine_and_any_two_processes_can_be_lost() {
     type Row<'a> = (&'a [usize], &'a [usize], [(usize, usize); 4]);
