@@ -137,6 +137,7 @@ pub async fn keep_open<F: Future<Output = ()>>(
             never = serving => never,
         };
         // Aborted tasks have yet to close their listeners, also those of another port that had this number.
+        platform::sleep_ms(OPEN_PAUSE_MS).await;
         let mut opened = wanted.open();
         for _ in 0..OPEN_TRIES {
             if opened.is_err() {

@@ -70,6 +70,7 @@ fn a_running_member_changes_its_addresses_and_its_part_in_failovers() {
         assert!(client.call(&["CONFIG", "SET", "bind", bind]).is_ok());
         wait_until("all three ports to follow", || ports.map(is_open) == [is_wanted; 3]);
     }
+    assert!(!set.nodes[replica].log().contains("service-port cannot be opened"));
     assert_has(&client.say("CONFIG SET bind 127.0.0.2"), &["know this node as 127.0.0.1"]);
     assert_has(&set.service_client(master).say(&format!("CONFIG SET port {port}")), &["own port"]);
     client.run_all(&[

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use holdfast_harness::background_writers::BackgroundWriters;
 use holdfast_harness::client::Reply;
 use holdfast_harness::cluster_view;
+use holdfast_harness::operations::Operator;
+use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_harness::router::Router;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
@@ -86,10 +88,23 @@ fn a_master_that_loses_its_disk_is_replaced_and_the_old_disk_keeps_its_data() {
 #[test]
 fn no_node_takes_the_place_of_the_only_copy_until_a_person_accepts_the_loss() {
     let mut set = formed("only-copy", 3, true);
+    let folder = tempfile::tempdir().unwrap();
+    let (archive, saved) =
+        (format!("file://{}/archive", folder.path().display()), folder.path().join("saved"));
+    set.client(0).run_all(&[&format!("CONFIG SET archive {archive}")]);
     set.stop(1);
     assert!(set.service_client(0).call(&["SET", "newest", "write"]).is_ok());
+    let verify = format!("restore --verify --node {}", set.addresses()[0]);
+    set.wait_until("the write to be archived", TIMEOUT, || tool(&verify).err());
     start_empty(&mut set, 0);
     set.restart(1);
+    let as_file = tool(&format!("restore --archive {archive} --rdb {}", saved.display()));
+    assert!(as_file.unwrap_err().contains("use --dir"));
+    let places = [("before-the-loss", saved.to_str().unwrap()), ("s3://backups/holdfast", &archive)];
+    crate::tool::succeeded(
+        &Operator::with(crate::BINARY).run("holdfast restore --dir before-the-loss", &places),
+    );
+    assert_eq!(Node::started(crate::BINARY, &saved, &[]).say("GET newest"), "write");
     let decision = ["may have the only copy", "holdfast cluster accept-loss"];
     wait_until_status_says(&set, 0, &decision);
     wait_until_status_says(&set, 1, &decision);

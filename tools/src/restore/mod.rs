@@ -118,6 +118,11 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
     if !arguments.quarantine.is_empty() {
         return from_quarantine(arguments);
     }
+    // clap waives `requires` when another option, such as --archive, excludes the required one.
+    ensure!(
+        arguments.rdb.is_none(),
+        "--rdb is only for --quarantine. To save an archive's keys, use --dir DIR"
+    );
     let began = Instant::now();
     if let Some(directory) = &arguments.dir {
         into_directory::check(directory)?;

@@ -33,7 +33,7 @@ use crate::cluster::forming::{NodeToJoin, form};
 use crate::interrupt::{INTERRUPTED, handle_interrupt};
 use crate::print::print_line;
 use cluster_file::{LocalClusterConfig, check_layout, config_for};
-use connect::{is_member, login, set_login};
+use connect::{login, set_login};
 use down::stop_all;
 use options::{changed_names, has_tls, keep_options, kept_options, merge, password, secret};
 use processes::{LocalCluster, LocalNode, Process, running_nodes};
@@ -78,21 +78,18 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
         .ports()
         .partition(|port| !config.formed || arguments.dir.join(port.to_string()).join("node").exists());
     ensure!(!ports.is_empty(), "no node has data any more: use another --dir for a new cluster");
-    let mut joining = String::new();
-    if arguments.replace_lost && config.formed {
-        let seeds = Vec::from_iter(ports.iter().map(|port| address_text(&config.host, *port)));
-        joining = format!("cluster-auto-join yes\ncluster-seeds {}\n", seeds.join(" "));
+    if arguments.replace_lost {
         ports = config.ports().collect();
     } else if !gone.is_empty() {
         let lost = format!(
-            "the nodes on ports {gone:?} have lost their directories, and are not started. To start empty nodes in their place, add --replace-lost"
+            "the nodes on ports {gone:?} have lost their directories, and are not started. To start empty nodes in their place, add --replace-lost. If most nodes are lost, first run holdfast cluster recover"
         );
         ensure!(running.len() < ports.len(), "{lost}");
         print_line(lost);
     }
     // An `up` that was killed may have left its nodes running, but not yet joined.
     ensure!(
-        running.len() < ports.len() || !config.formed,
+        running.len() < ports.len() || !config.formed || arguments.replace_lost,
         "all nodes of this cluster run already (holdfast status, holdfast down)"
     );
     for &port in ports.iter().filter(|port| !running.contains_key(port)) {
@@ -114,7 +111,7 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
         config.save(&arguments.dir)?;
     }
     handle_interrupt()?;
-    let configuration = secret(&arguments.dir)? + &options + &joining;
+    let configuration = secret(&arguments.dir)? + &options;
     if !config.formed && arguments.login.password.is_some() && password(&configuration).is_none() {
         print_line(
             "warning: --password only logs in. To give the nodes a password, add: -- --requirepass PASSWORD",
@@ -148,10 +145,7 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
     if arguments.replace_lost {
         wait_until_joined(&config, &ports, &progress)?;
     }
-    // Do not wait for a node that was removed from the cluster: it is on its own now.
-    ports.retain(|&port| is_member(&config.host, port));
-    ensure!(!ports.is_empty(), "none of the nodes that run is a member of a cluster: their logs say why");
-    wait_until_serves(&mut cluster, &config, &ports, &progress)?;
+    wait_until_serves(&mut cluster, &config, &mut ports, &progress)?;
     progress.done();
     // From now on a second `up` may restart a node.
     drop(lock);

@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
+use holdfast_cluster::registry::obstacle::Obstacle;
 use holdfast_cluster::registry::voters::VOTERS;
 
 use super::cluster_file::LocalClusterConfig;
-use super::connect::{connect, login};
+use super::connect::{connect, is_member, login};
 use super::processes::{LocalCluster, TIMEOUT};
 use super::terminal::Progress;
-use crate::client::nodes::NodeLine;
+use crate::client::nodes::{NodeLine, address_text};
 use crate::cluster::forming::voters_known_to_all;
 use crate::interrupt::check_interrupted;
 use crate::status;
@@ -46,9 +47,6 @@ fn wait_for_voters(
     ports: &[u16],
     progress: &Progress,
 ) -> Result<()> {
-    if ports.is_empty() {
-        return Ok(());
-    }
     let wanted = ports.len().min(VOTERS);
     let wanted = wanted - usize::from(wanted.is_multiple_of(2));
     let deadline = Instant::now() + VOTERS_TIMEOUT;
@@ -66,31 +64,60 @@ fn wait_for_voters(
     Ok(())
 }
 
-/// Waits until the empty nodes among these have joined.
+/// Lets the empty nodes among these join by themselves, and waits until they have.
 pub(super) fn wait_until_joined(
     config: &LocalClusterConfig,
     ports: &[u16],
     progress: &Progress,
 ) -> Result<()> {
-    for &port in ports {
+    let (members, empty): (Vec<u16>, Vec<u16>) =
+        ports.iter().partition(|port| is_member(&config.host, **port));
+    let seeds = Vec::from_iter(members.iter().map(|port| address_text(&config.host, *port))).join(" ");
+    for port in empty {
+        connect(&config.host, port)?.call::<()>(&[
+            "CONFIG",
+            "SET",
+            "cluster-seeds",
+            &seeds,
+            "cluster-auto-join",
+            "yes",
+        ])?;
         wait_for(&format!("the node on port {port} to join"), TIMEOUT, || {
             let state = status::ask(&config.host, port, login())?;
             let [alone] = &state.nodes[..] else { return Ok(true) };
             let Some(obstacle) = alone.obstacle else { return Ok(!alone.slots.is_empty()) };
-            progress.show(&format!("port {port} waits to join: {obstacle}"));
-            bail!("the node on port {port} has not joined: {obstacle}. What to do: {}", obstacle.remedy())
+            let why = format!("port {port} waits to join: {obstacle}. What to do: {}", obstacle.remedy());
+            // Every join begins with this obstacle.
+            if obstacle != Obstacle::NoAnswer {
+                progress.show(&why);
+            }
+            bail!(why)
         })?;
     }
     Ok(())
 }
 
+/// Takes the nodes that are on their own out of `ports`, and says so.
+fn keep_members(config: &LocalClusterConfig, ports: &mut Vec<u16>, progress: &Progress) -> Result<()> {
+    for port in ports.extract_if(.., |port| !is_member(&config.host, *port)) {
+        progress.print(&format!("the node on port {port} is not a member. To let it join: holdfast down, then holdfast up --replace-lost"));
+    }
+    ensure!(!ports.is_empty(), "none of the nodes that run is a member of a cluster: their logs say why");
+    Ok(())
+}
+
+/// Afterwards `ports` has only the nodes that are members.
 pub(super) fn wait_until_serves(
     cluster: &mut LocalCluster,
     config: &LocalClusterConfig,
-    ports: &[u16],
+    ports: &mut Vec<u16>,
     progress: &Progress,
 ) -> Result<()> {
+    keep_members(config, ports, progress)?;
     wait_for_voters(cluster, config, ports, progress)?;
+    // A node that was removed while it was down has learned that by now.
+    keep_members(config, ports, progress)?;
+    let ports = &*ports;
     let unanswering: Vec<u16> = cluster.unanswering.iter().map(|node| node.port).collect();
     let (timeout, without) = if unanswering.is_empty() {
         (TIMEOUT, String::new())
