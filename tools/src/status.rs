@@ -81,7 +81,7 @@ pub(crate) fn ask(host: &str, port: u16, login: &Login) -> Result<ClusterState> 
     let is_copy = info.get("cluster_down_reason").is_some_and(|reason| reason == Cause::CopyOfNode.name());
     ensure!(
         !is_copy,
-        "{host}:{port} runs on a copy of a node's directory, and takes part in nothing: ask another node"
+        "{host}:{port} runs on a copy of a node's directory, and serves nothing: ask another node"
     );
     let lines = entry.cluster_nodes()?;
     let distance = entry.distance_to_tls(&lines)?;

@@ -104,7 +104,7 @@ fn of_replica_set(nodes: &[Node]) -> Vec<Problem> {
     let idle = with_data().filter(|node| node.is_alive && node.master.is_none() && node.slots.is_empty());
     let of_idle = idle.map(|node| Problem {
         node: Some(node.address.clone()),
-        what: "it is a member, but holds no copy and is no witness".to_owned(),
+        what: "it is a member, but holds no copy and is not a witness".to_owned(),
         remedy: add(&node.address),
     });
     let lack = match (nodes.len(), with_data().count()) {
@@ -372,7 +372,7 @@ fn archive(node: &Node, nodes: &[Node]) -> Found {
             "nothing, if the master repairs it in a moment. Else give it the key if one is missing, or run {repair}"
         ),
         "forked" => format!(
-            "stop any node that runs on a copy of a directory; if this one has the right data: {repair}"
+            "stop any node that runs on a copy of a directory; if this node has the right data: {repair}"
         ),
         "unshared" => {
             "give all nodes the same mounted folder or S3 endpoint, and the same archive-key-file".to_owned()

@@ -50,7 +50,7 @@ pub fn backlog(node: &Node) -> Option<(String, String)> {
 pub fn unfenced(node: &Node) -> Option<(String, String)> {
     let source = of(node).map(|own| &own.unfenced_source).filter(|source| !source.is_empty())?;
     let remedy = format!(
-        "keep clients away from it, and let holdfast standby follow reach it. If it is gone for good: holdfast standby end --to {}",
+        "keep clients away from the old source, and let holdfast standby follow reach it. If it is gone for good: holdfast standby end --to {}",
         node.address
     );
     Some((format!("TWO CLUSTERS MAY TAKE WRITES: the old source {source} is not known to be fenced"), remedy))

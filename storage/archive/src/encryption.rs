@@ -84,7 +84,7 @@ impl Keys {
     fn decrypt(&self, name: &str, first: u64, frames: &[u8]) -> Result<(Vec<u8>, u64)> {
         let header = header_of(frames).ok_or_else(|| match is_plain(frames) {
             true => ArchiveError::Key(format!(
-                "{name} is not encrypted, but a key is given. An archive is encrypted as a whole or not at all: read this one without a key, and give an encrypted one a path of its own"
+                "{name} is not encrypted, but a key is given. An archive is encrypted as a whole or not at all: read this archive without a key, and give an encrypted archive a path of its own"
             )),
             false => damaged(name, "it is not encrypted, or its header is garbled"),
         })?;

@@ -51,7 +51,7 @@ impl<'u> Location<'u> {
                 let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
                 let is_name = |letter: char| letter.is_ascii_alphanumeric() || ".-_".contains(letter);
                 let is_valid = !bucket.is_empty() && bucket.chars().all(is_name) && Path::parse(path).is_ok();
-                is_valid.then_some(Self::Bucket(bucket, path)).ok_or("this is no valid s3://bucket/path")
+                is_valid.then_some(Self::Bucket(bucket, path)).ok_or("this is not a valid s3://bucket/path")
             }
             _ => Err("give s3://bucket/path, or file:///path with three slashes"),
         }

@@ -151,7 +151,7 @@ impl EarlierStarts {
 pub enum DataDirError {
     /// Another process uses it.
     #[error(
-        "data directory {path} is in use by process {pid}: stop that one first, or give this node a directory of its own"
+        "data directory {path} is in use by process {pid}: stop that process first, or give this node a directory of its own"
     )]
     Locked {
         /// The directory.

@@ -54,7 +54,7 @@ pub enum FileFault {
     #[error(transparent)]
     Io(#[from] io::Error),
     /// The head is not that of a known version.
-    #[error("it begins with {0:?}, which is no RDB file of Redis up to 8.8 or Valkey up to 9.1")]
+    #[error("it begins with {0:?}, so it is not an RDB file of Redis up to 8.8 or Valkey up to 9.1")]
     Head(String),
     /// The file ends too early.
     #[error("it is cut short: it ends within the part that begins at byte {0}")]

@@ -48,7 +48,7 @@ fn a_file_that_is_damaged_or_has_keys_of_modules_leaves_the_target_empty_and_ope
         (with_module.clone(), "1 of type ReJSON-RL, such as \"j\" (--without ReJSON-RL"),
         ([b"REDIS0011", key].concat(), "cut short"),
         ([b"REDIS0011", key, b"\xff", &[1; 8]].concat(), "checksum is wrong"),
-        (b"REDIS0099".to_vec(), "no RDB file of Redis up to"),
+        (b"REDIS0099".to_vec(), "not an RDB file of Redis up to"),
         (b"port 6379\n".to_vec(), "neither an RDB file"),
         ([&many, &b"*2\r\n$8\r\nJSON.DEL\r\n$1\r\nj\r\n"[..]].concat(), "--without JSON.DEL"),
         (

@@ -40,7 +40,7 @@ fn every_command_takes_any_port_of_any_member_in_every_form() {
         assert_has(&succeeded(&by_variable.unwrap()), &["SetString"]);
         assert_has(
             &tool(&format!("standby promote --dry-run --node {as_url}")).unwrap_err(),
-            &["is no standby"],
+            &["is not a standby"],
         );
     }
 }

@@ -156,7 +156,7 @@ fn judge(cluster: &ClusterState, named: &[(&str, Option<&str>)]) -> Result<()> {
             false => format!("holdfast cluster drain {address}, then "),
         };
         bail!(
-            "{address} is a member, and is not named. Name all members, unless this one is to leave for good. In that case, first: {drain}holdfast cluster remove {address}"
+            "{address} is a member, and is not named. Name all members, unless this member leaves for good. In that case, first: {drain}holdfast cluster remove {address}"
         );
     }
     let Some(first) = named.iter().position(|(_, id)| is_well(*id)) else { return Ok(()) };

@@ -58,9 +58,11 @@ fn check_standby(side: &Side) -> Result<()> {
             "{name} was promoted, and {peer} is not known to be fenced: BOTH MAY TAKE WRITES. Keep clients away from {peer}, and run: {}",
             side.command_from("follow", peer, None)
         ),
-        _ if standing.is_switching => bail!("{name} is no standby. It is switching over to {peer}"),
-        _ if standing.term > 0 => bail!("{name} is no standby. It takes writes since {}", utc(standing.term)),
-        _ => bail!("{name} is no standby. --to names the standby, and holdfast standby follow makes one"),
+        _ if standing.is_switching => bail!("{name} is not a standby. It is switching over to {peer}"),
+        _ if standing.term > 0 => {
+            bail!("{name} is not a standby. It takes writes since {}", utc(standing.term))
+        }
+        _ => bail!("{name} is not a standby. --to names the standby, and holdfast standby follow makes one"),
     }
 }
 

@@ -262,7 +262,7 @@ impl Pair {
         if let Some(closed) = source.masters.iter().find(|it| !it.standing().takes_writes()) {
             ensure!(!self.is_paired(0, closed), "{from} takes no writes yet");
             return refuse(format!(
-                "{from} is a standby of {} or fenced by it: follow that one",
+                "{from} is a standby of {} or fenced by it: follow that cluster",
                 closed.state.role.peer_name
             ));
         }

@@ -112,13 +112,13 @@ pub fn promote(mut side: Side, yes: bool, partial: bool, is_dry: bool) -> Result
     };
     look(&mut side)?;
     let Some(closed) = side.masters.iter().find(|it| !it.standing().takes_writes()).cloned() else {
-        ensure!(!is_dry, "{name} is no standby");
+        ensure!(!is_dry, "{name} is not a standby");
         let ask = |is_complete| check(is_complete).and_then(|()| ask("yes"));
         let is_import = side.masters.iter().any(|it| it.state.is_closed)
             && open_without_source(Servers::parse(&name, side.login.clone(), None)?, ask)?;
         ensure!(
             is_import || side.masters.iter().any(|it| it.standing().term > 0),
-            "{name} is no standby, and takes writes"
+            "{name} is not a standby, and takes writes"
         );
         print_line(if is_import {
             "Send the clients there now.".to_owned()

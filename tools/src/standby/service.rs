@@ -253,7 +253,7 @@ impl Service {
                     ensure!(!is_own, "connecting to {standby} again");
                     self.looks[1 - side] = Instant::now() + LOOK_AT_SOURCE;
                     return Ok(format!(
-                        "another service copies {source} to {standby}; this one takes over if that stops"
+                        "another service copies {source} to {standby}; this service takes over if the other stops"
                     ));
                 }
                 // A switch may have frozen the source since it was asked.

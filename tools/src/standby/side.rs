@@ -287,7 +287,7 @@ impl Side {
         let surveys = in_parallel(&self.masters, |Master { address, .. }| {
             let state: State =
                 self.with_link(address, timeout, |client, _| ask(client, "STATE", &[b"FULL"]))?;
-            state.survey.with_context(|| format!("{address} is no master any more"))
+            state.survey.with_context(|| format!("{address} is no longer a master"))
         });
         Ok(total(surveys.into_iter().collect::<Result<Vec<_>>>()?))
     }

@@ -554,7 +554,7 @@ impl fmt::Display for Refusal {
             }
             Self::SlotBusy(slot) => write!(f, "Slot {slot} is already busy"),
             Self::SlotUnassigned(slot) => write!(f, "Slot {slot} is already unassigned"),
-            Self::SlotElsewhere(slot) => write!(f, "Slot {slot} does not belong to the shard that is to give it away"),
+            Self::SlotElsewhere(slot) => write!(f, "Slot {slot} does not belong to the source shard"),
             Self::SlotsNeedMaster => f.write_str("Slots can only be assigned to a master"),
             Self::ReplicateMyself => f.write_str("Can't replicate myself"),
             Self::ReplicateReplica => f.write_str("I can only replicate a master, not a replica."),
@@ -562,7 +562,7 @@ impl fmt::Display for Refusal {
                 f.write_str("To set a master the node must be empty and without assigned slots.")
             }
             Self::StaleIncarnation { recorded } => {
-                write!(f, "Another start of this node is known (incarnation {recorded}), and this one does not follow it")
+                write!(f, "Another start of this node is known (incarnation {recorded}), and the present start does not follow it")
             }
             Self::ShardConfigChanged { shard, now } => {
                 write!(f, "Shard {shard} has moved on to epoch {} under {}", now.epoch, now.master)
@@ -593,7 +593,7 @@ impl fmt::Display for Refusal {
             Self::FailoverOutOfSync { in_sync } => write!(
                 f,
                 "This replica is out of sync: it may lack acknowledged writes and cannot take over. Those in sync are {}. If their data are \
-                 lost for good, `holdfast cluster accept-loss` lets this one lead",
+                 lost for good, `holdfast cluster accept-loss` promotes this replica",
                 in_sync.join(", ")
             ),
             Self::LossNotNeeded { members } => write!(
@@ -603,7 +603,7 @@ impl fmt::Display for Refusal {
                 members.join(", ")
             ),
             Self::FresherMember { address } => {
-                write!(f, "{address} has more of the writes than this node: let that one take over")
+                write!(f, "{address} has more of the writes than this node: promote that member instead")
             }
             Self::NothingToAccept => f.write_str("This node leads its shard: nothing has to be lost"),
             Self::NoReplicaTakesOver(shard) => {
@@ -638,12 +638,12 @@ impl fmt::Display for Refusal {
                  copy the keys with `holdfast import`",
             ),
             Self::WitnessHoldsNoData => {
-                f.write_str("A witness only votes: it gets no slots, is no replica, and has no replicas")
+                f.write_str("A witness only votes: it gets no slots, is not a replica, and has no replicas")
             }
             Self::NoVacancy(obstacle) => write!(f, "The node cannot join by itself: {obstacle}"),
             Self::WitnessWithData => f.write_str("A member with data cannot become a witness"),
             Self::ReplicateOtherMember => {
-                f.write_str("In a replica set every replica follows the master that has the slots: name that one")
+                f.write_str("In a replica set every replica follows the master that has the slots: name that master")
             }
         }
     }

@@ -62,7 +62,7 @@ impl Obstacle {
             Self::NoAnswer => {
                 "start the other members, and check cluster-seeds and cluster-secret. Only if there is no cluster yet: holdfast cluster create"
             }
-            Self::WasRemoved => "stop it. To let it join again, restart it",
+            Self::WasRemoved => "stop the node, or restart it to let it join again",
             Self::OtherName => "give it the replica-set of the members, or other cluster-seeds",
             Self::NoMajority => {
                 "start the members that do not answer, with their disks. If most are lost for good: holdfast cluster recover (docs/operations/runbook/majority-lost.md)"

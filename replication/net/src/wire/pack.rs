@@ -120,7 +120,7 @@ impl Pack for SlotRange {
         let (first, last) = <(u16, u16)>::deserialize(from)?;
         match (SlotId::new(first), SlotId::new(last)) {
             (Some(first), Some(last)) if first <= last => Ok(Self { first, last }),
-            _ => Err(D::Error::custom(format!("{first}-{last} is no range of slots"))),
+            _ => Err(D::Error::custom(format!("{first}-{last} is not a range of slots"))),
         }
     }
 }

@@ -95,9 +95,9 @@ enum FollowError {
     Fenced(#[from] Fenced),
     #[error("the log cannot be truncated at LSN {0}, because slot images go beyond it: everything is copied")]
     CannotTruncate(Lsn),
-    #[error("what it sent could not be written: {0}")]
+    #[error("the master's records could not be written: {0}")]
     Append(AppendError),
-    #[error("the data do not fit what it sent ({0}): everything is copied")]
+    #[error("the data do not fit the master's records ({0}): everything is copied")]
     DataMismatch(String),
     #[error("the copy failed: {0}")]
     Copy(#[from] CopyInError),

@@ -135,7 +135,7 @@ pub fn change(
 fn check_following(notes: &Notes) -> CommandResult {
     match notes.role.standing.phase {
         Phase::Following => Ok(()),
-        Phase::Open | Phase::Fenced => Err(text("STALE This node is no standby")),
+        Phase::Open | Phase::Fenced => Err(text("STALE This node is not a standby")),
     }
 }
 

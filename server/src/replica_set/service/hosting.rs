@@ -32,7 +32,7 @@ pub async fn host(worker: Rc<Worker>, connection: BusConnection) {
     let (node, member) = (&worker.node, connection.peer);
     // Only members may forward: a forwarded client's address and login are taken on trust.
     let Some(cluster) = node.replication().filter(|cluster| cluster.view().node(member).is_some()) else {
-        return tracing::debug!(%member, "a node that is no member of a replica set with this one forwards clients");
+        return tracing::debug!(%member, "a node outside this replica set forwards clients");
     };
     let connection = match adopt(connection) {
         Ok(connection) => connection,
@@ -65,7 +65,9 @@ fn on_message(worker: &Rc<Worker>, link: &Rc<Link>, message: Message<'_>) -> Res
             let (fate, ticket) = body::decode(message.body).map_err(unreadable)?;
             node.deliveries.post(fate, [ticket]);
         }
-        _ if node.is_sharded() => return Err("it forwards clients, and this is no replica set".to_owned()),
+        _ if node.is_sharded() => {
+            return Err("the peer forwards clients, and this is not a replica set".to_owned());
+        }
         (Kind::Open, None) => {
             open(worker, link, message.channel, body::decode(message.body).map_err(unreadable)?)
         }
