@@ -2,12 +2,20 @@
 import time
 
 from celery import Celery
+from celery.signals import task_received
 
 from steady import BACKLOG, DATABASE, SENTINEL_TIMEOUTS, SENTINELS, TIMEOUTS, URL, connect, note, send_steadily
 
 app = Celery("with_celery", broker=";".join(f"sentinel://{host}:{port}/{DATABASE}" for host, port in SENTINELS) or URL)
 by_sentinel = {"master_name": "main", "sentinel_kwargs": SENTINEL_TIMEOUTS} if SENTINELS else {}
 app.conf.broker_transport_options = {**by_sentinel, **TIMEOUTS}
+
+
+@task_received.connect
+def note_delivery(request, **_):
+    # Celery marks the copies that it puts back. The server returns an element unchanged.
+    if not request.delivery_info["redelivered"]:
+        note("fetched", request.args[0])
 
 
 @app.task(name="numbered")

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `queued` | the library has said that the job is stored |
 //! | `failed` | it has reported an error instead |
+//! | `fetched` | a worker has got the job that the sender stored, not a copy that the library put back |
 //! | `began` | a worker begins with the job |
 
 use std::collections::BTreeMap;
@@ -29,6 +30,8 @@ struct Library {
     /// The most jobs that may be lost when a member fails. They are on their way to the worker, and the
     /// library does not fetch them again within the test.
     lost_max: usize,
+    /// The event that occurs once for each time that the server delivers a job.
+    delivery_event: &'static str,
 }
 
 static LIBRARIES: [Library; 4] = [
@@ -39,6 +42,7 @@ static LIBRARIES: [Library; 4] = [
         sender: "with_sidekiq.rb",
         worker: &["-S", "sidekiq", "--require", "./with_sidekiq.rb"],
         lost_max: 10,
+        delivery_event: "began",
     },
     Library {
         name: "Celery",
@@ -46,6 +50,9 @@ static LIBRARIES: [Library; 4] = [
         sender: "with_celery.py",
         worker: &["-m", "celery", "-A", "with_celery", "worker"],
         lost_max: 1,
+        // When a connection closes, Celery itself puts back the tasks that it has not acknowledged yet,
+        // even one that has begun.
+        delivery_event: "fetched",
     },
     // A lost job stays in a list, where RQ finds it after some minutes.
     Library {
@@ -54,6 +61,7 @@ static LIBRARIES: [Library; 4] = [
         sender: "with_rq.py",
         worker: &["with_rq.py", "work"],
         lost_max: 1,
+        delivery_event: "began",
     },
     Library {
         name: "BullMQ",
@@ -61,6 +69,7 @@ static LIBRARIES: [Library; 4] = [
         sender: "with_bullmq.js",
         worker: &["with_bullmq.js", "work"],
         lost_max: 0,
+        delivery_event: "began",
     },
 ];
 
@@ -69,6 +78,7 @@ static LIBRARIES: [Library; 4] = [
 struct Ledger {
     queued: Vec<u64>,
     failed: usize,
+    deliveries: BTreeMap<u64, usize>,
     runs: BTreeMap<u64, usize>,
 }
 
@@ -87,6 +97,7 @@ struct Queue {
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 struct Outcome {
     lost: usize,
+    delivered_twice: usize,
     run_twice: usize,
     failed_enqueues: usize,
     workers_ended: usize,
@@ -107,7 +118,11 @@ impl Queue {
             match event {
                 "queued" => ledger.queued.push(number),
                 "failed" => ledger.failed += 1,
-                _ => *ledger.runs.entry(number).or_default() += 1,
+                "began" => *ledger.runs.entry(number).or_default() += 1,
+                _ => assert_eq!(event, self.library.delivery_event),
+            }
+            if event == self.library.delivery_event {
+                *ledger.deliveries.entry(number).or_default() += 1;
             }
         }
         ledger
@@ -117,14 +132,17 @@ impl Queue {
     /// can count as lost.
     fn outcome(&mut self, count: usize) -> (Outcome, Outcome) {
         let (ledger, before) = (self.ledger(), self.judged);
+        assert!(!ledger.deliveries.is_empty(), "{} notes no deliveries", self.name);
         let all = Outcome {
             lost: ledger.queued[..count].iter().filter(|number| !ledger.runs.contains_key(number)).count(),
+            delivered_twice: ledger.deliveries.values().filter(|times| **times > 1).count(),
             run_twice: ledger.runs.values().filter(|runs| **runs > 1).count(),
             failed_enqueues: ledger.failed,
             workers_ended: self.workers_ended,
         };
         let new = Outcome {
             lost: all.lost.saturating_sub(before.lost),
+            delivered_twice: all.delivered_twice - before.delivered_twice,
             run_twice: all.run_twice - before.run_twice,
             failed_enqueues: all.failed_enqueues - before.failed_enqueues,
             workers_ended: all.workers_ended - before.workers_ended,
@@ -278,7 +296,7 @@ fn timed_job_queues_go_on_through_handovers_a_rolling_restart_and_a_kill() {
         // A request can race with the close of its connection. RQ's worker ends then, and may be in the
         // middle of taking a job.
         let stranded_max = if library.name == "RQ" { outcome.workers_ended } else { 0 };
-        outcome.lost <= stranded_max && outcome.run_twice == 0
+        outcome.lost <= stranded_max && outcome.delivered_twice == 0
     });
     trial.kill_the_master();
 }
@@ -300,7 +318,7 @@ impl Trial {
         (missing, stranded)
     }
 
-    /// Waits until all jobs so far have run. Returns how many have run twice.
+    /// Waits until all jobs so far have run. Returns how many the server has delivered twice.
     fn assert_no_job_lost(&mut self, after: &str) -> usize {
         let counts: Vec<_> = self.queues.iter_mut().map(|queue| queue.ledger().queued.len()).collect();
         let mut stranded = 0;
@@ -310,11 +328,14 @@ impl Trial {
             (missing, stranded) = self.missing_jobs(&counts);
             (!missing.is_empty()).then(|| format!("{missing:?}"))
         });
-        let twice: Vec<_> = self.queues.iter_mut().map(|queue| queue.outcome(0).1.run_twice).collect();
+        let totals = self.queues.iter_mut().map(|queue| queue.outcome(0).1);
+        let (delivered_twice, run_twice): (Vec<_>, Vec<_>) =
+            totals.map(|total| (total.delivered_twice, total.run_twice)).unzip();
         println!(
-            "after {after}: {counts:?} jobs, none lost, {twice:?} ran twice, {stranded} in Celery's unacked"
+            "after {after}: {counts:?} jobs, none lost, {delivered_twice:?} delivered twice, \
+             {run_twice:?} ran twice, {stranded} in Celery's unacked"
         );
-        twice.into_iter().sum()
+        delivered_twice.into_iter().sum()
     }
 }
 
