@@ -65,9 +65,9 @@ pub fn known(known: &KnownMetadata, me: NodeId, now_ms: u64) -> String {
         let slots: Vec<SlotRange> = registry.slots.of_shard(record.shard).collect();
         let (role, copy) = match (is_master, in_sync) {
             _ if record.address.is_witness() => ("witness", "none"),
-            (true, _) => ("master", "in sync"),
-            (false, true) => ("replica", "in sync"),
-            (false, false) => ("replica", "behind"),
+            (true, _) => ("master", "was in sync"),
+            (false, true) => ("replica", "was in sync"),
+            (false, false) => ("replica", "was behind"),
         };
         vec![
             plain(record.id.to_string()),
@@ -86,6 +86,10 @@ pub fn known(known: &KnownMetadata, me: NodeId, now_ms: u64) -> String {
     let rows: Vec<_> = records.into_iter().map(row).collect();
     let head = ["node", "address", "zone", "role", "copy", "votes", "shard", "epoch", "slots"];
     text.push_str(&table(Painter::for_stdout(), &head, &rows));
+    text.push_str(
+        "\nThe table shows the last state that this node has learnt. If the node was down or cut off while the others\n\
+         went on, it lacks their writes since then, even if it was in sync.\n",
+    );
     text
 }
 
