@@ -10,6 +10,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_archive::ArchiveError;
 use holdfast_archive::catalog::{self, Catalog, Occurrence};
+use holdfast_archive::losses::{Loss, losses};
 use holdfast_archive::names::TimelineId;
 use holdfast_archive::objects::Objects;
 use holdfast_archive::timeline::Timeline;
@@ -92,7 +93,7 @@ pub fn fork_advice(heads: &[TimelineId]) -> String {
     let without: Vec<String> =
         heads.iter().map(|head| format!("--without {}/{}", head.shard, head.number)).collect();
     format!(
-        "A node on a copy of a directory has written to the archive, or an older directory was put back. If the right master runs, `holdfast archive repair` chooses its branch for good. Otherwise leave the wrong one out: {}",
+        "A failover has lost writes, a node on a copy of a directory has written to the archive, or an older directory was put back. If the right master runs, `holdfast archive repair` chooses its branch for good. Otherwise leave the wrong one out: {}",
         without.join(" or ")
     )
 }
@@ -343,6 +344,11 @@ pub fn short(shard: ShardId) -> String {
     shard.to_string()[..8].to_owned()
 }
 
+/// How the operator names a loss: its shard, and the LSN at which its log ends.
+pub fn loss_name(loss: &Loss<'_>) -> String {
+    format!("{}-{}", short(loss.timeline.id.shard), loss.last.end)
+}
+
 fn contents(catalog: &Catalog) -> String {
     let mut lines = vec![format!("cluster {}", catalog.cluster)];
     let describe = |timeline: &Timeline| {
@@ -357,8 +363,6 @@ fn contents(catalog: &Catalog) -> String {
             }
             Ok(spans) => spans.into_iter().map(span).collect::<Vec<_>>().join(", then objects are MISSING, "),
         };
-        let lost =
-            if timeline.has_lost_records() { "; it also has writes that a failover has lost" } else { "" };
         let heads = catalog.heads(timeline.id.shard);
         let fork = match heads.len() > 1 && heads.iter().any(|head| head.id == timeline.id) {
             true => "; ONE OF SEVERAL BRANCHES",
@@ -366,7 +370,7 @@ fn contents(catalog: &Catalog) -> String {
             false => "",
         };
         format!(
-            "{moments}{lost}{fork}; LSN {} to {}, {}, timeline {}",
+            "{moments}{fork}; LSN {} to {}, {}, timeline {}",
             timeline.first(),
             timeline.end(),
             human_bytes(timeline.bytes),
@@ -384,6 +388,13 @@ fn contents(catalog: &Catalog) -> String {
         }
         rows.extend(gone_ms.filter(|ms| *ms > 0).map(|ms| format!("no slots since {}", utc(ms))));
         lines.extend(rows.into_iter().map(|row| format!("  shard {}  {row}", short(shard))));
+    }
+    for loss in losses(catalog) {
+        lines.push(format!(
+            "  a failover may have lost writes up to {}: holdfast restore --lost-writes {} reads them",
+            utc(loss.last.newest_ms),
+            loss_name(&loss)
+        ));
     }
     for name in &catalog.restore_points {
         lines.push(format!(

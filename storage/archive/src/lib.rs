@@ -34,6 +34,8 @@ pub mod catalog;
 pub mod records;
 /// Finds the position of a moment in each shard's log.
 pub mod plan;
+/// Finds archived writes that a failover has lost.
+pub mod losses;
 /// Rebuilds the slots as of a moment.
 pub mod restore;
 /// Verifies a whole archive, without a node.

@@ -100,11 +100,6 @@ fn no_node_takes_the_place_of_the_only_copy_until_a_person_accepts_the_loss() {
     set.restart(1);
     let as_file = tool(&format!("restore --archive {archive} --rdb {}", saved.display()));
     assert!(as_file.unwrap_err().contains("use --dir"));
-    let places = [("before-the-loss", saved.to_str().unwrap()), ("s3://backups/holdfast", &archive)];
-    crate::tool::succeeded(
-        &Operator::with(crate::BINARY).run("holdfast restore --dir before-the-loss", &places),
-    );
-    assert_eq!(Node::started(crate::BINARY, &saved, &[]).say("GET newest"), "write");
     let decision = ["may have the only copy", "holdfast cluster accept-loss"];
     wait_until_status_says(&set, 0, &decision);
     wait_until_status_says(&set, 1, &decision);
@@ -112,6 +107,18 @@ fn no_node_takes_the_place_of_the_only_copy_until_a_person_accepts_the_loss() {
     set.wait_until("the loss to be accepted", TIMEOUT, || tool(&accept).err());
     wait_until_well(&set, 3);
     assert_eq!(set.service_client(1).call(&["GET", "newest"]), Reply::Null);
+    set.client(1).run_all(&[&format!("CONFIG SET archive {archive}"), "SET later write"]);
+    let read = format!("restore --lost-writes --dry-run --into {}", set.addresses()[1]);
+    set.wait_until("the new master to upload", TIMEOUT, || tool(&read).err());
+    let places = [("before-the-loss", saved.to_str().unwrap()), ("s3://backups/holdfast", &archive)];
+    crate::tool::succeeded(
+        &Operator::with(crate::BINARY).run("holdfast restore --lost-writes --dir before-the-loss", &places),
+    );
+    let old = Node::started(crate::BINARY, &saved, &[]);
+    assert_eq!(
+        ["GET before", "GET newest", "EXISTS later"].map(|line| old.say(line)),
+        ["kept", "write", "0"]
+    );
 }
 
 #[test]

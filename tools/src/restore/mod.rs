@@ -53,6 +53,10 @@ pub struct RestoreArguments {
     /// restore point or a backup. Default: the newest that there is
     #[arg(long, value_name = "MOMENT", allow_hyphen_values = true)]
     until: Option<String>,
+    /// After a failover that lost writes: the shard's keys as its old master had them. If there were several
+    /// such failovers, `holdfast wal ls URL` shows their names
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["until", "quarantine", "verify", "raise_tokens"])]
+    lost_writes: Option<Option<String>>,
     /// Take the keys from this quarantine of a node, not from an archive: a file or a folder in its
     /// quarantine/ or wal/quarantine/; may be repeated
     #[arg(long, value_name = "PATH", conflicts_with_all = ["until", "dir", "verify", "show_config", "users", "raise_tokens", "archive"])]
@@ -146,9 +150,13 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
         "these are the data of the cluster {0}, and the target does not say that it is of that cluster. To replace its keys all the same, add --cluster {0}",
         catalog.cluster
     );
-    let chosen = moment::choose(&archive, catalog, arguments.until.as_deref())?;
+    let chosen = match &arguments.lost_writes {
+        Some(name) => moment::choose_loss(&archive, catalog, name.as_deref())?,
+        None => moment::choose(&archive, catalog, arguments.until.as_deref())?,
+    };
     chosen.lines.iter().for_each(print_line);
-    let setups = Setups::read(&*catalog.objects, &chosen.cuts, arguments.until.is_none());
+    let is_newest = arguments.until.is_none() && arguments.lost_writes.is_none();
+    let setups = Setups::read(&*catalog.objects, &chosen.cuts, is_newest);
     if arguments.show_config {
         return setups.show();
     }

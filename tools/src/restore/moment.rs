@@ -3,13 +3,14 @@
 
 use anyhow::{Result, anyhow, bail};
 use holdfast_archive::catalog::Catalog;
+use holdfast_archive::losses::losses;
 use holdfast_archive::names::is_restore_point_name;
 use holdfast_archive::plan::{Cut, Moment, PlanError, plan};
 use holdfast_archive::timeline::CLOCKS_DIFFER_MS_MAX;
 use holdfast_server::platform::time::{self, utc};
 use holdfast_storage::platform::clock::wall_clock_ms;
 
-use crate::archives::{Archive, fork_advice, short};
+use crate::archives::{Archive, fork_advice, loss_name, short};
 
 /// A moment that can be restored.
 pub(super) struct Chosen<'a> {
@@ -57,6 +58,36 @@ pub(super) fn choose<'a>(archive: &Archive, catalog: &'a Catalog, until: Option<
     };
     let cuts = plan(catalog, &moment).map_err(|error| explain(archive, catalog, &error))?;
     Ok(Chosen { catalog, lines: describe(archive, &moment, &cuts), cuts })
+}
+
+/// The last archived state of a master whose newest writes a failover has lost. `name` may be left out if
+/// there is only one such loss.
+pub(super) fn choose_loss<'a>(
+    archive: &Archive,
+    catalog: &'a Catalog,
+    name: Option<&str>,
+) -> Result<Chosen<'a>> {
+    let (url, contents) = (&archive.url, || contents(archive, catalog));
+    let mut found = losses(catalog);
+    found.retain(|loss| name.is_none_or(|name| name == loss_name(loss)));
+    let loss = match (&found[..], name) {
+        ([loss], _) => loss,
+        ([], Some(name)) => bail!("{url} has no lost writes named {name}\n\n{}", contents()),
+        ([], None) => bail!(
+            "{url} has no writes that a new master has left out. If no new master has uploaded yet, restore without --lost-writes\n\n{}",
+            contents()
+        ),
+        _ => bail!("{url} has lost writes of several failovers: name one\n\n{}", contents()),
+    };
+    let cut = loss.cut(catalog).map_err(|error| anyhow!("{url}: {error}"))?;
+    let mut lines = vec![format!(
+        "Reading {url} as the old master had it at {}, its last archived write before the failover",
+        utc(cut.at_ms)
+    )];
+    if catalog.shards().len() > 1 {
+        lines.push(format!("These are only the keys of the shard {}", short(cut.timeline.shard)));
+    }
+    Ok(Chosen { catalog, cuts: vec![cut], lines })
 }
 
 /// Describes the archive's contents, for an error about this cluster.

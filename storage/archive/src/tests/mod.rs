@@ -20,6 +20,7 @@ use holdfast_storage::types::ValueRef;
 use crate::catalog::Catalog;
 use crate::contents::{RestorePoint, epoch_before};
 use crate::error::ArchiveError;
+use crate::losses::losses;
 use crate::names::{self, Object};
 use crate::objects::{InMemory, Objects};
 use crate::plan::{Moment, PlanError, plan};
@@ -154,12 +155,12 @@ fn restored(objects: &Arc<dyn Objects>, moment: &Moment, slots: &[SlotId]) -> Re
 }
 
 fn digests(objects: &Arc<dyn Objects>, moment: &Moment) -> Result<Digests, PlanError> {
-    let slots = restored(objects, moment, &Vec::from_iter(SlotId::all()))?.slots;
-    Ok(slots
-        .into_iter()
-        .map(|(slot, data)| (slot, data.digest()))
-        .filter(|(_, digest)| *digest != 0)
-        .collect())
+    restored(objects, moment, &Vec::from_iter(SlotId::all())).map(digests_of)
+}
+
+fn digests_of(restored: Restored) -> Digests {
+    let all = restored.slots.into_iter().map(|(slot, data)| (slot, data.digest()));
+    all.filter(|(_, digest)| *digest != 0).collect()
 }
 
 fn names_in(objects: &Arc<dyn Objects>) -> Vec<String> {
@@ -262,6 +263,36 @@ fn only_committed_log_is_uploaded_and_a_newer_epoch_replaces_a_lost_end() {
     assert!(matches!(digests(&objects, &lost), Err(PlanError::Lacks(_))));
     let timelines = Catalog::read(objects, CLUSTER, &[]).unwrap().timelines;
     assert!(timelines.len() == 1 && timelines[0].has_lost_records());
+}
+
+#[test]
+fn lost_writes_can_be_restored_whether_the_new_master_continues_the_timeline_or_not() {
+    for (is_lost, behind_ms, timelines) in [(false, 0, 1), (true, 0, 1), (true, 3_600_000, 2)] {
+        let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+        let mut shard = Shard::open(directory.path(), &objects);
+        let mut scratch = Scratch::default();
+        let mut data =
+            shard.store.lock(&[SlotId::from_key(b"key")], wall_clock_ms() - behind_ms, &mut scratch);
+        _ = data.mutate(&Mutation::SetInteger { key: b"key"[..].into(), value: 1 });
+        let common = data.commit().unwrap();
+        shard.push("list");
+        shard.upload(RARELY);
+        shard.set("key", &noise(1000));
+        shard.upload(RARELY);
+        let old_master = shard.restore_point().1;
+        shard.fail_over(if is_lost { common } else { shard.store.log().end().lsn });
+        // The new log is first shorter than the lost one, and then longer.
+        for bytes in [1, 5000] {
+            shard.set("other", &noise(bytes));
+            shard.upload(ALWAYS);
+            let catalog = Catalog::read(objects.clone(), CLUSTER, &[]).unwrap();
+            assert_eq!(catalog.timelines.len(), timelines);
+            let all = Vec::from_iter(SlotId::all());
+            let cuts = losses(&catalog).into_iter().map(|loss| loss.cut(&catalog).unwrap());
+            let found = cuts.map(|cut| digests_of(restore(&objects, &[cut], &all, &mut |_| ()).unwrap()));
+            assert_eq!(Vec::from_iter(found), Vec::from_iter(is_lost.then(|| old_master.clone())));
+        }
+    }
 }
 
 #[test]
