@@ -344,9 +344,9 @@ pub fn short(shard: ShardId) -> String {
     shard.to_string()[..8].to_owned()
 }
 
-/// How the operator names a loss: its shard, and the LSN at which its log ends.
+/// How the operator names a loss: its shard, and when its log ends.
 pub fn loss_name(loss: &Loss<'_>) -> String {
-    format!("{}-{}", short(loss.timeline.id.shard), loss.last.end)
+    format!("{}-{}", short(loss.timeline.id.shard), loss.at_ms)
 }
 
 fn contents(catalog: &Catalog) -> String {
@@ -392,7 +392,7 @@ fn contents(catalog: &Catalog) -> String {
     for loss in losses(catalog) {
         lines.push(format!(
             "  a failover may have lost writes up to {}: holdfast restore --lost-writes {} reads them",
-            utc(loss.last.newest_ms),
+            utc(loss.at_ms),
             loss_name(&loss)
         ));
     }

@@ -34,7 +34,7 @@ pub struct Catalog {
     pub restore_points: Vec<String>,
     /// Which occurrence the operator means if a time came twice. With `None` such a time is refused.
     pub occurrence: Option<Occurrence>,
-    /// Prefixes of `shard` or `shard/timeline` that the operator has excluded.
+    /// What the operator has excluded: `shard` or `shard/timeline`. Each part may be abbreviated.
     without: Vec<String>,
 }
 
@@ -141,7 +141,15 @@ impl Catalog {
 
     /// Whether the operator has excluded the shard or timeline with this name.
     pub fn is_left_out(&self, name: &str) -> bool {
-        self.without.iter().any(|beginning| name.starts_with(beginning))
+        self.without.iter().any(|given| {
+            let mut parts = name.split('/');
+            given.split('/').all(|beginning| parts.next().is_some_and(|part| part.starts_with(beginning)))
+        })
+    }
+
+    /// The remaining shards, if the operator has excluded a whole one.
+    pub(crate) fn only_shards(&self) -> Option<Vec<ShardId>> {
+        self.without.iter().any(|given| !given.contains('/')).then(|| self.shards().into_keys().collect())
     }
 
     /// Whether nodes have uploaded to this archive continuously. If not, it has only backups.

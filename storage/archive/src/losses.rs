@@ -2,13 +2,11 @@
 //! moment needs them. A new master that lacks them either replaces them with its newer epoch, or begins a new
 //! timeline (`upload/resume.rs`).
 
-use std::collections::BTreeMap;
-
-use holdfast_ids::Epoch;
+use holdfast_ids::{Epoch, Lsn};
 
 use crate::catalog::Catalog;
 use crate::error::Result;
-use crate::names::{LogName, Object};
+use crate::names::Object;
 use crate::plan::{Cut, cut_at};
 use crate::timeline::Timeline;
 
@@ -18,43 +16,47 @@ use crate::timeline::Timeline;
 pub struct Loss<'c> {
     /// The timeline that has the log.
     pub timeline: &'c Timeline,
-    /// The master's last chunk.
-    pub last: LogName,
+    /// The master's epoch.
+    epoch: Epoch,
+    /// Where its log ends.
+    end: Lsn,
+    /// When its log ended there, ms since 1970.
+    pub at_ms: u64,
 }
 
-/// All losses, by shard and then from old to new. Reads no object.
+/// All losses, by shard and timeline. Reads no object.
 pub fn losses(catalog: &Catalog) -> Vec<Loss<'_>> {
+    let timelines = || catalog.timelines.iter().filter(|timeline| !timeline.id.is_backup);
     let mut found = Vec::new();
-    for shard in catalog.shards().into_keys() {
-        let mut timelines = catalog.of_shard(shard).filter(|timeline| !timeline.id.is_backup).peekable();
-        while let Some(timeline) = timelines.next() {
-            let successor = timelines.peek().and_then(|next| first_epoch(next));
-            let is_lost = |last: &LogName| {
-                timeline.epoch_before(last.end) != Some(last.epoch)
-                    || last.end == timeline.end() && successor > Some(last.epoch)
+    for timeline in timelines() {
+        let others =
+            || timelines().filter(|other| other.id.shard == timeline.id.shard && other.id != timeline.id);
+        let logs = Vec::from_iter(&timeline.logs);
+        let mut epochs = logs.chunk_by(|one, next| one.epoch == next.epoch).peekable();
+        while let Some(chunks) = epochs.next() {
+            let epoch = chunks[0].epoch;
+            let last = chunks.iter().max_by_key(|name| name.end).expect("a group is not empty");
+            // An index is uploaded after its log, so one beyond the last chunk shows that a chunk is missing.
+            let beyond =
+                timeline.all_indexes.iter().rfind(|index| index.epoch == epoch && index.end > last.end);
+            let (end, at_ms) = beyond.map_or((last.end, last.newest_ms), |index| (index.end, index.at_ms));
+            let is_lost = match epochs.peek() {
+                Some(next) => next[0].first < end,
+                None => {
+                    let goes_on =
+                        |other: &Timeline| other.id > timeline.id && epochs_of(other).any(|own| own == epoch);
+                    others().flat_map(epochs_of).any(|other| other > epoch) && !others().any(goes_on)
+                }
             };
-            found.extend(last_chunks(timeline).filter(is_lost).map(|last| Loss { timeline, last }));
+            found.extend(is_lost.then_some(Loss { timeline, epoch, end, at_ms }));
         }
     }
     found
 }
 
-/// For each epoch, the chunk that reaches furthest.
-fn last_chunks(timeline: &Timeline) -> impl Iterator<Item = LogName> {
-    let mut lasts = BTreeMap::new();
-    for &name in &timeline.logs {
-        let last = lasts.entry(name.epoch).or_insert(name);
-        if name.end > last.end {
-            *last = name;
-        }
-    }
-    lasts.into_values()
-}
-
-/// The epoch of the master that began the timeline.
-fn first_epoch(timeline: &Timeline) -> Option<Epoch> {
-    let claimed = timeline.complete.as_ref().map(|complete| Epoch(complete.claim.epoch));
-    timeline.all_indexes.first().map(|index| index.epoch).or(claimed)
+/// The epochs of the timeline's indexes, and of the end of its log.
+fn epochs_of(timeline: &Timeline) -> impl Iterator<Item = Epoch> {
+    timeline.all_indexes.iter().map(|index| index.epoch).chain(timeline.logs.last().map(|name| name.epoch))
 }
 
 impl Loss<'_> {
@@ -65,10 +67,11 @@ impl Loss<'_> {
     pub fn cut(&self, catalog: &Catalog) -> Result<Cut> {
         let mut before = self.timeline.clone();
         before.forget(self.timeline.objects().filter(|object| match object {
-            Object::Log(name) => name.epoch > self.last.epoch,
-            Object::Index(name) => name.epoch > self.last.epoch,
+            Object::Log(name) => name.epoch > self.epoch,
+            Object::Index(name) => name.epoch > self.epoch,
             _ => false,
         }));
-        cut_at(catalog, &before, self.last.end, self.last.newest_ms)
+        let cut = cut_at(catalog, &before, self.end, self.at_ms)?;
+        Ok(Cut { only_shards: Some(vec![before.id.shard]), ..cut })
     }
 }

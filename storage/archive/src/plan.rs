@@ -66,6 +66,8 @@ pub struct Cut {
     pub is_gone: bool,
     /// Some log after the cut has a time before the moment, so a master's clock went back.
     pub clock_went_back: bool,
+    /// The shards that are restored, if the operator has left some out.
+    pub only_shards: Option<Vec<ShardId>>,
 }
 
 /// Finds each shard's cut for `moment`.
@@ -297,5 +299,6 @@ pub(crate) fn cut_from(
         at_ms,
         is_gone: false,
         clock_went_back: false,
+        only_shards: catalog.only_shards(),
     })
 }

@@ -73,13 +73,19 @@ struct Traced {
 }
 
 impl Traced {
-    fn apply(&mut self, record: &RecordView<'_>) -> Result<(), String> {
+    fn apply(&mut self, record: &RecordView<'_>, cut: &Cut) -> Result<(), String> {
         let (writer, at_ms) = (WriterNumber::of(&record.header), record.header.wall_clock_ms);
         if writer == WriterNumber::MOVED_AWAY {
             // If the image is newer than this record, it has none of the keys that left.
             let has_keys = record.header.sequence > self.data.sequence()
                 && !sabotage::is_on(Switch::MovedSlotNotRestored);
-            self.left = has_keys.then(|| (Box::new(self.data.take_keys()), at_ms));
+            // A target that is left out may have changed the keys since. The claim stays, without keys, so
+            // that no earlier owner's copy is taken instead.
+            let is_target_restored = cut.only_shards.as_ref().is_none_or(
+                |shards| matches!(self.note(), Some(MigrationNote::Out(target)) if shards.contains(&target)),
+            );
+            let keys = has_keys.then(|| Box::new(self.data.take_keys()));
+            self.left = keys.map(|keys| (if is_target_restored { keys } else { Box::default() }, at_ms));
             (self.owned_ms, self.is_proven) = (None, false);
         } else if writer == WriterNumber::MOVED_HERE
             || !writer.is_migration() && (self.is_proven || changes_keys(record.body))
@@ -277,7 +283,7 @@ fn replay(
             && up_to.is_none_or(|index| {
                 index.row(header.slot.number()).is_some_and(|row| header.sequence.0 <= row.sequence)
             })
-            && let Err(what) = traced[place].apply(&record)
+            && let Err(what) = traced[place].apply(&record, cut)
         {
             return Err(damaged(&records.object(), what));
         }

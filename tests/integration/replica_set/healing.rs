@@ -108,11 +108,16 @@ fn no_node_takes_the_place_of_the_only_copy_until_a_person_accepts_the_loss() {
     wait_until_well(&set, 3);
     assert_eq!(set.service_client(1).call(&["GET", "newest"]), Reply::Null);
     set.client(1).run_all(&[&format!("CONFIG SET archive {archive}"), "SET later write"]);
-    let read = format!("restore --lost-writes --dry-run --into {}", set.addresses()[1]);
-    set.wait_until("the new master to upload", TIMEOUT, || tool(&read).err());
-    let places = [("before-the-loss", saved.to_str().unwrap()), ("s3://backups/holdfast", &archive)];
+    let listed = || tool(&format!("wal ls {archive}")).unwrap();
+    set.wait_until("the loss to be listed", TIMEOUT, || {
+        Some(listed()).filter(|text| !text.contains("--lost-writes"))
+    });
+    let listed = listed();
+    let name = listed.split(' ').skip_while(|word| *word != "--lost-writes").nth(1).unwrap();
+    let places =
+        [("NAME", name), ("before-the-loss", saved.to_str().unwrap()), ("s3://backups/holdfast", &archive)];
     crate::tool::succeeded(
-        &Operator::with(crate::BINARY).run("holdfast restore --lost-writes --dir before-the-loss", &places),
+        &Operator::with(crate::BINARY).run("holdfast restore --dir before-the-loss", &places),
     );
     let old = Node::started(crate::BINARY, &saved, &[]);
     assert_eq!(

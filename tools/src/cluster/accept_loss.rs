@@ -94,7 +94,7 @@ pub fn accept_loss(
     }
     writeln!(
         out,
-        "An archive may have most of these writes. To read them afterwards: holdfast restore --lost-writes --archive URL --dir DIR"
+        "An archive may have most of these writes. Afterwards `holdfast wal ls URL` shows how to restore them."
     )?;
     confirm(arguments.yes, input, out)?;
     node.call::<()>(&COMMAND)?;

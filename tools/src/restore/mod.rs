@@ -53,10 +53,10 @@ pub struct RestoreArguments {
     /// restore point or a backup. Default: the newest that there is
     #[arg(long, value_name = "MOMENT", allow_hyphen_values = true)]
     until: Option<String>,
-    /// After a failover that lost writes: the shard's keys as its old master had them. If there were several
-    /// such failovers, `holdfast wal ls URL` shows their names
+    /// After a failover that lost writes: the shard's keys as its old master had them. `holdfast wal ls URL`
+    /// shows the name
     #[arg(long, value_name = "NAME", conflicts_with_all = ["until", "quarantine", "verify", "raise_tokens"])]
-    lost_writes: Option<Option<String>>,
+    lost_writes: Option<String>,
     /// Take the keys from this quarantine of a node, not from an archive: a file or a folder in its
     /// quarantine/ or wal/quarantine/; may be repeated
     #[arg(long, value_name = "PATH", conflicts_with_all = ["until", "dir", "verify", "show_config", "users", "raise_tokens", "archive"])]
@@ -151,7 +151,7 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
         catalog.cluster
     );
     let chosen = match &arguments.lost_writes {
-        Some(name) => moment::choose_loss(&archive, catalog, name.as_deref())?,
+        Some(name) => moment::choose_loss(&archive, catalog, name)?,
         None => moment::choose(&archive, catalog, arguments.until.as_deref())?,
     };
     chosen.lines.iter().for_each(print_line);

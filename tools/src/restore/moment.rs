@@ -60,24 +60,14 @@ pub(super) fn choose<'a>(archive: &Archive, catalog: &'a Catalog, until: Option<
     Ok(Chosen { catalog, lines: describe(archive, &moment, &cuts), cuts })
 }
 
-/// The last archived state of a master whose newest writes a failover has lost. `name` may be left out if
-/// there is only one such loss.
-pub(super) fn choose_loss<'a>(
-    archive: &Archive,
-    catalog: &'a Catalog,
-    name: Option<&str>,
-) -> Result<Chosen<'a>> {
-    let (url, contents) = (&archive.url, || contents(archive, catalog));
-    let mut found = losses(catalog);
-    found.retain(|loss| name.is_none_or(|name| name == loss_name(loss)));
-    let loss = match (&found[..], name) {
-        ([loss], _) => loss,
-        ([], Some(name)) => bail!("{url} has no lost writes named {name}\n\n{}", contents()),
-        ([], None) => bail!(
-            "{url} has no writes that a new master has left out. If no new master has uploaded yet, restore without --lost-writes\n\n{}",
-            contents()
-        ),
-        _ => bail!("{url} has lost writes of several failovers: name one\n\n{}", contents()),
+/// The last archived state of a master whose newest writes a failover has lost.
+pub(super) fn choose_loss<'a>(archive: &Archive, catalog: &'a Catalog, name: &str) -> Result<Chosen<'a>> {
+    let url = &archive.url;
+    let Some(loss) = losses(catalog).into_iter().find(|loss| loss_name(loss) == name) else {
+        bail!(
+            "{url} has no lost writes named {name}. A loss is listed below once the new master has uploaded\n\n{}",
+            contents(archive, catalog)
+        );
     };
     let cut = loss.cut(catalog).map_err(|error| anyhow!("{url}: {error}"))?;
     let mut lines = vec![format!(

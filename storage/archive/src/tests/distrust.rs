@@ -586,3 +586,27 @@ fn todays_users_do_not_stand_in_for_older_ones_of_which_no_trace_is_left() {
     let id = shard.uploader.progress.timeline.unwrap();
     assert!(setup::at(&*objects, id, Some(at_ms)).is_err() && setup::at(&*objects, id, None).is_ok());
 }
+
+#[test]
+fn the_writes_of_a_branch_that_was_not_chosen_are_a_loss_if_its_master_was_replaced() {
+    let (root, objects) = (tempfile::tempdir().unwrap(), storage());
+    let mut first = Shard::open(&root.path().join("first"), &objects);
+    first.push("list");
+    first.upload(RARELY);
+    let mut second = copy_of(&root.path().join("first"), &objects);
+    first.push("list");
+    first.upload(RARELY);
+    second.set("other", b"value");
+    second.upload(RARELY);
+    second.push("other list");
+    second.upload(RARELY);
+    first.fail_over(first.store.log().end().lsn);
+    first.upload(RARELY);
+    first.repair();
+    assert_eq!(super::lost_states(&objects).unwrap(), [second.restore_point().1]);
+
+    let timelines = |without: &[String]| Catalog::read(objects.clone(), CLUSTER, without).unwrap().timelines;
+    let id = timelines(&[])[1].id;
+    let abbreviated = format!("{}/{}", &id.shard.to_string()[..8], id.number);
+    assert_eq!(timelines(&[abbreviated]).len(), 1);
+}

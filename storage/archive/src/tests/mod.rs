@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use holdfast_ids::{ClusterId, CommitLimit, DatabaseId, Epoch, Lsn, SlotId, SlotRange};
+use holdfast_ids::{ClusterId, CommitLimit, DatabaseId, Epoch, Lsn, ShardId, SlotId, SlotRange};
 use holdfast_storage::checkpoint::image_format::ImageBuilder;
 use holdfast_storage::log::view_checked_record;
 use holdfast_storage::migration::{IncomingSlots, OutgoingSlots, SlotOwner, finish_old_migrations};
@@ -23,7 +23,7 @@ use crate::error::ArchiveError;
 use crate::losses::losses;
 use crate::names::{self, Object};
 use crate::objects::{InMemory, Objects};
-use crate::plan::{Moment, PlanError, plan};
+use crate::plan::{Cut, Moment, PlanError, plan};
 use crate::prune::prune;
 use crate::restore::{Rehearsal, Restored, restore, rounds};
 use crate::upload::{Role, Settings, Uploader};
@@ -163,6 +163,13 @@ fn digests_of(restored: Restored) -> Digests {
     all.filter(|(_, digest)| *digest != 0).collect()
 }
 
+/// What a restore of each loss gives.
+fn lost_states(objects: &Arc<dyn Objects>) -> Result<Vec<Digests>, ArchiveError> {
+    let (catalog, all) = (Catalog::read(objects.clone(), CLUSTER, &[])?, Vec::from_iter(SlotId::all()));
+    let cuts = losses(&catalog).into_iter().map(|loss| loss.cut(&catalog));
+    cuts.map(|cut| restore(objects, &[cut?], &all, &mut |_| ()).map(digests_of)).collect()
+}
+
 fn names_in(objects: &Arc<dyn Objects>) -> Vec<String> {
     objects.list(&CLUSTER.to_string(), "").unwrap().into_iter().map(|object| object.name).collect()
 }
@@ -277,9 +284,13 @@ fn lost_writes_can_be_restored_whether_the_new_master_continues_the_timeline_or_
         let common = data.commit().unwrap();
         shard.push("list");
         shard.upload(RARELY);
-        shard.set("key", &noise(1000));
+        // A restart of the old master does not make it two losses.
+        shard.store.log().start_epoch(Epoch(3), shard.store.node_id(), wall_clock_ms()).unwrap();
         shard.upload(RARELY);
-        let old_master = shard.restore_point().1;
+        shard.set("key", &noise(1000));
+        shard.upload(ALWAYS);
+        let last_chunk = names_in(&objects).into_iter().rfind(|name| name.contains("/log/")).unwrap();
+        let expected = Vec::from_iter(is_lost.then(|| shard.restore_point().1));
         shard.fail_over(if is_lost { common } else { shard.store.log().end().lsn });
         // The new log is first shorter than the lost one, and then longer.
         for bytes in [1, 5000] {
@@ -287,11 +298,10 @@ fn lost_writes_can_be_restored_whether_the_new_master_continues_the_timeline_or_
             shard.upload(ALWAYS);
             let catalog = Catalog::read(objects.clone(), CLUSTER, &[]).unwrap();
             assert_eq!(catalog.timelines.len(), timelines);
-            let all = Vec::from_iter(SlotId::all());
-            let cuts = losses(&catalog).into_iter().map(|loss| loss.cut(&catalog).unwrap());
-            let found = cuts.map(|cut| digests_of(restore(&objects, &[cut], &all, &mut |_| ()).unwrap()));
-            assert_eq!(Vec::from_iter(found), Vec::from_iter(is_lost.then(|| old_master.clone())));
+            assert_eq!(lost_states(&objects).unwrap(), expected);
         }
+        objects.delete(&last_chunk).unwrap();
+        assert_eq!(lost_states(&objects).unwrap(), expected, "the images have the missing chunk's write");
     }
 }
 
@@ -524,6 +534,19 @@ fn a_cut_at_any_two_records_of_a_migration_neither_loses_nor_doubles_the_slot() 
     for &(here, _) in &of_from[1..] {
         assert_eq!(length(here, end(&to)), 0, "what was deleted at the target stays deleted");
     }
+    let without_target = Catalog::read(objects.clone(), CLUSTER, &[to.store.shard_id().to_string()]).unwrap();
+    let keys_of = |cuts: &[Cut]| digests_of(restore(&objects, cuts, &[slot], &mut |_| ()).unwrap());
+    assert_eq!(keys_of(&plan(&without_target, &Moment::Newest).unwrap()), Digests::new(), "they are stale");
+    let without_another = Catalog::read(objects.clone(), CLUSTER, &[ShardId([9; 20]).to_string()]).unwrap();
+    let shards = vec![from.place_at(end(&from)), to.place_at(Lsn::ZERO)];
+    let in_between = Moment::RestorePoint(RestorePoint { at_ms: 0, shards, backup: None });
+    assert_eq!(keys_of(&plan(&without_another, &in_between).unwrap()).len(), 1);
+    let kept = end(&from);
+    from.push("lost");
+    from.upload(RARELY);
+    from.fail_over(kept);
+    from.upload(RARELY);
+    assert_eq!(lost_states(&objects).unwrap()[0].keys().collect::<Vec<_>>(), [&SlotId::from_key(b"lost")]);
     let alone =
         Moment::RestorePoint(RestorePoint { at_ms: 0, shards: vec![to.place_at(of_to[2].0)], backup: None });
     assert_eq!(restored(&objects, &alone, &[slot]).unwrap().on_their_way, [slot]);
