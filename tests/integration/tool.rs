@@ -4,6 +4,7 @@ use std::io::Write as _;
 use std::process::{Command, Output, Stdio};
 
 use holdfast_harness::cluster::text_of;
+use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 use crate::BINARY;
 
@@ -27,6 +28,19 @@ pub fn holdfast_answering(args: &[&str], answer: &str) -> Output {
 pub fn tool(line: &str) -> Result<String, String> {
     let output = holdfast(&Vec::from_iter(line.split(' ')));
     if output.status.success() { Ok(text_of(&output)) } else { Err(text_of(&output)) }
+}
+
+/// What `holdfast status` prints with these options. It must succeed at once, unless it finds this machine's
+/// disk slow, which other tests can cause.
+pub fn ok_status(options: &[&str]) -> String {
+    let mut text = String::new();
+    wait_for("the disk to be fast again", TIMEOUT, || {
+        let output = holdfast(&[&["status"], options].concat());
+        text = text_of(&output);
+        assert!(output.status.success() || text.contains("its disk is slow"), "{text}");
+        (!output.status.success()).then(|| text.clone())
+    });
+    text
 }
 
 /// What a program printed. It must have succeeded.

@@ -21,8 +21,6 @@ use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 use watched::{SUITE, Watched};
 
-use crate::tool::holdfast;
-
 /// Waits until a node's metrics have these series with these values.
 fn wait_for_metrics(port: u16, wanted: &[(&str, f64)]) {
     wait_for("the metrics", TIMEOUT, || {
@@ -128,8 +126,9 @@ fn commands_are_counted_and_nothing_of_a_client_is_shown() {
         let (status, text) = get(port, path);
         assert!(status == 200 && !text.contains("PRIVATE") && !text.contains("127.0.0.1"), "{path}: {text}");
     }
-    let status = holdfast(&["status", "--port", &node.port.to_string(), "--password", "PRIVATE-password"]);
-    assert!(text_of(&status).starts_with("OK "), "{}", text_of(&status));
+    let status =
+        crate::tool::ok_status(&["--port", &node.port.to_string(), "--password", "PRIVATE-password"]);
+    assert!(status.starts_with("OK "), "{status}");
     require_programs(&["promtool"]);
     let check = format!("curl -s --noproxy '*' 127.0.0.1:{port}/metrics | promtool check metrics");
     let said = text_of(&Command::new("sh").args(["-c", &check]).output().expect("sh starts"));

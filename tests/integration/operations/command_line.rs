@@ -29,7 +29,7 @@ fn every_command_takes_any_port_of_any_member_in_every_form() {
     for (round, address) in ports.into_iter().enumerate() {
         let as_url = format!("redis://admin:p%40ss@{address}/0");
         wait_for("status", TIMEOUT, || tool(&format!("status --node {address}")).err());
-        assert_has(&tool(&format!("status --host {address}")).unwrap(), &["witness"]);
+        assert_has(&crate::tool::ok_status(&["--host", &address.to_string()]), &["witness"]);
         assert_has(&tool(&format!("cluster rebalance --node {as_url}")).unwrap_err(), &["nothing to move"]);
         tool(&format!("backup {url}/{round} --node {as_url}")).unwrap();
         tool(&format!("restore-point p{round} --port {}", address.port())).unwrap();

@@ -106,7 +106,7 @@ fn timed_up_starts_a_cluster_and_starts_it_again_with_its_data() {
     }
     assert_all_there(&mut connect(&addresses), "up", 0..2000);
     assert_eq!(assert_has_a_secret_of_its_own(Path::new(dir), first_port), secret, "a new secret was made");
-    let text = succeeded(&holdfast(&["status", "--port", &port]));
+    let text = crate::tool::ok_status(&["--port", &port]);
     assert!(text.starts_with("OK       all slots are served, nothing needs attention"), "{text}");
     for address in &addresses {
         assert!(text.contains(address), "{address} is missing in\n{text}");

@@ -185,10 +185,12 @@ fn compose_replica_set(podman: &Podman) {
     assert_eq!(code, "0", "{}", podman.run(&["podman", "logs", "set_create_1"]));
     wait_for_keys(&[([127, 0, 0, 1], port).into()], &[], "SET before:# kept", "OK");
     let status = ["--env=HOLDFAST_PASSWORD", "set_b_1", "holdfast", "status", "--host=c"];
-    // podman's name server can fail a lookup. Any other error fails the test at once.
-    wait_for("the name of c", TIMEOUT, || {
+    // podman's name server can fail a lookup, and its copies of the image can slow the disk down. Any other
+    // error fails the test at once.
+    wait_for("status to say OK", TIMEOUT, || {
         let error = podman.try_run(&[&["podman", "exec"], &status[..]].concat()).err()?;
-        assert!(error.contains("Temporary failure in name resolution"), "{error}");
+        let passing = ["Temporary failure in name resolution", "its disk is slow"];
+        assert!(passing.iter().any(|cause| error.contains(cause)), "{error}");
         Some(error)
     });
     podman.run(&["podman", "rm", "--force", "--time", "0", "set_a_1"]);
