@@ -28,7 +28,7 @@ pub fn client(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         }
         (b"list", filters) => list(context, filters)?,
         (b"getname", []) => {
-            let name = context.session.info.name.lock().clone();
+            let name = context.session.info.name.get();
             if name.is_empty() { context.call.reply.null() } else { context.call.reply.bulk(&name) }
         }
         (b"setname", [name]) => {
@@ -130,16 +130,14 @@ fn set_info(context: &mut NodeContext<'_, '_, '_>, attribute: &[u8], value: &[u8
         let text = format!("ERR {shown} cannot contain spaces, newlines or special characters.");
         return Err(CommandError::Text(text.into()));
     }
-    let mut library = context.session.info.library.lock();
     match shown.as_str() {
-        "lib-name" => library.0 = value.to_vec(),
-        "lib-ver" => library.1 = value.to_vec(),
+        "lib-name" => context.session.info.library_name.set(value),
+        "lib-ver" => context.session.info.library_version.set(value),
         _ => {
             let text = format!("ERR Unrecognized option '{}'", String::from_utf8_lossy(attribute));
             return Err(CommandError::Text(text.into()));
         }
     }
-    drop(library);
     context.call.reply.ok();
     Ok(())
 }

@@ -110,15 +110,15 @@ fn condition<'a>(option: &str, value: &'a [u8], node: &Node) -> CommandResult<Co
             _ => return Err(error(&format!("Unknown client type '{}'", shown()))),
         },
         "USER" if node.users.table().get(value).is_some() => {
-            Box::new(move |client, _| client.user.lock().as_bytes() == value)
+            Box::new(move |client, _| client.user.get().as_bytes() == value)
         }
         "USER" => return Err(error(&format!("No such user '{}'", shown()))),
         "ADDR" => Box::new(move |client, _| client.address.to_string().as_bytes() == value),
         "LADDR" => Box::new(move |client, _| client.local_address.to_string().as_bytes() == value),
         "IP" => Box::new(move |client, _| client.address.ip().to_string().as_bytes() == value),
-        "NAME" => Box::new(move |client, _| is_named(&client.name.lock())),
-        "LIB-NAME" => Box::new(move |client, _| is_named(&client.library.lock().0)),
-        "LIB-VER" => Box::new(move |client, _| is_named(&client.library.lock().1)),
+        "NAME" => Box::new(move |client, _| is_named(&client.name.get())),
+        "LIB-NAME" => Box::new(move |client, _| is_named(&client.library_name.get())),
+        "LIB-VER" => Box::new(move |client, _| is_named(&client.library_version.get())),
         "FLAGS" => {
             let has_all = letters(FLAGS, "flags")?;
             Box::new(move |client, _| has_all(&client.flags()))

@@ -65,8 +65,8 @@ impl AuditedCommand {
         let args = logged_args(spec, arguments);
         let this = Box::new(Self {
             client: client.address,
-            user: client.user.lock().escape_debug().to_string(),
-            name: String::from_utf8_lossy(&client.name.lock()).chars().take(128).collect(),
+            user: client.user.get().escape_debug().to_string(),
+            name: String::from_utf8_lossy(&client.name.get()).chars().take(128).collect(),
             command: args.iter().map(shown).collect::<Vec<_>>().join(" "),
             has_password: args.iter().any(|word| word == secrets::REDACTED),
             is_stream: matches!(Reach::of(spec, arguments), Some(Reach { audit: Audit::Stream(_), .. })),

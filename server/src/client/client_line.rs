@@ -27,7 +27,6 @@ pub fn describe(client: &ClientInfo, now_ms: u64, caller: &CallingClient) -> Str
     let seconds_since = |then_ms: u64| now_ms.saturating_sub(then_ms) / 1000;
     let queued = client.queued.load(Relaxed);
     let flags = client.flags();
-    let (library, version) = client.library.lock().clone();
     let output = client.output_buffer_bytes.load(Relaxed);
     write!(
         line,
@@ -37,7 +36,7 @@ pub fn describe(client: &ClientInfo, now_ms: u64, caller: &CallingClient) -> Str
         client.id,
         client.address,
         client.local_address,
-        String::from_utf8_lossy(&client.name.lock()),
+        String::from_utf8_lossy(&client.name.get()),
         seconds_since(client.connected_at_ms),
         seconds_since(client.last_command_at_ms.load(Relaxed)),
         client.database.load(Relaxed),
@@ -49,10 +48,10 @@ pub fn describe(client: &ClientInfo, now_ms: u64, caller: &CallingClient) -> Str
         client.queued_bytes.load(Relaxed),
         client.memory_bytes(),
         command,
-        client.user.lock(),
+        client.user.get(),
         if client.resp3.load(Relaxed) { 3 } else { 2 },
-        String::from_utf8_lossy(&library),
-        String::from_utf8_lossy(&version),
+        String::from_utf8_lossy(&client.library_name.get()),
+        String::from_utf8_lossy(&client.library_version.get()),
         client.watched.load(Relaxed),
         client.capabilities(),
     )

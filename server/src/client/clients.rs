@@ -28,6 +28,27 @@ pub trait Unblock: Send + Sync + std::fmt::Debug {
     fn withdraw(&self);
 }
 
+/// A text about a client that other threads read. It hands out no guard, so a line that shows several labels
+/// cannot deadlock with one that shows them in another order.
+#[derive(Debug)]
+pub struct Label<T: ?Sized>(Mutex<Arc<T>>);
+
+impl<T: ?Sized> Label<T> {
+    fn new(text: Arc<T>) -> Self {
+        Self(Mutex::new(text))
+    }
+
+    /// The present text.
+    pub fn get(&self) -> Arc<T> {
+        self.0.lock().clone()
+    }
+
+    /// Replaces the text.
+    pub fn set(&self, text: impl Into<Arc<T>>) {
+        *self.0.lock() = text.into();
+    }
+}
+
 /// The part of a client's state that other tasks may see. Most of it is written by the client's own task.
 #[derive(Debug)]
 pub struct ClientInfo {
@@ -42,13 +63,15 @@ pub struct ClientInfo {
     /// When it last sent a command or a part of one, or took a part of a long reply, wall clock, ms.
     pub last_command_at_ms: AtomicU64,
     /// The name from CLIENT SETNAME; empty for none.
-    pub name: Mutex<Vec<u8>>,
+    pub name: Label<[u8]>,
     /// Whether the client has finished its TLS handshake, and has logged in or needs no login.
     pub is_logged_in: AtomicBool,
     /// The name of its user.
-    pub user: Mutex<Arc<str>>,
-    /// Name and version of the client's library (CLIENT SETINFO LIB-NAME and LIB-VER).
-    pub library: Mutex<(Vec<u8>, Vec<u8>)>,
+    pub user: Label<str>,
+    /// The name of the client's library (CLIENT SETINFO LIB-NAME).
+    pub library_name: Label<[u8]>,
+    /// The version of the client's library (CLIENT SETINFO LIB-VER).
+    pub library_version: Label<[u8]>,
     /// The last command, as its row's number plus 1; 0 for none.
     last_command: AtomicUsize,
     /// The selected database (SELECT).
@@ -163,7 +186,7 @@ impl ClientInfo {
     /// RESET: the settings of the connection are those of a new one. The name and version of the client's
     /// library stay, as in Redis, and so do its capabilities.
     pub fn reset(&self) {
-        self.name.lock().clear();
+        self.name.set([]);
         self.database.store(0, Ordering::Relaxed);
         let settings = [&self.resp3, &self.is_monitor, &self.no_evict, &self.no_touch, &self.readonly];
         for setting in settings.into_iter().chain([&self.is_tracking, &self.is_broadcast]) {
@@ -466,10 +489,11 @@ impl Clients {
             local_address,
             connected_at_ms: now_ms,
             last_command_at_ms: AtomicU64::new(now_ms),
-            name: Mutex::default(),
+            name: Label::new(Arc::default()),
             is_logged_in: AtomicBool::new(false),
-            user: Mutex::new(crate::acl::DEFAULT.into()),
-            library: Mutex::default(),
+            user: Label::new(crate::acl::DEFAULT.into()),
+            library_name: Label::new(Arc::default()),
+            library_version: Label::new(Arc::default()),
             last_command: AtomicUsize::new(0),
             database: AtomicU8::new(0),
             resp3: AtomicBool::new(false),

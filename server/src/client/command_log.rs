@@ -113,7 +113,7 @@ impl CommandLog {
             amount,
             arguments: shorten(arguments),
             client_address: client.address.to_string(),
-            client_name: client.name.lock().iter().copied().take(ARGUMENT_BYTES_MAX).collect(),
+            client_name: client.name.get().iter().copied().take(ARGUMENT_BYTES_MAX).collect(),
         };
         let mut entries = self.entries.lock();
         entries.push_front(entry);

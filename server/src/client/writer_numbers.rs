@@ -38,10 +38,10 @@ impl WriterNumbers {
 
     #[cold]
     fn renew(&self, data: &mut LockedSlots<'_>, client: &ClientInfo, grant: &mut Grant) {
-        let name = String::from_utf8_lossy(&client.name.lock()).into_owned();
+        let name = String::from_utf8_lossy(&client.name.get()).into_owned();
         let writer = Writer {
             address: client.address.ip().to_canonical().to_string(),
-            user: client.user.lock().to_string(),
+            user: client.user.get().to_string(),
             name,
         };
         let (key, now_ms) = (writer.note_key(), data.now_ms());

@@ -99,3 +99,16 @@ fn refusals_are_logged_and_cannot_fill_the_log() {
     let lines = logged(&node, &mut client, "FLUSHALL");
     assert!(lines.contains("a command was refused") && lines.contains("flushall"), "{lines}");
 }
+
+#[test]
+fn a_client_is_listed_by_one_worker_while_another_logs_its_commands() {
+    let node = Node::temporary(BINARY, &["--io-threads", "2"]);
+    let clients =
+        ["CLIENT LIST", "CLIENT LIST", "ACL LOG RESET", "ACL LOG RESET"].map(|it| (node.client(), it));
+    std::thread::scope(|scope| {
+        for (mut client, command) in clients {
+            scope.spawn(move || (0..100).for_each(|_| drop(client.run_all(&[command; 100]))));
+        }
+    });
+    assert_eq!(node.log().matches("ACL LOG RESET").count(), 20_000);
+}

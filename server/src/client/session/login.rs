@@ -118,7 +118,7 @@ impl Session {
     pub(super) fn set_login(&mut self, mut login: Login) {
         login.set_in_doubt(self.login.is_in_doubt);
         self.info.is_logged_in.store(login.is_authenticated, Relaxed);
-        *self.info.user.lock() = login.user.name.clone();
+        self.info.user.set(login.user.name.clone());
         (self.login, self.writer) = (login, Grant::default());
     }
 

@@ -311,7 +311,7 @@ impl Session {
 
     /// CLIENT SETNAME.
     pub fn set_name(&mut self, name: &[u8]) {
-        *self.info.name.lock() = name.to_vec();
+        self.info.name.set(name);
         self.writer = Grant::default();
     }
 

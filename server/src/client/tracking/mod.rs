@@ -252,7 +252,7 @@ impl Tracking {
         }
         for tracker in state.broadcasts.iter().filter_map(|id| state.trackers.get(id)) {
             let is_own = |actor: u64| tracker.no_loop && tracker.client.id == actor;
-            let Some(user) = tracker.users.table().get(tracker.client.user.lock().as_bytes()).cloned() else {
+            let Some(user) = tracker.users.table().get(tracker.client.user.get().as_bytes()).cloned() else {
                 continue;
             };
             if changed

@@ -114,13 +114,13 @@ fn login_of(Session { login, .. }: &Session) -> Option<MovedLogin> {
 /// The session's state for a move, without the login, which may still change.
 fn save(session: &Session) -> MovedSession {
     let info = &session.info;
-    let library = info.library.lock().clone();
+    let library = (info.library_name.get().to_vec(), info.library_version.get().to_vec());
     MovedSession {
         epoch: info.session_epoch.epoch().unwrap_or_default().0,
         login: None,
         is_resp3: session.protocol == Protocol::Resp3,
         database: session.database().0,
-        name: info.name.lock().clone().into(),
+        name: info.name.get().to_vec().into(),
         library: (library.0.into(), library.1.into()),
         reply_mode: (0..).zip(REPLY_MODES).find(|(_, it)| *it == session.reply_mode).map_or(0, |it| it.0),
         no_touch: session.no_touch,
@@ -152,7 +152,8 @@ async fn resume(node: &Node, session: &mut Session, moved: MovedSession) -> Resu
     session.select(DatabaseId(moved.database));
     session.set_protocol(if moved.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 });
     session.set_name(&moved.name);
-    *info.library.lock() = (moved.library.0.into_vec(), moved.library.1.into_vec());
+    info.library_name.set(moved.library.0.into_vec());
+    info.library_version.set(moved.library.1.into_vec());
     session.reply_mode = *REPLY_MODES.get(usize::from(moved.reply_mode)).ok_or("unknown reply mode")?;
     session.no_touch = moved.no_touch;
     info.no_touch.store(moved.no_touch, Relaxed);

@@ -137,7 +137,7 @@ impl PsyncConnection<'_> {
         .await?;
         let (stream, bytes) = (PsyncStream::new(node, file.place()), file.length());
         let client = &self.connection.session.info;
-        tracing::info!(client = %client.address, user = %client.user.lock(), bytes, lsn = lsn.0, "all data are sent as a file");
+        tracing::info!(client = %client.address, user = %client.user.get(), bytes, lsn = lsn.0, "all data are sent as a file");
         self.psync_replica.place = stream.place;
         let answer = if has_psync { format!("+FULLRESYNC {} 0\r\n", stream.id) } else { String::new() };
         self.send(format!("{answer}${bytes}\r\n").as_bytes()).await?;

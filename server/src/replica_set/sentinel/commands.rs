@@ -225,7 +225,7 @@ impl Client {
         match (&*arguments[1].to_ascii_lowercase(), &arguments[2..]) {
             (b"id", []) => reply.integer(self.session.info.id as i64),
             (b"getname", []) => {
-                let name = self.session.info.name.lock();
+                let name = self.session.info.name.get();
                 reply.bulk_or_null(Some(&name[..]).filter(|name| !name.is_empty()));
             }
             (b"setname", [name]) => {
