@@ -97,6 +97,8 @@ async fn answer_in(run: &Run, question: Question) -> Answer {
         Question::Propose(change) => match run.write(change.clone()).await {
             WriteOutcome::Done(outcome, index) => Answer::Proposed { outcome, index },
             WriteOutcome::NotLeader => proposals::pass_on(run, &change).await,
+            // Only the proposer tries again: it may have given up by now, and made a newer change.
+            WriteOutcome::Void => Answer::NotLeader,
             WriteOutcome::Unknown(why) => failed(why),
         },
     }

@@ -152,7 +152,9 @@ impl MetadataGroup {
         }
         match run.write(LoggedChange(Change::Found { cluster, node })).await {
             WriteOutcome::Done(outcome, _) => outcome.into_result().map(drop).map_err(GroupError::Raft),
-            WriteOutcome::NotLeader => Err(GroupError::raft("the leader of a group of one is gone")),
+            WriteOutcome::NotLeader | WriteOutcome::Void => {
+                Err(GroupError::raft("the leader of a group of one is gone"))
+            }
             WriteOutcome::Unknown(why) => Err(GroupError::Raft(why)),
         }
     }

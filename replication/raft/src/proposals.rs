@@ -21,7 +21,7 @@ const FORGET_PATIENCE: u64 = 3;
 enum Attempt {
     /// The change is committed, at this index.
     Done(LoggedOutcome, u64),
-    /// Nothing was proposed. Try again.
+    /// The attempt has no effect, now or later. Try again.
     Again,
     /// As [`Self::Again`], because the asked member cannot be reached. Others may reach it.
     Unreached,
@@ -97,7 +97,7 @@ async fn attempt(run: &Run, change: &LoggedChange) -> Attempt {
     if leader == run.identity.node {
         return match run.write(change.clone()).await {
             WriteOutcome::Done(outcome, index) => Attempt::Done(outcome, index),
-            WriteOutcome::NotLeader => Attempt::Again,
+            WriteOutcome::NotLeader | WriteOutcome::Void => Attempt::Again,
             WriteOutcome::Unknown(why) => Attempt::Unknown(why),
         };
     }

@@ -12,7 +12,7 @@ use holdfast_net::links::address_book::AddressBook;
 use holdfast_net::platform;
 use holdfast_net::wire::hello::Identity;
 use openraft::error::{ClientWriteError, RaftError};
-use openraft::{LogId, Raft, Vote};
+use openraft::{LogId, Raft};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -42,6 +42,8 @@ pub enum WriteOutcome {
     Done(LoggedOutcome, u64),
     /// This node does not lead. The change was not added to any log.
     NotLeader,
+    /// This node has lost the lead meanwhile. The change is not committed, and never will be.
+    Void,
     /// The change may be committed, now or later.
     Unknown(String),
 }
@@ -264,22 +266,21 @@ impl Run {
         if matches!(change.0, Change::SetVoters { .. } | Change::SetLearners { .. }) {
             self.let_elections_go_first().await;
         }
-        let _turn = self.queue.wait_for_turn(self.store.disk()).await;
-        let vote_before = self.raft.metrics().borrow().vote;
+        let turn = self.queue.wait_for_turn(self.store.disk()).await;
+        let before = self.raft.metrics().borrow().clone();
         let (leader, clock_ms, change) = (self.stamp, platform::wall_clock_ms(), Box::new(change.0));
-        match self.raft.client_write(LoggedChange(Change::Stamped { leader, clock_ms, change })).await {
+        let stamped = Change::Stamped { leader, clock_ms, change };
+        match self.raft.client_write(LoggedChange(stamped.clone())).await {
             Ok(done) => {
                 place.set_committed(done.log_id.index);
                 WriteOutcome::Done(done.data, done.log_id.index)
             }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
-                // Raft also returns this error when the change was in this node's log and a newer leader
-                // overwrote it. Another member may still have the change, and commit it when it leads. An
-                // unchanged vote rules this out, because a newer leader implies a new vote.
-                match self.has_vote(vote_before).await {
-                    true => WriteOutcome::NotLeader,
-                    false => WriteOutcome::Unknown("another node was elected leader meanwhile".into()),
-                }
+                drop(turn);
+                let outcome = self.outcome_of_rejected(&stamped, &before).await;
+                outcome.unwrap_or_else(|| {
+                    WriteOutcome::Unknown("another node was elected leader meanwhile".into())
+                })
             }
             Err(error) => WriteOutcome::Unknown(error.to_string()),
         }
@@ -300,11 +301,26 @@ impl Run {
         }
     }
 
-    /// Whether `vote` is still this node's newest vote. `false` if Raft does not answer in time.
-    async fn has_vote(&self, vote: Vote<u64>) -> bool {
+    /// What has become of a change for which Raft has named another leader. `before` is Raft's state before
+    /// it got the change. `None` if it may be committed.
+    ///
+    /// Raft also gives that answer when a newer leader has overwritten the change in this node's log. Another
+    /// member may still have it, and commit it when it leads (Ongaro and Ousterhout, "In Search of an
+    /// Understandable Consensus Algorithm", figure 8). That is over once an entry of a newer leader is
+    /// committed: no older leader's entry can follow it.
+    async fn outcome_of_rejected(&self, stamped: &Change, before: &Metrics) -> Option<WriteOutcome> {
+        let disk = self.store.disk();
         let asking = self.raft.with_raft_state(|state| *state.vote_ref());
-        let newest = platform::within_ms(self.settings.append_ms(self.store.disk()), asking).await;
-        matches!(newest, Some(Ok(newest)) if newest == vote)
+        let vote = platform::within_ms(self.settings.append_ms(disk), asking).await?.ok()?;
+        // Without a newer leader nothing was overwritten, so the change never was in the log.
+        if vote == before.vote {
+            return Some(WriteOutcome::NotLeader);
+        }
+        let newer = |now: &Metrics| now.last_applied.filter(|last| last.leader_id >= vote.leader_id);
+        let within = Duration::from_millis(self.settings.timeout_ms() + Settings::slow_silence_ms(disk));
+        self.wait(within, |now| newer(now).is_some()).await;
+        let last = newer(&self.raft.metrics().borrow())?;
+        self.store.lacks(stamped, before.last_applied, last).then_some(WriteOutcome::Void)
     }
 
     /// Waits until `is_so` holds, for at most `within`. Returns whether it does.
@@ -324,12 +340,13 @@ impl Run {
     }
 }
 
-/// Publishes the leader and the voters, and logs it when Raft has stopped by itself.
+/// Publishes the leader and the voters. Logs each new leader, and when Raft has stopped by itself.
 async fn follow(mut metrics: watch::Receiver<Metrics>, publisher: Publisher) {
+    let mut logged = None;
     loop {
-        let (leader, voters, state) = {
+        let (leader, term, voters, state) = {
             let now = metrics.borrow_and_update();
-            (leader_of(&now), voting(&now), now.running_state.clone())
+            (leader_of(&now), now.current_term, voting(&now), now.running_state.clone())
         };
         if let Err(error) = state {
             publisher.set_stopped();
@@ -337,6 +354,11 @@ async fn follow(mut metrics: watch::Receiver<Metrics>, publisher: Publisher) {
                 tracing::error!(%error, "the metadata group's Raft has stopped on this node: another node takes over its vote, and this node gets the registry from other members. Check the disk, and restart the node");
             }
             return;
+        }
+        if let Some(leader) = leader
+            && logged.replace(leader) != Some(leader)
+        {
+            tracing::info!(%leader, term, "the metadata group has a new leader");
         }
         publisher.set_leader(leader);
         publisher.set_voting(voters);

@@ -68,7 +68,7 @@ pub enum Failover {
 pub enum ProposalError {
     /// The registry refuses it, for this reason.
     Refused(String),
-    /// There was no leader in time. The change was not proposed.
+    /// There was no leader in time. The change was not made, and will not be.
     NoLeader,
     /// Raft has stopped on this node. The change was not proposed.
     Stopped(String),

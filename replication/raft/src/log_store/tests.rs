@@ -85,6 +85,22 @@ async fn votes_entries_and_truncations_survive_a_restart() {
 }
 
 #[tokio::test]
+async fn the_log_lacks_a_change_only_if_it_has_all_entries_that_could_hold_it() {
+    let temp = tempfile::tempdir().unwrap();
+    let mut store = open(temp.path());
+    store.begin(GROUP).await.unwrap();
+    store.blocking_append((0..10).map(|index| entry(1, index))).await.unwrap();
+    store.save_snapshot(snapshot(2, 10)).await.unwrap();
+    store.purge(log_id(1, 2)).await.unwrap();
+    let sixth = Change::BumpEpoch { node: NodeId([6; 20]) };
+    let lacks = |after, last| store.lacks(&sixth, Some(log_id(1, after)), last);
+    assert!(lacks(2, log_id(1, 5)) && lacks(6, log_id(1, 9)));
+    assert!(!lacks(5, log_id(1, 6)));
+    assert!(!lacks(1, log_id(1, 5)), "entry 2 is in the snapshot");
+    assert!(!lacks(6, log_id(2, 9)), "these are not the committed entries");
+}
+
+#[tokio::test]
 async fn the_log_of_a_new_group_has_nothing_of_the_former_group() {
     let temp = tempfile::tempdir().unwrap();
     let mut store = open(temp.path());

@@ -201,7 +201,7 @@ pub enum Answer {
     },
     /// To [`Question::MayStand`].
     MayStand(bool),
-    /// To [`Question::Propose`]: the asked member does not lead. Nothing was proposed.
+    /// To [`Question::Propose`]: the asked member does not lead. The change has no effect, now or later.
     NotLeader,
     /// The asked node belongs to another group.
     OtherCluster,

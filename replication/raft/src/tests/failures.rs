@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use holdfast_cluster::Header;
 use holdfast_net::links::address_book::NodeAddresses;
+use openraft::raft::AppendEntriesRequest;
+use openraft::{ChangeMembers, Entry, EntryPayload, LogId, Vote};
 
 use super::super::log_store::Group;
 use super::super::member_progress::MemberProgress;
 use super::super::network::{MemberClients, RequestError};
 use super::super::run::WriteOutcome;
 use super::*;
-use crate::messages::{Answer, LoggedChange, Question, RaftMember};
+use crate::messages::{Answer, LoggedChange, Question, RaftMember, TypeConfig, raft_id};
 
 fn term(node: &Node) -> u64 {
     node.group.run().unwrap().raft.metrics().borrow().current_term
@@ -115,34 +117,46 @@ async fn forgetting_a_node_is_tried_for_longer_and_an_unknown_outcome_stays_unkn
 }
 
 #[tokio::test(flavor = "current_thread")]
-async fn the_outcome_is_not_known_when_a_newer_leader_has_replaced_the_change_in_the_log() {
-    let (leader, others) = split(group_of(3).await);
-    let change = LoggedChange(Change::BumpEpoch { node: leader.id() });
-    let asked = others[0].group.run().unwrap().write(change).await;
-    assert!(matches!(asked, WriteOutcome::NotLeader), "it never had the change: {asked:?}");
-    let mut homes = Vec::new();
-    for node in others {
-        homes.push(node.stop().await);
-    }
-    // The leader does not reach the others any more. They reach it, and elect another one.
-    let nowhere = SocketAddr::from(([127, 0, 0, 1], 1));
-    let book = leader.group.run().unwrap().clients.book.clone();
-    for home in &homes {
-        book.learn_at(id(home.number), NodeAddresses { bus: nowhere, data: nowhere });
-    }
-    let coming_back = async {
-        let mut back = Vec::new();
-        for home in homes {
-            back.push(home.open().await);
+async fn an_overwritten_change_is_void_only_when_a_newer_leader_has_committed_a_log_without_it() {
+    for (commits, brings_it_back) in [(true, false), (true, true), (false, false)] {
+        // No timer may end the wait for a commit that does come.
+        let settings = Settings::new(if commits { TIMEOUT_MS } else { NODE_TIMEOUT_MS });
+        let node = fresh_with(1, settings).await;
+        node.found_cluster().await;
+        let run = node.group.run().unwrap();
+        // The test plays two more voters. They acknowledge nothing, so what this node writes stays open.
+        let others = [2, 3].map(|number| (raft_id(id(number)), RaftMember::new(id(number))));
+        let last = || run.store.entries().pop().unwrap();
+        tokio::select! {
+            done = run.raft.change_membership(ChangeMembers::AddVoters(others.into()), true) => panic!("{done:?}"),
+            () = wait_until("more voters", async || matches!(last().payload, EntryPayload::Membership(_))) => {}
         }
-        back
-    };
-    let (outcome, back) = tokio::join!(leader.bump(), coming_back);
-    assert!(
-        matches!(outcome, Err(ProposalError::OutcomeUnknown(_))),
-        "in a larger group another member may have it, and lead next: {outcome:?}"
-    );
-    back[0].commit_change().await;
+        let shared = last().log_id;
+        // A leader of a later term sends `entries`, and then its own first entry.
+        let lead = async |terms_later: u64, mut entries: Vec<Entry<TypeConfig>>, commits: bool| {
+            let vote = Vote::new_committed(shared.leader_id.term + terms_later, raft_id(id(2)));
+            let log_id = LogId::new(vote.leader_id, shared.index + 1 + entries.len() as u64);
+            entries.push(Entry { log_id, payload: EntryPayload::Blank });
+            let leader_commit = Some(if commits { log_id } else { shared });
+            let request = AppendEntriesRequest { vote, prev_log_id: Some(shared), entries, leader_commit };
+            assert!(run.raft.append_entries(request).await.unwrap().is_success());
+        };
+        let elections = async {
+            wait_until("the change is in the log", async || last().log_id > shared).await;
+            let change = last();
+            lead(1, Vec::new(), false).await;
+            lead(100, brings_it_back.then_some(change).into_iter().collect(), commits).await;
+        };
+        let (outcome, ()) =
+            tokio::join!(run.write(LoggedChange(Change::BumpEpoch { node: node.id() })), elections);
+        match commits && !brings_it_back {
+            true => assert!(matches!(outcome, WriteOutcome::Void), "{outcome:?}"),
+            false => assert!(matches!(outcome, WriteOutcome::Unknown(_)), "{commits}: {outcome:?}"),
+        }
+        assert!(run.wait(Duration::from_millis(TIMEOUT_MS), |now| now.current_term > 100).await);
+        let later = run.write(LoggedChange(Change::BumpEpoch { node: node.id() })).await;
+        assert!(matches!(later, WriteOutcome::NotLeader), "it never had this change: {later:?}");
+    }
 }
 
 #[tokio::test(flavor = "current_thread")]
