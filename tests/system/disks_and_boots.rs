@@ -109,7 +109,10 @@ fn a_master_stopped_cleanly_before_a_reboot_leads_without_its_replica() {
             || reply.is_error_code("MOVED"))
         .then(|| reply.to_string())
     });
-    assert_eq!(cluster.ask(master, &["GET", &key]).text(), "2");
+    // Unlike a write, a read needs a lease, and the voters have only just started.
+    cluster.wait_until("both writes", TIMEOUT, || {
+        Some(cluster.ask(master, &["GET", &key]).flat()).filter(|it| it != "2")
+    });
     assert!(
         !cluster.nodes[master].log().contains("may have lost its end"),
         "{}",

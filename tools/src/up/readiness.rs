@@ -124,7 +124,8 @@ pub(super) fn wait_until_serves(
     } else {
         (TIMEOUT_WITHOUT_ALL, format!(", without the nodes on {unanswering:?}, which do not answer"))
     };
-    for &port in ports {
+    // Twice: a master that was ok early loses its lease if the voters take much longer.
+    for &port in ports.iter().chain(ports) {
         wait_for(&format!("cluster_state:ok on port {port}{without}"), timeout, || {
             cluster.check_alive()?;
             let mut node = connect(&config.host, port)?;
