@@ -84,7 +84,9 @@ async fn answer_in(run: &Run, question: Question) -> Answer {
             run.leader_watch.note_message(request.vote.leader_id().voted_for());
             run.raft.install_snapshot(request).await.map_or_else(|e| failed(e.to_string()), Answer::Snapshot)
         }
-        Question::MayStand => {
+        // It would not get the vote, and its higher term would unseat the member that does.
+        Question::MayStand(last) if last < run.store.last_log_id() => Answer::MayStand(false),
+        Question::MayStand(_) => {
             let lives = run.leader_watch.may_have_leader(&run.raft.metrics().borrow(), run.settings);
             // While the disk is busy, Raft may be storing a leader's entries or another candidate's vote.
             Answer::MayStand(!lives && !run.store.disk().is_busy() || run.has_hanging_disk())

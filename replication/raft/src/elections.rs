@@ -1,6 +1,7 @@
 //! Decides when this node stands for election: only if a majority of voters has not heard from a leader
 //! lately either. So a node that was cut off for a while, or has a bad connection, does not unseat a leader
-//! that all others hear. (openraft 0.9 has no such pre-vote; its own elections are off.)
+//! that all others hear. Nor does a node whose log is too short to win. (This is the pre-vote of Ongaro's
+//! dissertation, section 9.6. openraft 0.9 has none; its own elections are off.)
 //!
 //! A leader counts as gone when it has been silent for a while. It counts as gone at once when its host
 //! refuses connections: then its process has ended, and a shard whose master ended with it waits for the next
@@ -12,11 +13,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holdfast_net::platform;
-use openraft::Raft;
+use openraft::{LogId, Raft};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use super::disk_time::DiskTime;
+use super::log_store::LogStore;
 use super::network::{MemberClient, MemberClients};
 use super::raft_state::Metrics;
 use super::settings::Settings;
@@ -149,6 +151,7 @@ impl LeaderWatch {
 /// Makes this node stand for election when it should.
 pub async fn follow(
     raft: Raft<TypeConfig>,
+    store: LogStore,
     leader_watch: LeaderWatch,
     clients: MemberClients,
     settings: Settings,
@@ -179,9 +182,13 @@ pub async fn follow(
         if votes
             && may_lead
             && is_due(&leader_watch, &now, settings)
-            && majority_agrees(&now, &clients, || {
-                leader_watch.may_lead() && is_due(&leader_watch, &metrics.borrow(), settings)
-            })
+            && majority_agrees(
+                &now,
+                store.last_log_id(),
+                &clients,
+                until_turn_ms(&leader_watch, &now, settings),
+                || leader_watch.may_lead() && is_due(&leader_watch, &metrics.borrow(), settings),
+            )
             .await
         {
             for _ in 0..leader_watch.terms_to_advance(now.current_term) {
@@ -211,24 +218,34 @@ fn is_due(leader_watch: &LeaderWatch, metrics: &Metrics, settings: Settings) -> 
     if metrics.current_leader == Some(metrics.id) || leader_watch.disk.is_busy() {
         return false;
     }
-    let ended_leader = leader_watch.ended_leader();
-    let (silent_ms, turn_ms) = match ended_leader {
+    let silent_ms = match leader_watch.ended_leader() {
         // Raft's members grant no vote before the old leader's lease has expired.
-        Some(_) => (settings.raft_lease_ms(), TURN_MS),
-        None => (settings.timeout_ms() + Settings::slow_silence_ms(&leader_watch.disk), settings.turn_ms()),
+        Some(_) => settings.raft_lease_ms(),
+        None => settings.timeout_ms() + Settings::slow_silence_ms(&leader_watch.disk),
     };
-    leader_watch.is_vacant_since(silent_ms + turn_ms * turn(metrics, ended_leader))
+    leader_watch.is_vacant_since(silent_ms + until_turn_ms(leader_watch, metrics, settings))
 }
 
-/// Number of voters that are to stand for election before this node.
-fn turn(metrics: &Metrics, ended_leader: Option<u64>) -> u64 {
-    let voters = metrics.membership_config.membership().voter_ids();
-    voters.filter(|id| Some(*id) != ended_leader && *id < metrics.id).count() as u64
+/// How long this node waits for the voters that are to stand for election before it, ms.
+fn until_turn_ms(leader_watch: &LeaderWatch, metrics: &Metrics, settings: Settings) -> u64 {
+    let (voters, ended_leader) =
+        (metrics.membership_config.membership().voter_ids(), leader_watch.ended_leader());
+    let earlier = voters.filter(|id| Some(*id) != ended_leader && *id < metrics.id).count() as u64;
+    earlier * if ended_leader.is_some() { TURN_MS } else { settings.turn_ms() }
 }
 
 /// Whether a majority of voters, with this node, has heard from no leader lately. Asks each voter until it
 /// agrees, for as long as this node is due to stand: a voter that cannot be reached delays nothing.
-async fn majority_agrees(metrics: &Metrics, clients: &MemberClients, is_due: impl Fn() -> bool) -> bool {
+///
+/// A voter that changes its mind does so for all candidates at once, for example after the nodes have started
+/// one by one. They would stand together and unseat each other, so each waits `until_turn_ms` from then.
+async fn majority_agrees(
+    metrics: &Metrics,
+    last: Option<LogId<u64>>,
+    clients: &MemberClients,
+    until_turn_ms: u64,
+    is_due: impl Fn() -> bool,
+) -> bool {
     let settings = clients.settings;
     let membership = metrics.membership_config.membership();
     let configs = membership.get_joint_config();
@@ -239,10 +256,19 @@ async fn majority_agrees(metrics: &Metrics, clients: &MemberClients, is_due: imp
         let Some(member) = membership.get_node(&voter) else { continue };
         let mut client: MemberClient = clients.client_for(member);
         platform::spawn_in(&mut asking, async move {
+            let mut has_refused = false;
             loop {
-                match client.ask(Question::MayStand, within).await {
-                    Ok(Answer::MayStand(true)) => return voter,
-                    Ok(_) => platform::sleep_ms(TURN_LOOK_MS).await,
+                match client.ask(Question::MayStand(last), within).await {
+                    Ok(Answer::MayStand(true)) => {
+                        if has_refused {
+                            platform::sleep_ms(until_turn_ms).await;
+                        }
+                        return voter;
+                    }
+                    Ok(_) => {
+                        has_refused = true;
+                        platform::sleep_ms(TURN_LOOK_MS).await;
+                    }
                     Err(_) => platform::sleep_ms(LOOK_MS_MAX).await,
                 }
             }

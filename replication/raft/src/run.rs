@@ -124,7 +124,7 @@ impl Run {
         let leader_watch = LeaderWatch::now(disk);
         platform::spawn_in(
             &mut tasks,
-            elections::follow(raft.clone(), leader_watch.clone(), clients.clone(), settings),
+            elections::follow(raft.clone(), store.clone(), leader_watch.clone(), clients.clone(), settings),
         );
         platform::spawn_in(
             &mut tasks,
@@ -268,6 +268,9 @@ impl Run {
         }
         let turn = self.queue.wait_for_turn(self.store.disk()).await;
         let before = self.raft.metrics().borrow().clone();
+        if !before.state.is_leader() {
+            return WriteOutcome::NotLeader;
+        }
         let (leader, clock_ms, change) = (self.stamp, platform::wall_clock_ms(), Box::new(change.0));
         let stamped = Change::Stamped { leader, clock_ms, change };
         match self.raft.client_write(LoggedChange(stamped.clone())).await {
@@ -317,7 +320,8 @@ impl Run {
             return Some(WriteOutcome::NotLeader);
         }
         let newer = |now: &Metrics| now.last_applied.filter(|last| last.leader_id >= vote.leader_id);
-        let within = Duration::from_millis(self.settings.timeout_ms() + Settings::slow_silence_ms(disk));
+        // The newer leader may fail, too, before it commits anything.
+        let within = Duration::from_millis(2 * self.settings.timeout_ms() + Settings::slow_silence_ms(disk));
         self.wait(within, |now| newer(now).is_some()).await;
         let last = newer(&self.raft.metrics().borrow())?;
         self.store.lacks(stamped, before.last_applied, last).then_some(WriteOutcome::Void)

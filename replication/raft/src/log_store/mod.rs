@@ -403,14 +403,9 @@ impl LogStore {
         self.inner.state.lock().entries.values().cloned().collect()
     }
 
-    /// Whether `change` is in none of the entries after `after` up to `last`. `false` if the log cannot tell,
-    /// because a snapshot has replaced some of them.
-    pub fn lacks(&self, change: &Change, after: Option<LogId<u64>>, last: LogId<u64>) -> bool {
-        let entries = &self.inner.state.lock().entries;
-        let is_other = |entry: &Entry| !matches!(&entry.payload, EntryPayload::Normal(it) if it.0 == *change);
-        let first = after.map_or(0, |after| after.index + 1);
-        entries.get(&last.index).is_some_and(|entry| entry.log_id == last)
-            && (first..=last.index).all(|index| entries.get(&index).is_some_and(is_other))
+    /// The newest entry, committed or not.
+    pub fn last_log_id(&self) -> Option<LogId<u64>> {
+        self.inner.state.lock().last_log_id()
     }
 
     /// When the newest entry or snapshot that the log held at its opening was written, ms since 1970; 0 if
@@ -694,6 +689,6 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 }
 
-mod forks;
+mod comparisons;
 #[cfg(test)]
 mod tests;

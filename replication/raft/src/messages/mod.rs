@@ -142,8 +142,8 @@ pub enum Question {
     /// A change that the asked member is to propose if it leads.
     Propose(LoggedChange),
     /// Whether the asker may stand for election, because the asked member has not heard from a leader lately
-    /// either.
-    MayStand,
+    /// either, and has no newer entry than this one, the asker's last.
+    MayStand(Option<openraft::LogId<u64>>),
     /// The newest rules that the asked member knows ([`Registry::rules`]).
     NewestRules,
     /// Whether the cluster has forgotten `node` since registry version `version`.

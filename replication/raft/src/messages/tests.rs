@@ -145,7 +145,7 @@ fn requests_and_answers_have_the_bytes_of_the_samples() {
             done: true,
         }),
         Question::Propose(change),
-        Question::MayStand,
+        Question::MayStand(Some(log_id(4))),
         Question::NewestRules,
         Question::WasForgotten { node: id(2), version: 9 },
     ];

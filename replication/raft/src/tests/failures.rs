@@ -82,6 +82,41 @@ async fn all_members_have_the_same_registry_after_a_restart() {
 }
 
 #[tokio::test(flavor = "current_thread")]
+async fn a_voter_that_started_early_waits_for_its_turn_when_a_majority_is_back() {
+    let (settings, mut homes) = (Settings::new(5 * NODE_TIMEOUT_MS), Vec::new());
+    for node in group_of(3).await {
+        homes.push(Home { settings, ..node.stop().await });
+    }
+    let third = homes.pop().unwrap().open().await;
+    let run = third.group.run().unwrap();
+    let vote = run.store.vote();
+    platform::sleep_ms(4 * settings.turn_ms()).await;
+    // The first voter stays away, so nothing may happen in its turn.
+    let second_turn_ms = platform::now_ms() + settings.timeout_ms() + settings.turn_ms();
+    let _second = homes.pop().unwrap().open().await;
+    let term = |vote: Option<Vote<u64>>| vote.map(|vote| vote.leader_id.term);
+    wait_until("an election", async || term(run.store.vote()) > term(vote)).await;
+    assert!(platform::now_ms() >= second_turn_ms);
+    third.commit_change().await;
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_member_whose_log_is_too_short_to_win_may_not_stand() {
+    let (leader, mut others) = split(group_of(3).await);
+    let clients = leader.group.run().unwrap().clients.clone();
+    let _homes = [others.pop().unwrap().stop().await, leader.stop().await];
+    let store = others[0].group.run().unwrap().store.clone();
+    let may_stand = async |lacking: u64| {
+        let mut client = clients.client_for(&RaftMember::new(others[0].id()));
+        let last = store.last_log_id().map(|last| LogId { index: last.index - lacking, ..last });
+        let answer = client.ask(Question::MayStand(last), Duration::from_millis(TIMEOUT_MS)).await;
+        matches!(answer.unwrap(), Answer::MayStand(true))
+    };
+    wait_until("the leader is missed", async || may_stand(0).await).await;
+    assert!(!may_stand(1).await);
+}
+
+#[tokio::test(flavor = "current_thread")]
 async fn a_minority_commits_nothing_and_returns_an_error() {
     let (leader, mut others) = split(group_of(3).await);
     let mut homes = Vec::new();
@@ -285,7 +320,10 @@ async fn requests_of_another_clusters_member_are_refused() {
             forks: crate::forks::Forks::new(publisher),
         };
         async move {
-            clients.client_for(&RaftMember::new(id(1))).ask(Question::MayStand, Duration::from_secs(5)).await
+            clients
+                .client_for(&RaftMember::new(id(1)))
+                .ask(Question::MayStand(None), Duration::from_secs(5))
+                .await
         }
     };
     let refused = asked(CLUSTER).await.unwrap_err();

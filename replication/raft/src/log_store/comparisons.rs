@@ -1,12 +1,23 @@
-//! Finds a fork in a leader's entries.
+//! Compares the committed entries with a proposed change, and with a leader's entries to find a fork.
 
-use openraft::LogId;
+use holdfast_cluster::Change;
 use openraft::raft::AppendEntriesRequest;
+use openraft::{EntryPayload, LogId};
 
-use super::LogStore;
+use super::{Entry, LogStore};
 use crate::messages::TypeConfig;
 
 impl LogStore {
+    /// Whether `change` is in none of the entries after `after` up to `last`. `false` if the log cannot tell,
+    /// because a snapshot has replaced some of them.
+    pub fn lacks(&self, change: &Change, after: Option<LogId<u64>>, last: LogId<u64>) -> bool {
+        let entries = &self.inner.state.lock().entries;
+        let is_other = |entry: &Entry| !matches!(&entry.payload, EntryPayload::Normal(it) if it.0 == *change);
+        let first = after.map_or(0, |after| after.index + 1);
+        entries.get(&last.index).is_some_and(|entry| entry.log_id == last)
+            && (first..=last.index).all(|index| entries.get(&index).is_some_and(is_other))
+    }
+
     /// Whether a leader has another entry where this log has a committed one. In Raft only a deposed leader
     /// can.
     pub fn is_contradicted_by(&self, append: &AppendEntriesRequest<TypeConfig>) -> bool {
