@@ -176,6 +176,8 @@ pub struct Node {
     shared_settings: parking_lot::Mutex<Arc<BTreeMap<String, String>>>,
     queue_numbers: AtomicU64,
     active_expiry: AtomicBool,
+    /// Whether this process, as a replica, has ever applied as much of the log as its master reported.
+    has_reached_master: AtomicBool,
     /// Scripts may call commands that are normally denied to scripts.
     scripts_may_call_all: AtomicBool,
     peak_memory_bytes: AtomicU64,
@@ -247,6 +249,7 @@ impl Node {
             worker_count,
             queue_numbers: AtomicU64::new(0),
             active_expiry: AtomicBool::new(true),
+            has_reached_master: AtomicBool::new(false),
             scripts_may_call_all: AtomicBool::new(false),
             peak_memory_bytes: AtomicU64::new(0),
             used_memory_bytes: AtomicU64::new(0),

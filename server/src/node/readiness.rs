@@ -1,6 +1,9 @@
 //! Whether a node serves its part of the cluster. systemd and `/readyz` both ask this.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use holdfast_cluster::gossip::view::{DownReason, Health, View};
+use holdfast_cluster::{Liveness, Obstacle};
 
 use super::Node;
 use crate::config::WriteAck;
@@ -9,24 +12,52 @@ use crate::config::WriteAck;
 /// ports are open and its data are loaded.
 pub fn why_not_serving(node: &Node) -> Option<&'static str> {
     let cluster = node.cluster.as_ref()?;
+    let (view, config) = (cluster.view(), node.config.snapshot());
+    let me = view.myself();
+    // An empty node cannot tell a cluster that does not exist yet from one that does not answer.
+    if config.cluster_auto_join && view.stats.slots_assigned == 0 {
+        return Some(match me.and_then(|me| me.liveness.obstacle) {
+            Some(Obstacle::NoAnswer) | None => {
+                "empty, and waiting for a cluster: start the other members, or form a new one with holdfast cluster create"
+            }
+            Some(_) => "empty, and not admitted to the cluster yet: holdfast status says why",
+        });
+    }
+    let link = cluster.master_link().filter(|link| link.state.is_up());
+    let of_master = me.and_then(|me| view.node(me.replica_of?)?.liveness.positions);
+    if link.as_ref().zip(of_master).is_some_and(|(link, master)| link.applied_lsn >= master.written.lsn) {
+        node.has_reached_master.store(true, Relaxed);
+    }
     let state = RoleState {
         is_open: node.store.slots().are_open_to_commands(),
-        link_is_up: cluster.master_link().is_some_and(|link| link.state.is_up()),
+        link_is_up: link.is_some(),
         is_damaged: node.store.is_damaged(),
-        counts_in_sync: node.config.snapshot().write_ack == WriteAck::InSync,
+        has_caught_up: match config.write_ack == WriteAck::InSync {
+            true => me.is_some_and(|me| me.in_sync),
+            false => node.has_reached_master.load(Relaxed),
+        },
     };
-    why_not_in_role(&cluster.view(), state)
+    why_not_in_role(&view, state)
+        .or_else(|| is_replacing(&view).then_some("waiting until the member that it replaces is removed"))
+}
+
+/// Whether the lost member whose place this node has taken is still registered. That member may still have
+/// its vote, so the loss of one more disk could cost the majority.
+fn is_replacing(view: &View) -> bool {
+    let answers = |member: Liveness| member.health == Health::Fine && member.pong_received_ms > 0;
+    let replaced = view.registry.replacements.iter().filter(|(_, new)| **new == view.routes.me);
+    replaced.filter_map(|(old, _)| view.node(*old)).any(|old| !answers(old.liveness))
 }
 
 struct RoleState {
     is_open: bool,
     is_damaged: bool,
     link_is_up: bool,
-    counts_in_sync: bool,
+    has_caught_up: bool,
 }
 
-/// A master must have begun its role. A replica must be able to take over, if there is a master to follow: an
-/// operator who waits for this node to be ready may stop its master next.
+/// A master must have begun its role. A replica must be able to take over: an operator who waits for this
+/// node to be ready may stop its master next, and replace that machine's disk.
 fn why_not_in_role(view: &View, state: RoleState) -> Option<&'static str> {
     match view.routes.why_not_serving() {
         Some(DownReason::NotJoined) => return Some("waiting to join the cluster"),
@@ -50,12 +81,11 @@ fn why_not_in_role(view: &View, state: RoleState) -> Option<&'static str> {
         None => None,
         Some(master) => {
             let is_well = view.node(master).is_some_and(|node| node.liveness.health == Health::Fine);
-            if is_well && !state.link_is_up {
-                Some("a replica that waits for its master's log")
-            } else if is_well && state.counts_in_sync && !me.in_sync {
-                Some("a replica that catches up")
-            } else {
-                None
+            match (is_well, state.has_caught_up) {
+                (true, _) if !state.link_is_up => Some("a replica that waits for its master's log"),
+                (true, false) => Some("a replica that catches up"),
+                (false, false) => Some("a replica that is not in sync, and whose master does not answer"),
+                (_, true) => None,
             }
         }
     }

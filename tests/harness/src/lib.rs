@@ -18,6 +18,9 @@ pub mod peers;
 pub mod timers;
 /// One node as a real process.
 pub mod process;
+/// Receives what a node reports to systemd.
+#[cfg(feature = "full")]
+pub mod supervisor;
 /// Scenarios with several clients, played on a node and on redis-server.
 #[cfg(feature = "full")]
 pub mod same_as_redis;

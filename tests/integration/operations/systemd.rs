@@ -1,13 +1,14 @@
 //! A node under a supervisor: what it reports to systemd through NOTIFY_SOCKET, and how well the systemd unit
 //! confines it. The system tests in `three_machines` have real machines under systemd.
 
-use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use holdfast_harness::process::Node;
+use holdfast_harness::supervisor::Supervisor;
 use holdfast_test_support::needs::cannot_run;
+use tempfile::TempDir;
 
 use crate::BINARY;
 
@@ -17,55 +18,18 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a worker hangs, in seconds: several times what the test needs to notice it.
 const HANG: &str = "12";
 
-/// Receives what a supervised node reports.
-struct Supervisor {
-    socket: UnixDatagram,
-    directory: tempfile::TempDir,
-}
-
-impl Supervisor {
-    fn new() -> Self {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        let socket = UnixDatagram::bind(directory.path().join("notify")).expect("a socket can be bound");
-        Self { socket, directory }
-    }
-
-    fn start(&self, options: &[&str]) -> Node {
-        let mut node = Node::new(BINARY, &self.directory.path().join("data"), options);
-        node.set_environment("NOTIFY_SOCKET", &self.directory.path().join("notify").to_string_lossy());
-        node.set_environment("WATCHDOG_USEC", &WATCHDOG.as_micros().to_string());
-        node.start();
-        node
-    }
-
-    /// Whether the node reports `what` within `timeout`.
-    fn is_notified(&self, what: &str, timeout: Duration) -> bool {
-        let deadline = Instant::now() + timeout;
-        let mut buffer = [0; 4096];
-        loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                return false;
-            }
-            self.socket.set_read_timeout(Some(left)).expect("a timeout can be set");
-            if let Ok(length) = self.socket.recv(&mut buffer)
-                && String::from_utf8_lossy(&buffer[..length]).lines().any(|line| line == what)
-            {
-                return true;
-            }
-        }
-    }
-
-    /// Discards what the node has reported so far.
-    fn discard_notifications(&self) {
-        while self.is_notified("never sent", Duration::from_millis(1)) {}
-    }
+fn supervised(options: &[&str]) -> (TempDir, Supervisor, Node) {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let mut node = Node::new(BINARY, &directory.path().join("data"), options);
+    let supervisor = Supervisor::of(&mut node);
+    node.set_environment("WATCHDOG_USEC", &WATCHDOG.as_micros().to_string());
+    node.start();
+    (directory, supervisor, node)
 }
 
 #[test]
 fn the_watchdog_is_not_notified_while_a_worker_hangs() {
-    let supervisor = Supervisor::new();
-    let node = supervisor.start(&["--io-threads", "2", "--enable-debug-command", "yes"]);
+    let (_directory, supervisor, node) = supervised(&["--io-threads", "2", "--enable-debug-command", "yes"]);
     assert!(supervisor.is_notified("READY=1", TIMEOUT), "{}", node.log());
     assert!(supervisor.is_notified("WATCHDOG=1", TIMEOUT), "{}", node.log());
     let mut client = node.client();
@@ -85,8 +49,7 @@ fn the_watchdog_is_not_notified_while_a_worker_hangs() {
 
 #[test]
 fn the_watchdog_is_notified_while_a_worker_runs_a_long_command() {
-    let supervisor = Supervisor::new();
-    let node = supervisor.start(&["--io-threads", "2", "--busy-reply-threshold", "6000"]);
+    let (_directory, supervisor, node) = supervised(&["--io-threads", "2", "--busy-reply-threshold", "6000"]);
     assert!(supervisor.is_notified("READY=1", TIMEOUT), "{}", node.log());
     let mut client = node.client();
     client.send(&["EVAL", "while true do end", "0"]).expect("sent");
@@ -101,8 +64,7 @@ fn the_watchdog_is_notified_while_a_worker_runs_a_long_command() {
 
 #[test]
 fn a_lone_cluster_node_notifies_systemd_when_it_is_ready_and_when_it_stops() {
-    let supervisor = Supervisor::new();
-    let mut node = supervisor.start(&["--cluster-enabled", "yes"]);
+    let (_directory, supervisor, mut node) = supervised(&["--cluster-enabled", "yes"]);
     assert!(supervisor.is_notified("READY=1", TIMEOUT), "{}", node.log());
     assert!(supervisor.is_notified("WATCHDOG=1", TIMEOUT), "the bus answers\n{}", node.log());
     assert!(node.terminate().success());

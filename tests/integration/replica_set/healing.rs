@@ -1,6 +1,7 @@
 //! `cluster-auto-join`: members that lose their disks, and replica sets that grow and shrink.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use holdfast_harness::background_writers::BackgroundWriters;
 use holdfast_harness::client::Reply;
@@ -9,6 +10,7 @@ use holdfast_harness::operations::Operator;
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_harness::router::Router;
+use holdfast_harness::supervisor::Supervisor;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 use crate::tool::{assert_has, tool};
@@ -86,6 +88,33 @@ fn a_master_that_loses_its_disk_is_replaced_and_the_old_disk_keeps_its_data() {
 }
 
 #[test]
+fn each_disk_may_be_replaced_as_soon_as_the_node_before_is_ready() {
+    let mut set = formed("in-turn", 3, false);
+    for member in [2, 1, 0] {
+        let systemd = Supervisor::of(&mut set.nodes[member]);
+        start_empty(&mut set, member);
+        assert!(systemd.is_notified("READY=1", TIMEOUT), "{}", set.logs());
+        let known = cluster_view::nodes(set.nodes[member].address()).unwrap();
+        assert_eq!(known.len(), 3, "the lost member has no vote any more: {known:?}");
+        assert_eq!(set.nodes[member].say("DBSIZE"), "1");
+    }
+    wait_until_well(&set, 3);
+}
+
+#[test]
+fn an_empty_node_that_hears_no_member_is_not_ready_and_approves_no_restart() {
+    let mut set = formed("unheard", 3, false);
+    (0..2).for_each(|member| set.pause(member));
+    let systemd = Supervisor::of(&mut set.nodes[2]);
+    start_empty(&mut set, 2);
+    let checked = tool(&format!("cluster check-restart {}", set.addresses().join(" ")));
+    assert_has(&checked.unwrap_err(), &["only empty nodes answer"]);
+    assert!(!systemd.is_notified("READY=1", Duration::from_millis(100)));
+    (0..2).for_each(|member| set.resume(member));
+    assert!(systemd.is_notified("READY=1", TIMEOUT), "{}", set.logs());
+}
+
+#[test]
 fn no_node_takes_the_place_of_the_only_copy_until_a_person_accepts_the_loss() {
     let mut set = formed("only-copy", 3, true);
     let folder = tempfile::tempdir().unwrap();
@@ -96,6 +125,7 @@ fn no_node_takes_the_place_of_the_only_copy_until_a_person_accepts_the_loss() {
     assert!(set.service_client(0).call(&["SET", "newest", "write"]).is_ok());
     let verify = format!("restore --verify --node {}", set.addresses()[0]);
     set.wait_until("the write to be archived", TIMEOUT, || tool(&verify).err());
+    let units = [0, 1].map(|member| Supervisor::of(&mut set.nodes[member]));
     start_empty(&mut set, 0);
     set.restart(1);
     let as_file = tool(&format!("restore --archive {archive} --rdb {}", saved.display()));
@@ -103,6 +133,8 @@ fn no_node_takes_the_place_of_the_only_copy_until_a_person_accepts_the_loss() {
     let decision = ["may have the only copy", "holdfast cluster accept-loss"];
     wait_until_status_says(&set, 0, &decision);
     wait_until_status_says(&set, 1, &decision);
+    let is_ready = |unit: &Supervisor| unit.is_notified("READY=1", Duration::from_millis(100));
+    assert_eq!(units.map(|unit| is_ready(&unit)), [false; 2], "both lack an acknowledged write");
     let accept = format!("cluster accept-loss {} --yes", set.addresses()[1]);
     set.wait_until("the loss to be accepted", TIMEOUT, || tool(&accept).err());
     wait_until_well(&set, 3);

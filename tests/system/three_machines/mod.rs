@@ -145,6 +145,12 @@ impl Scenario {
 
     fn install_and_form(&mut self) {
         let testbed = &self.testbed;
+        let wait_for_status = |node, expected: &str| {
+            wait_for(expected, TIMEOUT, || {
+                let status = testbed.property(node, "StatusText").expect("systemctl answers");
+                (!status.starts_with(expected)).then_some(status)
+            });
+        };
         for machine in 0..3 {
             testbed.run_documented_commands("Install, on each machine", machine).expect("installed");
         }
@@ -152,13 +158,11 @@ impl Scenario {
         for machine in 0..3 {
             testbed.run_documented_commands("Start, on each machine", machine).expect("started");
             for port in [7000, 7001] {
-                let state = testbed
-                    .property(NodeLocation { machine, port }, "StatusText")
-                    .expect("systemctl answers");
-                assert_eq!(state, "serving", "enable --now returns when the node serves");
+                wait_for_status(NodeLocation { machine, port }, "empty, and waiting for a cluster");
             }
         }
         testbed.run_documented_commands("Form, once", 0).expect("formed");
+        Testbed::nodes().into_iter().for_each(|node| wait_for_status(node, "serving"));
         testbed.wait_until_whole().expect("the cluster is whole");
         println!("{}", testbed.run_documented_commands("Check", 0).expect("all is as the page says"));
         self.assert_shards_are_spread();

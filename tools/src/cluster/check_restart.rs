@@ -127,6 +127,14 @@ pub(super) fn survey(addresses: &[String], login: &Login) -> Result<Option<Surve
         }
         return Ok(None);
     };
+    if matches!(&cluster.nodes[..], [alone] if alone.slots.is_empty()) {
+        for ((host, port), id) in places.iter().zip(&ids) {
+            ensure!(
+                id.is_ok() || is_stopped(host, *port),
+                "only empty nodes answer. {host}:{port} may run and have the data: ask it with holdfast status"
+            );
+        }
+    }
     Ok(Some(Survey { cluster, ids: ids.into_iter().map(Result::ok).collect() }))
 }
 
