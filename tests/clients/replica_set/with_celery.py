@@ -27,4 +27,11 @@ def numbered(number):
 if __name__ == "__main__":
     # The worker needs three round trips for a task, and the sender one. The queue must not grow without end.
     server = connect()
-    send_steadily(numbered.delay, may_send=lambda: server.llen("celery") < (10 if BACKLOG else 2))
+    # Celery has a list for each of four ranges of priorities.
+    lists = ["celery"] + [f"celery\x06\x16{priority}" for priority in (3, 6, 9)]
+    count = "local sum = 0 for _, key in ipairs(KEYS) do sum = sum + redis.call('LLEN', key) end return sum"
+    send_steadily(
+        # The worker serves low numbers first, so the numbers only rise, and no task starves.
+        lambda number: numbered.apply_async([number], priority=min(number // 3, 9)),
+        may_send=lambda: server.eval(count, len(lists), *lists) < (10 if BACKLOG else 2),
+    )

@@ -99,6 +99,34 @@ fn timed_a_silent_replica_and_a_client_that_gives_up_cost_no_job() {
 }
 
 #[test]
+fn the_shipped_patterns_protect_the_lists_of_each_library_and_priority() {
+    let node = Node::temporary(SUITE.binary, &GUARDED);
+    let mut other = node.client();
+    for file in [
+        include_str!("../../../configs/holdfast.conf"),
+        include_str!("../../../configs/replica-set/holdfast.conf"),
+        include_str!("../../../configs/container/holdfast.conf"),
+        include_str!("../../../configs/helm/holdfast/values.yaml"),
+        include_str!("../../../docs/applications/job-queues.md"),
+    ] {
+        let patterns = file[file.find("queue:* ").unwrap()..].split(['"', '\n']).next().unwrap();
+        assert!(other.call(&["CONFIG", "SET", "at-least-once-keys", patterns]).is_ok());
+        let of_celery = ["celery", "celery\x06\x163", "celery\x06\x166", "celery\x06\x169"];
+        let of_others = ["queue:default", "rq:queue:default", "resque:queue:mail", "huey.redis.main"];
+        for list in of_celery.into_iter().chain(of_others) {
+            other.call(&["LPUSH", list, "job"]);
+            let mut worker = node.client();
+            let id = worker.say("CLIENT ID");
+            assert_eq!(worker.call(&["RPOP", list]).flat(), "job");
+            assert_eq!(other.call(&["HF.INFLIGHT", list]).flat(), "job", "{list:?} with {patterns}");
+            other.call(&["CLIENT", "KILL", "ID", &id]);
+            await_reply(&mut other, &format!("LLEN {list}"), "1");
+            other.call(&["DEL", list]);
+        }
+    }
+}
+
+#[test]
 fn an_element_is_in_flight_until_a_request_a_close_or_the_time_confirms_it() {
     let mut node = Node::temporary(SUITE.binary, &GUARDED);
     let mut other = node.client();
