@@ -6,7 +6,6 @@ use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::{Arguments, Protocol};
 
 use super::context::{Next, NodeContext};
-use crate::client::session::ReplyMode;
 use crate::node::permission;
 
 /// SELECT index
@@ -111,7 +110,7 @@ pub fn hello(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         context.session.set_name(name);
     }
     if protocol != context.session.protocol {
-        context.session.write_mail(&mut context.call.reply, context.in_transaction);
+        context.session.send_mail_first();
     }
     context.session.set_protocol(protocol);
     context.call.reply.set_protocol(protocol);
@@ -155,10 +154,9 @@ pub fn reset(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     session.unsubscribe_all(&node.channels);
     node.monitors.remove(&session.info);
     node.tracking.end(session.info.id);
-    session.reply_mode = ReplyMode::On;
-    session.write_mail(&mut context.call.reply, false);
     let was_logged_in = session.login.is_authenticated;
     session.reset(node.new_login());
+    session.send_mail_first();
     // An unauthenticated client must not extend its login timeout with RESET.
     if was_logged_in {
         node.clients.await_login(session.info.id);

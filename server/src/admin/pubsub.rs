@@ -84,8 +84,6 @@ fn unsubscribe_from(
     if !*in_transaction {
         session.check_own_messages()?;
     }
-    // Messages that were sent before must come before the confirmation that the subscription has ended.
-    session.write_mail(&mut call.reply, *in_transaction);
     let names: Vec<Box<[u8]>> = match &call.arguments[1..] {
         [] => session.subscriptions.of(kind).iter().cloned().collect(),
         names => names.iter().map(|&name| name.into()).collect(),
@@ -106,6 +104,9 @@ fn unsubscribe_from(
         confirm(Some(name), session.subscriptions.confirmed_count(kind));
     }
     session.share_subscription_counts();
+    // The target of a REDIRECT gets notifications for as long as it counts as a subscriber.
+    node.tracking.wait_for_notifications();
+    session.send_mail_first();
     Ok(Next::Reply)
 }
 
@@ -162,10 +163,83 @@ pub fn pubsub(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
     use holdfast_ids::SlotId;
+    use holdfast_replication::Published;
     use holdfast_test_support::wait::wait_until;
 
-    use crate::node::testing::TestNode;
+    use crate::node::testing::{TestClient, TestNode};
+
+    fn publish(test: &TestNode) {
+        for is_sharded in [false, true] {
+            let published = Published { channel: "news".into(), message: "text".into(), is_sharded };
+            test.node.channels.deliver(&[&published], 0);
+        }
+    }
+
+    /// Runs commands that are separated by commas. Returns the output of the last one, on one line.
+    fn run(client: &mut TestClient, commands: &str) -> String {
+        commands.split(", ").for_each(|command| drop(client.request(command)));
+        String::from_utf8_lossy(&client.output.bytes).replace("\r\n", " ")
+    }
+
+    #[test]
+    fn waiting_messages_come_before_the_reply_that_ends_their_source() {
+        let test = TestNode::standalone();
+        for (begin, end, first, last) in [
+            ("SUBSCRIBE news", "UNSUBSCRIBE", "*3 $7 message", "news :0 "),
+            ("PSUBSCRIBE n*", "PUNSUBSCRIBE", "*4 $8 pmessage", "n* :0 "),
+            ("SSUBSCRIBE news", "SUNSUBSCRIBE", "*3 $8 smessage", "news :0 "),
+            ("CLIENT REPLY OFF, SUBSCRIBE news", "UNSUBSCRIBE", "*3 $7 message", "news :0 "),
+            ("HELLO 3, SUBSCRIBE news", "MULTI, UNSUBSCRIBE, EXEC", ">3 $7 message", "news :0 "),
+            ("HELLO 3, SUBSCRIBE news", "RESET", ">3 $7 message", "+RESET "),
+            ("HELLO 3, SUBSCRIBE news", "HELLO 2", ">3 $7 message", "modules *0 "),
+            ("HELLO 3, CLIENT TRACKING ON, GET k", "CLIENT TRACKING OFF", ">2 $10 invalidate", "+OK "),
+            ("MONITOR", "RESET", "+1", "+RESET "),
+        ] {
+            let mut client = test.client();
+            run(&mut client, begin);
+            publish(&test);
+            test.client().call("INCR k");
+            let output = run(&mut client, end);
+            assert!(output.starts_with(first) && output.ends_with(last), "{end}: {output}");
+            assert_eq!(client.session.info.mail.bytes(), 0, "{end}");
+        }
+    }
+
+    #[test]
+    fn an_invalidation_still_follows_the_read_of_a_transaction_that_unsubscribes() {
+        let test = TestNode::standalone();
+        let mut client = test.client();
+        let output =
+            run(&mut client, "HELLO 3, CLIENT TRACKING ON, MULTI, GET k, SET k 1, UNSUBSCRIBE, EXEC");
+        assert!(output.starts_with("*3 ") && client.session.info.mail.bytes() > 0, "{output}");
+    }
+
+    #[test]
+    fn no_message_of_another_worker_follows_the_end_of_a_subscription() {
+        let (test, is_done) = (TestNode::standalone(), AtomicBool::new(false));
+        // The other names give the publisher time while the command runs.
+        let end = format!("UNSUBSCRIBE {}news", "other ".repeat(2000));
+        let is_in_order = |_| {
+            let mut client = test.client();
+            run(&mut client, &format!("SUBSCRIBE news, {end}")).ends_with("news :0 ")
+                && client.session.info.mail.bytes() == 0
+                && run(&mut client, &format!("MULTI, SUBSCRIBE news, {end}, EXEC")).starts_with("*2 ")
+                && client.session.info.mail.bytes() == 0
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                while !is_done.load(Relaxed) {
+                    publish(&test);
+                }
+            });
+            let are_in_order = (0..20).all(is_in_order);
+            is_done.store(true, Relaxed);
+            assert!(are_in_order);
+        });
+    }
 
     #[test]
     fn a_subscription_can_be_ended_where_its_slot_is_no_longer_served() {

@@ -43,6 +43,7 @@ pub fn tracking(context: &mut NodeContext<'_, '_, '_>) -> CommandResult {
     if is(arguments[2], "OFF") {
         node.tracking.end(client.id);
         session.set_tracking_mode(None);
+        session.send_mail_first();
         call.reply.ok();
         return Ok(());
     }

@@ -18,6 +18,13 @@ pub struct Messages {
     pub starts: SmallVec<[usize; 1]>,
 }
 
+impl Messages {
+    /// Whether this is a notification of CLIENT TRACKING in the form that only RESP3 has.
+    pub fn is_of_tracking(&self) -> bool {
+        self.bytes.starts_with(b">2\r\n")
+    }
+}
+
 impl From<Vec<u8>> for Messages {
     /// A single message.
     fn from(bytes: Vec<u8>) -> Self {
@@ -40,16 +47,31 @@ impl Mailbox {
 
     /// Moves messages to `out` until they have about `bytes_max` bytes.
     pub fn take(&self, bytes_max: usize, protocol: Protocol, out: &mut Vec<u8>) {
+        self.take_except(|_| false, bytes_max, protocol, out);
+    }
+
+    /// As [`Self::take`], but leaves the messages for which `stays` holds. They count towards `bytes_max`.
+    pub fn take_except(
+        &self,
+        stays: impl Fn(&Messages) -> bool,
+        bytes_max: usize,
+        protocol: Protocol,
+        out: &mut Vec<u8>,
+    ) {
         let mut waiting = self.messages.lock();
-        let mut taken = 0;
+        let (mut taken, mut left) = (0, Vec::new());
         while taken < bytes_max
             && let Some(messages) = waiting.pop_front()
         {
             let Messages { bytes, starts } = &*messages;
             taken += bytes.len();
+            if stays(&messages) {
+                left.push(messages);
+                continue;
+            }
             // A notification of a changed key (CLIENT TRACKING) cannot be sent in RESP2, where it would be
             // taken for a reply. This one was queued before the client switched to RESP2, so drop it.
-            if protocol == Protocol::Resp2 && bytes.starts_with(b">2\r\n") {
+            if protocol == Protocol::Resp2 && messages.is_of_tracking() {
                 continue;
             }
             let before = out.len();
@@ -58,6 +80,10 @@ impl Mailbox {
             if protocol == Protocol::Resp2 && bytes.first() == Some(&b'>') {
                 starts.iter().for_each(|start| out[before + start] = b'*');
             }
+        }
+        for messages in left.into_iter().rev() {
+            taken -= messages.bytes.len();
+            waiting.push_front(messages);
         }
         self.bytes.fetch_sub(taken, Ordering::AcqRel);
     }

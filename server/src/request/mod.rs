@@ -77,6 +77,7 @@ pub fn run_request(
     scratch: &mut RunScratch,
 ) -> Outcome {
     let (start, started_ns, selected) = (output.bytes.len(), scratch.turn.clock.now_ns, session.database());
+    let protocol = session.protocol;
     if session.reply_mode == ReplyMode::SkipNext {
         session.reply_mode = ReplyMode::Skip;
     }
@@ -144,7 +145,40 @@ pub fn run_request(
             session.reply_mode = ReplyMode::On;
         }
     }
+    if session.mail_bytes_due > 0 {
+        let is_exec = found.is_some_and(|call| call.id == CommandId::Exec);
+        put_mail_before_reply(session, protocol, is_exec, output, start);
+    }
     outcome
+}
+
+/// Carries out [`Session::send_mail_first`]. The reply begins at `start`, and the client spoke `protocol`
+/// before the request.
+#[cold]
+fn put_mail_before_reply(
+    session: &mut Session,
+    protocol: Protocol,
+    is_exec: bool,
+    output: &mut Output,
+    start: usize,
+) {
+    let mut messages = Vec::new();
+    // An invalidation must not overtake the transaction's read of its key.
+    let may_have_read = is_exec && session.tracking_mode.is_some();
+    let bytes = std::mem::take(&mut session.mail_bytes_due);
+    session.info.mail.take_except(
+        |mail| may_have_read && mail.is_of_tracking(),
+        bytes,
+        protocol,
+        &mut messages,
+    );
+    // In RESP2 a subscriber cannot send MULTI. So this client has subscribed within the transaction, and
+    // messages that have come meanwhile count as published before it.
+    if is_exec && protocol == Protocol::Resp2 && !session.info.is_monitor.load(Ordering::Relaxed) {
+        return;
+    }
+    output.bytes.splice(start..start, messages);
+    output.gate_in_order();
 }
 
 #[inline(always)]

@@ -20,7 +20,7 @@ pub use self::login::{Login, Proof};
 use holdfast_protocol::command_table::errors::CommandResult;
 use holdfast_protocol::command_table::{CommandError, CommandId};
 use holdfast_protocol::glob;
-use holdfast_protocol::resp::{Arguments, Protocol, ReplyWriter};
+use holdfast_protocol::resp::{Arguments, Protocol};
 
 use super::clients::{ClientInfo, memory_of_name};
 use super::key_event_queue::Publication;
@@ -210,6 +210,8 @@ pub struct Session {
     pub last_state_change: Option<StateChange>,
     /// Its subscriptions.
     pub subscriptions: Subscriptions,
+    /// See [`Self::send_mail_first`].
+    pub mail_bytes_due: usize,
     /// For which keys the client is notified (CLIENT TRACKING); `None`: it has no cache.
     pub tracking_mode: Option<TrackingMode>,
     /// What the client has said with CLIENT CACHING.
@@ -256,6 +258,7 @@ impl Session {
             transaction_libraries: None,
             last_state_change: None,
             subscriptions: Subscriptions::default(),
+            mail_bytes_due: 0,
             tracking_mode: None,
             caching: Caching::Unset,
             database: DatabaseId::ZERO,
@@ -367,15 +370,11 @@ impl Session {
         self.info.subscriptions_bytes.store(self.subscriptions.bytes, Ordering::Relaxed);
     }
 
-    /// Writes the messages in the client's mailbox before the reply that is being written, in the protocol
-    /// that the client has used until now. Inside a transaction's reply, or when replies are not wanted, they
-    /// stay in the mailbox and are sent after the reply.
-    pub fn write_mail(&self, reply: &mut ReplyWriter<'_>, in_transaction: bool) {
-        if !in_transaction && self.reply_mode == ReplyMode::On {
-            let mut messages = Vec::new();
-            self.info.mail.take(usize::MAX, self.protocol, &mut messages);
-            reply.raw(&messages);
-        }
+    /// Has the messages that are in the mailbox now sent before the reply to the present request. Call this
+    /// *after* a source of messages has ended. In RESP2 a message after the confirmation would be taken for
+    /// the reply to the next command.
+    pub fn send_mail_first(&mut self) {
+        self.mail_bytes_due = self.info.mail.bytes();
     }
 
     /// Checks whether the client may change its subscriptions now. Messages that it has published must be

@@ -196,7 +196,15 @@ impl Tracking {
 
     /// Tells a client, or its REDIRECT target, that all keys have changed.
     pub fn invalidate_all(&self, tracker: &Tracker) {
+        let _state = self.state.lock();
         self.notify(tracker, None);
+    }
+
+    /// Returns when the notifications that other threads are sending now are in their mailboxes.
+    pub fn wait_for_notifications(&self) {
+        if self.is_on() {
+            drop(self.state.lock());
+        }
     }
 
     /// What a client has asked for; `None`: it has no cache.
