@@ -2,6 +2,7 @@
 //! delivered once more, or return later.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -53,6 +54,7 @@ impl Outboxes {
 
 async fn send_to(node: Arc<Node>, master: NodeId, mut batches: UnboundedReceiver<Batch>) {
     let mut connection: Option<BusConnection> = None;
+    let mut is_failing = false;
     loop {
         let closed = async {
             match &mut connection {
@@ -62,43 +64,62 @@ async fn send_to(node: Arc<Node>, master: NodeId, mut batches: UnboundedReceiver
         };
         let batch = tokio::select! {
             biased;
-            () = closed => None,
-            batch = batches.recv() => Some(batch),
-            () = platform::sleep_ms(IDLE_MS) => return,
-        };
-        let Some(batch) = batch else {
-            connection = None;
-            continue;
+            () = closed => {
+                connection = None;
+                continue;
+            }
+            batch = batches.recv() => batch,
+            () = platform::sleep_ms(IDLE_MS) => None,
         };
         let Some(batch) = batch else { return };
         let timeout_ms = node.config.snapshot().cluster_node_timeout;
-        let sent =
-            platform::within_ms(timeout_ms, send(&node, master, &mut connection, &batch)).await.flatten();
-        // After a failure all batches are sorted again: their slots may have another master by now.
-        let failed = std::iter::from_fn(|| sent.is_none().then(|| batches.try_recv().ok())?);
-        for batch in [batch].into_iter().chain(failed) {
-            for (fate, ticket) in batch.into_iter().filter(|(fate, _)| sent.is_none() && *fate != Fate::Held)
-            {
-                node.deliveries.post(fate, [ticket]);
+        let sent = platform::within_ms(timeout_ms, send(&node, master, connection.take(), &batch)).await;
+        match sent.unwrap_or_else(|| Err(format!("no answer within {timeout_ms} ms").into())) {
+            Ok(used) => {
+                (connection, is_failing) = (Some(used), false);
+                node.deliveries.under_way.fetch_sub(1, SeqCst);
             }
-            node.deliveries.under_way.fetch_sub(1, SeqCst);
+            Err(error) => {
+                if !std::mem::replace(&mut is_failing, true) {
+                    tracing::info!(%master, %error, "receipts of popped elements cannot be sent to their master; this node tries again");
+                }
+                give_back(&node, batch);
+                while let Ok(batch) = batches.try_recv() {
+                    give_back(&node, batch);
+                }
+            }
         }
     }
 }
 
-/// Leaves no connection if it fails or is cancelled.
-async fn send(node: &Node, master: NodeId, kept: &mut Option<BusConnection>, batch: &Batch) -> Option<()> {
-    let mut connection = match kept.take() {
+/// Has a batch sorted again, because its slots may have another master by now. Tickets that are still held
+/// are reported regularly anyway.
+fn give_back(node: &Node, batch: Batch) {
+    for (fate, ticket) in batch.into_iter().filter(|(fate, _)| *fate != Fate::Held) {
+        node.deliveries.post(fate, [ticket]);
+    }
+    node.deliveries.under_way.fetch_sub(1, SeqCst);
+}
+
+/// Sends on the `kept` connection or on a new one, and returns that connection.
+async fn send(
+    node: &Node,
+    master: NodeId,
+    kept: Option<BusConnection>,
+    batch: &Batch,
+) -> Result<BusConnection, Box<dyn Error + Send + Sync>> {
+    let mut connection = match kept {
         Some(connection) => connection,
-        None => node.replication()?.dial_server(master, FrameKind::Clients).await.ok()?,
+        None => {
+            node.replication().ok_or("this node has no bus")?.dial_server(master, FrameKind::Clients).await?
+        }
     };
     let mut frame = Vec::new();
     for (index, notice) in batch.iter().enumerate() {
-        Message { kind: Kind::Fate, channel: 0, body: &body::encode(notice).ok()? }.write(&mut frame);
+        Message { kind: Kind::Fate, channel: 0, body: &body::encode(notice)? }.write(&mut frame);
         if frame.len() >= FRAME_BYTES || index + 1 == batch.len() {
-            connection.writer.send(&std::mem::take(&mut frame)).await.ok()?;
+            connection.writer.send(&std::mem::take(&mut frame)).await?;
         }
     }
-    *kept = Some(connection);
-    Some(())
+    Ok(connection)
 }

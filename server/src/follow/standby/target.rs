@@ -9,7 +9,7 @@ use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_protocol::resp::ReplyWriter;
 use holdfast_storage::log::ReplyPoint;
 use holdfast_storage::slots::LockedSlots;
-use holdfast_storage::standby::format::{Needs, Opened, Phase, Role, State, Step};
+use holdfast_storage::standby::format::{Needs, Opened, Phase, Role, SlotList, Standing, State, Step};
 use holdfast_storage::standby::source::position_at;
 use holdfast_storage::standby::steps::{self, Notes};
 
@@ -76,6 +76,46 @@ fn check_change(node: &Node, data: &mut LockedSlots<'_>, from: &Role, to: &Role)
     }
 }
 
+/// What a change of the role means for a master's data and clients.
+#[derive(PartialEq, Eq)]
+enum Transition {
+    /// It begins to take writes, with all data of its source.
+    Switch,
+    /// It begins to take writes, and may lack the newest ones of its source.
+    Promotion,
+    /// It has taken writes already, and goes on in a newer term.
+    NextTerm,
+    /// It is fenced, or becomes a standby.
+    Closing,
+    /// Only the role's note changes.
+    Other,
+}
+
+impl Transition {
+    fn between(was: Standing, is: Standing) -> Self {
+        match is.phase {
+            Phase::Open if is.term <= was.term => Self::Other,
+            Phase::Open if was.takes_writes() => Self::NextTerm,
+            Phase::Open if is.switch == is.term => Self::Switch,
+            Phase::Open => Self::Promotion,
+            Phase::Following | Phase::Fenced if was.phase == Phase::Open => Self::Closing,
+            Phase::Following | Phase::Fenced => Self::Other,
+        }
+    }
+}
+
+/// Notes where in its log this master begins to take writes, and returns that LSN.
+fn note_opening(node: &Node, data: &mut LockedSlots<'_>, was: Standing, slots: &SlotList) -> u64 {
+    let log = node.store.log();
+    let position = position_at(&log.epoch_history(), log.end().lsn);
+    steps::open(data, &Opened { position, slots: slots.clone() }, was.phase == Phase::Following);
+    position.lsn
+}
+
+fn raise_tokens(data: &mut LockedSlots<'_>, slots: &SlotList, to: &Role) {
+    slots.slots().for_each(|slot| data.raise_tokens(slot, to.tokens));
+}
+
 /// HF.STANDBY CHANGE from to steps: if the role is `from`, sets it to `to` and applies the steps. Answers
 /// with the state once the change is on this node's disk.
 pub fn change(
@@ -94,17 +134,22 @@ pub fn change(
             return Err(text("STALE This node has another role now"));
         }
         check_change(node, data, from, to)?;
-        let is_opened = is.phase == Phase::Open && is.term > was.term;
-        if is_opened && !was.takes_writes() {
-            let position = position_at(&log.epoch_history(), log.end().lsn);
-            steps::open(data, &Opened { position, slots: slots.clone() }, was.phase == Phase::Following);
-            // After a switch the old source continues from here. After a promotion it is copied anew.
-            let needs = Needs { lsn: position.lsn, heard_ms: data.now_ms() };
-            steps::set_needs(data, to.peer, (is.switch == is.term).then_some(needs));
-        }
-        slots.slots().filter(|_| is_opened).for_each(|slot| data.raise_tokens(slot, to.tokens));
-        if is_opened && !was.takes_writes() && is.switch != is.term {
-            slots.slots().for_each(|slot| locks::renew_tokens(data, slot, TOKENS_MIN..=to.tokens));
+        match Transition::between(was, is) {
+            Transition::Switch => {
+                // The old source continues from here.
+                let needs = Needs { lsn: note_opening(node, data, was, &slots), heard_ms: data.now_ms() };
+                steps::set_needs(data, to.peer, Some(needs));
+                raise_tokens(data, &slots, to);
+            }
+            Transition::Promotion => {
+                // The old source is copied anew, and may have given tokens that never arrived here.
+                note_opening(node, data, was, &slots);
+                steps::set_needs(data, to.peer, None);
+                raise_tokens(data, &slots, to);
+                slots.slots().for_each(|slot| locks::renew_tokens(data, slot, TOKENS_MIN..=to.tokens));
+            }
+            Transition::NextTerm => raise_tokens(data, &slots, to),
+            Transition::Closing | Transition::Other => {}
         }
         steps::apply(data, batch).map_err(failed)?;
         steps::set_role(data, to);
@@ -118,7 +163,7 @@ pub fn change(
     if was != is {
         tracing::warn!(from = ?was, to = ?is, peer = to.peer_name, "this shard's role in its pair of clusters has changed");
     }
-    if was.phase == Phase::Open && is.phase != Phase::Open {
+    if Transition::between(was, is) == Transition::Closing {
         // These clients would wait here for ever. The others get READONLY when they write.
         let mut waiting = node.clients.all();
         waiting.retain(|client| client.is_subscriber() || client.blocked.lock().is_some());
