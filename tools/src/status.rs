@@ -13,9 +13,10 @@ use holdfast_server::health::report::{Node, NodeStats};
 use holdfast_server::health::state::{self, Answer, ClusterState, NoAnswer};
 use holdfast_server::health::{memory_limit, safety, standby, summary};
 
+use crate::client::errors::Failure;
 use crate::client::login::Login;
 use crate::client::named_node::NamedNode;
-use crate::client::nodes::{ConnectionLost, NodeClient, NodeLine};
+use crate::client::nodes::{NodeClient, NodeLine};
 use crate::print::{Colour, Painter, human_bytes, print_line, table};
 
 /// At most this many problems are shown; `--json` has all.
@@ -67,7 +68,7 @@ pub fn status(arguments: &StatusArguments) -> Result<ExitCode> {
 /// When that node does not answer.
 pub(crate) fn ask(host: &str, port: u16, login: &Login) -> Result<ClusterState> {
     let entry = NodeClient::connect_within(ANSWER_TIMEOUT, host, port, login).map_err(|error| {
-        match error.to_string().contains("Connection refused") || error.is::<ConnectionLost>() {
+        match matches!(Failure::of(&error), Failure::NotListening | Failure::ConnectionLost) {
             true => anyhow!("{error}.\nOr ask another node, with --node HOST:PORT. Without a master, only the members' own ports answer"),
             false => error,
         }
@@ -98,9 +99,7 @@ pub(crate) fn ask(host: &str, port: u16, login: &Login) -> Result<ClusterState> 
 
 fn ask_node(line: &NodeLine, login: &Login) -> Answer {
     fields_of(line, login).unwrap_or_else(|error| {
-        let text = format!("{error:#}");
-        let is_refused = ["NOAUTH", "WRONGPASS"].into_iter().any(|code| text.contains(code));
-        Err(if is_refused { NoAnswer::OtherPassword } else { NoAnswer::Silent })
+        Err(if Failure::of(&error).is_refused_login() { NoAnswer::OtherPassword } else { NoAnswer::Silent })
     })
 }
 

@@ -1,6 +1,98 @@
-//! The client library's errors in plain words. Its own texts contain the names of its types.
+//! Why a request to a node has failed: as a [`Failure`] for code, and in plain words for the screen. The
+//! client library's own texts contain the names of its types.
 
 use redis::{ErrorKind, RedisError, ServerError};
+
+const NOT_TLS: &str = "the port does not speak TLS";
+
+/// Why a request to a node has failed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Failure {
+    /// The host refuses the connection: no process listens on the port.
+    NotListening,
+    /// The node cannot be reached, or does not answer in time.
+    NoAnswer,
+    /// The connection has ended, and cannot be used again.
+    ConnectionLost,
+    /// The port answers, but not with TLS.
+    NotTls,
+    /// The node has answered with an error: its code, such as `NOPERM`, and the text after the code.
+    Reply { code: String, details: String },
+    /// Anything else, such as a certificate that is refused. The node may well be running.
+    Other,
+}
+
+impl Failure {
+    /// The failure that has caused `error`, whatever context was added since.
+    pub fn of(error: &anyhow::Error) -> &Self {
+        error.downcast_ref::<ClientError>().map_or(&Self::Other, |error| &error.failure)
+    }
+
+    /// An error with this cause, and with `message` for the screen.
+    pub fn saying(self, message: String) -> anyhow::Error {
+        ClientError { failure: self, message }.into()
+    }
+
+    /// Whether the node has answered with one of these codes.
+    pub fn has_code(&self, codes: &[&str]) -> bool {
+        matches!(self, Self::Reply { code, .. } if codes.contains(&code.as_str()))
+    }
+
+    /// Whether the node has answered with `ERR`, and with these words. Such replies differ in nothing else.
+    pub fn is_err_with(&self, words: &str) -> bool {
+        matches!(self, Self::Reply { code, details } if code == "ERR" && details.contains(words))
+    }
+
+    /// Whether the password is missing or wrong.
+    pub fn is_refused_login(&self) -> bool {
+        self.has_code(&["NOAUTH", "WRONGPASS"])
+    }
+
+    /// Whether the server does not have the command.
+    pub fn is_unknown_command(&self) -> bool {
+        self.is_err_with("unknown command")
+    }
+
+    /// Whether the port has refused CLUSTER: it is that of a lone node, or a `service-port`.
+    pub fn is_without_cluster(&self) -> bool {
+        self.is_err_with("cluster support disabled")
+    }
+
+    /// Whether there is no sign that the node runs.
+    pub fn is_unreachable(&self) -> bool {
+        matches!(self, Self::NotListening | Self::NoAnswer)
+    }
+}
+
+impl From<&ServerError> for Failure {
+    fn from(answer: &ServerError) -> Self {
+        Self::Reply { code: answer.code().into(), details: answer.details().unwrap_or_default().into() }
+    }
+}
+
+impl From<&RedisError> for Failure {
+    fn from(error: &RedisError) -> Self {
+        if let Some(answer) = answer_of(error) {
+            return Self::from(&answer);
+        }
+        match describe_tls(&error.to_string()) {
+            Some(NOT_TLS) => Self::NotTls,
+            Some(_) => Self::Other,
+            None if error.is_connection_refusal() => Self::NotListening,
+            None if error.is_timeout() => Self::NoAnswer,
+            None if error.is_connection_dropped() => Self::ConnectionLost,
+            None if error.is_io_error() => Self::NoAnswer,
+            None => Self::Other,
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+struct ClientError {
+    failure: Failure,
+    message: String,
+}
 
 /// The error with which the server has answered a command of a batch; `None` when the connection has failed.
 pub(crate) fn answer_of(error: &RedisError) -> Option<ServerError> {
@@ -30,7 +122,7 @@ pub(crate) fn describe(error: &RedisError) -> String {
 /// The usual errors of TLS, which rustls prints as the names of its variants.
 fn describe_tls(text: &str) -> Option<&'static str> {
     const TEXTS: [(&str, &str); 10] = [
-        ("corrupt message", "the port does not speak TLS"),
+        ("corrupt message", NOT_TLS),
         ("UnknownIssuer", "the node's certificate is from an unknown authority: name it with --cacert"),
         ("BadSignature", "the node's certificate is not signed by the authority in --cacert"),
         (
@@ -69,6 +161,24 @@ pub(crate) fn chain_of(error: &anyhow::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failure_is_known_by_its_cause_and_not_by_the_words_of_its_message() {
+        use std::io::{Error, ErrorKind::*};
+        let reply = redis::parse_redis_value(b"-NOPERM it does not answer\r\n").unwrap().extract_error();
+        let error = Failure::from(&reply.unwrap_err()).saying("NOAUTH".into()).context("more");
+        let failure = Failure::of(&error);
+        assert!(failure.has_code(&["NOPERM"]) && !failure.is_refused_login() && !failure.is_unreachable());
+        for (kind, text, is_unreachable) in [
+            (ConnectionRefused, "", true),
+            (TimedOut, "", true),
+            (InvalidData, "invalid peer certificate: UnknownIssuer", false),
+            (InvalidData, "received corrupt message", false),
+        ] {
+            let failure = Failure::from(&RedisError::from(Error::new(kind, text)));
+            assert_eq!(failure.is_unreachable(), is_unreachable, "{failure:?}");
+        }
+    }
 
     #[test]
     fn no_error_has_the_name_of_a_type() {

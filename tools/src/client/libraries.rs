@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, Result};
 use redis::Value;
 
+use super::errors::Failure;
 use super::nodes::NodeClient;
 
 /// The code of a server's libraries, by name. A server before Redis 7 has none.
 pub(crate) fn libraries(node: &mut NodeClient) -> Result<BTreeMap<String, Vec<u8>>> {
     let listed: Vec<BTreeMap<String, Value>> = match node.call(&["FUNCTION", "LIST", "WITHCODE"]) {
-        Err(error) if error.to_string().contains("unknown command") => Vec::new(),
+        Err(error) if Failure::of(&error).is_unknown_command() => Vec::new(),
         listed => listed?,
     };
     let library = |mut fields: BTreeMap<String, Value>| {

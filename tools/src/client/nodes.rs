@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_server::config::BUS_PORT_OFFSET;
 use holdfast_server::config::secrets;
 use holdfast_server::health::node_line::parse_fields;
 pub use holdfast_server::health::node_line::{NodeLine, address_text, parse_nodes};
 
-use super::errors::describe;
+use super::errors::{Failure, describe};
 use super::login::Login;
 use crate::runtime;
 
@@ -30,16 +30,6 @@ pub fn parse_address(address: &str) -> Result<(String, u16)> {
     let (host, port) = address.rsplit_once(':').with_context(wrong)?;
     let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     Ok((bare.unwrap_or(host).to_owned(), port.parse().ok().with_context(wrong)?))
-}
-
-/// The error of a call after which the [`NodeClient`] is useless. It holds the message.
-#[derive(Debug)]
-pub(crate) struct ConnectionLost(String);
-
-impl std::fmt::Display for ConnectionLost {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.0.fmt(formatter)
-    }
 }
 
 /// A connection to one node.
@@ -69,14 +59,23 @@ impl NodeClient {
         let address = address_text(host, port);
         let client = login.client(&address)?;
         let connection = runtime::connect(&client, timeout).map_err(|error| {
+            let failure = match Failure::from(&error) {
+                // A proxy in front of a dead node accepts a connection, and closes it.
+                Failure::ConnectionLost => Failure::NoAnswer,
+                failure => failure,
+            };
             let error = describe(&error);
-            anyhow!("{address} does not answer ({error}); check the address, and whether the node runs")
+            failure.saying(format!(
+                "{address} does not answer ({error}); check the address, and whether the node runs"
+            ))
         })?;
         let mut client =
             Self { connection, host: host.to_owned(), port, uses_tls: login.uses_tls(), address };
         match login.auth_command().map(|args| client.call::<()>(&args)) {
             // Tolerate a node without a password: a first password may not have reached all nodes yet.
-            Some(Err(error)) if !error.to_string().contains("without any password configured") => Err(error),
+            Some(Err(error)) if !Failure::of(&error).is_err_with("without any password configured") => {
+                Err(error)
+            }
             _ => Ok(client),
         }
     }
@@ -113,18 +112,17 @@ impl NodeClient {
         let mut command = redis::cmd(args[0]);
         command.arg(&args[1..]).arg(payloads);
         command.query(&mut self.connection).map_err(|error: redis::RedisError| {
-            let what = format!("{} to {} failed", to_text(args), self.address);
-            match error.code() {
-                Some("NOAUTH") => {
-                    anyhow!("{what}: NOAUTH: give the password with --password or HOLDFAST_PASSWORD, and perhaps --user")
-                }
-                _ if error.to_string().contains("cluster support disabled") => {
-                    anyhow!("{what}: {}. If this is a service-port, name the member's own port", describe(&error))
-                }
-                _ if error.is_timeout() => anyhow!("{what}: the node does not answer; try another node"),
-                _ if error.is_connection_dropped() => anyhow::Error::msg(ConnectionLost(format!("{what}: {}", describe(&error)))),
-                _ => anyhow!("{what}: {}", describe(&error)),
-            }
+            let failure = Failure::from(&error);
+            let why = if failure.has_code(&["NOAUTH"]) {
+                "NOAUTH: give the password with --password or HOLDFAST_PASSWORD, and perhaps --user".into()
+            } else if failure.is_without_cluster() {
+                format!("{}. If this is a service-port, name the member's own port", describe(&error))
+            } else if error.is_timeout() {
+                "the node does not answer; try another node".into()
+            } else {
+                describe(&error)
+            };
+            failure.saying(format!("{} to {} failed: {why}", to_text(args), self.address))
         })
     }
 
@@ -133,9 +131,7 @@ impl NodeClient {
     /// # Errors
     /// When the connection fails.
     pub fn send(&mut self, requests: &[u8]) -> Result<()> {
-        self.connection
-            .send_packed_command(requests)
-            .map_err(|error| anyhow!("{}: {}", self.address, describe(&error)))
+        self.connection.send_packed_command(requests).map_err(|error| self.failed(&error))
     }
 
     /// The next reply, which may be an error.
@@ -143,7 +139,11 @@ impl NodeClient {
     /// # Errors
     /// When the connection fails. It must not be used again.
     pub fn receive(&mut self) -> Result<redis::Value> {
-        self.connection.recv_response().map_err(|error| anyhow!("{}: {}", self.address, describe(&error)))
+        self.connection.recv_response().map_err(|error| self.failed(&error))
+    }
+
+    fn failed(&self, error: &redis::RedisError) -> anyhow::Error {
+        Failure::from(error).saying(format!("{}: {}", self.address, describe(error)))
     }
 
     /// Whether the node is set up for a cluster or a replica set, and answers CLUSTER on this port. `false`
@@ -157,7 +157,7 @@ impl NodeClient {
             return Ok(info.get("cluster_enabled").is_some_and(|enabled| enabled == "1"));
         }
         match self.call::<()>(&["CLUSTER", "MYID"]) {
-            Err(error) if error.to_string().contains("cluster support disabled") => Ok(false),
+            Err(error) if Failure::of(&error).is_without_cluster() => Ok(false),
             answer => answer.map(|()| true),
         }
     }
@@ -181,7 +181,7 @@ impl NodeClient {
     /// INFO server; empty for a user who may not run it.
     fn server_fields(&mut self) -> Result<BTreeMap<String, String>> {
         match self.fields(&["INFO", "server"]) {
-            Err(error) if error.to_string().contains("NOPERM") => Ok(BTreeMap::new()),
+            Err(error) if Failure::of(&error).has_code(&["NOPERM"]) => Ok(BTreeMap::new()),
             fields => fields,
         }
     }

@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_server::health::state::ClusterState;
 
+use crate::client::errors::Failure;
 use crate::client::login::Login;
 use crate::client::nodes::{NodeClient, parse_address};
 use crate::{runtime, status};
@@ -47,7 +48,7 @@ impl Logins {
             let connected = parse_address(address).and_then(|(host, port)| {
                 NodeClient::connect_within(ANSWER_TIMEOUT, &host, port, &self.login)
             });
-            connected.is_err_and(|error| format!("{error:#}").contains("WRONGPASS"))
+            connected.is_err_and(|error| Failure::of(&error).has_code(&["WRONGPASS"]))
         };
         match &self.password_previous {
             Some(previous) if runtime::in_parallel(addresses, refuses).contains(&true) => {

@@ -10,8 +10,9 @@ use holdfast_ids::SLOT_COUNT;
 use holdfast_server::health::node_line::Fields;
 use holdfast_server::health::state::{ClusterState, obstacle_of};
 
+use crate::client::errors::Failure;
 use crate::client::login::Login;
-use crate::client::nodes::{ConnectionLost, NodeClient, NodeLine, parse_address, parse_nodes};
+use crate::client::nodes::{NodeClient, NodeLine, parse_address, parse_nodes};
 use crate::interrupt::check_interrupted;
 
 /// How long one step may take once all nodes answer.
@@ -260,7 +261,7 @@ pub(super) fn wait_until_safe(nodes: &mut [NodeToJoin]) -> Result<ClusterState> 
 /// Retries a step on the existing connections. It gives up at once when one is lost: nothing reconnects.
 fn step<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     retry(STEP_TIMEOUT, || match attempt() {
-        Err(error) if error.is::<ConnectionLost>() => {
+        Err(error) if *Failure::of(&error) == Failure::ConnectionLost => {
             Ok(Err(error.context("a node has gone away. Run this again when it is back")))
         }
         result => result.map(Ok),

@@ -15,6 +15,7 @@ use holdfast_ids::SlotId;
 use redis::{Cmd, Value, cmd};
 
 use crate::client::connections::{Connection, REFUSED, Source, answer_of, command, text_of};
+use crate::client::errors::Failure;
 
 /// Elements of a collection that are read at once.
 const AT_ONCE: usize = 500;
@@ -140,7 +141,7 @@ fn copy_expiry_of_fields(
     let times: Vec<i64> = match source.ask(&[question]) {
         Ok((times,)) => times,
         // A server without HPEXPIRETIME has no fields that expire.
-        Err(_) if source.refusal().is_some_and(|answer| text_of(answer).contains("unknown command")) => {
+        Err(_) if source.refusal().is_some_and(|answer| Failure::from(answer).is_unknown_command()) => {
             Vec::new()
         }
         Err(error) => return Err(error),

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context as _, Result, ensure};
 
 use super::sentinels::Sentinels;
+use crate::client::errors::Failure;
 use crate::client::nodes::{NodeClient, address_text};
 use crate::client::servers::{Layout, Servers};
 
@@ -52,7 +53,7 @@ impl Fence {
                         }
                     }
                     // The replica is running and could be promoted, so it must not stay unfenced.
-                    Err(error) if !error.to_string().contains("does not answer") => {
+                    Err(error) if !Failure::of(&error).is_unreachable() => {
                         return Err(error.context(
                             "a replica cannot be fenced; the import's user is needed at each server",
                         ));

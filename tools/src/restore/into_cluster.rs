@@ -20,6 +20,7 @@ use redis::{Cmd, RedisResult, Value};
 use super::reading::{Extras, Key, Source};
 use crate::archives::Position;
 use crate::client::connections::{REFUSED, Target, answer_of, command, longest_argument, text_of};
+use crate::client::errors::Failure;
 use crate::client::libraries::load_libraries;
 use crate::client::login::Login;
 use crate::client::nodes::{NodeClient, writable_node};
@@ -121,9 +122,9 @@ fn check_databases(source: &dyn Source, masters: &[(String, u16)], login: &Login
     // Skip a master that does not answer: the restore waits for it later.
     for mut master in masters.iter().filter_map(|(host, port)| NodeClient::connect(host, *port, login).ok()) {
         numbers.truncate(numbers.partition_point(|number| {
-            let error =
-                master.call::<()>(&["SELECT", &number.to_string()]).err().map(|error| format!("{error:#}"));
-            !error.is_some_and(|text| text.contains("out of range") || text.contains("in cluster mode"))
+            !master.call::<()>(&["SELECT", &number.to_string()]).is_err_and(|error| {
+                ["out of range", "in cluster mode"].iter().any(|it| Failure::of(&error).is_err_with(it))
+            })
         }));
     }
     let lacking =

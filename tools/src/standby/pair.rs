@@ -11,6 +11,7 @@ use holdfast_storage::standby::format::{
 
 use super::rules;
 use super::side::{CHANGE_TIMEOUT, Change, Master, Side, ask, connect};
+use crate::client::errors::Failure;
 use crate::client::login::Login;
 use crate::print::{human_bytes, print_line};
 use crate::runtime::{JoinHandle, in_parallel, sleep, spawn};
@@ -238,7 +239,7 @@ impl Pair {
                     client.call_with::<()>(&["HF.STANDBY", "CHANGE"], &args.each_ref().map(Vec::as_slice))
                 });
                 // STALE: the other service has done it.
-                if let Some(error) = done.err().filter(|error| !error.to_string().contains("STALE")) {
+                if let Some(error) = done.err().filter(|error| !Failure::of(error).has_code(&["STALE"])) {
                     print_line(format!(
                         "the writes that only {address} has are not quarantined yet: {error:#}"
                     ));
@@ -335,7 +336,9 @@ impl Pair {
         let standby = &mut self.sides[1];
         match standby.change(changes, CHANGE_TIMEOUT) {
             Err(error)
-                if ["is not empty", "holdfast import"].iter().any(|it| error.to_string().contains(it)) =>
+                if ["is not empty", "holdfast import"]
+                    .iter()
+                    .any(|it| Failure::of(&error).is_err_with(it)) =>
             {
                 let is_changed = |(index, role, _): &Change| {
                     role.standing.takes_writes() && standby.masters[*index].state.role != *role

@@ -10,6 +10,7 @@ use super::pair::{Pair, Refused};
 use super::session::Session;
 use super::side::{Master, Side};
 use super::{rules, switch, users};
+use crate::client::errors::Failure;
 use crate::print::print_line;
 use crate::runtime::{Instant, in_parallel, sleep};
 
@@ -40,7 +41,7 @@ struct Service {
     looks: [Instant; 2],
     /// When this process last had a session. For a moment the masters still count it as attached.
     tended: Option<Instant>,
-    lasting: Option<(String, Instant)>,
+    lasting: Option<(Failure, String, Instant)>,
     /// The request that is being worked on, the attempts that have failed, and when the next may be made.
     attempts: Option<(Asked, u32, Instant)>,
     /// The line about this process's last switch, until the operator has got it.
@@ -84,10 +85,7 @@ pub fn follow(sides: [Side; 2], task: Task) -> Result<()> {
         let line = match service.tick() {
             Ok(line) => line,
             Err(error) if error.is::<Refused>() => return Err(error),
-            Err(error)
-                if task == Task::CopyAgain
-                    && LOGIN.iter().any(|code| format!("{error:#}").contains(code)) =>
-            {
+            Err(error) if task == Task::CopyAgain && Failure::of(&error).has_code(&LOGIN) => {
                 return Err(
                     error.context("the passwords go into HOLDFAST_FROM_PASSWORD and HOLDFAST_PASSWORD")
                 );
@@ -241,8 +239,8 @@ impl Service {
 
     fn run_session(&mut self, side: usize, names: &[String; 2]) -> Result<String> {
         let (standby, source) = (&names[side], &names[1 - side]);
-        let lasting =
-            self.lasting.clone().filter(|(_, at)| at.elapsed() < LASTING_SHOWN).map(|(text, _)| text);
+        self.lasting.take_if(|(.., at)| at.elapsed() >= LASTING_SHOWN);
+        let lasting = self.lasting.as_ref().map(|(_, text, _)| text.clone());
         let (_, session) = match &mut self.session {
             Some(running) => running,
             none => {
@@ -259,7 +257,8 @@ impl Service {
                 // A switch may have frozen the source since it was asked.
                 self.looks[1 - side] = Instant::now();
                 let trouble = lasting.clone().unwrap_or_default();
-                let makes_room = trouble.contains("OOM") && self.pair.has_memory_for_all(side);
+                let is_full = self.lasting.as_ref().is_some_and(|(failure, ..)| failure.has_code(&["OOM"]));
+                let makes_room = is_full && self.pair.has_memory_for_all(side);
                 none.insert((side, Session::attach(own, trouble, makes_room)?))
             }
         };
@@ -288,18 +287,18 @@ impl Service {
         let trouble = match session.tend(other, trouble) {
             Ok(trouble) => trouble,
             Err(error) => {
-                let mut text = format!("{error:#}");
-                text += if text.contains("DIFFERS") {
+                let (failure, mut text) = (Failure::of(&error).clone(), format!("{error:#}"));
+                text += if failure.has_code(&["DIFFERS"]) {
                     ". To start over: holdfast standby copy-again"
                 } else {
                     ""
                 };
-                if LASTING.iter().any(|code| text.contains(code)) {
-                    self.lasting = Some((text.clone(), Instant::now()));
+                if failure.has_code(&LASTING) {
+                    self.lasting = Some((failure.clone(), text.clone(), Instant::now()));
                     sleep(ATTEMPT_PAUSE);
                 }
                 self.session = None;
-                bail!(text);
+                return Err(failure.saying(text));
             }
         };
         let is_copied = session.progress().iter().all(|it| it.moment_ms().is_some());

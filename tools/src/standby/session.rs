@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Result, anyhow, ensure};
 use holdfast_protocol::resp::as_client::write_request;
 use holdfast_storage::standby::format::{Id, Position, Progress, State, decode};
 use parking_lot::Mutex;
@@ -20,6 +20,7 @@ use super::follower::{Batch, Delivery, Follower, Lacking, News};
 use super::reader::{Outlet, Reader};
 use super::side::{Master, Side, ask, connect};
 use crate::client::connections::text_of;
+use crate::client::errors::Failure;
 use crate::client::nodes::NodeClient;
 use crate::runtime::{Instant, JoinHandle, in_parallel, receive, send, sleep, spawn};
 
@@ -345,7 +346,13 @@ fn write(
                     "the functions of the source's masters do not fit together: {}",
                     text_of(&error)
                 )),
-                Value::ServerError(error) => bail!("{}: {}", client.address, text_of(&error)),
+                Value::ServerError(error) => {
+                    return Err(Failure::from(&error).saying(format!(
+                        "{}: {}",
+                        client.address,
+                        text_of(&error)
+                    )));
+                }
                 Value::BulkString(slots) => {
                     differing.extend(decode::<Vec<u16>>(&slots)?);
                     None

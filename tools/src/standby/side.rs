@@ -10,6 +10,7 @@ use holdfast_ids::SLOT_COUNT;
 use holdfast_storage::standby::format::{Id, Phase, Role, Standing, State, Survey, decode, encode};
 use parking_lot::Mutex;
 
+use crate::client::errors::Failure;
 use crate::client::login::Login;
 use crate::client::nodes::{NodeClient, parse_address};
 use crate::client::servers::Servers;
@@ -76,7 +77,7 @@ pub struct Side {
     /// A master of another cluster that has answered, if no node of this one has.
     pub stranger: Option<State>,
     /// Why a node has not answered.
-    error: Option<String>,
+    error: Option<anyhow::Error>,
     seeds: Vec<String>,
     links: BTreeMap<String, Mutex<Link>>,
 }
@@ -147,7 +148,7 @@ impl Side {
     fn look_at(&self, address: &str) -> Result<(State, Vec<String>)> {
         self.with_link(address, LOOK_TIMEOUT, |client, members| {
             let answer = ask(client, "STATE", &[]);
-            if answer.as_ref().is_err_and(|error| error.to_string().contains("unknown command"))
+            if answer.as_ref().is_err_and(|error| Failure::of(error).is_unknown_command())
                 && client.port_behind_sentinel()?.is_some()
             {
                 // A sentinel-port only leads to the members, which are asked next.
@@ -157,11 +158,11 @@ impl Side {
                 ensure!(state.cluster != Id::default(), "{address} {IN_NO_CLUSTER}");
                 return Ok((State { leads: false, ..state }, members));
             }
-            let state: State = answer.map_err(|error| match error.to_string() {
-                text if text.contains("unknown command") => anyhow!(
+            let state: State = answer.map_err(|error| match Failure::of(&error) {
+                failure if failure.is_unknown_command() => anyhow!(
                     "{address} is an older version, or not holdfast. From Redis: holdfast import --follow"
                 ),
-                text if text.contains("does not speak TLS") => anyhow!(
+                Failure::NotTls => anyhow!(
                     "{address} does not speak TLS. Nodes that have both kinds of port need `tls-cluster yes`"
                 ),
                 _ => error,
@@ -194,12 +195,12 @@ impl Side {
                         answers.push((Master { address, state, asked }, members));
                     }
                     Ok((state, _)) => {
-                        error = Some(format!(
+                        error = Some(anyhow!(
                             "another cluster answers at {address}. If it was recovered or rebuilt: holdfast standby copy-again"
                         ));
                         strangers.push(state);
                     }
-                    Err(failure) => error = error.or(Some(format!("{failure:#}"))),
+                    Err(failure) => error = error.or(Some(failure)),
                 }
             }
         }
@@ -223,9 +224,11 @@ impl Side {
     /// Checks that a master has answered for each slot.
     pub fn check_whole(&self) -> Result<()> {
         let served: usize = self.masters.iter().map(|it| it.state.slots.count()).sum();
-        let why = self.error.as_deref().unwrap_or("not all slots have a master; holdfast status says why");
-        ensure!(served == usize::from(SLOT_COUNT), "{}: {why}", self.name);
-        Ok(())
+        match &self.error {
+            _ if served == usize::from(SLOT_COUNT) => Ok(()),
+            Some(error) => Err(Failure::of(error).clone().saying(format!("{}: {error:#}", self.name))),
+            None => Err(anyhow!("{}: not all slots have a master; holdfast status says why", self.name)),
+        }
     }
 
     /// All masters; those without slots come last.

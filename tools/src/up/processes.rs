@@ -15,6 +15,7 @@ use super::arguments::UpArguments;
 use super::cluster_file::LocalClusterConfig;
 use super::connect::connect;
 use super::terminal::Progress;
+use crate::client::errors::Failure;
 use crate::interrupt::{INTERRUPTED, check_interrupted};
 
 /// How long the cluster may take to serve, and a node to stop.
@@ -137,10 +138,10 @@ impl LocalNode {
             let answered =
                 connect(host, self.port).and_then(|mut node| node.call::<String>(&["INFO", "cluster"]));
             let Err(error) = answered else { return Ok(()) };
-            let text = format!("{error:#}");
-            ensure!(!text.contains("NOPERM"), "{text}: give --user with all permissions");
+            let failure = Failure::of(&error);
+            ensure!(!failure.has_code(&["NOPERM"]), "{error:#}: give --user with all permissions");
             ensure!(
-                !["NOAUTH", "WRONGPASS"].into_iter().any(|code| text.contains(code)),
+                !failure.is_refused_login(),
                 "the node on port {} does not take the login of holdfast up. If CONFIG SET or ACL has changed the password, give --password, and perhaps --user",
                 self.port
             );
