@@ -181,12 +181,6 @@ fn run_seeds_of(scenario: &str, test: &str, usual: u64, missing: fn(&Coverage) -
     assert!(!is_usual || missing(&coverage).is_empty(), "never happened: {:?}", missing(&coverage));
 }
 
-/// A slot leaves a shard just before that shard's archive begins anew, and the target's clock is ahead.
-#[test]
-fn a_slot_that_is_in_no_shard_at_a_time_is_not_restored_with_older_keys() {
-    assert_eq!(run(&directory(), RANDOM_FAULTS, 2309).failure, None);
-}
-
 #[test]
 fn the_same_seed_gives_the_same_trace() {
     let runs: Vec<_> = ["once", "again"]

@@ -173,23 +173,22 @@ mod switches {
     use super::Switch;
 
     thread_local! {
-        static ON: Cell<u64> = const { Cell::new(0) };
+        static ON: [Cell<bool>; 256] = const { [const { Cell::new(false) }; 256] };
     }
 
     /// Whether the rule is broken on this thread.
     pub fn is_on(switch: Switch) -> bool {
-        ON.get() >> switch as u8 & 1 == 1
+        ON.with(|all| all[switch as usize].get())
     }
 
     /// Breaks the rule on this thread, or restores it.
     pub fn set(switch: Switch, on: bool) {
-        let bit = 1 << switch as u8;
-        ON.set(if on { ON.get() | bit } else { ON.get() & !bit });
+        ON.with(|all| all[switch as usize].set(on));
     }
 
     /// Restores all rules on this thread.
     pub fn clear() {
-        ON.set(0);
+        ON.with(|all| all.iter().for_each(|switch| switch.set(false)));
     }
 }
 

@@ -9,7 +9,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::counts::{DatabaseCounts, Totals};
 use super::expiry::NextExpiries;
-use super::notes::{IMPORT_NOTE, PSYNC_NOTE};
+use super::notes::IMPORT_NOTE;
 use super::observer::ChangeObserver;
 use super::replay_error::ReplayError;
 use super::slot::{MigrationPhase, Slot};
@@ -461,16 +461,6 @@ impl Slots {
     #[inline]
     pub fn is_import_target(&self) -> bool {
         self.is_import_target.load(Ordering::Relaxed)
-    }
-
-    /// Whether this shard has had psync replicas.
-    pub fn has_psync_replica_notes(&self) -> bool {
-        let mut has_any = false;
-        self.with(SlotId::default(), |slot| {
-            slot.keyspace(DatabaseId::SYSTEM)
-                .for_each(|key, _, _| has_any |= key.starts_with(PSYNC_NOTE.as_bytes()));
-        });
-        has_any
     }
 
     /// The source of the import into this node.

@@ -38,6 +38,7 @@ struct Shard {
     store: Arc<Store>,
     uploader: Uploader,
     keep_ms: Option<u64>,
+    slots: Vec<SlotRange>,
 }
 
 fn settings(index_bytes: u64) -> Settings {
@@ -61,6 +62,7 @@ impl Shard {
             store: Store::open(path, config).unwrap().0,
             uploader: Uploader::new(objects.clone()),
             keep_ms: None,
+            slots: SlotRange::fold(SlotId::all()),
         }
     }
 
@@ -99,7 +101,7 @@ impl Shard {
             cluster: CLUSTER,
             leads: true,
             follows: false,
-            slots: SlotRange::fold(SlotId::all()),
+            slots: self.slots.clone(),
             shards: [self.store.shard_id()].into(),
         };
         for _ in 0..2 {
@@ -550,6 +552,33 @@ fn a_cut_at_any_two_records_of_a_migration_neither_loses_nor_doubles_the_slot() 
     let alone =
         Moment::RestorePoint(RestorePoint { at_ms: 0, shards: vec![to.place_at(of_to[2].0)], backup: None });
     assert_eq!(restored(&objects, &alone, &[slot]).unwrap().on_their_way, [slot]);
+}
+
+/// A slot has left its shard just before that shard's archive begins. The target's clock is ahead, so by its
+/// records the slot arrives later.
+#[test]
+fn a_slot_that_is_in_no_shard_at_a_time_is_not_restored_as_empty() {
+    let (root, objects) = (tempfile::tempdir().unwrap(), storage());
+    let [moved, unassigned, of_from, of_to] = [1, 2, 3, 4].map(|number| SlotId::new(number).unwrap());
+    let mut shards = [("from", of_from), ("to", of_to)].map(|(name, slot)| Shard {
+        slots: SlotRange::fold([slot]),
+        ..Shard::open(&root.path().join(name), &objects)
+    });
+    let write_and_upload = |shard: &mut Shard| {
+        shard.push("list");
+        shard.upload(RARELY);
+    };
+    // The source has released the log of the migration, so its archive begins with images.
+    (0..4).for_each(|_| shards[0].set("large", &noise(512 << 10)));
+    shards[0].store.checkpoint().unwrap();
+    shards.iter_mut().for_each(write_and_upload);
+    next_millisecond();
+    let between = Moment::Time(wall_clock_ms());
+    next_millisecond();
+    let [from, to] = &shards;
+    let _coming = IncomingSlots::begin(&to.store, from.store.shard_id(), &[moved], &|_| true).unwrap();
+    shards.iter_mut().for_each(write_and_upload);
+    assert_eq!(restored(&objects, &between, &[moved, unassigned]).unwrap().on_their_way, [moved]);
 }
 
 #[test]
