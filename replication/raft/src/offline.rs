@@ -6,8 +6,8 @@
 //! gets one batch of four records, all or nothing: Begin (the new cluster's id, founder), Snapshot (the new
 //! registry; this node is Raft's only member), Purge (up to the snapshot's index, which is one above the last
 //! existing entry) and Vote (the next term, for this node). Every other survivor gets two: Begin (the new
-//! cluster's id, not founder) and Fed (the nodes that it can ask). Readers treat everything before a Begin as
-//! void.
+//! cluster's id, not founder) and Synced (the nodes that it can ask). Readers treat everything before a Begin
+//! as void.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

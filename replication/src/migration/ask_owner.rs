@@ -84,7 +84,7 @@ impl OwnerLine {
         let Some(master) = master_to_ask(context, &SlotRange::fold([slot]), to)? else {
             return Ok(Outcome::Done);
         };
-        let question = Message::Order { slot: slot.number(), to, position };
+        let question = Message::Enqueue { slot: slot.number(), to, position };
         conclude(context, self.ask(context, master, &question).await, slot, to).await
     }
 
@@ -177,7 +177,7 @@ async fn ask(
         match Message::decode(&next_body(&mut connection.reader, context.node_timeout_ms).await?)? {
             Message::Waiting => {}
             Message::Moved => return Ok(Answer::Moved),
-            Message::Ordered => return Ok(Answer::Queued),
+            Message::Enqueued => return Ok(Answer::Queued),
             Message::Cancelled => return Ok(Answer::Cancelled),
             Message::Refused { reason } => return Err(PeerError::Refused(reason)),
             _ => return Err(PeerError::UnexpectedMessage("the reply does not match the request")),

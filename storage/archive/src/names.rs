@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! <cluster>/complete/<shard>-<timeline>                            the only object whose contents change
-//! <cluster>/marks/<name>                                           a restore point
+//! <cluster>/restore-points/<name>                                  a restore point
 //! <cluster>/<shard>/<timeline>/log/<epoch>-<first>-<end>-<ms>.lz4  records of one epoch; ms: the latest of their times
 //! <cluster>/<shard>/<timeline>/images/<from>-<pass>-<number>.img   slot images, made for an index
 //! <cluster>/<shard>/<timeline>/index/<end>-<from>-<epoch>-<ms>     where each slot's image is
@@ -166,7 +166,7 @@ pub fn complete_folder(cluster: ClusterId) -> String {
 
 /// The folder of the restore points.
 pub fn restore_points_folder(cluster: ClusterId) -> String {
-    format!("{cluster}/marks")
+    format!("{cluster}/restore-points")
 }
 
 /// Whether this is a valid name for a restore point. A name begins with a letter, so it cannot be mistaken

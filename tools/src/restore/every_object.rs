@@ -36,8 +36,8 @@ pub(super) fn verify(catalog: &Catalog) -> Result<()> {
     });
     let restore_points = verified.lost_restore_points.iter().map(|(name, why)| {
         format!(
-            "the restore point {name} cannot be restored ({why}); delete {}/marks/{name}",
-            catalog.cluster
+            "the restore point {name} cannot be restored ({why}); delete {}/{name}",
+            holdfast_archive::names::restore_points_folder(catalog.cluster)
         )
     });
     let faults: Vec<String> = lost.chain(restore_points).chain(garbled).collect();

@@ -165,7 +165,6 @@ enum ChangeDef {
     RetireFormerVoters {
         voters_version: u64,
     },
-    #[serde(rename = "SetStandbys")]
     SetLearners {
         #[serde(with = "super::pack")]
         from: Option<BTreeSet<NodeId>>,

@@ -2,17 +2,17 @@
 //! arrays in the bus's frames.
 //!
 //! ```text
-//! source → target     Offer, Image…, Records… with a Mark now and then; Near, then Last when the slots are closed
+//! source → target     Offer, Image…, Records… with a Barrier now and then; Near, then Last when the slots are closed
 //!                     Records again if the slots were reopened
-//! target → source     Accepted, Taken for each Mark, Ready for each Last; or Refused, which ends the migration
+//! target → source     Accepted, Taken for each Barrier, Ready for each Last; or Refused, which ends the migration
 //!                     Waiting now and then while it takes images and records
 //! either one          Cancelled, which ends the migration, too
 //!
 //! any node → source   Ask: move these slots to that node
 //! source → any node   Moved, Refused or Cancelled; Waiting now and then until then
 //!
-//! any node → source   Order: move this slot to that node, perhaps later; after the answer, the next Order
-//! source → any node   as for Ask, or Ordered
+//! any node → source   Enqueue: move this slot to that node, perhaps later; after the answer, the next Enqueue
+//! source → any node   as for Ask, or Enqueued
 //! ```
 //!
 //! Variants are written by name and fields by position: new ones go to the end.
@@ -68,8 +68,7 @@ pub enum Message<'a> {
         #[serde(borrow)]
         records: Vec<Record<'a>>,
     },
-    /// Asks the target to answer when everything sent so far is committed there. Named `Mark` on the wire.
-    #[serde(rename = "Mark")]
+    /// Asks the target to answer when everything sent so far is committed there.
     Barrier {
         /// Number of the barrier.
         number: u64,
@@ -126,7 +125,7 @@ pub enum Message<'a> {
     /// In place of Refused: a client cancelled the migration at the sender.
     Cancelled,
     /// Asks the receiver to move one of its slots, now or together with others.
-    Order {
+    Enqueue {
         /// The slot.
         slot: u16,
         /// The target.
@@ -136,7 +135,7 @@ pub enum Message<'a> {
         position: u64,
     },
     /// The source has committed the queued migration, and will move the slot.
-    Ordered,
+    Enqueued,
 }
 
 impl<'a> Message<'a> {
@@ -184,8 +183,8 @@ mod tests {
             Message::Waiting,
             Message::Moved,
             Message::Cancelled,
-            Message::Order { slot: 3, to: NodeId([2; 20]), position: 2 },
-            Message::Ordered,
+            Message::Enqueue { slot: 3, to: NodeId([2; 20]), position: 2 },
+            Message::Enqueued,
         ]
     }
 

@@ -12,7 +12,7 @@
 //! | Purge | entries up to this one are in the snapshot |
 //! | Snapshot | the registry after the entry it names; the newest one is used |
 //! | Committed | entries up to this one are committed (a hint: it may lag) |
-//! | Fed | the registry as received by registry sync: the difference to the record before, or all of it |
+//! | Synced | the registry as received by registry sync: the difference to the record before, or all of it |
 //! | State | all of the above as of now; snapshot, entries and the synced registry follow in the same group of records. Everything before it may be released |
 
 use std::collections::BTreeMap;
@@ -119,7 +119,6 @@ enum Record {
         purged: Option<LogId<u64>>,
         committed: Option<LogId<u64>>,
     },
-    #[serde(rename = "Fed")]
     Synced(Box<SyncedRecord>),
 }
 

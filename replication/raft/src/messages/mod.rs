@@ -215,7 +215,6 @@ pub enum Answer {
     News(Box<News>),
     /// To [`Question::News`]: every node of this cluster is a member of the metadata group and gets the
     /// registry from its leader. A node that is behind still gets news.
-    #[serde(rename = "NotFed")]
     NoSync,
     /// The asked node is on this other side of a fork. It did not process the request.
     Forked(Side),

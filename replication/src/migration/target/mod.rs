@@ -113,7 +113,7 @@ pub async fn serve(context: Arc<MigrationContext>, connection: BusConnection) {
                 move_for_node(&context, Request::MoveSlots { request, is_waited_for: true }, &mut writer)
                     .await
             }
-            Message::Order { .. } => {
+            Message::Enqueue { .. } => {
                 serve_slot_requests(&context, body.clone(), &mut reader, &mut writer).await
             }
             _ => Err(invalid("its first message neither offers nor asks for slots").into()),
@@ -140,7 +140,7 @@ async fn serve_slot_requests(
     writer: &mut BusWriter,
 ) -> Result<(), TargetError> {
     loop {
-        let Message::Order { slot, to, position } = Message::decode(&body)? else {
+        let Message::Enqueue { slot, to, position } = Message::decode(&body)? else {
             return Err(invalid("it is not a request to queue a slot").into());
         };
         let slot = SlotId::new(slot).ok_or(invalid(NO_SLOT))?;
@@ -164,7 +164,7 @@ async fn move_for_node(
         }
     };
     let answer = match answer {
-        Ok(Outcome::Unchanged) => Message::Ordered,
+        Ok(Outcome::Unchanged) => Message::Enqueued,
         Ok(_) => Message::Moved,
         Err(RequestFailure::Cancelled) => Message::Cancelled,
         Err(failure) => Message::Refused { reason: failure.to_string() },

@@ -278,7 +278,9 @@ fn a_backup_at_the_path_of_an_archive_stays_until_its_own_end() {
     objects.delete(&newer).unwrap();
     assert_eq!(digests(&objects, &Moment::RestorePoint(restore_point)).unwrap(), expected);
     prune(&*objects, own, now_ms + 31 * DAY_MS, 14 * DAY_MS).unwrap();
-    assert!(names_in(&objects).iter().all(|name| !name.contains("backup") && !name.contains("marks")));
+    assert!(
+        names_in(&objects).iter().all(|name| !name.contains("backup") && !name.contains("restore-points"))
+    );
 }
 
 fn set_user(shard: &mut Shard, name: &str) -> u64 {
