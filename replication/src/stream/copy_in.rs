@@ -116,6 +116,10 @@ impl CopyIn {
         self.received_bytes += chunk.len() as u64;
         let received = store.receive_image(&mut self.receiver, chunk)?;
         if received.last {
+            debug_assert!(
+                received.slot.number() >= self.next_slot,
+                "a copy can be resumed because slots ascend"
+            );
             self.newest = self.newest.max(received.lsn);
             self.next_slot = received.slot.number() + 1;
             if self.receiver.pending_bytes() > PENDING_BYTES_MAX {
@@ -146,6 +150,7 @@ impl CopyIn {
     /// # Errors
     /// When that cannot be made durable.
     pub fn complete(self, store: &Store) -> Result<(), CopyInError> {
+        debug_assert!(self.is_complete_at(store.log().end().lsn), "the log has reached every image");
         store.log().sync()?;
         store.mark_complete()?;
         Ok(())

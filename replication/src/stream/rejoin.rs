@@ -35,6 +35,7 @@ pub fn rejoin(master: &LogSpan, replica: &LogSpan) -> Rejoin {
     if at < master.first_lsn || at < replica.first_lsn {
         return Rejoin::FullCopy;
     }
+    debug_assert!(at <= master.end.lsn.min(replica.end.lsn), "two logs agree only where both have records");
     if at == replica.end.lsn { Rejoin::Continue(at) } else { Rejoin::TruncateTo(at) }
 }
 

@@ -338,6 +338,10 @@ impl RoleKeeper {
         // The log has this number already if a full disk has interrupted an earlier attempt.
         let in_log = move |last: Epoch| if last.number() < epoch { begun } else { last };
         self.run_blocking(move |member| begin_to_lead(member, me, shard, in_log, tokens)).await?;
+        debug_assert!(
+            self.context.member.fence().min(self.context.member.store.log().epoch().number()) >= epoch,
+            "a master has fenced older epochs, and has begun its own in the log"
+        );
         self.context.member.set_stream(true, 0);
         self.context.status.set_master_link(None);
         self.replicas.set_role(ReplicationRole::Master(me));

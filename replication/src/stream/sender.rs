@@ -480,6 +480,7 @@ impl Stream {
                     }
                     read => read?,
                 }
+                debug_assert!(cursor.lsn() <= written, "a replica gets only what its master has written");
                 let committed_lsn = self.sender.replicas.acknowledged_lsn().0;
                 let (epoch, bytes) = (self.mastership.epoch.0, Cow::Borrowed(cursor.records().bytes));
                 self.send(writer, &Message::Chunk { epoch, at: at.0, committed_lsn, bytes }).await?;

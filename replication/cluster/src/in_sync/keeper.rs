@@ -153,6 +153,14 @@ impl InSyncKeeper {
     /// Builds the proposal for `change`. `why_dropped` is left empty.
     pub fn proposal(&self, change: SetChange) -> InSyncChange {
         let from = self.in_sync.clone();
+        debug_assert!(
+            match &change {
+                SetChange::Shrink(to) => to.is_subset(&from) && !to.is_empty(),
+                SetChange::Grow(to) => to.is_superset(&from),
+                SetChange::Confirm | SetChange::WriteAck(_) => true,
+            },
+            "one change either adds members or drops some, and never all"
+        );
         let (to, write_ack) = match change {
             SetChange::Shrink(to) | SetChange::Grow(to) => (to, None),
             SetChange::Confirm => (from.clone(), None),

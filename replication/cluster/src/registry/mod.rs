@@ -16,6 +16,8 @@ pub mod obstacle;
 pub mod change;
 /// A shard's epoch, master, replicas and in-sync set, changed by compare-and-set.
 pub mod shard_config;
+/// What holds after every change.
+mod invariants;
 /// Changes of the members.
 mod members;
 /// Changes of the slots' owners.
@@ -172,6 +174,7 @@ impl Registry {
             change => (change, None),
         };
         let (epoch, is_lossy) = (self.current_epoch, self.may_lose_writes(change));
+        let before = cfg!(debug_assertions).then(|| self.counters());
         let outcome = self.try_apply(change).unwrap_or_else(Outcome::Refused);
         if matches!(outcome, Outcome::Done | Outcome::Joined { .. } | Outcome::Epoch(_)) {
             self.version += 1;
@@ -181,6 +184,9 @@ impl Registry {
             if let Some((leader, clock_ms)) = stamp {
                 self.lineage.note(self.version, leader);
                 self.token_base = self.token_base.at(clock_ms);
+            }
+            if let Some(before) = before {
+                self.check_step_from(&before);
             }
         }
         outcome

@@ -23,32 +23,6 @@ fn refusal(registry: &mut Registry, change: Change) -> std::string::String {
     }
 }
 
-/// The invariants of every registry.
-pub(crate) fn check_invariants(registry: &Registry) {
-    for (id, node) in &registry.nodes {
-        assert_eq!(*id, node.id);
-        assert!(registry.shards[&node.shard].has_member(*id), "every node belongs to its shard");
-    }
-    let members: usize = registry.shards.values().map(|s| s.members().count()).sum();
-    assert_eq!(members, registry.nodes.len(), "every member is a node, of one shard");
-    let mut epochs = BTreeSet::new();
-    for shard in registry.shards.values() {
-        assert!(!shard.replicas.contains(&shard.master));
-        assert!(shard.in_sync.contains(&shard.master));
-        assert!(shard.in_sync.iter().all(|n| shard.has_member(*n)));
-        assert!(shard.epoch <= registry.current_epoch);
-        assert!(shard.epoch == Epoch::ZERO || epochs.insert(shard.epoch), "epochs are distinct");
-        if let Some(pending) = shard.pending {
-            assert!(pending.epoch() > shard.epoch && epochs.insert(pending.epoch()));
-        }
-    }
-    for (_, shard) in registry.slots.ranges() {
-        assert!(registry.shards.contains_key(shard), "every slot's owner exists");
-    }
-    assert!(registry.voters.iter().all(|v| registry.nodes.contains_key(v)));
-    assert!(registry.learners.iter().flatten().all(|learner| registry.nodes.contains_key(learner)));
-}
-
 #[test]
 fn redis_cli_create_ends_in_three_masters_with_distinct_epochs_and_three_replicas() {
     let mut lone_nodes: Vec<Registry> = (1..=6).map(|n| lone(n, "a")).collect();
@@ -76,7 +50,6 @@ fn redis_cli_create_ends_in_three_masters_with_distinct_epochs_and_three_replica
             Change::Replicate { node: node_id(n), master: node_id(n - 3), node_is_empty: true },
         );
     }
-    check_invariants(&first);
     assert_eq!(first.slots.assigned(), 16384);
     assert_eq!(first.shards.len(), 3);
     for n in 1..=3 {
@@ -101,7 +74,6 @@ fn a_joining_node_keeps_free_slots_and_learns_which_ones_are_taken() {
     assert_eq!(registry.apply(&add), Outcome::Joined { epoch: Epoch(8), dropped: Vec::new() });
     assert_eq!(registry.nodes, before.nodes, "joining again changes nothing");
     assert_eq!(registry.shards, before.shards);
-    check_invariants(&registry);
 }
 
 #[test]
@@ -162,7 +134,6 @@ fn a_node_is_forgotten_once_and_the_command_succeeds_on_every_node() {
     apply_ok(&mut r, Change::FlushSlots { node: node_id(3) });
     apply_ok(&mut r, Change::ForgetNode { node: node_id(3), by: node_id(1) });
     assert!(!r.shards.contains_key(&shard_id(3)));
-    check_invariants(&r);
     apply_ok(&mut r, Change::AddNode { node: record(6, "a"), epoch: Epoch(6), claims: Vec::new() });
     assert!(r.forgotten.iter().all(|&id| id != node_id(6)), "a node that came back can be forgotten again");
 }
@@ -179,7 +150,6 @@ fn a_master_that_leaves_is_replaced_by_its_replica_at_a_new_epoch() {
     apply_ok(&mut r, Change::ResetNode { node: node_id(4) });
     assert!(!r.shards.contains_key(&shard_id(1)));
     assert_eq!(r.slots.assigned(), 16384 - 5461);
-    check_invariants(&r);
 }
 
 /// The change with which `node` leaves now.
@@ -196,7 +166,6 @@ fn a_node_leaves_only_while_the_shard_config_of_its_shard_is_as_it_was() {
         let mut r = before.clone();
         let change = leave(&r, node);
         assert_eq!(apply_ok(&mut r, change.clone()), Outcome::Done);
-        check_invariants(&r);
         assert!(refusal(&mut r, change).contains("Unknown node"), "it has left already");
     }
     // Another proposal voids the removal, and so does a restart of the node.
@@ -263,7 +232,6 @@ fn an_election_has_one_winner_at_a_new_highest_epoch() {
     assert_eq!(shard_config.replicas, BTreeSet::from([node_id(1)]), "the old master is a replica");
     assert!(!shard_config.in_sync.contains(&node_id(1)));
     assert!(refusal(&mut r, Change::Promote { shard, expected, master: node_id(1) }).contains("moved on"));
-    check_invariants(&r);
 }
 
 #[test]
@@ -313,7 +281,6 @@ fn an_unclean_promotion_is_refused_where_the_shard_does_not_allow_it_and_leaves_
     let shard_config = &r.shards[&shard];
     assert_eq!((shard_config.master, shard_config.unclean_epoch), (node_id(3), shard_config.epoch));
     assert_eq!(shard_config.in_sync, BTreeSet::from([node_id(3)]), "node 2 is out of sync now");
-    check_invariants(&r);
 }
 
 #[test]
@@ -333,7 +300,6 @@ fn a_handover_and_its_abort_cannot_both_win() {
         let shard_config = &r.shards[&shard];
         assert_eq!(shard_config.master, if abort_first { node_id(1) } else { node_id(4) });
         assert!(shard_config.in_sync.contains(&node_id(1)), "the old master stays in sync");
-        check_invariants(&r);
     }
 }
 
@@ -347,7 +313,6 @@ fn an_election_replaces_a_handover() {
     apply_ok(&mut r, Change::BeginElection { shard, expected, candidate: None });
     assert!(matches!(r.shards[&shard].pending, Some(Pending::Election { .. })));
     refusal(&mut r, Change::Promote { shard, expected, master: node_id(4) });
-    check_invariants(&r);
 }
 
 #[test]
@@ -413,7 +378,6 @@ fn after_a_handover_only_the_old_and_the_new_master_are_in_sync() {
     let expected = r.shards[&shard].expected();
     apply_ok(&mut r, Change::Promote { shard, expected, master: node_id(2) });
     assert_eq!(r.shards[&shard].in_sync, BTreeSet::from([1, 2].map(node_id)));
-    check_invariants(&r);
 }
 
 #[test]
@@ -459,7 +423,6 @@ fn a_replica_moves_between_masters_but_not_during_an_election() {
     assert!(refusal(&mut r, join).contains("election"));
     let leave = Change::Replicate { node: node_id(6), master: node_id(1), node_is_empty: false };
     assert!(refusal(&mut r, leave).contains("election"));
-    check_invariants(&r);
 }
 
 #[test]
@@ -497,7 +460,6 @@ fn bump_epoch_gives_the_highest_epoch_once() {
     let highest = r.current_epoch;
     assert_eq!(r.apply(&Change::BumpEpoch { node: node_id(1) }), Outcome::Epoch(highest.next()));
     assert_eq!(r.apply(&Change::BumpEpoch { node: node_id(1) }), Outcome::Unchanged);
-    check_invariants(&r);
 }
 
 /// Applies random changes, including nonsensical ones, and passes each registry to `show`. Returns the last
@@ -562,7 +524,7 @@ pub(crate) fn random_changes(seed: u64, count: u32, mut show: impl FnMut(u32, &R
 #[test]
 fn no_sequence_of_changes_breaks_the_invariants() {
     for seed in 0..30 {
-        let (registry, took_effect) = random_changes(seed, 300, |_, registry| check_invariants(registry));
+        let (registry, took_effect) = random_changes(seed, 300, |_, registry| registry.check_invariants());
         assert!(took_effect > 50, "most changes had no effect: {took_effect}");
         let rebuilt = SlotTable::from_ranges(registry.slots.ranges().iter().copied());
         assert_eq!(registry.slots, rebuilt);
@@ -617,7 +579,6 @@ fn a_new_start_of_a_master_with_replicas_begins_an_epoch_and_ends_a_handover() {
     let (pending, current) = (registry.shards[&shard].pending, registry.current_epoch);
     apply_ok(&mut registry, start(1, 4));
     assert_eq!((registry.shards[&shard].pending, registry.current_epoch), (pending, current));
-    check_invariants(&registry);
 }
 
 #[test]

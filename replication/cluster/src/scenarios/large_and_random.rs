@@ -54,7 +54,7 @@ fn after_random_faults_the_cluster_recovers() {
                 w.write(n);
             }
             w.run(any(1500) as u64);
-            crate::registry::tests::check_invariants(w.registry(1));
+            w.registry(1).check_invariants();
         }
         let all = [1, 2, 3, 4, 5, 6];
         w.partition(&all, &all, false);

@@ -556,6 +556,11 @@ impl FollowTask {
     }
 
     async fn append(&mut self, at: Lsn, bytes: Bytes) -> Result<(), FollowError> {
+        debug_assert!(!self.has_other_data(), "a log has the records of one shard");
+        debug_assert!(
+            !self.store().slots().are_open_to_commands(),
+            "only the master changes a replica's data"
+        );
         if self.context.member.store.must_writes_wait() {
             self.pause(CHECKPOINT_PAUSE_MS).await?;
         }

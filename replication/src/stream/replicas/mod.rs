@@ -302,6 +302,15 @@ impl Replicas {
         let may_ask = |change: &SetChange| state.keeper.may_ask(change, &replicas, positions.durable_lsn());
         let wanted = state.keeper.proposal(change.filter(may_ask)?);
         let InSyncChange { from, to, generation, .. } = &wanted;
+        debug_assert!(
+            from.union(to).all(|node| state.keeper.waits_for(*node)),
+            "while a proposal is open, writes wait for the members of both sets"
+        );
+        debug_assert!(
+            to.difference(from)
+                .all(|node| state.replicas[node].progress.written >= state.keeper.acknowledged_lsn),
+            "a replica enters the in-sync set with every acknowledged write"
+        );
         if to.len() < from.len() {
             let why =
                 |node: &NodeId| Some((*node, self.out_of_sync_reason(*node, state.replicas.get(node)?)));
@@ -404,6 +413,15 @@ impl Replicas {
             if replica.truncates_at.is_some_and(|lsn| progress.written > lsn) {
                 return;
             }
+            debug_assert!(
+                progress.durable.max(progress.applied) <= progress.written,
+                "a replica syncs and applies only what it has written: {progress:?}"
+            );
+            debug_assert!(
+                replica.truncates_at.is_some() || progress.written >= replica.progress.written,
+                "on one connection no acknowledgement is taken back: {progress:?} after {:?}",
+                replica.progress
+            );
             replica.truncates_at = None;
             if let Stage::Copying(start_lsn) = replica.stage
                 && progress.written >= start_lsn
@@ -473,6 +491,10 @@ impl Replicas {
 
     /// Derives the commit limit, the log retention and the replicas' status from the state.
     fn update(&self, state: &mut State) {
+        debug_assert!(
+            state.relax_at.is_none() || state.write_ack == WriteAck::InSync,
+            "the stricter rule holds until its writes are committed"
+        );
         self.note_unacked(state);
         self.update_commit(state);
         if state.relax_at.is_some_and(|end| self.store.log().positions().committed_lsn() >= end) {
