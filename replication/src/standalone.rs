@@ -15,8 +15,8 @@ use holdfast_ids::{CommitLimit, Epoch, Lsn, TokenBase};
 use holdfast_net::platform;
 use holdfast_storage::data_dir::EarlierStarts;
 use holdfast_storage::log::AppendError;
+use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::store::Store;
-use parking_lot::Mutex;
 
 use crate::stream::member::ShardMember;
 use crate::stream::role::{ROLE_AGAIN_MS, RoleError, begin_to_lead, random_identity};

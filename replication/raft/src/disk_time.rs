@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use holdfast_net::platform;
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 
 /// A longer sync counts as this long, so that a disk that hung once does not switch the limits off.
 const SYNC_MS_MAX: u64 = 5000;

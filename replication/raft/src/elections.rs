@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holdfast_net::platform;
+use holdfast_storage::platform::locks::Mutex;
 use openraft::{LogId, Raft};
-use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use super::disk_time::DiskTime;

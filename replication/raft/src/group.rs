@@ -9,7 +9,7 @@ use holdfast_ids::{BootId, ClusterId, NodeId};
 use holdfast_net::links::address_book::AddressBook;
 use holdfast_net::links::connect::BusConnection;
 use holdfast_net::wire::hello::Identity;
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 use tokio::sync::watch;
 
 use super::error::GroupError;

@@ -5,9 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use holdfast_storage::platform::locks::Mutex;
 use openraft::raft::AppendEntriesResponse;
 use openraft::{LogId, Vote};
-use parking_lot::Mutex;
 
 /// What one member has reported.
 struct ReportedProgress {

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use holdfast_cluster::Registry;
 use holdfast_ids::NodeId;
 use holdfast_net::links::address_book::AddressBook;
+use holdfast_storage::platform::locks::Mutex;
 use openraft::LogId;
-use parking_lot::Mutex;
 use tokio::sync::watch;
 
 /// What the group has decided, as far as this node knows.

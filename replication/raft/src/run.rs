@@ -11,9 +11,9 @@ use holdfast_ids::{ClusterId, NodeId};
 use holdfast_net::links::address_book::AddressBook;
 use holdfast_net::platform;
 use holdfast_net::wire::hello::Identity;
+use holdfast_storage::platform::locks::Mutex;
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::{LogId, Raft};
-use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 

@@ -3,7 +3,7 @@
 //! would therefore grow faster than it drains.
 
 use holdfast_cluster::Change;
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 
 use super::disk_time::DiskTime;

@@ -10,7 +10,7 @@ use holdfast_net::links::peer_error::{PeerError, next_body};
 use holdfast_net::platform;
 use holdfast_net::wire::frame::FrameKind;
 use holdfast_net::wire::slot_migration::Message;
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 
 use super::context::MigrationContext;
 use crate::requests::RequestFailure;

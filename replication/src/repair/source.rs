@@ -9,9 +9,9 @@ use holdfast_net::links::SharedIdentity;
 use holdfast_net::links::address_book::AddressBook;
 use holdfast_net::links::peer_error::PeerError;
 use holdfast_net::platform;
+use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::repair::sources::ByteSource;
 use holdfast_storage::store::Store;
-use parking_lot::Mutex;
 
 use super::connection::LogByteConnection;
 use super::question::LogDescription;

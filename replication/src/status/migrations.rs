@@ -3,7 +3,7 @@
 
 use holdfast_ids::{NodeId, SlotRange};
 use holdfast_net::platform;
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 
 /// How far a slot migration has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -18,7 +18,7 @@ use holdfast_cluster::slots::migration_queue::MigrationQueue;
 use holdfast_ids::NodeId;
 use holdfast_net::links::connection_list::Link;
 use holdfast_net::platform;
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 use tokio::sync::{Notify, watch};
 
 use migrations::MigrationList;

@@ -10,8 +10,8 @@ use holdfast_ids::{Epoch, LogPoint, Lsn, ShardId};
 use holdfast_net::platform::LongMutex;
 use holdfast_net::platform::sabotage::{self, Switch};
 use holdfast_storage::log::LogHealth;
+use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::store::{Store, StoreError};
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// A message came from an epoch that is over.

@@ -23,7 +23,7 @@ use holdfast_net::wire::hello::Connection;
 use holdfast_net::wire::log_stream::{CopyProgress, Message};
 use holdfast_storage::checkpoint::image_format::{ChunkHeader, Compression, ImageBuilder};
 use holdfast_storage::log::{Cursor, Log, ReadError};
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, Notify, mpsc, watch};
 
 use super::member::ShardMember;

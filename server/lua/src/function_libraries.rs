@@ -9,7 +9,7 @@ pub use crate::library_format::{FunctionInfo, ScriptFlags};
 use holdfast_ids::{Lsn, SlotId};
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_protocol::resp::quoting;
-use parking_lot::RwLock;
+use holdfast_storage::platform::locks::RwLock;
 
 use crate::library_format::{decode, encode};
 use crate::scripts::Sha;

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use holdfast_protocol::resp::Arguments;
 use holdfast_storage::platform::clock;
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use xxhash_rust::xxh3::xxh3_64;
 

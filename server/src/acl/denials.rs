@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 
 /// A refusal that repeats within this time is merged into its earlier entry, if that entry is among the
 /// newest `SAME_AMONG`.

@@ -10,9 +10,9 @@ use arc_swap::ArcSwap;
 use holdfast_cluster::registry::stored_users::UserRules;
 use holdfast_ids::{DatabaseId, SlotId};
 use holdfast_storage::keyspace::Keyspace;
+use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::slots::Slots;
 use holdfast_storage::types::ValueRef;
-use parking_lot::Mutex;
 
 use super::lines::{self, STORED_KEY};
 use super::user::{DEFAULT, User};

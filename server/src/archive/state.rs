@@ -6,8 +6,8 @@ use holdfast_archive::ArchiveError;
 use holdfast_archive::upload::{Progress, Uploader, Verdict};
 use holdfast_ids::Lsn;
 use holdfast_storage::platform::files;
+use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::store::Store;
-use parking_lot::Mutex;
 
 use crate::config::Config;
 use crate::platform;

@@ -9,9 +9,9 @@ use holdfast_protocol::command_table::{CommandId, RowNumber};
 use holdfast_protocol::resp::{Arguments, Protocol, ReplyWriter};
 use holdfast_storage::log::{AppendError, ReplyPoint};
 use holdfast_storage::mutation::{DeleteReason, Mutation};
+use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::slots::{LockedSlots, QueuedClient, QueuedClientRef, Serving};
 use holdfast_storage::types::ValueRef;
-use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::sync::watch::Receiver;
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use holdfast_ids::Lsn;
 use holdfast_storage::log::ReplyPoint;
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 use tokio::sync::Notify;
 
 use crate::client::clients::Unblock;

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use holdfast_protocol::command_table::arguments::is;
 use holdfast_protocol::command_table::{CommandSpec, Flag};
 use holdfast_protocol::resp::{Arguments, quoting};
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 
 use super::clients::ClientInfo;
 use super::command_log;

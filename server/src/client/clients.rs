@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 
 use holdfast_ids::Epoch;
 use holdfast_protocol::command_table::RowNumber;
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 
 use super::mailbox::Mailbox;
 use super::receipts::Receipts;

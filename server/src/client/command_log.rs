@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use holdfast_protocol::command_table::{CommandId, Flag};
 use holdfast_protocol::resp::Arguments;
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 
 use super::clients::ClientInfo;
 use crate::config::{Config, secrets};

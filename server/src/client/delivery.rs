@@ -9,10 +9,10 @@ use holdfast_ids::DatabaseId;
 use holdfast_ids::{Incarnation, SlotId};
 use holdfast_protocol::command_table::CommandId;
 use holdfast_protocol::glob;
+use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::slots::in_flight::{self, Ticket};
 use holdfast_storage::slots::{LockedSlots, Pop};
 use holdfast_storage::store::Store;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 

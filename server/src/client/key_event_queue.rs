@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use holdfast_replication::Published;
 use holdfast_storage::log::ReplyPoint;
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 use tokio::sync::Notify;
 
 /// The queue's capacity; further messages are dropped. Keyspace notifications may be lost in Redis, too.

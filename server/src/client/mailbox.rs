@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use holdfast_protocol::resp::Protocol;
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 use smallvec::SmallVec;
 
 /// A run of consecutive messages for the same clients, encoded in RESP3.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use holdfast_protocol::resp::{Arguments, quoting};
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 
 use super::clients::ClientInfo;
 use super::pubsub::send_to_clients;

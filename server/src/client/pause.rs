@@ -4,7 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 use tokio::sync::Notify;
 
 use crate::platform;

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use holdfast_protocol::glob;
 use holdfast_protocol::resp::{Protocol, ReplyWriter};
 use holdfast_replication::Published;
-use parking_lot::RwLock;
+use holdfast_storage::platform::locks::RwLock;
 
 use super::clients::ClientInfo;
 use super::mailbox::Messages;

@@ -12,8 +12,8 @@ use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 
+use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::slots::in_flight::Ticket;
-use parking_lot::Mutex;
 
 use crate::platform::{self, SocketObserver};
 

@@ -2,9 +2,9 @@
 //! number to its client (`storage/src/slots/writers.rs`). Connections with the same name, user and host share
 //! a number. A number goes to another writer only when all its grants have ended.
 
+use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::slots::writers::{NOTE_LASTS_MS, Writer, WriterNumber};
-use parking_lot::Mutex;
 
 use super::clients::ClientInfo;
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use holdfast_cluster::gossip::view::{Owner, View};
 use holdfast_ids::{NodeId, ShardId, SlotId};
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 
 /// CLUSTER NODES waits for a migration for at most this long after the OK that started it.
 const EXPECTED_MS: u64 = 5000;

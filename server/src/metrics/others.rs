@@ -8,7 +8,7 @@ use holdfast_ids::NodeId;
 use holdfast_net::links::connect::BusConnection;
 use holdfast_net::wire::frame::FrameKind;
 use holdfast_replication::Handle;
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 use tokio::task::JoinSet;
 
 use crate::health::node_line::{Fields, parse_fields};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 pub use holdfast_net::wire::certificates::provider;
 use holdfast_net::wire::certificates::{Authorities, Certificates, TlsSetup, now};
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};

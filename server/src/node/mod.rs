@@ -38,6 +38,7 @@ use holdfast_cluster::registry::change::NodeAddress;
 use holdfast_replication::Published;
 use holdfast_storage::checkpoint::pass::PassError;
 use holdfast_storage::log::{AckLevel, LogHealth};
+use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::slots::Scratch;
 use holdfast_storage::store::Store;
 use tokio::sync::mpsc;
@@ -173,7 +174,7 @@ pub struct Node {
     pub worker_count: usize,
     is_sharded: bool,
     /// The stored settings that this node has applied last.
-    shared_settings: parking_lot::Mutex<Arc<BTreeMap<String, String>>>,
+    shared_settings: Mutex<Arc<BTreeMap<String, String>>>,
     queue_numbers: AtomicU64,
     active_expiry: AtomicBool,
     /// Whether this process, as a replica, has ever applied as much of the log as its master reported.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use holdfast_ids::{Epoch, NodeId};
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 use tokio::sync::futures::OwnedNotified;
 use tokio::sync::{Notify, watch};
 

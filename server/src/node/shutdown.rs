@@ -1,6 +1,6 @@
 //! Asks the node to stop.
 
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 use tokio::sync::Notify;
 
 /// How the node is to stop.

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use holdfast_ids::LogPoint;
+use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::standby::format::{Position, Role};
 use holdfast_storage::standby::saved_role;
 use holdfast_storage::standby::steps::Notes;
-use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 /// Most standbys of one cluster, and most threads that work for them at once.

@@ -21,9 +21,9 @@ use holdfast_ids::{DatabaseId, Lsn, SlotId};
 use holdfast_storage::PSYNC_NOTE;
 use holdfast_storage::keyspace::Keyspace;
 use holdfast_storage::log::Log;
+use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::store::{NeededByReplicas, Store};
 use holdfast_storage::types::ValueRef;
-use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 /// Raise this when `psync/commands.rs` produces different bytes for the same log. Psync replicas then get a

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use holdfast_protocol::command_table::RowNumber;
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 
 use crate::platform::ThreadId;
 

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use holdfast_ids::SlotId;
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::cost::Cost;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::Mutex;
-
 use crate::platform;
+
+use holdfast_storage::platform::locks::Mutex;
 
 /// Samples kept per event (Redis: LATENCY_TS_LEN).
 const SAMPLES_MAX: usize = 160;

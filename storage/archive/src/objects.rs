@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 
 use crate::error::{Result, damaged};
 

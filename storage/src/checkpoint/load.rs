@@ -4,12 +4,12 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use holdfast_ids::SlotId;
-use parking_lot::Mutex;
 
 use crate::checkpoint::image_files::{ImageFile, ImageFileError};
 use crate::checkpoint::image_format::{Entry, ImageDecoder, ImageStamp};
 use crate::checkpoint::manifest::Manifest;
 use crate::node_state::{ImageOf, ImageRow};
+use crate::platform::locks::Mutex;
 use crate::platform::threads;
 
 /// Receives the loaded images. The calls for one slot come from one thread, in order; different slots may be

@@ -27,11 +27,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holdfast_ids::{BootId, Incarnation, Lsn, NodeId, ShardId};
-use parking_lot::Mutex;
 
 use crate::log::QUARANTINE;
 use crate::log::leftovers::free_space_for_start;
 use crate::log::reserve;
+use crate::platform::locks::Mutex;
 use crate::platform::sabotage::{self, Switch};
 use crate::platform::{files, machine, random, threads};
 pub use header::{DATA_DIR_FORMAT_VERSION, DataDirError, EarlierStarts, Identity, ImageTally};

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 
 use holdfast_ids::{BootId, Epoch, LogPoint, Lsn, ShardId};
-use parking_lot::Mutex;
 
 use super::error::OpenError;
 use super::format::{SEGMENT_HEADER_SIZE, SealBuffers, SegmentHeader, Watermark};
@@ -25,6 +24,7 @@ use super::sync_state::SyncState;
 use super::truncate::{quarantine_file, quarantine_tail};
 use super::writer::{Pending, Writer};
 use crate::platform::files;
+use crate::platform::locks::Mutex;
 
 /// What was found when the log was opened.
 #[derive(Clone, Debug, Default)]

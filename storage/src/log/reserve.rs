@@ -6,9 +6,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use parking_lot::Mutex;
-
 use crate::platform::files;
+use crate::platform::locks::Mutex;
 
 /// Name of the reserve's file in the log's directory.
 pub(super) const RESERVE: &str = "reserve";

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use holdfast_ids::{BootId, Epoch, LogPoint, Lsn, ShardId, TokenBase};
-use parking_lot::Mutex;
 
 use super::format::{CHUNK_SIZE_MAX, EpochHistory, SealBuffers};
 use super::operation_timer::OperationTimer;
@@ -13,6 +12,7 @@ use super::positions::Positions;
 use super::reserve::Reserve;
 use super::sync_state::{FsyncPolicy, SyncState};
 use super::writer::{Pending, Writer};
+use crate::platform::locks::Mutex;
 use crate::platform::threads::JoinHandle;
 
 /// Settings of a log.

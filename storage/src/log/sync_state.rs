@@ -3,10 +3,9 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
-use parking_lot::Mutex;
-
 use super::thread_waker::ThreadWaker;
 use crate::platform::clock;
+use crate::platform::locks::Mutex;
 
 /// A disk is slow when two syncs in a row take this long.
 const SLOW_DISK_MS: u64 = 300;

@@ -14,8 +14,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 #[cfg(feature = "simulation")]
 use crate::platform::simulation;
 use crate::platform::{files, panics, threads};
@@ -27,6 +25,8 @@ mod simulated;
 
 pub use image_rows::{ImageOf, ImageRow, ImageRows, NODE_STATE_FORMAT_VERSION};
 use image_rows::{groups_of, numbers};
+
+use crate::platform::locks::Mutex;
 
 const SEGMENT_SIZE: usize = 2 << 20;
 /// Timeout after which sled is assumed to hang. Opening or changing a state this small takes milliseconds.

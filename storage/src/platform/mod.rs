@@ -32,7 +32,7 @@ pub mod random;
 pub mod vectors;
 /// Threads.
 pub mod threads;
-/// Locks that are held during long work.
+/// Locks, and the check of their order.
 pub mod locks;
 /// Locks and atomics of the modules that `tests/threads` checks in every order of steps.
 pub(crate) mod sync;

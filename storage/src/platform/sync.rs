@@ -3,4 +3,7 @@
 
 pub use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-pub use parking_lot::{Condvar, Mutex, RwLock};
+// A `Condvar` takes only a plain mutex. No other lock is taken while that one is held.
+pub use parking_lot::{Condvar, Mutex};
+
+pub use super::locks::RwLock;

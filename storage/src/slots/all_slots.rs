@@ -5,7 +5,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use holdfast_ids::{DatabaseId, Lsn, SLOT_COUNT, SlotId, SlotSequence};
-use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::counts::{DatabaseCounts, Totals};
 use super::expiry::NextExpiries;
@@ -17,6 +16,7 @@ use super::stripes::Stripes;
 use super::watch::WatchFlag;
 use crate::log::{RecordKind, RecordView};
 use crate::mutation::peek_key;
+use crate::platform::locks::{self, Mutex, MutexGuard, RwLock};
 use crate::types::ValueRef;
 use crate::types::key_hash::{BATCH_MAX, hashes_of};
 use crate::types::prefetch::prefetch_all;
@@ -57,7 +57,7 @@ pub struct Slots {
 
 impl Default for Slots {
     fn default() -> Self {
-        let slots = (0..SLOT_COUNT).map(|_| SlotLock::default()).collect();
+        let slots = (0..SLOT_COUNT).map(|_| SlotLock(locks::of_slots())).collect();
         Self {
             slots,
             totals: Totals::default(),
@@ -73,19 +73,19 @@ impl Default for Slots {
             undecided: AtomicUsize::new(0),
             observer: OnceLock::new(),
             is_observed: AtomicBool::new(false),
-            multi_slot_lock: RwLock::new(()),
+            multi_slot_lock: locks::of_slots(),
             stripes: Box::default(),
         }
     }
 }
 
 /// A slot and its lock, aligned to a cache line.
-#[derive(Default)]
 #[repr(align(64))]
 pub(super) struct SlotLock(Mutex<Slot>);
 
-// A slot takes three cache lines, which are fetched for each key that a command names.
-const _: () = assert!(size_of::<SlotLock>() == 3 * 64);
+// A slot takes three cache lines, which are fetched for each key that a command names. In a release its
+// lock takes a word.
+const _: () = assert!((size_of::<Slot>() + 8).div_ceil(64) == 3);
 
 impl std::ops::Deref for SlotLock {
     type Target = Mutex<Slot>;

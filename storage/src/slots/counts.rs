@@ -5,9 +5,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, AtomicU32, AtomicU64, Ordering};
 
 use holdfast_ids::{DatabaseId, Lsn, SLOT_COUNT, SlotId};
-use parking_lot::{RwLock, RwLockReadGuard};
 
 use crate::keyspace::Keyspace;
+use crate::platform::locks::{RwLock, RwLockReadGuard};
 
 /// Number of slots in a group, and number of groups.
 const GROUP: usize = SLOT_COUNT.isqrt() as usize;

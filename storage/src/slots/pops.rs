@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use holdfast_ids::{DatabaseId, Epoch};
-use parking_lot::Mutex;
 
 use crate::mutation::ListEnd;
+use crate::platform::locks::Mutex;
 use crate::types::key_hash::hash_of;
 
 /// This many of a sorted set's newest additions are remembered. An older one prevents an undo only while its

@@ -11,7 +11,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use parking_lot::{RwLock, RwLockWriteGuard};
+use crate::platform::locks::{self, RwLock, RwLockWriteGuard};
 
 /// More than most nodes have workers. Threads that share a stripe only slow each other down a little.
 const STRIPES: usize = 32;
@@ -32,9 +32,14 @@ impl Default for Stripe {
     }
 }
 
-#[derive(Default)]
 #[repr(align(64))]
 struct StripeLock(RwLock<()>);
+
+impl Default for StripeLock {
+    fn default() -> Self {
+        Self(locks::of_slots())
+    }
+}
 
 /// All stripes of a node.
 #[derive(Default)]

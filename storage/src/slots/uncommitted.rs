@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use holdfast_ids::{DatabaseId, SlotId};
-use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use super::slot::Slot;
 use super::writers::WriterNumber;
+use crate::platform::locks::{MappedMutexGuard, Mutex, MutexGuard};
 
 /// Records up to this many bytes are accepted without a look at the disk: the log has a reserve for them.
 const UNCHECKED_BYTES: usize = 64 << 10;

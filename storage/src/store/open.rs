@@ -19,7 +19,7 @@ use crate::checkpoint::slot_images::LoadIntoSlots;
 use crate::data_dir::{DataDir, quarantine_limit};
 use crate::log::{Log, RecordView, Recovery, VisitError};
 use crate::platform::clock;
-use crate::platform::locks::LongMutex;
+use crate::platform::locks::{LongMutex, Mutex};
 use crate::slots::Slots;
 
 /// Name under which the log of an unfinished copy is quarantined.
@@ -162,17 +162,17 @@ impl Store {
             checkpoint_log_size: AtomicU64::new(config.checkpoint_log_size),
             retain_bytes: AtomicU64::new(config.retain_bytes),
             config,
-            needed_by_replicas: parking_lot::Mutex::default(),
-            needed_by_psync_replicas: parking_lot::Mutex::default(),
-            needed_by_archive: parking_lot::Mutex::default(),
-            needed_by_standby: parking_lot::Mutex::default(),
+            needed_by_replicas: Mutex::default(),
+            needed_by_psync_replicas: Mutex::default(),
+            needed_by_archive: Mutex::default(),
+            needed_by_standby: Mutex::default(),
             maintaining: LongMutex::new(()),
             last_checkpoint_at_ms: AtomicU64::new(clock::wall_clock_ms()),
             failed_checkpoints: AtomicU64::new(0),
-            checkpoint_pause: parking_lot::Mutex::default(),
+            checkpoint_pause: Mutex::default(),
             disk_decision: NewestDecision::default(),
             scrub: LongMutex::default(),
-            scrub_stats: parking_lot::Mutex::default(),
+            scrub_stats: Mutex::default(),
             unapplied_from: received.waiting.unapplied_from.clone(),
             receiving: LongMutex::new(received),
             applying: LongMutex::new(()),

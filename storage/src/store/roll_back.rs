@@ -9,7 +9,6 @@
 use std::collections::BTreeMap;
 
 use holdfast_ids::{Lsn, SlotId, SlotSequence};
-use parking_lot::Mutex;
 
 use super::state::Store;
 use super::truncate::RebuildError;
@@ -19,6 +18,7 @@ use crate::checkpoint::slot_images::load_entry;
 use crate::log::format::view_checked_record;
 use crate::log::{ReadError, RecordKind, RecordView};
 use crate::node_state::ImageOf;
+use crate::platform::locks::Mutex;
 use crate::slots::{LockedSlots, ReplayError, Slot};
 
 impl Store {

@@ -14,7 +14,7 @@ use crate::checkpoint::pass::Checkpointer;
 use crate::data_dir::{DataDir, quarantine_limit};
 use crate::log::{AppendError, Log, LogConfig, LogHealth, QUARANTINE};
 use crate::platform::files;
-use crate::platform::locks::LongMutex;
+use crate::platform::locks::{LongMutex, Mutex};
 use crate::repair::scrub::{Scrub, ScrubStats};
 use crate::slots::{LockedSlots, Scratch, Slots};
 
@@ -91,11 +91,11 @@ pub struct Store {
     pub(super) config: StoreConfig,
     pub(super) checkpoint_log_size: AtomicU64,
     pub(super) retain_bytes: AtomicU64,
-    pub(super) needed_by_replicas: parking_lot::Mutex<NeededByReplicas>,
-    pub(super) needed_by_psync_replicas: parking_lot::Mutex<NeededByReplicas>,
-    pub(super) needed_by_archive: parking_lot::Mutex<NeededByArchive>,
+    pub(super) needed_by_replicas: Mutex<NeededByReplicas>,
+    pub(super) needed_by_psync_replicas: Mutex<NeededByReplicas>,
+    pub(super) needed_by_archive: Mutex<NeededByArchive>,
     /// The first LSN that a standby lacks, and `standby-backlog` in bytes.
-    pub(super) needed_by_standby: parking_lot::Mutex<(Option<Lsn>, u64)>,
+    pub(super) needed_by_standby: Mutex<(Option<Lsn>, u64)>,
     /// Held during a checkpoint, and while the data are replaced: a checkpoint must not make images of data
     /// that are being removed.
     pub(super) maintaining: LongMutex<()>,
@@ -107,12 +107,12 @@ pub struct Store {
     /// Number of changes, those replayed at the start included, when the newest complete checkpoint began.
     pub(super) changes_at_checkpoint: AtomicU64,
     /// The pause after a checkpoint that failed.
-    pub(super) checkpoint_pause: parking_lot::Mutex<CheckpointPause>,
+    pub(super) checkpoint_pause: Mutex<CheckpointPause>,
     /// Whether writes wait for a checkpoint that frees disk space.
     pub(super) disk_decision: NewestDecision,
     pub(super) scrub: LongMutex<Scrub>,
     /// A copy of the scrub's stats for INFO, so that INFO does not wait for a step of the scrub.
-    pub(super) scrub_stats: parking_lot::Mutex<ScrubStats>,
+    pub(super) scrub_stats: Mutex<ScrubStats>,
     /// Held while received records are written to the log, and until they are in the slots or noted as
     /// waiting.
     pub(super) receiving: LongMutex<Received>,

@@ -48,6 +48,9 @@ const PATHS: &[(&str, Option<&str>)] = &[
     ("io_uring", SYSTEM),
     ("libc", SYSTEM),
     ("mio", SOCKETS),
+    ("parking_lot", LOCKS),
+    ("std::sync::Mutex", LOCKS),
+    ("std::sync::RwLock", LOCKS),
     ("rustix", SYSTEM),
     ("sd_notify", SOCKETS),
     ("socket2", SOCKETS),
@@ -59,6 +62,7 @@ const THREADS: Option<&str> = Some("use the threads and tasks of the platform mo
 const CLOCK: Option<&str> =
     Some("take the time as an argument, or use the clocks and sleeps of the platform module");
 const RANDOM: Option<&str> = Some("take random numbers as an argument, or use those of the platform module");
+const LOCKS: Option<&str> = Some("use the locks of storage's platform module, whose order is checked");
 const PROCESS: Option<&str> = Some("have the platform module do it");
 const SYSTEM: Option<&str> = Some("system calls belong to the platform module");
 

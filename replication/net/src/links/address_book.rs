@@ -10,7 +10,7 @@ use std::sync::Arc;
 use holdfast_cluster::registry::change::{NodeAddress, NodeRecord};
 use holdfast_cluster::{Registry, Whereabouts};
 use holdfast_ids::NodeId;
-use parking_lot::RwLock;
+use holdfast_storage::platform::locks::RwLock;
 
 /// At most this many addresses are tried in turn for a member that does not answer.
 const PLACES_MAX: usize = 8;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use holdfast_ids::NodeId;
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use holdfast_ids::NodeId;
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 
 use crate::platform;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use holdfast_cluster::StartClaim;
 use holdfast_ids::NodeId;
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 
 use crate::wire::hello::Identity;
 

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 use tokio::task::JoinSet;
 
 use super::common::Common;

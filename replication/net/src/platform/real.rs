@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use holdfast_storage::log::Log;
-use parking_lot::RwLock;
+use holdfast_storage::platform::locks::RwLock;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpSocket;
 use tokio::sync::oneshot;

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use holdfast_ids::{ClusterId, NodeId};
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::platform;

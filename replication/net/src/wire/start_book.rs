@@ -9,7 +9,7 @@ use holdfast_cluster::membership::join::Target;
 use holdfast_cluster::{KnownStart, Registry, StartClaim, Verdict};
 use holdfast_ids::{Incarnation, NodeId};
 use holdfast_storage::data_dir::Identity;
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};

@@ -33,12 +33,12 @@ use holdfast_storage::log::{
     AppendError, FsyncPolicy, Log, LogConfig, MORE_FOLLOWS, OpenError, RecordHeader, RecordKind, RecordView,
     encode_record, reader,
 };
+use holdfast_storage::platform::locks::Mutex;
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{
     AnyError, EntryPayload, LogId, LogState, OptionalSend, RaftLogReader, SnapshotMeta, StorageError,
     StorageIOError, StoredMembership, Vote,
 };
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::disk_time::DiskTime;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use holdfast_ids::NodeId;
 use holdfast_net::platform;
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 use tokio::sync::watch;
 
 use super::schedule::{Next, Situation, SyncSchedule};

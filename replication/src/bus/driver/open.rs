@@ -14,6 +14,7 @@ use holdfast_net::wire::hello::Identity;
 use holdfast_net::wire::secrets::Membership;
 use holdfast_net::wire::start_book::own_start;
 use holdfast_raft::MetadataGroup;
+use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::store::Store;
 use tokio::sync::{Notify, mpsc, watch};
 
@@ -111,10 +112,10 @@ impl Driver {
             group_state: group_state.clone(),
             requests: request_sender.downgrade(),
             node_timeout_ms,
-            leaving_slots: parking_lot::Mutex::default(),
+            leaving_slots: Mutex::default(),
             migration_ended: Notify::new(),
             cancellations: watch::Sender::new(0),
-            last_decision: parking_lot::Mutex::default(),
+            last_decision: Mutex::default(),
         });
         let services = Services::start(stream_thread, pubsub.clone(), accept_server, migration_context);
 

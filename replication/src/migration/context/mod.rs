@@ -15,7 +15,7 @@ use holdfast_raft::GroupState;
 use holdfast_storage::log::AppendError;
 use holdfast_storage::migration::missed::{LackingSlots, finish_missed_migrations};
 use holdfast_storage::migration::{MigrationError, SlotOwner, finish_old_migrations};
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 use tokio::sync::{Notify, watch};
 
 use crate::requests::{Request, RequestFailure, WeakRequests};

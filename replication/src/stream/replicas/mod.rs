@@ -14,8 +14,8 @@ use holdfast_net::links::address_book::AddressBook;
 use holdfast_net::platform;
 use holdfast_net::platform::sabotage::{self, Switch};
 use holdfast_storage::log::FsyncPolicy;
+use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::store::{NeededByReplicas, Store};
-use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::status::Status;

@@ -311,12 +311,25 @@ async fn a_reset_does_not_wait_for_a_checkpoint_that_waits_for_former_members() 
     assert!(checkpoint.await.unwrap().is_err(), "its images would be of data that are gone");
 }
 
+/// Holds a key's slot until the result is dropped. As in a node, the reader has a thread of its own:
+/// otherwise all locks that the test takes meanwhile would count as taken under the slot's.
+fn begin_long_read(store: &Arc<Store>, key: &[u8]) -> std::sync::mpsc::SyncSender<()> {
+    let (store, slot) = (store.clone(), SlotId::from_key(key));
+    let (reading, signals) = std::sync::mpsc::sync_channel(0);
+    std::thread::spawn(move || {
+        let mut scratch = Scratch::default();
+        let _read = store.lock(&[slot], 1, &mut scratch);
+        signals.iter().for_each(drop);
+    });
+    reading.send(()).expect("the reader has the slot");
+    reading
+}
+
 /// Needs two threads: with one, a replica that blocked on the read would block the test too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_are_acknowledged_while_a_client_of_an_in_sync_replica_reads_for_long() {
     let (master, replica) = master_and_replica().await;
-    let mut scratch = Scratch::default();
-    let read = replica.store.lock(&[SlotId::from_key(b"key1")], 1, &mut scratch);
+    let read = begin_long_read(&replica.store, b"key1");
     for value in ["new", "newer"] {
         master.set("key1", value);
         wait_until("the write is acknowledged", || master.committed() == master.end()).await;
@@ -361,8 +374,7 @@ async fn what_a_replica_still_receives_while_it_becomes_master_is_applied_before
         .unwrap();
     // By then the receiver has stopped, and raising the fence waits for that thread.
     platform::sleep_ms(200).await;
-    let mut scratch = Scratch::default();
-    let read = replica.store.lock(&[SlotId::from_key(b"key1")], 1, &mut scratch);
+    let read = begin_long_read(&replica.store, b"key1");
     go_on.send(()).unwrap();
     work.join().unwrap().unwrap().unwrap();
     drop(read);
@@ -373,8 +385,7 @@ async fn what_a_replica_still_receives_while_it_becomes_master_is_applied_before
 #[tokio::test(flavor = "current_thread")]
 async fn a_replica_that_could_not_apply_a_record_leads_with_all_of_its_log() {
     let (master, mut replica) = master_and_replica().await;
-    let mut scratch = Scratch::default();
-    let read = replica.store.lock(&[SlotId::from_key(b"key1")], 1, &mut scratch);
+    let read = begin_long_read(&replica.store, b"key1");
     master.set("key1", "new");
     master.set("key2", "new");
     wait_until("the replica's log has both", || replica.end() == master.end()).await;

@@ -6,6 +6,7 @@ use holdfast_ids::Lsn;
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::{Arguments, ReplyWriter};
 use holdfast_storage::log::ReplyPoint;
+use holdfast_storage::platform::locks::Mutex;
 
 use crate::acl::{DEFAULT, User, lines};
 use crate::admin::context::{Next, NodeContext, encoded};
@@ -114,7 +115,7 @@ pub fn save(context: &NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let path = lines::aclfile(&node.config.snapshot()).ok_or_else(|| error(NO_FILE))?;
     let write = move || {
         // Two clients must not write the same temporary file.
-        static SAVING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+        static SAVING: Mutex<()> = Mutex::new(());
         let _saving = SAVING.lock();
         let written =
             platform::replace_secret_file(&path, lines::text_of(&node.users.table().all_rules()).as_bytes());

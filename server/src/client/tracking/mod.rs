@@ -14,8 +14,8 @@ use holdfast_ids::SlotId;
 use holdfast_protocol::resp::{Protocol, ReplyWriter};
 use holdfast_storage::mutation::{DeleteReason, Mutation};
 use holdfast_storage::mutations_of;
+use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::slots::ChangeObserver;
-use parking_lot::Mutex;
 
 use super::clients::{ClientInfo, memory_of_name};
 use super::pubsub::send_to_clients;

@@ -6,7 +6,7 @@ use std::{fmt, io};
 
 use arc_swap::{ArcSwap, Cache, Guard};
 use holdfast_protocol::glob;
-use parking_lot::Mutex;
+use holdfast_storage::platform::locks::Mutex;
 
 use super::directives::{DIRECTIVES, Directive, Secrecy, Status, find, is_user, stand_in};
 use super::file::{ConfigError, ConfigErrors, Line, Source, lines};

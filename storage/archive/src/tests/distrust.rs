@@ -2,6 +2,7 @@
 //! restore must be correct or refused.
 
 use holdfast_storage::checkpoint::image_format::{CHUNK_HEADER_SIZE, ChunkHeader};
+use holdfast_storage::platform::locks::Mutex;
 
 use super::*;
 use crate::catalog::Occurrence;
@@ -378,7 +379,7 @@ fn a_timeline_that_is_deleted_as_a_whole_is_reported_until_that_is_accepted() {
     }
 }
 
-fn encrypted(stored: &Arc<dyn Objects>, file: &Arc<parking_lot::Mutex<String>>) -> Arc<dyn Objects> {
+fn encrypted(stored: &Arc<dyn Objects>, file: &Arc<Mutex<String>>) -> Arc<dyn Objects> {
     let file = file.clone();
     let keys = Box::new(move || Ok(Keys::parse(file.lock().as_bytes()).unwrap()));
     Arc::new(Encryption { stored: stored.clone(), keys: Some(keys), new_salt: crate::platform::new_salt })
@@ -387,7 +388,7 @@ fn encrypted(stored: &Arc<dyn Objects>, file: &Arc<parking_lot::Mutex<String>>) 
 #[test]
 fn a_key_that_is_removed_too_early_is_reported_until_it_is_back() {
     let (directory, old, new) = (tempfile::tempdir().unwrap(), "1".repeat(32), "2".repeat(32));
-    let file = Arc::new(parking_lot::Mutex::new(old.clone()));
+    let file = Arc::new(Mutex::new(old.clone()));
     let objects = encrypted(&storage(), &file);
     let (mut shard, _) = with_history(directory.path(), &objects);
     *file.lock() = format!("{new}\n{old}");
@@ -417,7 +418,7 @@ fn a_key_that_is_removed_too_early_is_reported_until_it_is_back() {
 #[test]
 fn masters_with_different_keys_say_so() {
     let (root, stored) = (tempfile::tempdir().unwrap(), storage());
-    let files = ["1", "2"].map(|digit| Arc::new(parking_lot::Mutex::new(digit.repeat(32))));
+    let files = ["1", "2"].map(|digit| Arc::new(Mutex::new(digit.repeat(32))));
     let [mut one, mut other] =
         [0, 1].map(|at| Shard::open(&root.path().join(at.to_string()), &encrypted(&stored, &files[at])));
     let shards = [one.store.shard_id(), other.store.shard_id()].into();

@@ -29,13 +29,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use holdfast_ids::Lsn;
-use parking_lot::{Mutex, MutexGuard};
 
 use crate::checkpoint::image_files::{self, ImageFile, ImageFileError, ImageFileWriter};
 use crate::checkpoint::image_format::{ImageError, ImageStamp};
 use crate::data_dir::{DataDir, DataDirError, ImageTally, quarantine_limit};
 use crate::node_state::{ImageOf, ImageRow, ImageRows, NodeState, NodeStateError};
 use crate::platform::files;
+use crate::platform::locks::{Mutex, MutexGuard};
 use crate::platform::sabotage::{self, Switch};
 
 /// Why the manifest cannot be opened or changed.

@@ -6,7 +6,6 @@ use std::fs;
 use std::sync::atomic::AtomicBool;
 
 use holdfast_ids::{Epoch, ShardId, SlotSequence};
-use parking_lot::Mutex;
 
 use super::*;
 use crate::checkpoint::image_files;
@@ -15,6 +14,7 @@ use crate::checkpoint::image_format::{Entry, ImageKind, ImageStamp};
 use crate::checkpoint::load::{ImageVisitor, LoadReport, load_all, load_one};
 use crate::data_dir::DataDir;
 use crate::platform::files::faults::{self, Operation};
+use crate::platform::locks::Mutex;
 
 type Keys = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -121,7 +121,8 @@ impl SlotSource for World {
         let is_missing = |(slot, sequence, ..): &Record| {
             missing.contains(slot) && *sequence > self.slots[slot.index()].lock().imaged
         };
-        let first = self.log.lock().iter().position(is_missing);
+        let log = self.log.lock().clone();
+        let first = log.iter().position(is_missing);
         Lsn(first.map_or(u64::MAX, |number| number as u64 * RECORD_SIZE))
     }
 

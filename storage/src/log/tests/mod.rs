@@ -11,7 +11,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use holdfast_ids::{BootId, Epoch, LogPoint, Lsn, NodeId, ShardId, SlotId, SlotSequence};
-use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use super::format::SegmentHeader;
@@ -19,6 +18,7 @@ use super::segment::offset_of;
 use super::*;
 use crate::platform::files;
 use crate::platform::files::faults::{self, Operation};
+use crate::platform::locks::Mutex;
 
 pub(crate) const OWNER: ShardId = ShardId([9; 20]);
 

@@ -183,7 +183,9 @@ fn a_segment_that_is_not_sealed_yet_is_neither_released_nor_scrubbed() {
     rotate_log(&log);
     let begins_at = log.writer.lock().active.first_lsn;
     assert!(log.sealed_segments().is_empty());
-    assert_eq!(log.release_below(begins_at).unwrap(), 0);
+    // On another thread, because this one plays a sync and holds its lock.
+    let released = std::thread::scope(|scope| scope.spawn(|| log.release_below(begins_at)).join());
+    assert_eq!(released.unwrap().unwrap(), 0);
     log.finish_rotation(&mut log.writer.lock()).unwrap();
     assert_eq!(log.sealed_segments().len(), 1);
     drop(no_sync_runs);

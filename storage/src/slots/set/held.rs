@@ -5,9 +5,9 @@ use std::ops::{Index, IndexMut};
 use std::time::Duration;
 
 use holdfast_ids::SlotId;
-use parking_lot::{MutexGuard, RwLockReadGuard, RwLockWriteGuard};
 use smallvec::SmallVec;
 
+use crate::platform::locks::{self, MutexGuard, RwLockReadGuard, RwLockWriteGuard};
 use crate::slots::all_slots::Slots;
 use crate::slots::slot::Slot;
 use crate::slots::stripes::{ClosedStripes, Stripe};
@@ -40,6 +40,7 @@ impl<'a> Held<'a> {
 
     #[inline]
     fn lock_unless(slots: &'a Slots, id: SlotId, policy: &WaitPolicy<'_>) -> Option<Self> {
+        locks::may_wait_for_slots();
         let lock = &slots.slots[id.index()];
         Some(Self { id, slot: lock.try_lock().or_else(|| policy.wait(|time| lock.try_lock_for(time)))? })
     }

@@ -22,7 +22,6 @@ use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
 use holdfast_ids::{DatabaseId, Lsn, SLOT_COUNT, SlotId};
-use parking_lot::MappedMutexGuard;
 
 use super::all_slots::Slots;
 use super::copy::CopyNumber;
@@ -39,6 +38,7 @@ use super::uncommitted::{AddedKeys, Uncommitted};
 use super::watch::Watchers;
 use crate::keyspace::{ExpiredFields, Keyspace};
 use crate::log::{AckLevel, Log};
+use crate::platform::locks::MappedMutexGuard;
 use crate::types::ValueRef;
 pub use held::held_slots_walked;
 use held::{Held, HeldSlots, MultiSlotLock};
@@ -133,7 +133,8 @@ pub struct LockedSlots<'a> {
     multi_slot_lock: MultiSlotLock<'a>,
 }
 
-// Up to this size the struct is moved without a call of `memcpy`.
+// Up to this size the struct is moved without a call of `memcpy`. Checked locks have larger guards.
+#[cfg(any(not(debug_assertions), feature = "simulation"))]
 const _: () = assert!(size_of::<LockedSlots<'static>>() <= 128);
 
 /// How much a slot holds.

@@ -12,11 +12,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
 
 use holdfast_ids::{Lsn, SLOT_COUNT, SlotId};
-use parking_lot::Mutex;
 
 use crate::log::format::view_checked_record;
 use crate::log::recovery::{RecordVisitor, RejectedRecord};
 use crate::log::{RecordKind, RecordView, VisitError};
+use crate::platform::locks::Mutex;
 use crate::platform::threads::{self, ScopedJoinHandle};
 use crate::slots::{ReplayError, Slots};
 use crate::types::prefetch::{LINE, prefetch};

@@ -125,7 +125,8 @@ fn an_unfinished_copy_becomes_the_masters_data_only_when_no_thread_applies_recor
         let keeping = scope.spawn(|| replica.keep_unfinished_copy());
         // During this time `keep_unfinished_copy` must not drop the waiting records.
         std::thread::sleep(Duration::from_millis(300));
-        let is_waiting = replica.has_waiting_records();
+        // On another thread, because this one plays the client and holds its slot.
+        let is_waiting = scope.spawn(|| replica.has_waiting_records()).join().unwrap();
         drop(read);
         applying.join().unwrap().unwrap();
         keeping.join().unwrap().unwrap();

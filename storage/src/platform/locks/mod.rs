@@ -1,0 +1,69 @@
+//! The locks of a node. In a release they are `parking_lot`'s. Builds with debug assertions also check the
+//! order in which threads take them (`order.rs`). The simulation does not: all its nodes share one thread.
+//!
+//! A [`LongMutex`] is held during long work: a checkpoint, a truncation of the log, a copy. In a simulated
+//! world such work can be suspended while it holds its lock, so a caller that needs the lock first lets that
+//! work continue. Elsewhere it is an ordinary mutex.
+
+/// Finds cycles in the order of locks.
+#[cfg(all(debug_assertions, not(feature = "simulation")))]
+mod order;
+/// Locks that report to `order`.
+#[cfg(all(debug_assertions, not(feature = "simulation")))]
+mod checked;
+
+#[cfg(all(debug_assertions, not(feature = "simulation")))]
+pub use checked::*;
+#[cfg(not(all(debug_assertions, not(feature = "simulation"))))]
+pub use unchecked::*;
+
+#[cfg(not(all(debug_assertions, not(feature = "simulation"))))]
+mod unchecked {
+    pub use parking_lot::{MappedMutexGuard, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+    pub(crate) fn of_slots<L: Default>() -> L {
+        L::default()
+    }
+
+    #[inline(always)]
+    pub(crate) fn may_wait_for_slots() {}
+}
+
+/// A lock that may be held during long work.
+#[cfg(not(feature = "simulation"))]
+pub type LongMutex<T> = Mutex<T>;
+
+#[cfg(feature = "simulation")]
+pub use simulated::LongMutex;
+
+#[cfg(feature = "simulation")]
+mod simulated {
+    use parking_lot::{Mutex, MutexGuard};
+
+    use crate::platform::{simulation, threads};
+
+    /// A lock that may be held during long work.
+    #[derive(Default, Debug)]
+    pub struct LongMutex<T>(Mutex<T>);
+
+    impl<T> LongMutex<T> {
+        /// A new lock, not held.
+        pub const fn new(value: T) -> Self {
+            Self(Mutex::new(value))
+        }
+
+        /// Takes the lock; waits while another holder has it.
+        pub fn lock(&self) -> MutexGuard<'_, T> {
+            match self.0.try_lock() {
+                Some(guard) => guard,
+                None if threads::are_real() => self.0.lock(),
+                None => simulation::jobs::wait_for_lock(|| self.0.try_lock()),
+            }
+        }
+
+        /// Takes the lock if it is free; otherwise returns `None`.
+        pub fn try_lock(&self) -> Option<MutexGuard<'_, T>> {
+            self.0.try_lock()
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! Finds deadlocks without the race that they need. The idea is that of Linux's lockdep.
+//!
+//! Locks that are made in one place and guard one type are a *class*. When a thread may wait for a lock while
+//! it holds another, that is an edge between their classes. An edge that closes a cycle causes a panic. Waits
+//! with a timeout count, because callers repeat them. Readers count like writers, because a waiting writer
+//! keeps new readers out.
+//!
+//! One process sees only its own edges. If `HOLDFAST_LOCK_ORDERS` names a folder, each edge also becomes the
+//! name of an empty file there. `.ci/run` looks for cycles in the edges of all tests together.
+
+use std::cell::Cell;
+use std::panic::Location;
+use std::path::Path;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU8};
+
+/// The number of a class.
+pub(super) type ClassId = u8;
+const CLASSES_MAX: usize = 256;
+/// The class has no number yet.
+const UNKNOWN: ClassId = 0;
+/// The locks of the slots, their stripes and the multi-slot lock. `slots/set/held.rs` has the rules among
+/// them, so only their order with other locks is checked.
+pub(super) const SLOTS: ClassId = 1;
+const FIRST_NUMBERED: usize = 2;
+
+/// Where a lock was made, and the name of the type that it guards.
+type Origin = (&'static Location<'static>, &'static str);
+
+/// The classes from [`FIRST_NUMBERED`] on. This lock is also held while an edge is added.
+static ORIGINS: parking_lot::Mutex<Vec<Origin>> = parking_lot::Mutex::new(Vec::new());
+/// `EDGES[a][b]`: a thread has held `a` while it took `b`.
+static EDGES: [[AtomicBool; CLASSES_MAX]; CLASSES_MAX] =
+    [const { [const { AtomicBool::new(false) }; CLASSES_MAX] }; CLASSES_MAX];
+
+/// The locks that a thread holds.
+struct HeldLocks {
+    /// How many of each class.
+    counts: [Cell<u32>; CLASSES_MAX],
+    /// A bit for each count above zero.
+    classes: [Cell<u64>; CLASSES_MAX / 64],
+}
+
+thread_local! {
+    static HELD: HeldLocks = const {
+        HeldLocks { counts: [const { Cell::new(0) }; _], classes: [const { Cell::new(0) }; _] }
+    };
+}
+
+/// A lock's class. It gets its number at its first use, so that a lock can be a `static`.
+#[derive(Debug)]
+pub(super) struct Class {
+    made_at: &'static Location<'static>,
+    id: AtomicU8,
+}
+
+impl Class {
+    #[track_caller]
+    pub(super) const fn of_caller() -> Self {
+        Self { made_at: Location::caller(), id: AtomicU8::new(UNKNOWN) }
+    }
+
+    pub(super) fn set(&self, id: ClassId) {
+        self.id.store(id, Relaxed);
+    }
+
+    /// The number, for a lock that guards a `T`.
+    #[inline]
+    pub(super) fn id<T>(&self) -> ClassId {
+        match self.id.load(Relaxed) {
+            UNKNOWN => self.look_up(std::any::type_name::<T>()),
+            id => id,
+        }
+    }
+
+    #[cold]
+    fn look_up(&self, guarded: &'static str) -> ClassId {
+        let (mut origins, origin) = (ORIGINS.lock(), (self.made_at, guarded));
+        let index = origins.iter().position(|known| *known == origin).unwrap_or_else(|| {
+            origins.push(origin);
+            origins.len() - 1
+        });
+        let id = ClassId::try_from(FIRST_NUMBERED + index).expect("too many classes of locks: widen ClassId");
+        self.set(id);
+        id
+    }
+}
+
+/// While this exists, its thread counts as holding a lock of the class.
+#[derive(Debug)]
+pub(super) struct Holding(ClassId);
+
+impl Holding {
+    pub(super) fn begin(class: ClassId) -> Self {
+        let index = usize::from(class);
+        HELD.with(|held| {
+            held.counts[index].update(|count| count + 1);
+            held.classes[index / 64].update(|bits| bits | 1 << (index % 64));
+        });
+        Self(class)
+    }
+}
+
+impl Drop for Holding {
+    fn drop(&mut self) {
+        let index = usize::from(self.0);
+        HELD.with(|held| {
+            held.counts[index].update(|count| count - 1);
+            if held.counts[index].get() == 0 {
+                held.classes[index / 64].update(|bits| bits & !(1 << (index % 64)));
+            }
+        });
+    }
+}
+
+/// Notes that this thread may wait for a lock of `class` now. With `may_nest` it may hold one already.
+///
+/// # Panics
+/// When that can deadlock with an order that any thread has used before.
+#[track_caller]
+pub(super) fn may_wait_for(class: ClassId, may_nest: bool) {
+    let wanted = usize::from(class);
+    for word in 0..CLASSES_MAX / 64 {
+        let mut bits = HELD.with(|held| held.classes[word].get());
+        while bits != 0 {
+            let held = word * 64 + bits.trailing_zeros() as usize;
+            bits &= bits - 1;
+            let is_allowed = held == wanted && (may_nest || class == SLOTS);
+            if !is_allowed && !EDGES[held][wanted].load(Relaxed) {
+                add_edge(held, wanted);
+            }
+        }
+    }
+}
+
+#[cold]
+#[track_caller]
+fn add_edge(held: usize, wanted: usize) {
+    let origins = ORIGINS.lock();
+    let name =
+        |class: usize| class.checked_sub(FIRST_NUMBERED).map_or("slots".into(), |at| name(origins[at]));
+    let cycle =
+        path(wanted, held, &mut [false; CLASSES_MAX]).map(|path| Vec::from_iter(path.into_iter().map(name)));
+    EDGES[held][wanted].store(cycle.is_none(), Relaxed);
+    let (held, wanted) = (name(held), name(wanted));
+    // The handler of a panic takes locks, too.
+    drop(origins);
+    if let Some(cycle) = cycle {
+        let cycle = cycle.join(", then ");
+        panic!(
+            "possible deadlock: this thread holds {held} and takes {wanted}. The order so far was {cycle}"
+        );
+    }
+    if let Some(folder) = std::env::var_os("HOLDFAST_LOCK_ORDERS") {
+        let file = Path::new(&folder).join(format!("{held} {wanted}").replace('/', "."));
+        // Tests take a node's file descriptors away, so this must not end it.
+        if !file.exists()
+            && let Err(error) = std::fs::write(&file, [])
+        {
+            eprintln!("{} cannot be written: {error}", file.display());
+        }
+    }
+}
+
+/// A class as one word, such as `server/src/client/clients.rs:492(Vec<u8>)`.
+fn name((made_at, guarded): Origin) -> String {
+    let parts = guarded.split_inclusive(['<', ',', '(', '[']).filter_map(|part| part.rsplit("::").next());
+    let short: String = parts.flat_map(str::chars).filter(|letter| *letter != ' ').take(48).collect();
+    let file = made_at.file().rsplit("/library/").next().unwrap_or_default();
+    format!("{file}:{}({short})", made_at.line())
+}
+
+/// The classes on a way along the edges, with both ends.
+fn path(from: usize, to: usize, visited: &mut [bool; CLASSES_MAX]) -> Option<Vec<usize>> {
+    if from == to {
+        return Some(vec![to]);
+    }
+    if std::mem::replace(&mut visited[from], true) {
+        return None;
+    }
+    let mut next = (0..CLASSES_MAX).filter(|next| EDGES[from][*next].load(Relaxed));
+    let mut rest = next.find_map(|next| path(next, to, visited))?;
+    rest.insert(0, from);
+    Some(rest)
+}
