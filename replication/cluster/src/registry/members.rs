@@ -46,7 +46,8 @@ impl Registry {
             .into_iter()
             .partition(|&slot| self.slots.owner(slot).is_none());
         let free = SlotRange::fold(free);
-        let epoch_is_used = self.shards.values().any(|r| r.epoch == epoch || r.fence() == epoch);
+        let epoch_is_used =
+            self.shards.values().any(|r| r.epoch == epoch || r.expected().pending == Some(epoch));
         let epoch = match epoch {
             Epoch::ZERO if free.is_empty() => Epoch::ZERO,
             _ if epoch_is_used => self.current_epoch.next(),

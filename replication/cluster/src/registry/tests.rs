@@ -624,3 +624,16 @@ fn a_slot_counts_as_moved_until_an_operator_gives_it_away_without_its_keys() {
     let moved_out = |shard| all.iter().map(|slot| r.has_moved_out(shard, *slot)).collect::<Vec<_>>();
     assert_eq!([moved_out(from), moved_out(to)], [[false, true, false, false], [false; 4]]);
 }
+
+#[test]
+fn a_node_that_joins_does_not_keep_the_epoch_that_a_handover_has_reserved() {
+    let mut registry = lone(1, "a");
+    let add = |n, epoch| Change::AddNode { node: record(n, "a"), epoch, claims: Vec::new() };
+    apply_ok(&mut registry, add(2, Epoch::ZERO));
+    apply_ok(&mut registry, Change::Replicate { node: node_id(2), master: node_id(1), node_is_empty: true });
+    let (shard, expected) = (shard_id(1), registry.shards[&shard_id(1)].expected());
+    apply_ok(&mut registry, Change::BeginHandover { shard, expected, to: node_id(2) });
+    let reserved = registry.current_epoch;
+    apply_ok(&mut registry, add(3, reserved));
+    assert!(registry.shards[&shard_id(3)].epoch > reserved);
+}
