@@ -32,10 +32,11 @@ pub fn why_not_serving(node: &Node) -> Option<&'static str> {
         is_open: node.store.slots().are_open_to_commands(),
         link_is_up: link.is_some(),
         is_damaged: node.store.is_damaged(),
-        has_caught_up: match config.write_ack == WriteAck::InSync {
-            true => me.is_some_and(|me| me.in_sync),
-            false => node.has_reached_master.load(Relaxed),
-        },
+        has_caught_up: node.store.is_complete()
+            && match config.write_ack == WriteAck::InSync {
+                true => me.is_some_and(|me| me.in_sync),
+                false => node.has_reached_master.load(Relaxed),
+            },
     };
     why_not_in_role(&view, state)
         .or_else(|| is_replacing(&view).then_some("waiting until the member that it replaces is removed"))
@@ -76,7 +77,11 @@ fn why_not_in_role(view: &View, state: RoleState) -> Option<&'static str> {
             Some(_) => "its slot images are damaged: waiting to copy everything from its master",
         });
     }
+    let is_idle = me.slots.is_empty() && view.stats.slots_assigned > 0 && !me.record.address.is_witness();
     match me.replica_of {
+        None if is_idle && me.record.address.replica_set.is_some() => {
+            Some("empty, and no replica yet: holdfast cluster add makes it one")
+        }
         None if !state.is_open => Some("a master that waits until its role is confirmed: start its replicas"),
         None => None,
         Some(master) => {

@@ -115,6 +115,19 @@ fn an_empty_node_that_hears_no_member_is_not_ready_and_approves_no_restart() {
 }
 
 #[test]
+fn a_member_that_is_added_by_hand_is_ready_only_as_a_replica() {
+    let mut set = formed("by-hand", 4, false);
+    set.nodes[3].add_options(&["--cluster-seeds", "127.0.0.99"]);
+    let systemd = Supervisor::of(&mut set.nodes[3]);
+    set.restart(3);
+    assert_eq!(set.nodes[3].say(&format!("CLUSTER MEET 127.0.0.1 {}", set.ports()[0])), "OK");
+    let status = "STATUS=empty, and no replica yet: holdfast cluster add makes it one";
+    assert!(systemd.is_notified(status, TIMEOUT), "{}", set.logs());
+    tool(&format!("cluster add {} --node {}", set.addresses()[3], set.addresses()[0])).unwrap();
+    assert!(systemd.is_notified("READY=1", TIMEOUT), "{}", set.logs());
+}
+
+#[test]
 fn no_node_takes_the_place_of_the_only_copy_until_a_person_accepts_the_loss() {
     let mut set = formed("only-copy", 3, true);
     let folder = tempfile::tempdir().unwrap();

@@ -118,6 +118,7 @@ pub(super) fn survey(addresses: &[String], login: &Login) -> Result<Option<Surve
     });
     let answering = places.iter().zip(&ids).filter(|(_, id)| id.is_ok());
     let states = runtime::in_parallel(answering, |((host, port), _)| status::ask(host, *port, login));
+    let have_all_told = states.iter().all(Result::is_ok);
     // A node that has lost its data knows only itself.
     let Some(cluster) = states.into_iter().flatten().max_by_key(|state| state.nodes.len()) else {
         for ((host, port), id) in places.iter().zip(ids) {
@@ -129,6 +130,10 @@ pub(super) fn survey(addresses: &[String], login: &Login) -> Result<Option<Surve
         return Ok(None);
     };
     if matches!(&cluster.nodes[..], [alone] if alone.slots.is_empty()) {
+        ensure!(
+            have_all_told,
+            "only empty nodes tell the state of their cluster: ask the others with holdfast status"
+        );
         for ((host, port), id) in places.iter().zip(&ids) {
             ensure!(
                 id.is_ok() || is_stopped(host, *port),
