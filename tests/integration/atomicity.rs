@@ -12,6 +12,7 @@ use holdfast_harness::cluster::Suite;
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_storage::platform::sabotage::Switch;
+use holdfast_test_support::long_run::is_long_run;
 use holdfast_test_support::wait::wait_until;
 
 const SUITE: Suite = crate::suite("atomicity");
@@ -19,6 +20,8 @@ const SUITE: Suite = crate::suite("atomicity");
 pub const WORKERS: [&str; 2] = ["--io-threads", "4"];
 /// How often each reader looks at each invariant, and each writer writes, at least.
 const ROUNDS: u64 = 150;
+/// The same for function libraries. After each change of one, every node reads all its slots.
+const LIBRARY_ROUNDS: u64 = 20;
 
 /// Commands are separated by `; `, and their arguments by spaces. In a script `~` stands for a space.
 struct Invariant {
@@ -138,19 +141,20 @@ fn connect(address: SocketAddr, database: usize) -> Client {
 /// # Panics
 /// When a reader has seen a state that breaks an invariant.
 pub fn check(master: SocketAddr, readers: &[SocketAddr]) {
-    let broken = broken_invariants(master, readers);
+    let broken = Vec::from_iter(broken_invariants(master, readers));
     assert!(broken.is_empty(), "{broken:#?}");
 }
 
 /// As [`check`], for a standby. It gets function libraries apart from the keys of their transaction, which is
 /// a known defect (`docs/operations/standby.md`).
 pub fn check_keys(master: SocketAddr, readers: &[SocketAddr]) {
-    let mut broken = broken_invariants(master, readers);
+    let mut broken = Vec::from_iter(broken_invariants(master, readers));
     broken.retain(|read| !read.contains("FUNCTION LIST"));
     assert!(broken.is_empty(), "{broken:#?}");
 }
 
-fn broken_invariants(master: SocketAddr, readers: &[SocketAddr]) -> BTreeSet<String> {
+/// What the readers have seen, for one invariant after the other.
+fn broken_invariants(master: SocketAddr, readers: &[SocketAddr]) -> impl Iterator<Item = String> {
     for (database, invariant) in INVARIANTS.iter().enumerate() {
         pipeline(&mut connect(master, database), invariant.first);
     }
@@ -158,8 +162,9 @@ fn broken_invariants(master: SocketAddr, readers: &[SocketAddr]) -> BTreeSet<Str
     for &reader in readers {
         wait_until("the reader has the keys", || connect(reader, 0).say("GET ready") == "1");
     }
-    let mut broken = BTreeSet::new();
-    for (database, Invariant { cycle, reads, .. }) in INVARIANTS.iter().enumerate() {
+    INVARIANTS.iter().enumerate().flat_map(move |(database, Invariant { cycle, reads, .. })| {
+        let least = if cycle.contains("FUNCTION") && !is_long_run() { LIBRARY_ROUNDS } else { ROUNDS };
+        let mut broken = BTreeSet::new();
         let (is_over, written) = (&AtomicBool::new(false), &AtomicU64::new(0));
         std::thread::scope(|scope| {
             let writer = scope.spawn(move || {
@@ -171,7 +176,7 @@ fn broken_invariants(master: SocketAddr, readers: &[SocketAddr]) -> BTreeSet<Str
             });
             let read = |address: SocketAddr| {
                 let (mut client, mut broken, mut rounds) = (connect(address, database), BTreeSet::new(), 0);
-                while (rounds < ROUNDS || written.load(Relaxed) < ROUNDS) && !writer.is_finished() {
+                while (rounds < least || written.load(Relaxed) < least) && !writer.is_finished() {
                     for (commands, wanted) in *reads {
                         let found = sum(&pipeline(&mut client, commands));
                         broken.extend((found != *wanted).then(|| format!("{address}: {commands}: {found}")));
@@ -188,15 +193,15 @@ fn broken_invariants(master: SocketAddr, readers: &[SocketAddr]) -> BTreeSet<Str
             is_over.store(true, Relaxed);
             broken.extend(results.into_iter().flat_map(|result| result.expect("the reader got its replies")));
         });
-    }
-    broken
+        broken
+    })
 }
 
 /// Whether the readers of `address` notice a broken rule. They need luck, so they look several times.
 fn is_noticed(master: SocketAddr, address: SocketAddr) -> bool {
     (0..50).any(|_| {
         pipeline(&mut connect(master, 0), "FLUSHALL; WAIT 2 1000");
-        !broken_invariants(master, &[address; 2]).is_empty()
+        broken_invariants(master, &[address; 2]).next().is_some()
     })
 }
 

@@ -2,6 +2,10 @@
 //! belongs to one writer. The writer adds ascending numbers, and repeats a number until it is acknowledged.
 //! At the end, each set must contain all its acknowledged numbers. So no later write hides the loss of an
 //! earlier one.
+//!
+//! A test waits for writes, and then causes its fault. So the writers run at full speed from such a wait
+//! until a little after it, and again when they notice a fault. Otherwise they leave the processor to other
+//! tests, except in a long run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,12 +13,30 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
+use holdfast_test_support::long_run::is_long_run;
 use holdfast_test_support::wait::wait_until;
+use parking_lot::Mutex;
 
 use crate::client::Reply;
 use crate::router::Router;
 
 const KEYS_PER_WRITER: u64 = 60;
+/// How long full speed lasts.
+const HURRY: Duration = Duration::from_secs(1);
+/// The pause after each write at other times.
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// What a test and its writers tell each other.
+struct Control {
+    stop: AtomicBool,
+    hurried_at: Mutex<Instant>,
+}
+
+impl Control {
+    fn hurry(&self) {
+        *self.hurried_at.lock() = Instant::now();
+    }
+}
 
 /// What the writers have written, and the errors that they saw.
 #[derive(Default, Debug)]
@@ -48,7 +70,7 @@ pub struct Lost {
 
 /// Running writers.
 pub struct BackgroundWriters {
-    stop: Arc<AtomicBool>,
+    control: Arc<Control>,
     /// The number of acknowledged writes of each writer.
     acknowledged: Vec<Arc<AtomicU64>>,
     writers: Vec<JoinHandle<Written>>,
@@ -62,16 +84,16 @@ impl BackgroundWriters {
 
     /// As [`Self::start`], with clients made by `router`.
     pub fn start_with(router: impl Fn() -> Router, writers: usize, prefix: &str) -> Self {
-        let stop = Arc::new(AtomicBool::new(false));
+        let control = Arc::new(Control { stop: false.into(), hurried_at: Instant::now().into() });
         let acknowledged: Vec<Arc<AtomicU64>> = (0..writers).map(|_| Arc::default()).collect();
         let writers = acknowledged.iter().enumerate().map(|(writer, acknowledged)| {
-            let (stop, acknowledged, prefix) =
-                (stop.clone(), acknowledged.clone(), format!("{prefix}:{writer}"));
+            let (control, acknowledged, prefix) =
+                (control.clone(), acknowledged.clone(), format!("{prefix}:{writer}"));
             let router = router();
-            std::thread::spawn(move || write(router, &prefix, &stop, &acknowledged))
+            std::thread::spawn(move || write(router, &prefix, &control, &acknowledged))
         });
         let writers = writers.collect();
-        Self { stop, acknowledged, writers }
+        Self { control, acknowledged, writers }
     }
 
     /// Waits until this many more writes are acknowledged, an equal share to each writer. A writer knows the
@@ -85,13 +107,14 @@ impl BackgroundWriters {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let wanted: Vec<u64> = self.acknowledged.iter().map(|counter| read(counter) + share).collect();
         wait_until(&format!("{share} more writes of each writer"), || {
+            self.control.hurry();
             self.acknowledged.iter().zip(&wanted).all(|(counter, &wanted)| read(counter) >= wanted)
         });
     }
 
     /// Stops the writers and returns what they have written.
     pub fn stop(self) -> Written {
-        self.stop.store(true, Ordering::Relaxed);
+        self.control.stop.store(true, Ordering::Relaxed);
         let mut all = Written::default();
         for writer in self.writers {
             let one = writer.join().expect("a writer does not panic");
@@ -110,11 +133,14 @@ impl BackgroundWriters {
 }
 
 /// Pauses after an error, to leave the processor to the nodes that recover.
-fn write(mut router: Router, prefix: &str, stop: &AtomicBool, acknowledged: &AtomicU64) -> Written {
+fn write(mut router: Router, prefix: &str, control: &Control, acknowledged: &AtomicU64) -> Written {
     let mut written = Written::default();
     let mut last = Instant::now();
     let mut number = 0_u64;
-    while !stop.load(Ordering::Relaxed) {
+    while !control.stop.load(Ordering::Relaxed) {
+        if control.hurried_at.lock().elapsed() > HURRY && !is_long_run() {
+            std::thread::sleep(PAUSE);
+        }
         let key = format!("{prefix}:{}", number % KEYS_PER_WRITER);
         match router.call(&["SADD", &key, &number.to_string()]) {
             Ok(Reply::Integer(_)) => {
@@ -126,10 +152,12 @@ fn write(mut router: Router, prefix: &str, stop: &AtomicBool, acknowledged: &Ato
                 number += 1;
             }
             Ok(reply) => {
+                control.hurry();
                 *written.errors.entry(reply.to_string()).or_default() += 1;
                 std::thread::sleep(Duration::from_millis(10));
             }
             Err(error) => {
+                control.hurry();
                 written.failures += 1;
                 let first = || (0, wall_clock());
                 written.failure_texts.entry(error.to_string()).or_insert_with(first).0 += 1;

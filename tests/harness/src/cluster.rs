@@ -6,10 +6,10 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use holdfast_ids::SlotId;
-use holdfast_test_support::wait::TIMEOUT;
+use holdfast_test_support::wait::{TIMEOUT, last_complaint};
 
 use crate::client::{Client, Reply};
 use crate::cluster_view::{self, complaint, has_slot, info_number};
@@ -302,13 +302,9 @@ impl ClusterUnderTest {
 
     /// Waits until `complaint` returns `None`. When that takes longer than `timeout`, panics with the end of
     /// the nodes' logs.
-    pub fn wait_until(&self, what: &str, timeout: Duration, mut complaint: impl FnMut() -> Option<String>) {
-        let deadline = Instant::now() + timeout;
-        while let Some(missing) = complaint() {
-            if Instant::now() > deadline {
-                panic!("waited {timeout:?} for {what}: {missing}\n{}", self.logs());
-            }
-            std::thread::sleep(Duration::from_millis(30));
+    pub fn wait_until(&self, what: &str, timeout: Duration, complaint: impl FnMut() -> Option<String>) {
+        if let Some(missing) = last_complaint(timeout, complaint) {
+            panic!("waited {timeout:?} for {what}: {missing}\n{}", self.logs());
         }
     }
 

@@ -11,11 +11,24 @@ pub const TIMEOUT: Duration = Duration::from_secs(120);
 /// # Panics
 /// When it still returns a complaint after `timeout`.
 #[track_caller]
-pub fn wait_for(what: &str, timeout: Duration, mut complaint: impl FnMut() -> Option<String>) {
-    let (deadline, mut pause) = (Instant::now() + timeout, Duration::from_millis(1));
-    while let Some(missing) = complaint() {
-        assert!(Instant::now() < deadline, "waited {timeout:?} for {what}: {missing}");
-        std::thread::sleep(pause);
+pub fn wait_for(what: &str, timeout: Duration, complaint: impl FnMut() -> Option<String>) {
+    if let Some(missing) = last_complaint(timeout, complaint) {
+        panic!("waited {timeout:?} for {what}: {missing}");
+    }
+}
+
+/// As [`wait_for`], but returns the complaint that is left after `timeout`.
+pub fn last_complaint(timeout: Duration, mut complaint: impl FnMut() -> Option<String>) -> Option<String> {
+    let (began, mut pause) = (Instant::now(), Duration::from_millis(1));
+    loop {
+        let asked = Instant::now();
+        let missing = complaint()?;
+        if began.elapsed() >= timeout {
+            return Some(missing);
+        }
+        // A costly question, such as one that starts a program, is asked less often in a long wait.
+        let for_cost = (3 * asked.elapsed()).min(began.elapsed() / 8).min(Duration::from_millis(400));
+        std::thread::sleep(pause.max(for_cost));
         pause = (2 * pause).min(Duration::from_millis(30));
     }
 }
