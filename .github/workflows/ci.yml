@@ -20,7 +20,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # .ci/full builds an older version from the history.
+          # .ci/run builds an older version from the history.
           fetch-depth: 0
       - name: Restore compiled dependencies
         uses: actions/cache@v4
@@ -42,7 +42,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       # Tests make loop devices, network namespaces and containers with systemd. Only root may do that.
       - name: .ci/run
-        run: sudo env "HOME=$HOME" "PATH=$PATH" .ci/run
+        run: sudo env "HOME=$HOME" "PATH=$PATH" HOLDFAST_CACHE=off .ci/run
       # What the next run compiles again would only fill the cache.
       - name: Keep only dependencies
         run: sudo env "HOME=$HOME" "PATH=$PATH" cargo clean --workspace

@@ -6,9 +6,10 @@
 //! again.
 //!
 //! ```text
-//! cargo test --workspace --features holdfast-tests/simulation --test simulation
+//! cargo test --workspace --features simulated --test simulation
 //! ```
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -41,7 +42,7 @@ const KEPT_SEEDS: u64 = 2;
 /// The command that runs one seed again.
 fn again(seed: u64, test: &str) -> String {
     format!(
-        "HOLDFAST_TEST_SEED={seed} cargo test --workspace --features holdfast-tests/simulation --test simulation {test} -- --nocapture"
+        "HOLDFAST_TEST_SEED={seed} cargo test --workspace --features simulated --test simulation {test} -- --nocapture"
     )
 }
 
@@ -182,6 +183,20 @@ fn run_seeds_of(scenario: &str, test: &str, usual: u64, missing: fn(&Coverage) -
 }
 
 #[test]
+fn no_machine_has_two_nodes_of_a_shard_and_the_first_nodes_are_masters() {
+    for layout in [Layout::Pairs, Layout::Triples, Layout::FourAndTwo] {
+        for machine in layout.machines() {
+            let nodes = layout.on(machine);
+            let shards: BTreeSet<usize> = nodes.iter().map(|node| layout.home(*node)).collect();
+            assert_eq!(shards.len(), nodes.len(), "{layout:?}, machine {machine}");
+        }
+        for shard in 0..layout.shards() {
+            assert_eq!(layout.home(shard), shard, "{layout:?}");
+        }
+    }
+}
+
+#[test]
 fn the_same_seed_gives_the_same_trace() {
     let runs: Vec<_> = ["once", "again"]
         .iter()
@@ -209,7 +224,7 @@ struct Tried {
 }
 
 #[test]
-fn every_sabotage_is_detected() {
+fn every_scenario_passes_while_all_rules_are_kept() {
     let first = setting("HOLDFAST_TEST_SEED").unwrap_or(FIRST_SEED);
     let kept: Vec<(ScriptedScenario, u64)> = SCRIPTED_SCENARIOS
         .into_iter()
@@ -217,7 +232,7 @@ fn every_sabotage_is_detected() {
         .collect();
     let wrong = run_in_parallel(&kept, |(scripted, seed)| {
         let ended = run(&directory(), &format!("{scripted:?}-all-rules-kept"), *seed);
-        let again = again(*seed, "every_sabotage");
+        let again = again(*seed, "every_scenario");
         let trace = ended.trace.display().to_string();
         ended.failure.map(|failure| {
             format!(
@@ -225,7 +240,14 @@ fn every_sabotage_is_detected() {
             )
         })
     });
-    let mut wrong: Vec<String> = wrong.into_iter().flatten().collect();
+    let wrong: Vec<String> = wrong.into_iter().flatten().collect();
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+#[ignore = "it tests the checkers: run `.ci/stress sabotage` after a change of the simulation"]
+fn every_sabotage_is_detected() {
+    let (first, mut wrong) = (setting("HOLDFAST_TEST_SEED").unwrap_or(FIRST_SEED), Vec::new());
     let tried = run_in_parallel(&ALL, |broken| {
         let scenario = format!("{:?}-{:?}", broken.scripted, broken.switch);
         let mut others = Vec::new();

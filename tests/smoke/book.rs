@@ -25,8 +25,8 @@ fn the_tutorial_prints_what_it_shows() {
 
 #[test]
 fn the_commands_of_the_readme_print_what_it_shows() {
-    let readme = include_str!("../../README.md").replace("target/quick/holdfast", "holdfast");
-    follow(&readme.replace("cargo run --profile quick --bin holdfast --", "holdfast"), 5);
+    let readme = include_str!("../../README.md").replace("target/debug/holdfast", "holdfast");
+    follow(&readme.replace("cargo run --", "holdfast"), 5);
 }
 
 /// A shell in an empty folder. Its nodes are stopped when it is dropped.

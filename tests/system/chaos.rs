@@ -14,8 +14,8 @@ use holdfast_harness::cluster_view::{self, has_slot};
 use holdfast_harness::router::Router;
 use holdfast_harness::timers::SHORT_NODE_TIMEOUT;
 use holdfast_harness::zeroed_log::zero_log_tail;
+use holdfast_protocol::node_line::NodeLine;
 use holdfast_test_support::long_run::setting;
-use holdfast_tools::client::nodes::NodeLine;
 
 const SUITE: Suite = crate::suite("cluster_chaos").with_short_timers();
 /// A small log, so that checkpoints, retention and full copies take part.

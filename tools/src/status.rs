@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow, ensure};
 use clap::Args;
 use holdfast_ids::Cause;
-use holdfast_server::health::node_line::Fields;
+use holdfast_protocol::node_line::Fields;
 use holdfast_server::health::report::{Node, NodeStats};
 use holdfast_server::health::state::{self, Answer, ClusterState, NoAnswer};
 use holdfast_server::health::{memory_limit, safety, standby, summary};

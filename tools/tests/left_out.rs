@@ -4,13 +4,14 @@
 use std::path::Path;
 
 /// Each folder or file whose tests need a feature, and what they are. tidy compares this with the manifests.
-const LEFT_OUT: [(&str, &str); 8] = [
+const LEFT_OUT: [(&str, &str); 9] = [
     ("tests/integration", "each feature's corners, beside redis-server and real client libraries"),
     ("tests/system", "power cuts, network faults, systemd, containers and applications; needs root"),
     ("tests/simulation", "whole clusters under random faults, in simulated time"),
     ("storage/tests/simulated_store", "storage on failing disks"),
     ("replication/raft/tests/simulated_sync.rs", "the registry's sync, simulated"),
     ("replication/raft/examples/gossip_scale", "gossip of eighty nodes, simulated"),
+    ("tests/threads/tests/thread_orders.rs", "the log's lock-free parts, in every order of steps"),
     ("tests/harness", "the checkers that those tests use"),
     ("tests/bench", "the benchmark"),
 ];
@@ -36,5 +37,5 @@ fn main() {
         let count = count_tests(&Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path));
         println!("{count:>5} in {path}: {what}");
     }
-    println!("To run them: .ci/full, as root. Before a release, also: .ci/stress\n");
+    println!("To run them: .ci/run, as root. Before a release, also: .ci/stress\n");
 }

@@ -51,5 +51,9 @@ pub mod module;
 /// COMMAND.
 pub mod command;
 /// Runs commands on real slots and a real log, for tests.
-#[cfg(any(test, feature = "testing"))]
+#[cfg(test)]
 pub mod testing;
+
+// For `testing/tester.rs`.
+#[cfg(test)]
+extern crate self as holdfast_commands;

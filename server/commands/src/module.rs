@@ -21,7 +21,7 @@ mod tests {
     use crate::testing::compare_script;
 
     #[test]
-    #[ignore = "needs redis-server: .ci/full runs it"]
+    #[ignore = "needs redis-server: .ci/run runs it"]
     fn there_are_no_modules_as_in_a_new_redis() {
         compare_script(
             "

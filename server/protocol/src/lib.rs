@@ -9,5 +9,7 @@ pub mod glob;
 pub mod command_table;
 /// Replies to HELP.
 pub mod help;
+/// Reads the replies of CLUSTER NODES and INFO.
+pub mod node_line;
 
 include!(concat!(env!("OUT_DIR"), "/handlers.rs"));

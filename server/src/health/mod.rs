@@ -1,8 +1,6 @@
 //! Evaluates a cluster's health and safety margin from its nodes' reports. `holdfast status`, the dashboard
 //! and the metrics all show this result, so they agree. Modules in layer order, lowest first.
 
-/// Reads the replies of CLUSTER NODES and INFO.
-pub mod node_line;
 /// The types of a health report: nodes, shards and problems.
 pub mod report;
 /// Whether `maxmemory` fits the memory limit of the process.

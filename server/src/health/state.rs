@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_cluster::Obstacle;
 use holdfast_ids::Cause;
+use holdfast_protocol::node_line::{Fields, NodeLine, address_text, parse_parts};
 use serde::Serialize;
 
-use super::node_line::{Fields, NodeLine, address_text, parse_parts};
 use super::report::{
     ANOTHER_NODE, Archive, CUT_OFF, HANGS, HANGS_FIELD, LACKS_WRITES, NOT_PROMOTED, Node, NodeStats,
     OTHER_PASSWORD, Problem, ReplicaSet, Shard, Standby, TOO_FEW_REPLICAS,
@@ -474,8 +474,8 @@ fn out_of_sync_reason(report: &Fields) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::node_line::parse_nodes;
     use super::*;
+    use holdfast_protocol::node_line::parse_nodes;
 
     const NODES: &str = "aa 10.0.0.1:7000@17000 master - 0 0 1 connected 0-16383\n\
                          bb 10.0.0.2:7000@17000 slave aa 0 0 1 connected";

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use holdfast_cluster::gossip::view::View;
 use holdfast_cluster::interface::events::Event;
 use holdfast_ids::NodeId;
+use holdfast_protocol::node_line::{Fields, parse_fields, parse_nodes};
 use serde::Serialize;
 
 use super::others::Others;
 use super::own::Own;
 use crate::admin::cluster::show;
-use crate::health::node_line::{Fields, parse_fields, parse_nodes};
 use crate::health::state::{ClusterState, NoAnswer};
 use crate::health::summary;
 use crate::logging::names::with_names;

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use holdfast_ids::NodeId;
 use holdfast_net::links::connect::BusConnection;
 use holdfast_net::wire::frame::FrameKind;
+use holdfast_protocol::node_line::{Fields, parse_fields};
 use holdfast_replication::Handle;
 use holdfast_storage::platform::locks::Mutex;
 use tokio::task::JoinSet;
 
-use crate::health::node_line::{Fields, parse_fields};
 use crate::platform;
 
 /// A node that takes longer to answer counts as silent. Together with the polling interval, this keeps the

@@ -4,8 +4,9 @@ use super::Node;
 use crate::client::client_memory;
 use crate::cluster::bus_settings;
 use crate::config::file_limit;
-use crate::health::node_line::address_text;
 use crate::{logging, platform};
+
+use holdfast_protocol::node_line::address_text;
 
 impl Node {
     /// Applies changed settings (CONFIG SET) to the parts that do not read the configuration at every use.

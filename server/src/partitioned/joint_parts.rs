@@ -219,12 +219,12 @@ fn merge<'s>(
 #[cfg(test)]
 mod tests {
     use fastrand::Rng;
-    use holdfast_commands::testing::CommandTester;
     use holdfast_ids::DatabaseId;
     use holdfast_protocol::resp::{Answer, Protocol};
 
     use super::*;
     use crate::partitioned::place::score_to_bytes;
+    use crate::partitioned::tester::CommandTester;
 
     #[test]
     fn several_parts_are_read_as_one_sorted_set() {

@@ -12,6 +12,11 @@
 //!
 //! [`PartitionedSets`]: crate::request::PartitionedSets
 
+/// Runs data commands without a node.
+#[cfg(test)]
+#[expect(dead_code, reason = "the tests of the data commands use the rest")]
+#[path = "../../commands/src/testing/tester.rs"]
+mod tester;
 /// FORMAT: places (positions between members), as one node sends them to another.
 pub mod place;
 /// FORMAT: members with their scores, as one node sends them to another.

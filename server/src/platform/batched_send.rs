@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    #[ignore = "needs io_uring, which containers often forbid: .ci/full runs it"]
+    #[ignore = "needs io_uring, which containers often forbid: .ci/run runs it"]
     fn every_socket_gets_its_own_bytes_and_a_full_or_closed_one_none() {
         let mut sender = BatchSender::new().unwrap();
         let pairs: Vec<_> = (0..2 * BATCH_MAX + 3).map(|_| UnixStream::pair().unwrap()).collect();
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "needs io_uring, which containers often forbid: .ci/full runs it"]
+    #[ignore = "needs io_uring, which containers often forbid: .ci/run runs it"]
     fn the_bytes_that_a_socket_took_are_counted() {
         let mut sender = BatchSender::new().unwrap();
         let (here, there) = UnixStream::pair().unwrap();

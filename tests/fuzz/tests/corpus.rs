@@ -1,4 +1,4 @@
-//! Runs every target on its kept corpus, then for a moment on random changes of it; `.ci/full` takes longer.
+//! Runs every target on its kept corpus, then for a moment on random changes of it; `.ci/run` takes longer.
 //! The changes are the same in every run. `HOLDFAST_TEST_SECONDS` (for each target) or `HOLDFAST_TEST_SEED`
 //! select different changes. An input that breaks a target is written to the test's directory. Add it to the
 //! corpus together with the fix.
@@ -10,7 +10,7 @@ use holdfast_fuzz::mutate::mutated;
 use holdfast_fuzz::{TARGETS, Target, seeds};
 use holdfast_test_support::long_run::{is_long_run, setting};
 
-/// How long each target gets random changes in `.ci/full`.
+/// How long each target gets random changes in `.ci/run`.
 const LONG_RUN: Duration = Duration::from_secs(2);
 /// How long each target gets random changes in an ordinary run.
 const SHORT_RUN: Duration = Duration::from_millis(300);

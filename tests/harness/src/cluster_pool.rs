@@ -60,7 +60,8 @@ impl ClusterPool {
         self.reaper.call_once(|| drop(std::thread::spawn(|| self.stop_unused())));
         let idle = self.idle.lock().extract_if(.., |(_, timers, _)| *timers == suite.timers).next();
         let cluster = idle.map(|(cluster, ..)| cluster).unwrap_or_else(|| {
-            let name = format!("shared-{}", self.formed.fetch_add(1, Ordering::Relaxed));
+            let name =
+                format!("shared-{}-{}", std::process::id(), self.formed.fetch_add(1, Ordering::Relaxed));
             ClusterUnderTest::formed(suite, &name, self.options)
         });
         let mut lent = Lent { pool: self, timers: suite.timers, cluster: Some(cluster) };

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use holdfast_tools::client::nodes::{NodeLine, parse_nodes};
+use holdfast_protocol::node_line::{NodeLine, parse_nodes};
 
 pub use crate::client::field;
 use crate::client::{Address, Client, Reply};

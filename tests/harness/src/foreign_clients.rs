@@ -9,8 +9,13 @@ const REDIS_PY: &str = "redis==6.4.0";
 /// The version of ioredis that tests install.
 const IOREDIS: &str = "ioredis@5.8.2";
 
-fn directory(target_tmp: &str) -> PathBuf {
-    Path::new(target_tmp).parent().expect("target/tmp has a parent").join("clients")
+/// Checkouts share these folders, so each list of packages has its own.
+fn directory(target_tmp: &str, name: &str, packages: &[&str]) -> PathBuf {
+    let hash = crc32fast::hash(packages.join(" ").as_bytes());
+    Path::new(target_tmp)
+        .parent()
+        .expect("target/tmp has a parent")
+        .join(format!("clients/{name}-{hash:08x}"))
 }
 
 fn run(command: &mut Command) -> Result<Output, String> {
@@ -44,7 +49,7 @@ pub fn python(target_tmp: &str) -> Result<PathBuf, String> {
 /// # Errors
 /// When it cannot be installed; the text says why.
 pub fn python_with(name: &str, target_tmp: &str, packages: &[&str]) -> Result<PathBuf, String> {
-    let environment = directory(target_tmp).join(name);
+    let environment = directory(target_tmp, name, packages);
     let python = environment.join("bin/python");
     install_once(&environment, || {
         run(Command::new("python3").args(["-m", "venv"]).arg(&environment))?;
@@ -84,7 +89,7 @@ pub fn ioredis(target_tmp: &str) -> Result<PathBuf, String> {
 /// When it cannot be installed; the text says why.
 pub fn node_modules_with(name: &str, target_tmp: &str, packages: &[&str]) -> Result<PathBuf, String> {
     run(Command::new("node").arg("--version"))?;
-    let place = directory(target_tmp).join(name);
+    let place = directory(target_tmp, name, packages);
     let modules = place.join("node_modules");
     install_once(&place, || {
         let install = ["install", "--silent", "--no-audit", "--no-fund", "--prefix", "."];

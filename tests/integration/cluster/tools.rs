@@ -8,8 +8,8 @@ use holdfast_harness::cluster::{ClusterUnderTest, Suite, redis_cli, text_of};
 use holdfast_harness::cluster_pool::ClusterPool;
 use holdfast_harness::cluster_view;
 use holdfast_harness::mixed_keys::{connect, write};
+use holdfast_protocol::node_line::NodeLine;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
-use holdfast_tools::client::nodes::NodeLine;
 
 use crate::tool::assert_has;
 

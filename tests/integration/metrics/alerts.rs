@@ -103,8 +103,10 @@ fn alerts(prometheus: &Prometheus, query: &str) -> BTreeSet<String> {
 fn each_incident_gives_its_alert_and_no_other() {
     require_programs(&["prometheus", "losetup"]);
     let files = SUITE.empty_directory("incidents");
-    let disk = MountedImage::create(&files.join("disk"), 300 << 20).unwrap_or_else(cannot_run);
-    let frozen_disk = MountedImage::create(&files.join("frozen"), 300 << 20).expect("a second disk");
+    // Not in target/tmp: the mounts of a killed test would keep that folder from being emptied.
+    let mounts = tempfile::tempdir().expect("a folder");
+    let disk = MountedImage::create(&mounts.path().join("disk"), 300 << 20).unwrap_or_else(cannot_run);
+    let frozen_disk = MountedImage::create(&mounts.path().join("frozen"), 300 << 20).expect("a second disk");
     let path = |name: &str| files.join(name).display().to_string();
     make_certificates(&files);
     std::fs::create_dir(files.join("archive")).expect("a folder");

@@ -3,6 +3,8 @@
 //! value that a processor may show to a thread. If a scenario's statement does not hold, the scenario panics
 //! or hangs in some order.
 
+#![cfg(feature = "simulated")]
+
 /// Replaces storage's platform module.
 pub mod platform;
 

@@ -53,7 +53,7 @@ impl Package {
 /// last lines do not name, or that the second tier does not run.
 pub fn programs_left_out_silently(files: &Files) -> Vec<Finding> {
     const LIST: &str = "tools/tests/left_out.rs";
-    let scripts = [files[".ci/full"], files[".ci/common"]].concat();
+    let scripts = [files[".ci/run"], files[".ci/common"]].concat();
     let mut findings = Vec::new();
     for package in Package::all(files) {
         let mut name = "";
@@ -67,7 +67,7 @@ pub fn programs_left_out_silently(files: &Files) -> Vec<Finding> {
             let is_named = files[LIST].contains(&format!("/{}", name.replace('-', "_")));
             if !is_named || !scripts.contains(&format!("--{} {name} ", section.trim_matches(['[', ']']))) {
                 let text =
-                    format!("the first tier leaves {name} out: name it in {LIST}, and run it in .ci/full");
+                    format!("the first tier leaves {name} out: name it in {LIST}, and run it in .ci/run");
                 findings.push(Finding::new(&format!("{}Cargo.toml", package.folder), *line, text));
             }
         }

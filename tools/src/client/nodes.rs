@@ -5,10 +5,10 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_protocol::node_line::parse_fields;
+pub use holdfast_protocol::node_line::{NodeLine, address_text, parse_nodes};
 use holdfast_server::config::BUS_PORT_OFFSET;
 use holdfast_server::config::secrets;
-use holdfast_server::health::node_line::parse_fields;
-pub use holdfast_server::health::node_line::{NodeLine, address_text, parse_nodes};
 
 use super::errors::{Failure, describe};
 use super::login::Login;

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_cluster::Obstacle;
 use holdfast_cluster::registry::voters::VOTERS;
 use holdfast_ids::SLOT_COUNT;
-use holdfast_server::health::node_line::Fields;
+use holdfast_protocol::node_line::Fields;
 use holdfast_server::health::state::{ClusterState, obstacle_of};
 
 use crate::client::errors::Failure;

@@ -318,7 +318,7 @@ async fn too_many_silent_connections_keep_no_node_out() {
 }
 
 #[tokio::test(flavor = "current_thread")]
-#[ignore = "waits ten seconds: .ci/full runs it"]
+#[ignore = "waits ten seconds: .ci/run runs it"]
 async fn connections_without_a_hello_get_no_answer_and_keep_no_node_out() {
     let mut two = node(2, "s").await;
     let mut silent = Vec::new();

@@ -379,7 +379,7 @@ async fn a_node_forgotten_while_it_was_away_learns_it_from_the_leader() {
 }
 
 #[tokio::test(flavor = "current_thread")]
-#[ignore = "waits ten seconds: .ci/full runs it"]
+#[ignore = "waits ten seconds: .ci/run runs it"]
 async fn a_node_removed_from_raft_while_it_was_away_learns_it_by_asking() {
     let (leader, mut others) = split(group_of(3).await);
     let gone = others[0].id();

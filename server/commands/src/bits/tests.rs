@@ -9,13 +9,13 @@ use crate::testing::{CommandTester, compare_random, compare_script};
 const DUMPS: &[&str] = &["MGET t0 t1 t2 t3", "TTL t0", "TTL t1", "TTL t2", "DBSIZE"];
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn random_commands_on_bits_are_answered_as_redis_answers_them() {
     compare_random(templates::BITS, DUMPS, 0..4, 4000);
 }
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn mistakes_are_refused_in_redis_words_and_order() {
     compare_script(
         "
@@ -103,7 +103,7 @@ fn mistakes_are_refused_in_redis_words_and_order() {
 }
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn fields_are_refused_and_overflow_as_in_redis() {
     compare_script(
         "

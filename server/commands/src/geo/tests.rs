@@ -6,7 +6,7 @@ use holdfast_test_support::templates;
 use crate::testing::{CommandTester, compare_random, compare_script};
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn random_geo_commands_are_answered_as_redis_answers_them() {
     const DUMPS: &[&str] = &[
         "ZRANGE g0 0 -1 WITHSCORES",
@@ -18,7 +18,7 @@ fn random_geo_commands_are_answered_as_redis_answers_them() {
 }
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn mistakes_are_refused_in_redis_words_and_order() {
     compare_script(
         "
@@ -151,7 +151,7 @@ fn mistakes_are_refused_in_redis_words_and_order() {
 
 /// Tests the date line, the poles, areas as large as the earth, and scores that ZADD has stored.
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn poles_and_date_line_are_treated_as_in_redis() {
     compare_script(
         "

@@ -11,19 +11,19 @@ use crate::testing::{CommandTester, compare_random, compare_script};
 const DUMPS: &[&str] = &["HGETALL h0", "HGETALL h1", "HGETALL h2", "HGETALL h3", "DBSIZE"];
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn random_hash_commands_are_answered_as_redis_answers_them() {
     compare_random(templates::HASHES, DUMPS, 0..4, 4000);
 }
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn large_hashes_are_answered_as_redis_answers_them() {
     compare_random(templates::LARGE_HASHES, DUMPS, 1..2, 1500);
 }
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn mistakes_are_refused_in_redis_words_and_order() {
     compare_script(
         "

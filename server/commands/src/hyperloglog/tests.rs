@@ -10,7 +10,7 @@ use crate::testing::{CommandTester, compare_random, compare_script};
 const DUMPS: &[&str] = &["MGET p1 p2 p3 p4", "PFCOUNT p1 p2 p3", "TTL p4", "DBSIZE"];
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn random_sketches_have_the_bytes_and_counts_of_redis() {
     compare_random(templates::SKETCHES, DUMPS, 0..4, 3000);
 }
@@ -21,7 +21,7 @@ fn sketch(form: char, registers: &str) -> String {
 }
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn mistakes_and_damaged_sketches_are_refused_in_redis_words() {
     let too_few = sketch('\u{1}', "\u{7f}\u{7f}");
     let (unknown, without_registers) = (sketch('\u{2}', ""), sketch('\0', ""));

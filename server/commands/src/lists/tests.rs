@@ -10,19 +10,19 @@ const DUMPS: &[&str] =
     &["LRANGE l0 0 -1", "LRANGE l1 0 -1", "LRANGE l2 0 -1", "LRANGE l3 0 -1", "LRANGE s0 0 -1"];
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn random_list_commands_are_answered_as_redis_answers_them() {
     compare_random(templates::LISTS, DUMPS, 0..4, 4000);
 }
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn long_lists_are_answered_as_redis_answers_them() {
     compare_random(templates::LONG_LISTS, DUMPS, 1..2, 1500);
 }
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn mistakes_are_refused_in_redis_words_and_order() {
     compare_script(
         "

@@ -11,19 +11,19 @@ use crate::testing::{CommandTester, compare_random, compare_script};
 const DUMPS: &[&str] = &["SMEMBERS s0", "SMEMBERS s1", "SMEMBERS s2", "SMEMBERS s3", "LRANGE l0 0 -1"];
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn random_set_commands_are_answered_as_redis_answers_them() {
     compare_random(templates::SETS, DUMPS, 0..4, 4000);
 }
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn large_sets_are_answered_as_redis_answers_them() {
     compare_random(templates::LARGE_SETS, DUMPS, 1..2, 1500);
 }
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn mistakes_are_refused_in_redis_words_and_order() {
     compare_script(
         "

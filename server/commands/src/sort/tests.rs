@@ -6,14 +6,14 @@ use holdfast_test_support::templates;
 use crate::testing::{CommandTester, compare_random, compare_script};
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn random_sorts_are_answered_as_redis_answers_them() {
     const DUMPS: &[&str] = &["LRANGE n0 0 -1", "LRANGE n1 0 -1"];
     compare_random(templates::SORTS, DUMPS, 0..4, 4000);
 }
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn sorts_and_mistakes_are_answered_as_redis_answers_them() {
     compare_script(
         "

@@ -15,27 +15,27 @@ const DUMPS: &[&str] = &[
 ];
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn random_sorted_set_commands_are_answered_as_redis_answers_them() {
     compare_random(templates::SORTED_SETS, DUMPS, 0..4, 4000);
 }
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn large_sorted_sets_are_answered_as_redis_answers_them() {
     compare_random(templates::LARGE_SORTED_SETS, DUMPS, 1..2, 1500);
 }
 
 /// All members have the same score, as BYLEX requires.
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn random_ranges_of_members_are_answered_as_redis_answers_them() {
     const DUMPS: &[&str] = &["ZRANGE q0 0 -1", "ZRANGE q1 0 -1", "ZRANGE q2 0 -1"];
     compare_random(templates::MEMBER_RANGES, DUMPS, 1..2, 4000);
 }
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn mistakes_are_refused_in_redis_words_and_order() {
     compare_script(
         "
@@ -351,7 +351,7 @@ fn a_scan_can_leave_out_the_scores() {
 }
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn keys_that_are_named_many_times_count_as_often_as_in_redis() {
     let mut script = "ZADD a -2 x 0 y 3 z\nZADD b 5 x -1 z 7 w\nSADD c x z\n".to_owned();
     let names = "a b c a ".repeat(25);

@@ -9,7 +9,7 @@ use crate::testing::{CommandTester, compare_random, compare_script};
 const DUMPS: &[&str] = &["MGET t0 t1 t2 t3", "EXPIRETIME t0", "TTL t1", "TTL t2", "TTL t3", "DBSIZE"];
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn random_string_commands_are_answered_as_redis_answers_them() {
     compare_random(templates::STRINGS, DUMPS, 0..4, 4000);
 }
@@ -25,7 +25,7 @@ fn the_buffer_of_a_large_reply_is_hardly_larger_than_the_reply() {
 }
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn mistakes_are_refused_in_redis_words_and_order() {
     compare_script(
         "

@@ -1,7 +1,7 @@
-//! Tools for tests: run commands on real slots and a real log without a server, and run the same commands on
-//! a real redis-server to compare the replies.
-
-mod compare;
+//! Runs commands on real slots and a real log, without a server.
+//!
+//! The server's unit tests compile this file, too. A feature that exported it would make `cargo test` compile
+//! this crate and all above it again after `cargo run`.
 
 use std::sync::Arc;
 
@@ -12,18 +12,16 @@ use holdfast_storage::mutation::{DeleteReason, Mutation};
 use holdfast_storage::slots::{LockedSlots, Lookups, Scratch, Slots};
 use tempfile::TempDir;
 
-pub use compare::{compare_exchanged, compare_random, compare_script};
-
 use holdfast_protocol::command_table::keys::key_indexes;
 use holdfast_protocol::command_table::{CommandError, CommandId, resolve};
 use holdfast_protocol::resp::{Protocol, ReplyWriter};
 use holdfast_test_support::redis::args;
 use holdfast_test_support::reply::Reply;
 
-use crate::blocking::BlockingCommand;
-use crate::context::{CommandResult, DataContext, DataHandler};
-use crate::databases::Databases;
-use crate::{
+use holdfast_commands::blocking::BlockingCommand;
+use holdfast_commands::context::{CommandResult, DataContext, DataHandler};
+use holdfast_commands::databases::Databases;
+use holdfast_commands::{
     bits, command, echo, geo, hashes, hyperloglog, keys, lists, locks, module, sets, sort, sorted_sets,
     streams, strings,
 };

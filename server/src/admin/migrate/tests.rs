@@ -62,7 +62,7 @@ fn run_dialogue(client: &mut RedisClient, port: u16, dialogue: &str) {
 }
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn keys_go_to_redis_and_come_back() {
     let port = free_port();
     let _redis = RedisServer::start_at(port);

@@ -9,6 +9,7 @@ mod table;
 use holdfast_cluster::gossip::view::{DownReason, Health, NodeView, View};
 use holdfast_ids::DatabaseId;
 use holdfast_protocol::command_table::RowNumber;
+use holdfast_protocol::node_line::{Fields, parse_fields};
 use holdfast_replication::{Handle, LinkState, OwnPart};
 use holdfast_storage::log::LogHealth;
 
@@ -16,7 +17,6 @@ use self::families::Families;
 use crate::admin::cluster::show;
 use crate::admin::info;
 use crate::config::WriteAck;
-use crate::health::node_line::{Fields, parse_fields};
 use crate::health::{report, safety, state};
 use crate::node::Node;
 

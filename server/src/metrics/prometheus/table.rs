@@ -2,7 +2,8 @@
 //! redis_exporter, even where they break Prometheus's conventions, so that its dashboards work.
 
 use super::families::Families;
-use crate::health::node_line::Fields;
+
+use holdfast_protocol::node_line::Fields;
 
 /// The field, the metric, and its help. A metric that ends with `_total` is a counter.
 #[rustfmt::skip]

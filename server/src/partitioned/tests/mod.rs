@@ -10,7 +10,6 @@ use std::rc::Rc;
 use fastrand::Rng;
 use holdfast_commands::context::CommandResult;
 use holdfast_commands::partitioned_set::{Directory, SetId};
-use holdfast_commands::testing::CommandTester;
 use holdfast_ids::{DatabaseId, SLOT_COUNT, SlotId};
 use holdfast_protocol::command_table::{CommandError, CommandId};
 use holdfast_protocol::resp::{Answer, Protocol};
@@ -19,6 +18,7 @@ use holdfast_test_support::reply::Reply;
 use super::ask::{Ask, JointAsk, Masters};
 use super::commands::{Kind, run};
 use super::select::PartitionedSet;
+use super::tester::CommandTester;
 use crate::admin::context::encoded;
 use crate::node::testing::TestNode;
 

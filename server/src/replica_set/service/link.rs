@@ -10,10 +10,10 @@ use bytes::Bytes;
 use holdfast_ids::NodeId;
 use holdfast_net::links::connect::{BusConnection, BusReader, BusWriter};
 use holdfast_net::wire::frame::FrameKind;
+use holdfast_protocol::node_line::parse_fields;
 
 use crate::client::forwarding::channel::{Channel, Last, Outbox};
 use crate::client::forwarding::messages::{Kind, Message};
-use crate::health::node_line::parse_fields;
 use crate::node::Node;
 use crate::node::service_state::WorkerBeats;
 use crate::platform;

@@ -85,22 +85,3 @@ impl Layout {
         (0..self.nodes()).filter(|node| self.machine(*node) == machine).collect()
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn no_machine_has_two_nodes_of_a_shard_and_the_first_nodes_are_masters() {
-        for layout in [Layout::Pairs, Layout::Triples, Layout::FourAndTwo] {
-            for machine in layout.machines() {
-                let nodes = layout.on(machine);
-                let shards: BTreeSet<usize> = nodes.iter().map(|node| layout.home(*node)).collect();
-                assert_eq!(shards.len(), nodes.len(), "{layout:?}, machine {machine}");
-            }
-            for shard in 0..layout.shards() {
-                assert_eq!(layout.home(shard), shard, "{layout:?}");
-            }
-        }
-    }
-}

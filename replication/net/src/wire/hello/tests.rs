@@ -227,7 +227,7 @@ async fn a_node_without_a_common_version_is_refused_with_its_versions() {
 }
 
 #[tokio::test(flavor = "current_thread")]
-#[ignore = "waits ten seconds: .ci/full runs it"]
+#[ignore = "waits ten seconds: .ci/run runs it"]
 async fn a_silent_connection_is_closed_after_the_time_limit() {
     let began = platform::now_ms();
     let (_near, far) = duplex(4096);

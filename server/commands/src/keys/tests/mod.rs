@@ -14,13 +14,13 @@ use crate::testing::{CommandTester, compare_random, compare_script};
 const DUMPS: &[&str] = &["KEYS *", "MGET t0 t1 t2 t3", "DBSIZE"];
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn random_key_commands_are_answered_as_redis_answers_them() {
     compare_random(templates::KEYS, DUMPS, 0..4, 4000);
 }
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn mistakes_are_refused_in_redis_words_and_order() {
     compare_script(
         "
@@ -145,7 +145,7 @@ fn mistakes_are_refused_in_redis_words_and_order() {
 }
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn a_string_changed_in_place_is_raw_as_in_redis() {
     compare_script(
         "

@@ -8,7 +8,7 @@ use holdfast_test_support::templates;
 use crate::testing::{CommandTester, compare_exchanged, compare_script};
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn values_of_all_types_are_exchanged_with_redis() {
     const LISTS: &[&str] = &["LRANGE l0 0 -1", "LRANGE l1 0 -1", "LRANGE l2 0 -1", "LRANGE l3 0 -1"];
     const SETS: &[&str] = &["SMEMBERS s0", "SMEMBERS s1", "SMEMBERS s2", "SMEMBERS s3"];
@@ -34,7 +34,7 @@ fn values_of_all_types_are_exchanged_with_redis() {
 }
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn streams_are_exchanged_with_redis() {
     const DUMPS: &[&str] = &[
         "XRANGE y0 - +",
@@ -55,7 +55,7 @@ fn streams_are_exchanged_with_redis() {
 }
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn mistakes_are_refused_in_redis_words_and_order() {
     compare_script(
         "

@@ -23,13 +23,13 @@ const DUMPS: &[&str] = &[
 ];
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn random_stream_commands_are_answered_as_redis_answers_them() {
     compare_random(templates::STREAMS, DUMPS, 0..4, 4000);
 }
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn mistakes_are_refused_in_redis_words_and_order() {
     compare_script(
         "
@@ -181,7 +181,7 @@ fn mistakes_are_refused_in_redis_words_and_order() {
 }
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn a_trimmed_stream_is_counted_as_redis_counts_it() {
     let mut script = String::new();
     for number in 1..=350 {

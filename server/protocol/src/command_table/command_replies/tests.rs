@@ -108,7 +108,7 @@ fn each(visit: impl FnMut(&'static CommandSpec)) {
 }
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn every_command_and_subcommand_has_the_arity_flags_keys_and_syntax_of_redis_server() {
     let mut redis = Redis::start();
     let mut compared = 0;
@@ -179,7 +179,7 @@ fn lists_are_filtered_by_category_and_pattern() {
 }
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn getkeys_and_flags_are_answered_as_redis_answers_them() {
     let mut redis = Redis::start();
     for full in [

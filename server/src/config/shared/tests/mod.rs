@@ -48,7 +48,7 @@ fn a_redis_conf_is_accepted_with_notes_on_what_is_not_needed() {
 }
 
 #[test]
-#[ignore = "needs redis-server: .ci/full runs it"]
+#[ignore = "needs redis-server: .ci/run runs it"]
 fn debians_redis_conf_is_accepted() {
     let text = std::fs::read_to_string("/etc/redis/redis.conf").expect("Debian's redis-server is installed");
     let (_directory, path) = written(&text);
