@@ -20,7 +20,8 @@ controllers="cpu cpuacct cpuset memory devices freezer blkio pids systemd"
 
 wait_for() { local end=$((SECONDS + $1)); shift; until "$@" >/dev/null 2>&1; do [ $SECONDS -lt $end ] || { echo "gave up: $*; see $D/log" >&2; return 1; }; sleep 0.5; done; }
 start() { local name=$1; shift; "$@" >>"$D/log/$name" 2>&1 & }
-first_child() { local child; read -r child _ <"/proc/$1/task/$1/children" || true; [ -n "$child" ] && echo "$child"; }
+# The child of unshare. Until the process has become unshare, it has other children, which end at once.
+first_child() { local child; [ "$(cat "/proc/$1/comm")" = unshare ] || return 1; read -r child _ <"/proc/$1/task/$1/children" || true; [ -n "$child" ] && echo "$child"; }
 inside() { nsenter --target "$(cat "$D/pid")" --net --mount --pid --uts --cgroup --wd="$PWD" "$@"; }
 enter_cgroups() { # NAME: moves this shell one level down, and prints where to
     for c in $controllers; do
@@ -63,7 +64,7 @@ up)
 {apiVersion: v1, kind: Config, current-context: c, contexts: [{name: c, context: {cluster: c, user: c}}], users: [{name: c, user: {token: '$token'}}],
   clusters: [{name: c, cluster: {server: 'https://10.99.0.1:6443', insecure-skip-tls-verify: true}}]}" >"$KUBECONFIG"
     setsid "$self" "$D" _enter-control </dev/null >>"$D/log/control" 2>&1 &
-    wait_for 5 first_child $!; first_child $! >"$D/pid"
+    wait_for 60 first_child $!; first_child $! >"$D/pid"
     wait_for 90 test -e "$D/api-is-up"
     for n in $(seq "$machines"); do "$self" "$D" on "$n"; done
     "$self" "$D" volumes 8
@@ -98,7 +99,7 @@ _control)
 on) inside "$self" "$D" _on "$1" ;;
 _on)
     n=$1; setsid "$self" "$D" _enter-machine "$n" </dev/null >>"$D/log/m$n" 2>&1 &
-    wait_for 5 first_child $!; first_child $! >"$D/m$n.pid"
+    wait_for 60 first_child $!; first_child $! >"$D/m$n.pid"
     ip link del "m$n" 2>/dev/null || true
     ip link add "m$n" type veth peer name eth0 address "02:00:00:00:01:0$n" netns "$(cat "$D/m$n.pid")"; ip link set "m$n" master lan up
     ip route replace "10.244.$n.0/24" via "10.99.0.1$n" ;;
@@ -110,7 +111,7 @@ _enter-machine)
 _machine)
     n=$1; M=$D/m$n; mkdir -p "$M/cni"; own_mounts; hostname "m$n"; mount --make-rshared /
     while IFS== read -r name value; do echo "$value" >"/run/${name//\//.}"; mount --bind "/run/${name//\//.}" "/proc/sys/$name"; done <"$D/sysctls"
-    wait_for 10 ip link set eth0 up; ip addr add "10.99.0.1$n/24" dev eth0; ip route add default via 10.99.0.1
+    wait_for 60 ip link set eth0 up; ip addr add "10.99.0.1$n/24" dev eth0; ip route add default via 10.99.0.1
     for other in $(seq "$(cat "$D/machines")"); do [ "$other" = "$n" ] || ip route add "10.244.$other.0/24" via "10.99.0.1$other"; done
     echo "{\"cniVersion\":\"1.0.0\",\"name\":\"pods\",\"plugins\":[{\"type\":\"ptp\",\"ipam\":{\"type\":\"host-local\",\"dataDir\":\"$M/addresses\",
       \"subnet\":\"10.244.$n.0/24\",\"routes\":[{\"dst\":\"0.0.0.0/0\"}]}}]}" >"$M/cni/pods.conflist"
