@@ -63,8 +63,10 @@ pub fn shrink(arguments: &ShrinkArguments, out: &mut dyn Write) -> Result<()> {
             clients.iter_mut().map(|it| it.fields(&["CLUSTER", "INFO"])).collect::<Result<Vec<_>>>()?;
         let voters = voters_known_to_all(&infos);
         let stays = |voter: &&str| staying.iter().any(|node| node.id == *voter);
+        let are_moving =
+            infos.iter().any(|info| info.get("cluster_votes_moving").is_some_and(|it| it == "1"));
         ensure!(
-            voters.len() >= 3 && voters.iter().all(stays),
+            !are_moving && voters.len() >= 3 && voters.iter().all(stays),
             "the members were removed, but the votes have not moved"
         );
         Ok(())

@@ -56,6 +56,9 @@ pub fn info(view: &View, handle: &Handle) -> String {
     let ids: Vec<String> = voters.iter().map(|node| node.record.id.to_string()).collect();
     field("cluster_metadata_voters", &ids.join(","));
     field("cluster_metadata_voter_zones", &zones.len());
+    // Until Raft's voters and the registry's agree, a failover needs a majority of each.
+    let are_moving = *voting != view.registry.voters || !view.registry.former_voters.is_empty();
+    field("cluster_votes_moving", &u8::from(are_moving));
     if let Some(myself) = view.nodes.iter().find(|node| node.myself) {
         field("cluster_my_zone", &myself.record.zone.0);
         field("cluster_can_vote", &u8::from(!myself.liveness.cannot_vote));
