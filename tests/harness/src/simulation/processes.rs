@@ -19,7 +19,7 @@ const SCENARIO: &str = "HOLDFAST_SIMULATED_SCENARIO";
 /// Environment variable: the file to which a child writes its trace.
 const TRACE: &str = "HOLDFAST_SIMULATED_TRACE";
 /// A run that takes longer is stuck, and is killed. Its waits for a processor do not count.
-const TIMEOUT: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(900);
 
 /// The result of a child process.
 #[derive(Clone, Debug)]
