@@ -44,10 +44,12 @@ static SELF_SIGNED: LazyLock<Result<Arc<TlsSetup>, Error>> = LazyLock::new(|| {
     reason = "it has no post-quantum key exchange; the provider that has one needs cmake and takes three times as long to build"
 )]
 pub fn provider() -> CryptoProvider {
-    use rustls::crypto::ring::{default_provider, kx_group};
-    // The default puts P-384 first, for which ring has no fast code.
-    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
-    CryptoProvider { kx_groups, ..default_provider() }
+    let mut provider = rustls::crypto::ring::default_provider();
+    // rustls prefers P-384, which took a quarter of a simulated run's time. A simulation has no secrets.
+    if cfg!(feature = "simulation") {
+        provider.kx_groups = vec![rustls::crypto::ring::kx_group::X25519];
+    }
+    provider
 }
 
 /// The operator's authorities, and the certificates that they have revoked.
