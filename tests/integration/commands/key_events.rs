@@ -159,7 +159,7 @@ fn keyspace_events_equal_those_of_redis() {
             "SELECT 5",
             "DEL {c}3",
             "FLUSHALL",
-            "SET gone v PX 1",
+            "SET later v PX 100000",
         ],
     );
 }
