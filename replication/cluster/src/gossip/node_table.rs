@@ -4,7 +4,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use holdfast_ids::{LogPoint, NodeId, ShardId};
+use holdfast_ids::{Epoch, LogPoint, NodeId, ShardId};
 
 use super::message::{Header, SyncedLog};
 use super::view::Health;
@@ -55,6 +55,9 @@ pub struct Peer {
     pub connected: bool,
     /// The header of its last message; `None` before the first one.
     pub header: Option<Header>,
+    /// The highest fence that its present process has reported in its present shard. The last header may have
+    /// a lower one: a header that a voter passes on can overtake the member's own messages.
+    pub fence: Option<(ShardId, Epoch)>,
     /// The end of the member's log before its restart; cleared when the log reaches that point again. If set,
     /// the member's directory is outdated, or it lost the log's tail in a power cut.
     pub lacks: Option<(ShardId, LogPoint)>,
@@ -85,6 +88,7 @@ impl Peer {
             votes: false,
             connected: false,
             header: None,
+            fence: None,
             lacks: None,
             lacks_synced: None,
         }
@@ -97,6 +101,10 @@ impl Peer {
             self.lacks = self.lacks.max(Some((at.shard, at.written)));
             self.lacks_synced = self.lacks_synced.max(at.synced());
         }
+        self.fence = header.positions.and_then(|at| {
+            let known = self.fence.filter(|(shard, _)| before.is_none() && *shard == at.shard);
+            known.max(Some((at.shard, at.fence)))
+        });
         if let Some(at) = header.positions {
             let still = |end: &(ShardId, LogPoint)| end.0 == at.shard && at.written < end.1;
             self.lacks = self.lacks.filter(still);

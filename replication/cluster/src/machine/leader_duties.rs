@@ -215,14 +215,13 @@ impl Cluster {
     fn needs_election(&self, shard: ShardId, shard_config: &ShardConfig) -> bool {
         // The master's fence reaches the present epoch once it leads, or has won an election.
         let lacks_writes = self.table.get(shard_config.master).is_some_and(|peer| {
-            let at = peer.header.as_ref().and_then(|header| header.positions);
             // A master that is alone in sync may lead after a power cut, but not with an outdated directory.
             let lacks = if shard_config.in_sync.len() > 1 {
                 peer.lacks.is_some()
             } else {
                 peer.lacks_synced.is_some()
             };
-            lacks && at.is_some_and(|at| at.fence < shard_config.epoch)
+            lacks && peer.fence.is_some_and(|(_, fence)| fence < shard_config.epoch)
         });
         if lacks_writes && !shard_config.replicas.is_empty() && self.settings.compares_logs {
             return true;

@@ -562,3 +562,26 @@ fn a_node_that_was_admitted_and_gets_no_registry_says_so() {
         assert_eq!(c.step(60_000, Input::Tick).events.contains(&failed), !arrives);
     }
 }
+
+/// A further election would undo the operator's acceptance of a loss, and the shard would stay down.
+#[test]
+fn a_late_message_of_an_elected_master_with_a_shorter_log_begins_no_further_election() {
+    let registry = cluster(3, 1);
+    let (shard, epoch) = (shard_id(2), registry.shards[&shard_id(2)].epoch);
+    let older = Epoch(epoch.0 - 1);
+    let mut leader = core(1, &registry);
+    leader.step(1000, Input::Leader(Some(node_id(1))));
+    let mut begins_election = |incarnation, fence, lsn| {
+        let mut input = message_from(2, incarnation, &registry, Body::Pong(Vec::new()));
+        let Input::Received { message, .. } = &mut input else { unreachable!() };
+        let (written, durable_lsn) = (LogPoint { epoch: older, lsn: Lsn(lsn) }, Lsn(lsn));
+        message.header.positions =
+            Some(LogReport { shard, fence, written, durable_lsn, whole: true, ..LogReport::default() });
+        let proposed = [input, Input::Tick].map(|input| leader.step(1001, input).propose).concat();
+        proposed.iter().any(|change| matches!(change, Change::BeginElection { .. }))
+    };
+    assert!(!begins_election(1, older, 900));
+    assert!(!begins_election(2, epoch, 300), "it has won with this log");
+    assert!(!begins_election(2, older, 300), "this message was overtaken on another connection");
+    assert!(begins_election(3, older, 300), "another process has won nothing");
+}
