@@ -228,6 +228,8 @@ fn every_scenario_passes_while_all_rules_are_kept() {
     let first = setting("HOLDFAST_TEST_SEED").unwrap_or(FIRST_SEED);
     let kept: Vec<(ScriptedScenario, u64)> = SCRIPTED_SCENARIOS
         .into_iter()
+        // These have tests of their own, which begin with the same seeds.
+        .filter(|scripted| ![VOCABULARY, FORKS, REGIONS].contains(&&*format!("{scripted:?}-all-rules-kept")))
         .flat_map(|scripted| (first..first + KEPT_SEEDS).map(move |seed| (scripted, seed)))
         .collect();
     let wrong = run_in_parallel(&kept, |(scripted, seed)| {

@@ -374,8 +374,8 @@ fn wait(source: &impl SlotSource, lsn: Lsn) -> Result<(), PassError> {
     source.wait_until_safe(lsn).map_err(|reason| PassError::LogNotSafe { lsn, reason })
 }
 
-/// Number of rows that are written together. Simulations use few slots, and need several portions, too.
-const ROWS_AT_ONCE: usize = if cfg!(feature = "simulation") { 8 } else { 2048 };
+/// Number of rows that are written together.
+const ROWS_AT_ONCE: usize = 2048;
 
 struct OpenFile {
     writer: ImageFileWriter,
@@ -391,10 +391,13 @@ impl OpenFile {
 
     /// Adds the row of an image in this file.
     fn add_row(&mut self, of: ImageOf, row: ImageRow) {
+        // Most simulated runs use few slots, and need several portions, too. Only the first ones are small,
+        // because each portion costs a pass over all rows.
+        let portion = if cfg!(feature = "simulation") && self.rows.len() < 16 { 8 } else { ROWS_AT_ONCE };
         match self.rows.last_mut() {
-            Some(rows) if rows.len() < ROWS_AT_ONCE => rows.push((of, row)),
+            Some(rows) if rows.len() < portion => rows.push((of, row)),
             _ => {
-                let mut rows = Vec::with_capacity(ROWS_AT_ONCE);
+                let mut rows = Vec::with_capacity(portion);
                 rows.push((of, row));
                 self.rows.push(rows);
             }

@@ -17,7 +17,7 @@ use crate::simulation::run::Simulation;
 use crate::simulation::snapshot::Snapshot;
 use crate::simulation::trace::note;
 
-const ROUNDS: u64 = 4;
+const ROUNDS: usize = 4;
 
 /// What must happen in the runs of a test.
 pub const COUNTED: [&str; 12] = [
@@ -43,6 +43,8 @@ enum Act {
     PowerCut,
     /// Some machines are lost for good, perhaps the majority, and perhaps while the others were behind.
     LoseMachines,
+    /// All members of one of several shards are lost for good.
+    LoseShard,
     /// A master's log is damaged, and its replicas are lost.
     Salvage,
     /// All directories are replaced by older copies.
@@ -67,6 +69,42 @@ const ACTS: [Act; 11] = [
     Act::LoseMachines,
 ];
 
+/// How four of every eight runs begin, from seed 1 on: the source's number of masters, and what happens to
+/// it. Together they bring about all of [`COUNTED`], for which random runs needed twelve seeds.
+const OPENINGS: [(usize, [Act; 2]); 4] = [
+    (2, [Act::PutBack, Act::Promote]),
+    (3, [Act::LoseShard, Act::Switch]),
+    (2, [Act::Salvage, Act::Promote]),
+    (1, [Act::Salvage, Act::Unfit]),
+];
+
+/// What happens in one round.
+struct Round {
+    act: Act,
+    region: usize,
+    /// Whether each region's service is stopped meanwhile.
+    stops: [bool; 2],
+    /// Whether the link between the regions is cut meanwhile.
+    is_cut: bool,
+}
+
+impl Round {
+    /// A switch succeeds only with a service and a link, and both regions take writes only without a link.
+    fn of_opening(act: Act, standby: usize) -> Self {
+        Self { act, region: 1 - standby, stops: [false; 2], is_cut: matches!(act, Act::Promote) }
+    }
+
+    fn random(act: Act, standby: usize, rng: &mut fastrand::Rng) -> Self {
+        let is_unfit = matches!(act, Act::Unfit);
+        Self {
+            act,
+            region: if rng.u32(..3) == 0 { standby } else { 1 - standby },
+            stops: [0, 1].map(|_| !is_unfit && rng.bool()),
+            is_cut: !is_unfit && rng.u32(..if matches!(act, Act::Promote) { 2 } else { 5 }) == 0,
+        }
+    }
+}
+
 /// Plays a run.
 ///
 /// # Errors
@@ -74,7 +112,9 @@ const ACTS: [Act; 11] = [
 pub fn play(sim: &mut Simulation) -> Result<String, String> {
     let (writes, held, repaired_ms, is_unguarded) = Default::default();
     let mut pair = Pair { sim, writes, held, repaired_ms, is_unguarded };
-    let masters = [(); 2].map(|()| pair.sim.rng.usize(1..REGION_NODES));
+    let opening = OPENINGS.get(pair.sim.seed.wrapping_sub(1) as usize % 8);
+    let mut masters = [(); 2].map(|()| pair.sim.rng.usize(1..REGION_NODES));
+    masters[0] = opening.map_or(masters[0], |(masters, _)| *masters);
     // With different settings in a shard, each reply may take a second.
     let fsync = [(); 2].map(|()| ["everysec", "everysec", "always"][pair.sim.rng.usize(..3)]);
     for node in (0..2).flat_map(nodes_of) {
@@ -98,9 +138,13 @@ pub fn play(sim: &mut Simulation) -> Result<String, String> {
     for round in 0..ROUNDS {
         // Consecutive seeds begin with different acts.
         let act = if round == 0 { pair.sim.seed as usize } else { pair.sim.rng.usize(..) };
-        let region = if pair.sim.rng.u32(..3) == 0 { standby } else { 1 - standby };
+        let round = match opening.and_then(|(_, acts)| acts.get(round)) {
+            Some(act) => Round::of_opening(*act, standby),
+            None => Round::random(ACTS[act % ACTS.len()], standby, &mut pair.sim.rng),
+        };
+        let region = round.region;
         pair.watch(500..2500)?;
-        pair.play_round(ACTS[act % ACTS.len()], region, standby, &backups[region])?;
+        pair.play_round(&round, standby, &backups[region])?;
         standby = pair.repair_pair()?;
         pair.check_last_copies()?;
         if pair.sim.rng.bool() {
@@ -117,22 +161,14 @@ impl Pair<'_> {
         nodes_of(region).map(take).collect::<Result<_, _>>().map_err(|error| error.to_string())
     }
 
-    fn play_round(
-        &mut self,
-        act: Act,
-        region: usize,
-        standby: usize,
-        backup: &[Snapshot],
-    ) -> Result<(), String> {
-        let is_unfit = matches!(act, Act::Unfit);
-        let stops = [0, 1].map(|_| !is_unfit && self.sim.rng.bool());
-        let is_cut = !is_unfit && self.sim.rng.u32(..if matches!(act, Act::Promote) { 2 } else { 5 }) == 0;
+    fn play_round(&mut self, round: &Round, standby: usize, backup: &[Snapshot]) -> Result<(), String> {
+        let &Round { act, region, stops, is_cut } = round;
         note(format_args!("ROUND {act:?} in region {region}; the standby is {standby}"));
         (0..2).filter(|it| stops[*it]).for_each(|region| self.set_service(region, false));
         if is_cut {
             self.set_link(true);
         }
-        if !is_unfit {
+        if !matches!(act, Act::Unfit) {
             self.maybe_move_slots(1 - standby);
         }
         self.watch(0..1500)?;
@@ -143,6 +179,12 @@ impl Pair<'_> {
                 nodes_of(region).for_each(|node| self.sim.cut_power(node));
             }
             Act::LoseMachines => self.lose_machines(region)?,
+            Act::LoseShard => {
+                let (master, mut lost, left) = self.pick_shard(region)?;
+                lost.push(master);
+                self.begin_loss(region);
+                self.lose(&lost, &left[1..])?;
+            }
             Act::Salvage => self.salvage(region)?,
             Act::PutBack => {
                 self.begin_loss(region);
@@ -261,15 +303,21 @@ impl Pair<'_> {
         Ok(())
     }
 
-    fn salvage(&mut self, region: usize) -> Result<(), String> {
+    /// A random master, its replicas, and the region's other nodes, with that master first.
+    fn pick_shard(&mut self, region: usize) -> Result<(usize, Vec<usize>, Vec<usize>), String> {
         let masters = self.masters(region);
         let master = *self.sim.rng.choice(&masters).ok_or("no master")?;
         let (lines, addresses) = (self.sim.lines_of(master), self.sim.addresses());
         let own = lines.iter().find(|line| line.flags.contains("myself")).ok_or("a master is gone")?;
         let is_replica =
             |node: &usize| lines.iter().any(|it| it.master == own.id && it.address == addresses[*node]);
-        let (lost, mut left): (Vec<usize>, Vec<usize>) = nodes_of(region).partition(is_replica);
-        left.sort_by_key(|node| *node != master);
+        let (replicas, mut others): (Vec<usize>, Vec<usize>) = nodes_of(region).partition(is_replica);
+        others.sort_by_key(|node| *node != master);
+        Ok((master, replicas, others))
+    }
+
+    fn salvage(&mut self, region: usize) -> Result<(), String> {
+        let (master, lost, left) = self.pick_shard(region)?;
         self.begin_loss(region);
         if !lost.is_empty() {
             self.lose(&lost, &left)?;
