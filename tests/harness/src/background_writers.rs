@@ -2,10 +2,6 @@
 //! belongs to one writer. The writer adds ascending numbers, and repeats a number until it is acknowledged.
 //! At the end, each set must contain all its acknowledged numbers. So no later write hides the loss of an
 //! earlier one.
-//!
-//! A test waits for writes, and then causes its fault. So the writers run at full speed from such a wait
-//! until a little after it, and again when they notice a fault. Otherwise they leave the processor to other
-//! tests, except in a long run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,29 +9,20 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
-use holdfast_test_support::long_run::is_long_run;
 use holdfast_test_support::wait::wait_until;
-use parking_lot::Mutex;
 
 use crate::client::Reply;
+use crate::pace::Pace;
 use crate::router::Router;
 
 const KEYS_PER_WRITER: u64 = 60;
-/// How long full speed lasts.
-const HURRY: Duration = Duration::from_secs(1);
-/// The pause after each write at other times.
+/// The pause after each write while the [`Pace`] is slow.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// What a test and its writers tell each other.
 struct Control {
     stop: AtomicBool,
-    hurried_at: Mutex<Instant>,
-}
-
-impl Control {
-    fn hurry(&self) {
-        *self.hurried_at.lock() = Instant::now();
-    }
+    pace: Pace,
 }
 
 /// What the writers have written, and the errors that they saw.
@@ -84,7 +71,7 @@ impl BackgroundWriters {
 
     /// As [`Self::start`], with clients made by `router`.
     pub fn start_with(router: impl Fn() -> Router, writers: usize, prefix: &str) -> Self {
-        let control = Arc::new(Control { stop: false.into(), hurried_at: Instant::now().into() });
+        let control = Arc::new(Control { stop: false.into(), pace: Pace::new() });
         let acknowledged: Vec<Arc<AtomicU64>> = (0..writers).map(|_| Arc::default()).collect();
         let writers = acknowledged.iter().enumerate().map(|(writer, acknowledged)| {
             let (control, acknowledged, prefix) =
@@ -107,7 +94,7 @@ impl BackgroundWriters {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let wanted: Vec<u64> = self.acknowledged.iter().map(|counter| read(counter) + share).collect();
         wait_until(&format!("{share} more writes of each writer"), || {
-            self.control.hurry();
+            self.control.pace.hurry();
             self.acknowledged.iter().zip(&wanted).all(|(counter, &wanted)| read(counter) >= wanted)
         });
     }
@@ -138,9 +125,7 @@ fn write(mut router: Router, prefix: &str, control: &Control, acknowledged: &Ato
     let mut last = Instant::now();
     let mut number = 0_u64;
     while !control.stop.load(Ordering::Relaxed) {
-        if control.hurried_at.lock().elapsed() > HURRY && !is_long_run() {
-            std::thread::sleep(PAUSE);
-        }
+        control.pace.rest(PAUSE);
         let key = format!("{prefix}:{}", number % KEYS_PER_WRITER);
         match router.call(&["SADD", &key, &number.to_string()]) {
             Ok(Reply::Integer(_)) => {
@@ -152,12 +137,12 @@ fn write(mut router: Router, prefix: &str, control: &Control, acknowledged: &Ato
                 number += 1;
             }
             Ok(reply) => {
-                control.hurry();
+                control.pace.hurry();
                 *written.errors.entry(reply.to_string()).or_default() += 1;
                 std::thread::sleep(Duration::from_millis(10));
             }
             Err(error) => {
-                control.hurry();
+                control.pace.hurry();
                 written.failures += 1;
                 let first = || (0, wall_clock());
                 written.failure_texts.entry(error.to_string()).or_insert_with(first).0 += 1;

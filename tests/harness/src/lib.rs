@@ -82,6 +82,8 @@ pub mod differential;
 /// Random requests of any command, with arguments that its documentation allows.
 #[cfg(feature = "full")]
 pub mod any_command;
+/// When clients in the background run at full speed.
+mod pace;
 /// Writers that remember which of their writes were acknowledged.
 pub mod background_writers;
 /// Client libraries of other languages.

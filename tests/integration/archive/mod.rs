@@ -24,6 +24,7 @@ use holdfast_harness::peers;
 use holdfast_harness::ports::free_port;
 use holdfast_harness::process::Node;
 use holdfast_harness::router::Router;
+use holdfast_test_support::long_run::is_long_run;
 use holdfast_test_support::needs::{cannot_run, require_programs};
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 use serde_json::{Value, json};
@@ -246,8 +247,8 @@ fn a_flushall_is_undone_after_a_failover_an_outage_and_migrations() {
     cluster.wait_until_promoted(replica);
     writers.wait_for_more(200);
     cluster.restart(master);
-    // The length of the outage.
-    std::thread::sleep(Duration::from_secs(60));
+    // The outage is longer than the time limit of a request.
+    std::thread::sleep(Duration::from_secs(if is_long_run() { 60 } else { 25 }));
     storage.start();
     cluster.wait_until_whole();
     let (from, to) = (cluster.master_of_slot(replica, 0), cluster.master_of_slot(replica, 16383));

@@ -21,7 +21,7 @@ use holdfast_harness::differential::shrink::shrink;
 use holdfast_harness::differential::step::Step;
 use holdfast_harness::peers::{self, Peer};
 use holdfast_protocol::command_table::CommandId;
-use holdfast_test_support::long_run::setting;
+use holdfast_test_support::long_run::{is_long_run, setting};
 use holdfast_test_support::needs::cannot_run;
 use parking_lot::Mutex;
 
@@ -29,8 +29,8 @@ use crate::BINARY;
 
 /// The first seed of a run without a seed or a time.
 const FIRST_SEED: u64 = 1;
-/// The number of sequences in an ordinary run. They take about a minute.
-const SEQUENCES: u64 = 600;
+/// The number of sequences in an ordinary run, and in a long one.
+const SEQUENCES: (u64, u64) = (300, 600);
 /// Pairs of servers that play at the same time, each its own sequences. A pair often waits, for example until
 /// keys have expired.
 const PAIRS: u64 = 2;
@@ -185,7 +185,7 @@ fn random_commands_get_the_same_answers_as_from_valkey_or_redis() {
     let (first, count) = match (asked_for, budget) {
         (Some(seed), _) => (seed, 1),
         (None, Some(_)) => (fastrand::u64(..1 << 40), u64::MAX >> 1),
-        (None, None) => (FIRST_SEED, SEQUENCES),
+        (None, None) => (FIRST_SEED, if is_long_run() { SEQUENCES.1 } else { SEQUENCES.0 }),
     };
     let run = Run {
         peers,

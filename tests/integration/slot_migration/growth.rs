@@ -85,7 +85,12 @@ fn wait_for_masters(cluster: &ClusterUnderTest, count: usize) {
 
 /// Kills a node when a migration of the slots has reached a step. Returns when the node is back, the cluster
 /// is whole and the migration is over.
-fn kill_during_migration(cluster: &mut ClusterUnderTest, step: &str, victim: Victim) {
+fn kill_during_migration(
+    cluster: &mut ClusterUnderTest,
+    clients: &RecordedClients,
+    step: &str,
+    victim: Victim,
+) {
     let shards = cluster.shards(0).len();
     // Otherwise a killed master whose replica has just come back is not replaced.
     cluster.wait_replicas_caught_up();
@@ -93,10 +98,12 @@ fn kill_during_migration(cluster: &mut ClusterUnderTest, step: &str, victim: Vic
         let (from, to) = two_masters(cluster, MOVING.0);
         let killed = victim.find(cluster, (from, to));
         let mut source = cluster.client(from);
+        clients.wait_for_more(100);
         begin_migration(cluster, from, to, MOVING.0, MOVING.1);
         if !wait_for_step(&mut source, step) {
             continue;
         }
+        clients.hurry();
         cluster.kill9(killed);
         wait_for_masters(cluster, shards);
         cluster.restart(killed);
@@ -121,7 +128,7 @@ fn tags() -> Vec<String> {
 /// Waits until clients have used the cluster as it is now, and prints how long they had to wait since this
 /// was last called.
 fn print_longest_wait(clients: &RecordedClients, what: &str) {
-    clients.wait_for_more(1000);
+    clients.wait_for_more(200);
     println!("{what}: the longest time without an answer was {:?}", clients.observed.take_longest_wait());
 }
 
@@ -177,7 +184,7 @@ fn a_shard_joins_nodes_are_killed_at_any_step_of_a_migration_and_the_shard_leave
     let moving = format!("{{{}}}", tags[0]);
     assert_eq!(only_server(&cluster, &moving), new[0]);
     for (step, victim) in rounds() {
-        kill_during_migration(&mut cluster, step, victim);
+        kill_during_migration(&mut cluster, &clients, step, victim);
         // Node 0 may learn of the migration's end after its source.
         cluster.wait_until("node 0 to name the server", TIMEOUT, || {
             let (named, server) = (two_masters(&cluster, MOVING.0).0, only_server(&cluster, &moving));

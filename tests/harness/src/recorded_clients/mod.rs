@@ -18,17 +18,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use holdfast_ids::SLOT_COUNT;
 use holdfast_test_support::wait::wait_until;
 pub use observed::Observed;
 
 use crate::client::{Client, Reply};
 use crate::cluster::slot_of;
 use crate::history::{Answer, Call, Findings, Outcome, Verdict, check, value};
+use crate::pace::Pace;
 
 /// How long a reply may take before the client gives up. The outcome is unknown then.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How long clients use the same keys.
 const KEYS_LIVE: Duration = Duration::from_secs(10);
+/// The pause after each operation while the [`Pace`] is slow.
+const PAUSE: Duration = Duration::from_millis(100);
 const REGISTERS: u32 = 6;
 const COUNTERS: u32 = 2;
 const APPENDED: u32 = 2;
@@ -41,6 +45,7 @@ pub struct RecordedClients {
     pub observed: Arc<Observed>,
     addresses: Vec<SocketAddr>,
     stop: Arc<AtomicBool>,
+    pace: Arc<Pace>,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -59,11 +64,11 @@ impl RecordedClients {
             ..RecordedClient::new(id, count, addresses.to_vec(), seed ^ u64::from(id), observed.clone())
         };
         let clients = (0..count).map(client).collect();
-        Self::run(clients, addresses, observed)
+        Self::run(clients, addresses, observed, Duration::ZERO)
     }
 
     /// Starts `writers` clients that read and write, and `readers` that only read. Their keys have these hash
-    /// tags.
+    /// tags. They slow down a second after each [`Self::wait_for_more`] or [`Self::hurry`].
     pub fn start_on_tags(
         addresses: &[SocketAddr],
         (writers, readers): (u32, u32),
@@ -80,21 +85,32 @@ impl RecordedClients {
             client
         };
         let clients = (0..writers + readers).map(client).collect();
-        Self::run(clients, addresses, observed)
+        Self::run(clients, addresses, observed, PAUSE)
     }
 
-    fn run(clients: Vec<RecordedClient>, addresses: &[SocketAddr], observed: Arc<Observed>) -> Self {
-        let stop = Arc::new(AtomicBool::new(false));
+    fn run(
+        clients: Vec<RecordedClient>,
+        addresses: &[SocketAddr],
+        observed: Arc<Observed>,
+        pause: Duration,
+    ) -> Self {
+        let (stop, pace) = (Arc::new(AtomicBool::new(false)), Arc::new(Pace::new()));
         let threads = clients.into_iter().map(|mut client| {
-            let stop = stop.clone();
+            let (stop, pace) = (stop.clone(), pace.clone());
             std::thread::spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
                     client.act();
+                    pace.rest(pause);
                 }
             })
         });
         let threads = threads.collect();
-        Self { observed, addresses: addresses.to_vec(), stop, threads }
+        Self { observed, addresses: addresses.to_vec(), stop, pace, threads }
+    }
+
+    /// Lets the clients run at full speed for a second.
+    pub fn hurry(&self) {
+        self.pace.hurry();
     }
 
     /// Waits until this many more requests are answered.
@@ -107,6 +123,7 @@ impl RecordedClients {
             "the clients to get answers",
             holdfast_test_support::wait::TIMEOUT,
             || {
+                self.hurry();
                 let answered = self.observed.answered();
                 (answered < goal).then(|| format!("{answered} of {goal}"))
             },
@@ -154,7 +171,8 @@ struct RecordedClient {
     asked: Instant,
     /// When this client last got an answer.
     answered: Instant,
-    map: HashMap<u16, SocketAddr>,
+    /// The node that is believed to serve each slot.
+    map: Vec<Option<SocketAddr>>,
     connections: HashMap<SocketAddr, Client>,
     rng: fastrand::Rng,
     observed: Arc<Observed>,
@@ -173,7 +191,7 @@ impl RecordedClient {
             tags: Vec::new(),
             asked: Instant::now(),
             answered: Instant::now(),
-            map: HashMap::new(),
+            map: vec![None; SLOT_COUNT.into()],
             connections: HashMap::new(),
             rng: fastrand::Rng::with_seed(seed),
             observed,
@@ -253,9 +271,9 @@ impl RecordedClient {
         if !matches!(self.call(slot, &["WATCH", key]), Reached::Answered(Reply::Simple(_))) {
             return;
         }
-        let Some(&watched_at) = self.map.get(&slot) else { return };
+        let Some(watched_at) = *self.server_of(slot) else { return };
         let seen = self.record(key, Call::Get);
-        let is_still_there = self.map.get(&slot) == Some(&watched_at);
+        let is_still_there = *self.server_of(slot) == Some(watched_at);
         let (Some(expected), true) = (seen, is_still_there) else {
             // The slot is now served by another node, so the WATCH is useless. Closing its connection ends
             // it.
@@ -310,7 +328,7 @@ impl RecordedClient {
     /// Sends `WAIT 1` on the connection that has just written to this slot. On any other connection, WAIT
     /// would not cover that write.
     fn has_reached_replica(&mut self, slot: u16) -> bool {
-        let Some(&at) = self.map.get(&slot) else { return false };
+        let Some(at) = *self.server_of(slot) else { return false };
         let Some(client) = self.connections.get_mut(&at) else { return false };
         let reply = client.try_call(&["WAIT", "1", "500"]);
         if reply.is_err() {
@@ -346,7 +364,7 @@ impl RecordedClient {
         let args: Vec<&str> = args.iter().map(AsRef::as_ref).collect();
         for _ in 0..4 {
             let random_node = self.addresses[self.rng.usize(..self.addresses.len())];
-            let at = *self.map.entry(slot).or_insert(random_node);
+            let at = *self.server_of(slot).get_or_insert(random_node);
             if let std::collections::hash_map::Entry::Vacant(vacant) = self.connections.entry(at) {
                 let Ok(mut client) = Client::connect_to(at, TIMEOUT) else {
                     self.forget(slot);
@@ -367,7 +385,7 @@ impl RecordedClient {
             }
             match replied {
                 Ok(Reply::Error(text)) => match moved_to(&text) {
-                    Some(to) => _ = self.map.insert(slot, to),
+                    Some(to) => *self.server_of(slot) = Some(to),
                     None if is_refusal(&text) => {
                         self.forget(slot);
                         return Reached::Refused;
@@ -387,9 +405,13 @@ impl RecordedClient {
         Reached::Refused
     }
 
+    fn server_of(&mut self, slot: u16) -> &mut Option<SocketAddr> {
+        &mut self.map[usize::from(slot)]
+    }
+
     /// Forgets which node serves the slot, so that the next call tries a random one, after a pause.
     fn forget(&mut self, slot: u16) {
-        self.map.remove(&slot);
+        *self.server_of(slot) = None;
         std::thread::sleep(Duration::from_millis(self.rng.u64(5..40)));
     }
 
@@ -410,7 +432,7 @@ impl RecordedClient {
             let master = master.clone().array();
             let Ok(ip) = master[0].text().parse::<std::net::IpAddr>() else { continue };
             let at = SocketAddr::new(ip, master[1].integer() as u16);
-            (first.integer()..=last.integer()).for_each(|slot| _ = self.map.insert(slot as u16, at));
+            self.map[first.integer() as usize..=last.integer() as usize].fill(Some(at));
         }
     }
 }
