@@ -170,6 +170,11 @@ fn failover_force_and_takeover_promote_the_replica_of_a_silent_master() {
         let key = cluster.key_served_by(master, mode);
         assert!(cluster.ask(master, &["SET", &key, "before"]).is_ok());
         cluster.wait_caught_up(master, replica);
+        // The replica decides by its own registry, which may be older than its master's.
+        cluster.wait_until("the replica to know that it is in sync", TIMEOUT, || {
+            let info = cluster.ask(replica, &["INFO", "replication"]).text();
+            (cluster_view::field(&info, "in_sync") == Some("0")).then_some(info)
+        });
         cluster.pause(master);
         let asked = Instant::now();
         let reply = cluster.ask(replica, &["CLUSTER", "FAILOVER", mode]);

@@ -37,7 +37,10 @@ fn a_write_ack_set_at_run_time_applies_to_later_writes_only() {
     cluster.wait_caught_up(master, replica);
     let (mut early, mut late) = (cluster.client(master), cluster.client(master));
     cluster.pause(replica);
+    let end = || cluster.client(master).info::<u64>("master_repl_offset");
+    let before = end();
     early.send(&["SET", &key, "in-sync"]).unwrap();
+    cluster.wait_until("the write to be in the log", TIMEOUT, || (end() == before).then(String::new));
     assert_held(&mut early, "the replica does not have it");
     set_write_ack(&cluster, master, "local");
     assert_held(&mut early, "the write was sent under in-sync");

@@ -8,6 +8,7 @@ use std::time::Duration;
 use holdfast_harness::process::Node;
 use holdfast_harness::supervisor::Supervisor;
 use holdfast_test_support::needs::cannot_run;
+use holdfast_test_support::wait::wait_for;
 use tempfile::TempDir;
 
 use crate::BINARY;
@@ -55,6 +56,8 @@ fn the_watchdog_is_notified_while_a_worker_runs_a_long_command() {
     client.send(&["EVAL", "while true do end", "0"]).expect("sent");
     // A thread that reports no progress would count as hung after half of the watchdog's time.
     std::thread::sleep(WATCHDOG * 2);
+    // The node counts that time anew whenever its watchdog wakes late.
+    wait_for("the warning", TIMEOUT, || Some(node.log()).filter(|log| !log.contains("busy with one")));
     supervisor.discard_notifications();
     assert!(supervisor.is_notified("WATCHDOG=1", WATCHDOG * 2), "{}", node.log());
     let log = node.log();

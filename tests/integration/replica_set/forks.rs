@@ -3,7 +3,7 @@
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_test_support::files::copy;
-use holdfast_test_support::wait::wait_until;
+use holdfast_test_support::wait::{TIMEOUT, wait_until};
 
 use super::SUITE;
 use crate::tool::tool;
@@ -39,8 +39,11 @@ fn a_fork_is_reported_until_an_operator_confirms_it_and_its_writes_stay_readable
     assert_eq!(set.client(0).say("EXISTS lost kept kept"), "2");
     let (old, address) = (set.nodes[0].directory().to_owned(), set.nodes[1].address());
     let status = || tool(&format!("status --host {} --port {}", address.ip(), address.port()));
-    let complaint = format!("{:?}", status().unwrap_err());
-    assert!(complaint.contains("history has forked") && complaint.contains("FORKED"), "{complaint}");
+    // `status` shows nothing of a member that takes more than a second to answer.
+    set.wait_until("status to report the fork", TIMEOUT, || match status() {
+        Err(text) if text.contains("history has forked") && text.contains("FORKED") => None,
+        other => Some(format!("{other:?}")),
+    });
     assert!(tool(&format!("wal dump {}/wal/quarantine", old.display())).unwrap().contains("lost"));
     for quarantine in std::fs::read_dir(old.join("wal/quarantine")).unwrap() {
         let path = quarantine.unwrap().path();

@@ -236,7 +236,13 @@ fn tools_say_what_members_lack_and_one_that_stops_waits_for_a_slow_master() {
     assert_has(&on_sentinel_port.unwrap_err(), &["answers as a Sentinel"]);
     let at = format!("--port {}", set.nodes[0].port);
     let status = || tool(&format!("status {at}")).unwrap_or_else(|text| text);
-    assert_has(&status(), &[&set.service_address(0).to_string()]);
+    // `status` shows nothing of a member that takes more than a second to answer.
+    let until_status_says = |parts: &[&str]| {
+        set.wait_until(&format!("{parts:?} in status"), TIMEOUT, || {
+            Some(status()).filter(|text| !parts.iter().all(|part| text.contains(part)))
+        });
+    };
+    until_status_says(&[&set.service_address(0).to_string()]);
     for command in
         [format!("cluster add {} {at}", all[1]), format!("import --follow --from {} --to {}", all[1], all[0])]
     {
@@ -245,15 +251,15 @@ fn tools_say_what_members_lack_and_one_that_stops_waits_for_a_slow_master() {
     // Occupy the service port while it is closed, as an old Redis might.
     let other_program = std::net::TcpListener::bind(set.service_address(2)).expect("the port is closed");
     set.form();
-    assert_has(&status(), &["PROBLEM", &format!("{}: it has databases 16, others have 32", all[1])]);
-    assert_has(&status(), &[&format!("{}: it has write-ack local, others have in-sync", all[2])]);
+    until_status_says(&["PROBLEM", &format!("{}: it has databases 16, others have 32", all[1])]);
+    until_status_says(&[&format!("{}: it has write-ack local, others have in-sync", all[2])]);
     let until_readyz_says = |text: &str| {
         set.wait_until(text, TIMEOUT, || {
             Some(web::get(metrics_port, "/readyz").1).filter(|it| it.trim() != text)
         });
     };
     until_readyz_says("service-port cannot be opened");
-    assert_has(&status(), &[&format!("{}: it cannot open its service-port", all[2])]);
+    until_status_says(&[&format!("{}: it cannot open its service-port", all[2])]);
     drop(other_program);
     until_readyz_says("ok");
 

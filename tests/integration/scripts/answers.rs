@@ -153,7 +153,7 @@ const SCRIPTS: &[&str] = &[
     "return math.random(2, 1)",
     "return math.random(1, 2, 3)",
     "return redis.call('set','v','1','ex','100')",
-    "return redis.call('ttl','v')",
+    "redis.call('set','v','1','ex','100') return redis.call('ttl','v')",
     "return redis.call('del','v','a','n')",
     "return redis.call('exists','s','l','none')",
     "return redis.call('mset','x','1','y','2')",

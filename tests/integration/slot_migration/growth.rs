@@ -101,6 +101,7 @@ fn kill_during_migration(
         clients.wait_for_more(100);
         begin_migration(cluster, from, to, MOVING.0, MOVING.1);
         if !wait_for_step(&mut source, step) {
+            wait_for_end(cluster, from);
             continue;
         }
         clients.hurry();

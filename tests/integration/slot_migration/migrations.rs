@@ -51,13 +51,28 @@ pub fn begin_migration(cluster: &ClusterUnderTest, from: usize, to: usize, first
     assert!(reply.is_ok(), "{reply}");
 }
 
-/// Waits until a node's newest migration has ended. Returns its last state, and the reason for it.
+/// Waits until all running nodes name the same owners of the slots. The node that has changed an owner
+/// reports success without waiting for the others, not even for the new owner.
+pub fn wait_until_owners_agree(cluster: &ClusterUnderTest) {
+    let owners = |index: usize| -> BTreeMap<u16, Vec<String>> {
+        let nodes = cluster_view::nodes(cluster.nodes[index].address()).unwrap_or_default();
+        nodes.into_iter().filter(|node| !node.slots.is_empty()).map(|node| (node.port, node.slots)).collect()
+    };
+    cluster.wait_until("all nodes to name the same owners", TIMEOUT, || {
+        let views: Vec<_> = cluster.running().into_iter().map(owners).collect();
+        views.iter().any(|view| *view != views[0]).then(|| format!("{views:?}"))
+    });
+}
+
+/// Waits until a node's newest migration has ended, and all nodes know the slots' owner. Returns its last
+/// state, and the reason for it.
 pub fn wait_for_end(cluster: &ClusterUnderTest, index: usize) -> (String, String) {
     let mut ended = Default::default();
     cluster.wait_until("the migration to end", TIMEOUT, || {
         ended = newest_migration(&mut cluster.client(index));
         (!is_over(&ended.0)).then(|| ended.0.clone())
     });
+    wait_until_owners_agree(cluster);
     ended
 }
 
@@ -136,5 +151,6 @@ pub fn holdfast_cluster(cluster: &ClusterUnderTest, args: &[&str]) -> String {
     let output = holdfast(&args);
     let text = text_of(&output);
     assert!(output.status.success(), "{args:?}\n{text}\n{}", cluster.logs());
+    wait_until_owners_agree(cluster);
     text
 }

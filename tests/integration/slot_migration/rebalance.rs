@@ -7,7 +7,9 @@ use holdfast_harness::background_writers::BackgroundWriters;
 use holdfast_harness::cluster::{ClusterUnderTest, text_of};
 use holdfast_test_support::wait::TIMEOUT;
 
-use super::migrations::{find_thousand_slots, holdfast_cluster, move_slots, slot_count, two_masters};
+use super::migrations::{
+    find_thousand_slots, holdfast_cluster, move_slots, slot_count, two_masters, wait_until_owners_agree,
+};
 use super::{CLUSTERS, SUITE};
 
 /// The number of slots of each master, the lowest first.
@@ -53,6 +55,7 @@ fn holdfast_rebalances_slots_under_load_and_draws_what_it_does() {
     let is_done = |count: &&str| text.contains(&format!("{count} slots were moved"));
     let count = ["999", "1000"].into_iter().find(is_done).expect("the tool says how many slots it has moved");
     assert!(text.contains(&format!(" of {count} slots, ")), "no progress was drawn: {text}");
+    wait_until_owners_agree(&cluster);
     assert_eq!(counts(&cluster), EVEN);
     writers.wait_for_more(500);
     let written = writers.stop();

@@ -10,7 +10,7 @@ use holdfast_harness::router::Router;
 use holdfast_test_support::needs::require_programs;
 use holdfast_test_support::wait::TIMEOUT;
 
-use super::migrations::two_masters;
+use super::migrations::{two_masters, wait_until_owners_agree};
 use super::{CLUSTERS, OPTIONS, SUITE, sample_data};
 
 #[test]
@@ -74,10 +74,12 @@ fn redis_cli_fixes_slots_without_an_owner_and_open_slots() {
     let (from, to) = two_masters(&cluster, 300);
     let address = cluster.nodes[0].address().to_string();
     let fixed = |what: &str| {
+        wait_until_owners_agree(&cluster);
         // redis-cli asks for a confirmation, whatever its options say.
         let command = format!("yes yes | redis-cli --cluster fix {address}");
         let output = Command::new("sh").args(["-c", &command]).output().expect("there is a shell");
         assert!(output.status.success(), "{what}\n{}\n{}", text_of(&output), cluster.logs());
+        wait_until_owners_agree(&cluster);
         let output = redis_cli(&["--cluster", "check", &address]);
         let text = text_of(&output);
         assert!(output.status.success() && text.contains("All 16384 slots covered"), "{what}\n{text}");

@@ -153,8 +153,10 @@ fn a_standby_that_is_copied_again_in_part_says_so_and_the_source_keeps_what_it_l
         lone_node("mixed-source", &["--wal-segment-size", "1mb", "--standby-backlog", "1mb"]);
     let (standby, to) = lone_node("mixed-standby", &[]);
     source.client().run_all(&["MSET b 1 a 1", "ACL SETUSER fired on nopass +get"]);
-    Service::follow(&from, &to, &[]).wait_until_caught_up(&to);
+    let service = Service::follow(&from, &to, &[]);
+    service.wait_until_caught_up(&to);
     wait_for("the user", TIMEOUT, || Some(standby.say("ACL USERS")).filter(|it| !it.contains("fired")));
+    drop(service);
     source.say("MSET b 2 a 2");
     (0..40).for_each(|_| drop(source.client().call(&["SET", "filler", &"x".repeat(100_000)])));
     source.client().run_all(&["DEL filler", "SAVE"]);

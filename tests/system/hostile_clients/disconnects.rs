@@ -112,15 +112,15 @@ fn a_client_that_closes_its_sending_side_still_gets_its_replies() {
 
 #[test]
 fn a_client_with_a_request_under_way_does_not_time_out() {
-    for server in servers(&["--timeout", "2"]) {
+    for server in servers(&["--timeout", "4"]) {
         let mut slow = server.connect();
         slow.write_all(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$10\r\n").expect("the node reads");
         let mut waiting = server.connect();
-        waiting.write_all(&encode(&["WAIT", "2", "5000"])).expect("the node reads");
+        waiting.write_all(&encode(&["WAIT", "2", "7000"])).expect("the node reads");
         let mut wrong = server.client();
         // Each pause is shorter than the timeout, and all together are longer.
         for _ in 0..10 {
-            std::thread::sleep(Duration::from_millis(500));
+            std::thread::sleep(Duration::from_millis(700));
             slow.write_all(b"v").unwrap_or_else(|error| panic!("{}: {error}", server.name()));
             assert!(wrong.call(&["NO-COMMAND"]).is_error_code("ERR"), "{}", server.name());
         }
