@@ -36,7 +36,7 @@ pub struct Node {
     environment: Vec<(String, String)>,
     child: Option<Child>,
     /// Its directory, if that is removed with the node.
-    _temporary: Option<TempDir>,
+    temporary: Option<TempDir>,
 }
 
 impl Node {
@@ -61,7 +61,7 @@ impl Node {
             options,
             environment: Vec::new(),
             child: None,
-            _temporary: None,
+            temporary: None,
         }
     }
 
@@ -85,7 +85,7 @@ impl Node {
     fn temporary_of(new: impl FnOnce(&Path) -> Self) -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let mut node = new(directory.path());
-        node._temporary = Some(directory);
+        node.temporary = Some(directory);
         node.start();
         node
     }
@@ -306,6 +306,16 @@ impl Drop for Node {
     fn drop(&mut self) {
         if self.child.is_some() {
             self.kill();
+        }
+        // The log goes with the directory, and may say why the node has not answered.
+        if self.temporary.is_some() && std::thread::panicking() {
+            let log = self.log();
+            let lines = Vec::from_iter(log.lines());
+            eprintln!(
+                "--- node on port {}\n{}",
+                self.port,
+                lines[lines.len().saturating_sub(60)..].join("\n")
+            );
         }
     }
 }
