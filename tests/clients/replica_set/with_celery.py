@@ -32,6 +32,6 @@ if __name__ == "__main__":
     count = "local sum = 0 for _, key in ipairs(KEYS) do sum = sum + redis.call('LLEN', key) end return sum"
     send_steadily(
         # The worker serves low numbers first, so the numbers only rise, and no task starves.
-        lambda number: numbered.apply_async([number], priority=min(number // 3, 9)),
+        lambda number: numbered.apply_async((number,), priority=min(number // 3, 9)),
         may_send=lambda: server.eval(count, len(lists), *lists) < (10 if BACKLOG else 2),
     )
