@@ -345,7 +345,9 @@ fn lose_no_job(name: &str, kills: usize, power_cuts: usize) {
     let shipped = include_str!("../../../configs/replica-set/holdfast.conf");
     let patterns =
         shipped.lines().find_map(|line| line.strip_prefix("#at-least-once-keys ")).expect("patterns");
-    let options = ["--at-least-once-keys", patterns, "--cluster-node-timeout", "4000"];
+    // With rare checkpoints each restart would replay the log of all earlier rounds.
+    let options =
+        ["--at-least-once-keys", patterns, "--cluster-node-timeout", "4000", "--checkpoint-log-size", "16mb"];
     let mut trial = Trial::begin(
         behind_balancer(SUITE.with_short_timers(), name, &options),
         &LIBRARIES[..2],
