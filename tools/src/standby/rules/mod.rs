@@ -31,9 +31,11 @@ pub fn begun(first: Standing, term: u64) -> Option<Standing> {
     may_begin.then_some(Standing { switch: term, is_switching: true, ..first })
 }
 
-/// A master of the source, during the switch with this term.
+/// A master of the source, during the switch with this term. It never forgets a later switch for an earlier
+/// one: masters that are frozen for the later one learn only from that record that it has ended.
 pub fn frozen(own: Standing, term: u64) -> Option<Standing> {
-    (own.takes_writes() && own.term < term).then_some(Standing { switch: term, is_switching: true, ..own })
+    let is_due = own.takes_writes() && own.term < term && own.switch <= term;
+    is_due.then_some(Standing { switch: term, is_switching: true, ..own })
 }
 
 /// The standby's first master, after its undecided switch was given up. That is safe at any time.

@@ -179,3 +179,12 @@ fn the_model_notices_rules_that_are_too_simple() {
         assert!(search(2, broken).is_err());
     }
 }
+
+/// The search needs four commands to get here, so only a long run does.
+#[test]
+fn a_late_freeze_does_not_keep_the_other_cluster_frozen() {
+    let waiting = frozen(promoted(2), 5).unwrap();
+    let first = Standing { switch: 5, ..promoted(1) };
+    let first = frozen(first, 4).unwrap_or(first);
+    assert!(next((0, waiting), Some((0, waiting)), Some(first)).is_some_and(|it| it.takes_writes()));
+}
