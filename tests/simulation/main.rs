@@ -131,7 +131,8 @@ fn a_fork_of_the_history_is_noticed_and_repeats_no_token() {
 
 #[test]
 fn a_standby_keeps_the_last_copy_and_its_ok_is_true_whatever_operators_do() {
-    run_seeds_of(REGIONS, "a_standby", 4, |coverage| coverage.missing_of(&regions::COUNTED));
+    // Four runs with a scripted opening, and four that are random throughout.
+    run_seeds_of(REGIONS, "a_standby", 8, |coverage| coverage.missing_of(&regions::COUNTED));
 }
 
 /// Runs the seeds that the environment asks for. Otherwise runs the `usual` number, and more while something

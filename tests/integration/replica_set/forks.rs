@@ -40,9 +40,9 @@ fn a_fork_is_reported_until_an_operator_confirms_it_and_its_writes_stay_readable
     let (old, address) = (set.nodes[0].directory().to_owned(), set.nodes[1].address());
     let status = || tool(&format!("status --host {} --port {}", address.ip(), address.port()));
     // `status` shows nothing of a member that takes more than a second to answer.
-    set.wait_until("status to report the fork", TIMEOUT, || match status() {
-        Err(text) if text.contains("history has forked") && text.contains("FORKED") => None,
-        other => Some(format!("{other:?}")),
+    set.wait_until("status to report the fork", TIMEOUT, || {
+        let text = status().expect_err("a fork is never OK");
+        (!text.contains("history has forked") || !text.contains("FORKED")).then_some(text)
     });
     assert!(tool(&format!("wal dump {}/wal/quarantine", old.display())).unwrap().contains("lost"));
     for quarantine in std::fs::read_dir(old.join("wal/quarantine")).unwrap() {
