@@ -76,6 +76,8 @@ fn timed_a_sharded_cluster_heals_under_real_kubelets() {
         for command in [add.to_owned(), add.replace("shop-6", "shop-7") + " --replica"] {
             wait_for(&command, LONG, || it.kubernetes.run(&command).err());
         }
+        it.run("kubectl rollout status statefulset/shop --timeout=10m");
+        it.separate_copies();
     });
 }
 
@@ -199,6 +201,33 @@ impl Release {
                 .then(|| format!("{} members, pods: {counts}", nodes.len()))
         });
         nodes
+    }
+
+    /// A restarted pod may come to the machine of its own replica. Follows the remedy that `status` prints.
+    fn separate_copies(&self) {
+        let says = |problem: &Value, text| problem["what"].as_str().is_some_and(|what| what.contains(text));
+        wait_for("each shard to be on two machines", LONG, || {
+            let text = self.status().err()?;
+            let status: Value =
+                serde_json::from_str(text.lines().next().unwrap_or_default()).unwrap_or_default();
+            let problems = status["problems"].as_array().cloned().unwrap_or_default();
+            let are_all_of_places = problems.iter().all(|problem| says(problem, "two copies on machine"));
+            for step in problems
+                .first()
+                .filter(|_| are_all_of_places)
+                .and_then(|it| it["remedy"].as_array())
+                .into_iter()
+                .flatten()
+            {
+                let step = step.as_str().expect("a text");
+                let command =
+                    format!("kubectl exec shop-0 -- {}", &step[step.find("holdfast ").expect("a command")..]);
+                wait_for(&command, LONG, || self.kubernetes.run(&command).err());
+                // The copy of these few keys takes a moment.
+                std::thread::sleep(Duration::from_secs(10));
+            }
+            Some(text)
+        });
     }
 
     fn router(&self, timeout: Duration) -> Router {
