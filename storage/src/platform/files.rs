@@ -7,6 +7,7 @@ use std::path::Path;
 
 #[cfg(feature = "simulation")]
 use super::simulation::disk::{self, Open};
+use crate::platform::locks::may_wait_for_disk;
 use crate::platform::write_out;
 
 #[derive(Debug)]
@@ -41,6 +42,7 @@ impl File {
     /// # Errors
     /// When the operating system reports an error; some of the bytes may have been written.
     pub fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        may_wait_for_disk();
         #[cfg(test)]
         faults::check(&self.path, faults::Operation::Write)?;
         match &self.backend {
@@ -55,6 +57,7 @@ impl File {
     /// # Errors
     /// `UnexpectedEof` when the file ends earlier, otherwise any error of the operating system.
     pub fn read_exact_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
+        may_wait_for_disk();
         match &self.backend {
             Backend::Real(file) => file.read_exact_at(bytes, offset),
             #[cfg(feature = "simulation")]
@@ -79,6 +82,7 @@ impl File {
     /// # Errors
     /// When the operating system reports an error.
     pub fn read_up_to_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
+        may_wait_for_disk();
         let mut filled = 0;
         while filled < bytes.len() {
             match self.read_at(&mut bytes[filled..], offset + filled as u64) {
@@ -115,6 +119,7 @@ impl File {
     /// When the disk reports an error. As with a failed sync, written bytes may be lost, and a later sync
     /// need not report it.
     pub fn begin_write_out(&self, offset: u64, length: u64) -> io::Result<()> {
+        may_wait_for_disk();
         #[cfg(test)]
         faults::check(&self.path, faults::Operation::WriteOut)?;
         match &self.backend {
@@ -153,6 +158,7 @@ impl File {
     /// # Errors
     /// When the operating system reports an error.
     pub fn set_len(&self, length: u64) -> io::Result<()> {
+        may_wait_for_disk();
         #[cfg(test)]
         faults::check(&self.path, faults::Operation::Write)?;
         match &self.backend {
@@ -168,6 +174,7 @@ impl File {
     /// # Errors
     /// `StorageFull` when there is not enough space, otherwise any error of the operating system.
     pub fn reserve(&self, offset: u64, length: u64) -> io::Result<()> {
+        may_wait_for_disk();
         #[cfg(test)]
         {
             faults::check(&self.path, faults::Operation::Write)?;
@@ -198,6 +205,7 @@ impl File {
     /// # Errors
     /// When the operating system reports an error. Written bytes may be lost, and trying again does not help.
     pub fn sync_data(&self) -> io::Result<()> {
+        may_wait_for_disk();
         #[cfg(test)]
         faults::check(&self.path, faults::Operation::Sync)?;
         match &self.backend {
@@ -212,6 +220,7 @@ impl File {
     /// # Errors
     /// As [`Self::sync_data`].
     pub fn sync_all(&self) -> io::Result<()> {
+        may_wait_for_disk();
         #[cfg(test)]
         faults::check(&self.path, faults::Operation::Sync)?;
         match &self.backend {
@@ -265,6 +274,7 @@ pub fn open_read_write(path: &Path) -> io::Result<File> {
 
 /// Creates a file. Fails when it already exists.
 pub fn create_new(path: &Path) -> io::Result<File> {
+    may_wait_for_disk();
     #[cfg(test)]
     faults::check(path, faults::Operation::Write)?;
     #[cfg(feature = "simulation")]
@@ -289,6 +299,7 @@ pub fn create_new_private(path: &Path) -> io::Result<File> {
 
 /// Makes the names in a directory durable.
 pub fn sync_directory(path: &Path) -> io::Result<()> {
+    may_wait_for_disk();
     #[cfg(test)]
     faults::check(path, faults::Operation::SyncNames)?;
     #[cfg(feature = "simulation")]
@@ -300,6 +311,7 @@ pub fn sync_directory(path: &Path) -> io::Result<()> {
 
 /// Reads a whole file.
 pub fn read(path: &Path) -> io::Result<Vec<u8>> {
+    may_wait_for_disk();
     #[cfg(feature = "simulation")]
     if let Some(disk) = disk::of(path) {
         return disk.read(path);
@@ -309,6 +321,7 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
 
 /// Renames a file or directory; replaces a file that is already at `to`.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    may_wait_for_disk();
     #[cfg(feature = "simulation")]
     if let Some(disk) = disk::of(from) {
         return disk.rename(from, to);
@@ -318,6 +331,7 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Removes a file.
 pub fn remove_file(path: &Path) -> io::Result<()> {
+    may_wait_for_disk();
     #[cfg(feature = "simulation")]
     if let Some(disk) = disk::of(path) {
         return disk.remove_file(path);
@@ -327,6 +341,7 @@ pub fn remove_file(path: &Path) -> io::Result<()> {
 
 /// Removes a directory and everything in it.
 pub fn remove_directory(path: &Path) -> io::Result<()> {
+    may_wait_for_disk();
     #[cfg(feature = "simulation")]
     if let Some(disk) = disk::of(path) {
         return disk.remove_directory(path);

@@ -194,12 +194,8 @@ impl Store {
     /// Whether the log was given up ([`crate::repair::salvage`]) and the new one is still empty: any member
     /// of the shard that has a record has more than this node.
     pub fn has_abandoned_log(&self) -> bool {
-        // Hardly any log lacks an epoch. `first_lsn` is called only for such a log, because that call would
-        // block while a disk write hangs.
-        self.log.epoch() == Epoch::ZERO && {
-            let first_lsn = self.log.first_lsn();
-            was_started_over(first_lsn) && self.log.end().lsn == first_lsn
-        }
+        // An empty log ends where it begins. The bus asks, and `first_lsn` would make it wait for the disk.
+        self.log.epoch() == Epoch::ZERO && was_started_over(self.log.end().lsn)
     }
 
     /// A receiver for the images of a full copy, to be used with [`Store::receive_image`].

@@ -579,7 +579,8 @@ impl LogStore {
             std::iter::once(whole).chain(snapshot).chain(entries).chain(synced).collect()
         };
         self.write_locked(records, true).await?;
-        self.inner.log.release_below(from).map(drop)
+        let log = self.inner.log.clone();
+        platform::spawn_blocking(move || log.release_below(from).map(drop)).await?
     }
 }
 

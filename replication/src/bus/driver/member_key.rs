@@ -7,6 +7,7 @@ use holdfast_cluster::registry::change::NodeRecord;
 use holdfast_ids::ClusterId;
 use holdfast_net::links::SharedIdentity;
 use holdfast_net::links::connect::connect;
+use holdfast_net::platform;
 use holdfast_net::wire::frame::FrameKind;
 use holdfast_net::wire::member_key::MemberKey;
 use holdfast_net::wire::secrets::Membership;
@@ -25,14 +26,22 @@ pub(super) fn kept_key(me: &SharedIdentity, store: &Store) -> Result<Option<Memb
 }
 
 /// Creates the key of a cluster that this node has founded, replacing the key of its former cluster.
-pub(super) fn make_key(me: &SharedIdentity, store: &Store, cluster: ClusterId) -> Result<(), StartError> {
+pub(super) async fn make_key(
+    me: &SharedIdentity,
+    store: &Store,
+    cluster: ClusterId,
+) -> Result<(), StartError> {
     let key = me.identity().secrets.uses_member_key().then(MemberKey::random).transpose()?;
-    keep(me, store, Membership { cluster, key })
+    keep(me, store, Membership { cluster, key }).await
 }
 
-fn keep(me: &SharedIdentity, store: &Store, membership: Membership) -> Result<(), StartError> {
+async fn keep(me: &SharedIdentity, store: &Store, membership: Membership) -> Result<(), StartError> {
     let path = store.directory().metadata();
-    MemberKey::write(membership.key, &path).map_err(|source| StartError::MemberKey { path, source })?;
+    let (key, folder) = (membership.key, path.clone());
+    let written = platform::spawn_blocking(move || MemberKey::write(key, &folder)).await;
+    written
+        .unwrap_or_else(|error| Err(error.into()))
+        .map_err(|source| StartError::MemberKey { path, source })?;
     me.identity().secrets.set_membership(membership);
     Ok(())
 }
@@ -46,7 +55,7 @@ impl Driver {
     ) -> Result<(), StartError> {
         let identity = self.me.identity();
         if !identity.secrets.uses_member_key() {
-            return keep(&self.me, &self.store, Membership { cluster, key: None });
+            return keep(&self.me, &self.store, Membership { cluster, key: None }).await;
         }
         let mut why = "none is known".to_owned();
         for seed in seeds.iter().filter(|seed| seed.id != identity.node) {
@@ -56,7 +65,7 @@ impl Driver {
             match connect(&identity, address, FrameKind::Metadata, Some(seed.id)).await {
                 // A seed may be joining, too.
                 Ok((connection, _)) => match connection.membership.filter(|its| its.cluster == cluster) {
-                    Some(membership) => return keep(&self.me, &self.store, membership),
+                    Some(membership) => return keep(&self.me, &self.store, membership).await,
                     None => why = format!("{address} is in another cluster"),
                 },
                 Err(error) => why = error.to_string(),

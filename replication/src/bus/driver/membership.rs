@@ -91,7 +91,7 @@ pub(super) async fn found_cluster(
         no_failover: myself.no_failover,
     };
     group.found_cluster(identity, cluster, record).await?;
-    make_key(me, store, cluster)
+    make_key(me, store, cluster).await
 }
 
 /// Random bytes, for example for an id.

@@ -76,7 +76,7 @@ impl Driver {
             if registry.nodes.len() > 1 {
                 return Err(StartError::SecretRemoved);
             }
-            make_key(&me, &store, cluster)?;
+            make_key(&me, &store, cluster).await?;
         }
         let seed = u64::from_le_bytes(random::<8>()?);
         let cluster =
@@ -186,7 +186,7 @@ async fn open_group(
             grow::found_with_data(&group, me, store, myself).await?;
         }
         // The first start ended just after the founding.
-        Some(cluster) => make_key(me, store, cluster)?,
+        Some(cluster) => make_key(me, store, cluster).await?,
         None if directory.identity().in_group && !group.is_half_founded().await => {
             return Err(StartError::MetadataLost { path });
         }

@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
-use super::order::{self, Class, Holding, SLOTS};
+use super::order::{self, Class, DISK, Holding, SLOTS};
 
 /// The lock `L`, which guards a `T`.
 #[derive(Debug)]
@@ -47,6 +47,17 @@ pub(crate) fn of_slots<L: Default, T>() -> Checked<L, T> {
 #[track_caller]
 pub(crate) fn may_wait_for_slots() {
     order::may_wait_for(SLOTS, true);
+}
+
+/// For every file operation.
+#[track_caller]
+pub(crate) fn may_wait_for_disk() {
+    order::may_wait_for(DISK, false);
+}
+
+/// From now on this thread must use no file, and take no lock whose holder may wait for the disk.
+pub fn forbid_disk_waits() {
+    std::mem::forget(Holding::begin(DISK));
 }
 
 impl<L: Default, T> Default for Checked<L, T> {
@@ -210,6 +221,16 @@ mod tests {
     fn two_locks_of_one_class_have_no_order() {
         let [a, b] = [0, 1].map(|value| Mutex::new(value + 1));
         drop((a.lock(), b.lock()));
+    }
+
+    #[test]
+    #[should_panic(expected = "a slow disk can stop the bus")]
+    fn the_bus_takes_no_lock_whose_holder_may_wait_for_the_disk() {
+        let (outer, inner) = (Mutex::new(0u8), Mutex::new(0u16));
+        drop((outer.lock(), inner.lock()));
+        drop((inner.lock(), may_wait_for_disk()));
+        let _bus = Holding::begin(DISK);
+        drop(outer.lock());
     }
 
     #[test]

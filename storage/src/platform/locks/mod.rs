@@ -27,6 +27,12 @@ mod unchecked {
 
     #[inline(always)]
     pub(crate) fn may_wait_for_slots() {}
+
+    #[inline(always)]
+    pub(crate) fn may_wait_for_disk() {}
+
+    /// Only builds with debug assertions check this.
+    pub fn forbid_disk_waits() {}
 }
 
 /// A lock that may be held during long work.

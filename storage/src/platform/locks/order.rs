@@ -22,7 +22,10 @@ const UNKNOWN: ClassId = 0;
 /// The locks of the slots, their stripes and the multi-slot lock. `slots/set/held.rs` has the rules among
 /// them, so only their order with other locks is checked.
 pub(super) const SLOTS: ClassId = 1;
-const FIRST_NUMBERED: usize = 2;
+/// Stands for the disk. File operations take it, and a thread that must not wait for the disk holds it all
+/// the time. So any lock between the two closes a cycle.
+pub(super) const DISK: ClassId = 2;
+const FIRST_NUMBERED: usize = 3;
 
 /// Where a lock was made, and the name of the type that it guards.
 type Origin = (&'static Location<'static>, &'static str);
@@ -137,8 +140,11 @@ pub(super) fn may_wait_for(class: ClassId, may_nest: bool) {
 #[track_caller]
 fn add_edge(held: usize, wanted: usize) {
     let origins = ORIGINS.lock();
-    let name =
-        |class: usize| class.checked_sub(FIRST_NUMBERED).map_or("slots".into(), |at| name(origins[at]));
+    let name = |class: usize| match class as ClassId {
+        SLOTS => "slots".into(),
+        DISK => "disk".into(),
+        _ => name(origins[class - FIRST_NUMBERED]),
+    };
     let cycle =
         path(wanted, held, &mut [false; CLASSES_MAX]).map(|path| Vec::from_iter(path.into_iter().map(name)));
     EDGES[held][wanted].store(cycle.is_none(), Relaxed);
@@ -146,10 +152,10 @@ fn add_edge(held: usize, wanted: usize) {
     // The handler of a panic takes locks, too.
     drop(origins);
     if let Some(cycle) = cycle {
+        let has_disk = cycle.iter().any(|class| class == "disk");
+        let what = if has_disk { "a slow disk can stop the bus" } else { "possible deadlock" };
         let cycle = cycle.join(", then ");
-        panic!(
-            "possible deadlock: this thread holds {held} and takes {wanted}. The order so far was {cycle}"
-        );
+        panic!("{what}: this thread holds {held} and takes {wanted}. The order so far was {cycle}");
     }
     if let Some(folder) = std::env::var_os("HOLDFAST_LOCK_ORDERS") {
         let file = Path::new(&folder).join(format!("{held} {wanted}").replace('/', "."));
