@@ -138,10 +138,10 @@ impl Handle {
         self.status.replicas_changed().await;
     }
 
-    /// Changes when this master drops `node` from the in-sync set, before the replies that have waited for
-    /// that node are released.
-    pub fn drops_of(&self, node: NodeId) -> watch::Receiver<()> {
-        self.cluster.replicas.drops_of(node)
+    /// Whether `node` is in the in-sync set. The flag is cleared before the replies that have waited for that
+    /// node are released.
+    pub fn in_sync_flag(&self, node: NodeId) -> Arc<std::sync::atomic::AtomicBool> {
+        self.cluster.replicas.in_sync_flag(node)
     }
 
     /// The sockets on which this master's replicas acknowledge, for a worker whose replies wait for that.

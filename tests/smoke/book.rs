@@ -16,7 +16,8 @@ const PORTS: std::ops::Range<u16> = 7000..7009;
 /// Where the tutorial's reader works.
 const FOLDER: &str = "/home/ada/tutorial";
 /// How `up` lists the options that this test adds.
-const ADDED_OPTIONS: &str = ", cluster-lease-time, cluster-node-timeout, replica-lag-max, wal-segment-size";
+const ADDED_OPTIONS: &str =
+    ", cluster-lease-time, cluster-node-timeout, replica-lag-max, slow-replica-wait, wal-segment-size";
 
 #[test]
 fn the_tutorial_prints_what_it_shows() {

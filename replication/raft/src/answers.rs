@@ -91,6 +91,7 @@ async fn answer_in(run: &Run, question: Question) -> Answer {
             // While the disk is busy, Raft may be storing a leader's entries or another candidate's vote.
             Answer::MayStand(!lives && !run.store.disk().is_busy() || run.has_hanging_disk())
         }
+        Question::MayTakeOver(last) => Answer::MayStand(run.give_way(last)),
         Question::NewestRules => Answer::NewestRules(NEWEST_RULES),
         Question::WasForgotten { node, version } => {
             Answer::WasForgotten(forgotten::has_forgotten(&run.registry(), node, version))

@@ -6,10 +6,12 @@
 //! A leader counts as gone when it has been silent for a while. It counts as gone at once when its host
 //! refuses connections: then its process has ended, and a shard whose master ended with it waits for the next
 //! leader.
+//!
+//! A member can also take over from a living leader, with its consent (section 3.10 of the dissertation).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use holdfast_net::platform;
@@ -39,6 +41,10 @@ const CANDIDATE_MS: u64 = 300;
 const CANDIDATE_MS_MAX: u64 = 3000;
 /// A candidate gets extra time for this many syncs: the voter's vote, its own first entry, and one to spare.
 const CANDIDATE_SYNCS: u64 = 3;
+/// A member asks for the lead when it has wanted it for this long. A new master's own changes come first.
+const TAKE_OVER_AFTER_MS: u64 = 500;
+/// Pause after an attempt to take over.
+const TAKE_OVER_AGAIN_MS: u64 = 3000;
 
 /// When this node last heard from a leader, and whether that leader's process has ended.
 #[derive(Clone, Default)]
@@ -46,6 +52,9 @@ pub struct LeaderWatch {
     last: Arc<Mutex<LastLeader>>,
     /// Most voters do not answer this node.
     is_cut_off: Arc<AtomicBool>,
+    wants_lead: Arc<AtomicBool>,
+    /// This leader expects another member to take over until then.
+    gives_way_until_ms: Arc<AtomicU64>,
     disk: DiskTime,
 }
 
@@ -90,6 +99,21 @@ impl LeaderWatch {
     /// Notes whether most voters do not answer this node's gossip.
     pub fn set_cut_off(&self, is_cut_off: bool) {
         self.is_cut_off.store(is_cut_off, Ordering::Relaxed);
+    }
+
+    /// Notes whether this node should take over from a living leader.
+    pub fn set_wants_lead(&self, wants_lead: bool) {
+        self.wants_lead.store(wants_lead, Ordering::Relaxed);
+    }
+
+    /// Notes that another member is about to take over from this leader.
+    pub fn give_way(&self) {
+        self.gives_way_until_ms.store(platform::now_ms() + CANDIDATE_MS, Ordering::Relaxed);
+    }
+
+    /// Whether another member is about to take over.
+    pub fn gives_way(&self) -> bool {
+        platform::now_ms() < self.gives_way_until_ms.load(Ordering::Relaxed)
     }
 
     /// Whether this node may lead.
@@ -209,6 +233,52 @@ pub async fn follow(
             platform::sleep_ms(if leader_watch.ended_leader().is_some() { TURN_LOOK_MS } else { look_ms })
                 .await;
         }
+    }
+}
+
+/// Takes over the lead whenever this node wants it, and the leader agrees.
+pub async fn take_over(
+    raft: Raft<TypeConfig>,
+    store: LogStore,
+    leader_watch: LeaderWatch,
+    clients: MemberClients,
+) {
+    let (metrics, settings) = (raft.metrics(), clients.settings);
+    // On a slow disk an election would stop the group for seconds.
+    let is_wanted = || {
+        leader_watch.wants_lead.load(Ordering::Relaxed)
+            && leader_watch.may_lead()
+            && !leader_watch.disk.is_slow()
+    };
+    loop {
+        let was_wanted = is_wanted();
+        platform::sleep_ms(TAKE_OVER_AFTER_MS).await;
+        if !was_wanted || !is_wanted() {
+            continue;
+        }
+        let before = metrics.borrow().clone();
+        let leader = before.current_leader.filter(|_| before.state.is_follower());
+        let Some(leader) = leader.and_then(|id| before.membership_config.membership().get_node(&id)) else {
+            continue;
+        };
+        let (last, within) = (store.last_log_id(), Duration::from_millis(settings.timeout_ms()));
+        let answer = clients.client_for(leader).ask(Question::MayTakeOver(last), within).await;
+        let is_unchanged = metrics.borrow().vote == before.vote && store.last_log_id() == last;
+        if !matches!(answer, Ok(Answer::MayStand(true))) || !is_unchanged || !is_wanted() {
+            continue;
+        }
+        // The old leader votes at once, which is enough among three. The other voters refuse until its lease
+        // has ended, and have to be asked again.
+        for _ in 0..2 {
+            if raft.trigger().elect().await.is_err() {
+                return;
+            }
+            platform::sleep_ms(settings.raft_lease_ms() + LOOK_MS_MAX).await;
+            if !metrics.borrow().state.is_candidate() || leader_watch.disk.is_busy() {
+                break;
+            }
+        }
+        platform::sleep_ms(TAKE_OVER_AGAIN_MS).await;
     }
 }
 

@@ -245,6 +245,13 @@ impl MetadataGroup {
         }
     }
 
+    /// Notes whether this node should take over the lead from a living leader.
+    pub fn set_wants_lead(&self, wants_lead: bool) {
+        if let Some(run) = self.run() {
+            run.leader_watch.set_wants_lead(wants_lead);
+        }
+    }
+
     /// Answers a member's requests on a connection of kind [`holdfast_net::wire::frame::FrameKind::Metadata`]
     /// until it ends.
     pub async fn serve(&self, connection: BusConnection) {

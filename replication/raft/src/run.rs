@@ -130,6 +130,10 @@ impl Run {
             &mut tasks,
             client::follow(sync_client.clone(), clients.clone(), leader_watch.clone(), settings),
         );
+        platform::spawn_in(
+            &mut tasks,
+            elections::take_over(raft.clone(), store.clone(), leader_watch.clone(), clients.clone()),
+        );
         platform::spawn_in(&mut tasks, client::keep(sync_client.clone(), store.clone()));
         Ok(Self {
             cluster,
@@ -228,9 +232,21 @@ impl Run {
         platform::within_ms(within.as_millis() as u64, state.wait_for(has_entry)).await;
     }
 
+    /// Whether a member whose last entry is `last` may take over the lead. If so, this leader takes no
+    /// changes for a moment: a longer log would make it refuse its vote.
+    pub fn give_way(&self, last: Option<LogId<u64>>) -> bool {
+        let now = self.raft.metrics().borrow().clone();
+        let is_idle = !self.queue.has(|_| true) && now.last_applied == self.store.last_log_id();
+        let agrees = now.state.is_leader() && is_idle && last == now.last_applied;
+        if agrees {
+            self.leader_watch.give_way();
+        }
+        agrees
+    }
+
     /// Adds a change to the log if this node leads, and waits until it is committed and applied.
     pub async fn write(&self, change: LoggedChange) -> WriteOutcome {
-        if !self.leader_watch.may_lead() {
+        if !self.leader_watch.may_lead() || self.leader_watch.gives_way() {
             return WriteOutcome::NotLeader;
         }
         if let Change::UpdateNode { node, address, incarnation, follows, .. } = &change.0

@@ -30,6 +30,8 @@ pub struct SyncState {
     /// What a write waits for at this node. `None` if no write is acknowledged, because this node does not
     /// lead now.
     pub own: Option<OwnPart>,
+    /// For how long writes have stood still for this node's own log since its start, ms.
+    pub waited_for_disk_ms: u64,
     /// The replicas of the shard, connected or not.
     pub replicas: Vec<ReplicaSync>,
 }
@@ -58,6 +60,8 @@ pub struct ReplicaSync {
     pub owes_bytes: u64,
     /// Approximate age of the oldest unacknowledged byte, in ms.
     pub owes_ms: u64,
+    /// For how long writes have stood still for it since this node's start, ms.
+    pub waited_ms: u64,
     /// Why it is out of the set, and since when (wall clock, ms); `None` while it is in the set.
     pub absent: Option<(OutOfSyncReason, u64)>,
 }

@@ -147,6 +147,11 @@ impl ShardMember {
         let fence = self.fence();
         let log = self.store.log();
         let down_since_ms = self.stream_down_since_ms.load(Ordering::Relaxed);
+        let (mut applied_lsn, durable_lsn) = (self.store.applied_lsn(), log.positions().durable_lsn());
+        if self.store.directory().acks_wait_for_sync() {
+            // In a handover this position acknowledges the held writes.
+            applied_lsn = applied_lsn.min(durable_lsn);
+        }
         LogReport {
             shard: self.store.shard_id(),
             fence,
@@ -157,12 +162,15 @@ impl ShardMember {
             } else {
                 self.written().numbered()
             },
-            durable_lsn: log.positions().durable_lsn(),
-            applied_lsn: self.store.applied_lsn(),
+            durable_lsn,
+            applied_lsn,
             whole: self.store.is_complete(),
             outdated: self.store.directory().identity().outdated,
             damaged: self.store.is_damaged(),
             trusted: self.is_trusted(),
+            synced: self.store.directory().identity().synced,
+            // Only the core knows.
+            stalls: false,
             stream_down_ms: match down_since_ms {
                 _ if self.store.directory().is_log_new() => u64::MAX,
                 STREAM_IS_UP => 0,

@@ -6,6 +6,8 @@ pub mod rejoin;
 pub mod member;
 /// A master's state of its replicas, which determines the commit limit and log retention.
 pub mod replicas;
+/// The directory's mark that every acknowledgement has waited for the disk.
+pub(crate) mod sync_mark;
 /// At the master: sends the log and full copies to one replica.
 pub mod sender;
 /// At the replica: receives a full copy.

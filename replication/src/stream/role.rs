@@ -277,7 +277,8 @@ impl RoleKeeper {
         self.mastership.send_replace(None);
         self.replicas.set_role(ReplicationRole::Undecided);
         if let Some(receiver) = self.receiver.take() {
-            receiver.stop().await;
+            // A replica's slots are closed. Closing them again would wait for a long record.
+            return receiver.stop().await;
         }
         let member = self.context.member.clone();
         let closed = platform::spawn_blocking(move || member.store.slots().close_to_commands()).await;
@@ -296,8 +297,9 @@ impl RoleKeeper {
         if !is_ignored {
             self.replicas.set_role(ReplicationRole::Undecided);
         }
+        let is_replica = self.receiver.is_some();
         self.run_blocking(move |member| {
-            if !is_ignored {
+            if !is_ignored && !is_replica {
                 member.store.slots().close_to_commands();
             }
             member.raise_fence(shard, epoch);
@@ -385,7 +387,8 @@ impl RoleKeeper {
                 member.store.slots().close_to_commands();
                 let end = member.write_appended()?;
                 let log = member.store.log();
-                if log.fsync_policy() == FsyncPolicy::Always {
+                if log.fsync_policy() == FsyncPolicy::Always || member.store.directory().acks_wait_for_sync()
+                {
                     // Sync here: these records are acknowledged as soon as the successor leads, and it may
                     // not have synced them yet.
                     log.sync()?;
@@ -403,6 +406,9 @@ impl RoleKeeper {
         self.run_blocking(move |member| {
             if let Err(error) = member.write_appended() {
                 tracing::warn!(%error, "the log cannot be written: its newest records are not among the data that are quarantined");
+            }
+            if let Err(error) = member.store.apply_waiting() {
+                tracing::warn!(%error, "the newest records are only in the log that is quarantined");
             }
             member.store.leave_shard(node, shard)?;
             member.store.mark_complete()?;
@@ -454,7 +460,9 @@ pub(crate) fn begin_to_lead(
     let epoch = epoch_after(store.log().epoch());
     member.raise_fence(shard, epoch.number());
     // Apply only after raising the fence: work for the old master may outlive its connection.
-    store.apply_all()?;
+    if !sabotage::is_on(Switch::PromotedBeforeApply) {
+        store.apply_all()?;
+    }
     member.write_appended()?;
     if store.log().epoch() < epoch {
         store.log().start_epoch(epoch, me, platform::wall_clock_ms())?;

@@ -481,7 +481,7 @@ impl Stream {
                     read => read?,
                 }
                 debug_assert!(cursor.lsn() <= written, "a replica gets only what its master has written");
-                let committed_lsn = self.sender.replicas.acknowledged_lsn().0;
+                let committed_lsn = self.sender.replicas.on_send(self.peer, cursor.lsn()).0;
                 let (epoch, bytes) = (self.mastership.epoch.0, Cow::Borrowed(cursor.records().bytes));
                 self.send(writer, &Message::Chunk { epoch, at: at.0, committed_lsn, bytes }).await?;
                 // The replica may have another `appendfsync`, and let each write wait for its next sync.
@@ -560,11 +560,14 @@ impl Stream {
         loop {
             let body = reader.next().await?.ok_or(PeerError::Ended)?;
             match Message::decode(&body)? {
-                Message::Ack { epoch, written, durable, applied } if epoch == self.mastership.epoch.0 => {
+                Message::Ack { epoch, written, durable, applied, waits_for_sync }
+                    if epoch == self.mastership.epoch.0 =>
+                {
                     let progress = ReplicaProgress {
                         written: Lsn(written),
                         durable: Lsn(durable),
                         applied: Lsn(applied),
+                        waits_for_sync,
                     };
                     replicas.on_ack(self.peer, connection, progress);
                 }

@@ -13,6 +13,7 @@ use super::receiver::ReceiverContext;
 use super::replicas::Replicas;
 use super::role::{HoldWrites, RoleAction, RoleDone, RoleKeeper};
 use super::sender::{Mastership, Sender};
+use super::sync_mark::SyncMark;
 use crate::repair::source::LogByteSource;
 use crate::status::Status;
 
@@ -38,6 +39,8 @@ pub struct ShardStream {
     pub member: Arc<ShardMember>,
     /// What this node knows of its replicas.
     pub replicas: Arc<Replicas>,
+    /// Follows `appendfsync`.
+    pub sync_mark: SyncMark,
     /// Serves replicas, and members that ask for log bytes.
     pub sender: Arc<Sender>,
     /// Asks other members for log bytes that are damaged here.
@@ -60,6 +63,9 @@ impl ShardStream {
         let StreamConfig { me, book, status, timeout_ms, disk_timeout_ms, data_port } = config;
         let member = ShardMember::new(store.clone(), platform::now_ms(), disk_timeout_ms);
         let replicas = Replicas::new(store.clone(), status.clone(), book.clone());
+        let (watched, waking) = (replicas.clone(), member.clone());
+        platform::spawn(async move { watched.watch_pace(&waking.changed).await });
+        let sync_mark = SyncMark::new(store.clone(), replicas.clone());
         let byte_source = LogByteSource::new(me.clone(), book.clone(), store);
         let (leads, mastership) = watch::channel(None);
         let sender = Sender::new(
@@ -72,6 +78,6 @@ impl ShardStream {
         );
         let context = ReceiverContext::new(me, member.clone(), status, book, timeout_ms, data_port);
         let (actions, done) = RoleKeeper::start(context, replicas.clone(), leads, hold_writes);
-        (Self { member, replicas, sender, byte_source, mastership, actions }, done)
+        (Self { member, replicas, sync_mark, sender, byte_source, mastership, actions }, done)
     }
 }

@@ -66,6 +66,13 @@ pub fn core_settings(config: &Config) -> Settings {
             WriteAck::InSync => holdfast_cluster::WriteAck::InSync,
         },
         replica_lag_max_ms: config.replica_lag_max,
+        slow_replica_wait_ms: config.slow_replica_wait,
+        last_replica_wait_ms: if sabotage::is_on(Switch::LastReplicaDropped) {
+            0
+        } else {
+            config.last_replica_wait
+        },
+        replicas_min: config.min_replicas_to_write,
         keeps_last_copy: !sabotage::is_on(Switch::LastCopyLeaves),
         compares_logs: ![
             Switch::BootIdIgnored,

@@ -478,6 +478,8 @@ pub static DIRECTIVES: &[Directive] = &[
     // Replicas.
     row("write-ack", ValueKind::OneOf(WriteAck::NAMES), "in-sync"),
     count("replica-lag-max", "2000"),
+    count("slow-replica-wait", "50"),
+    count("last-replica-wait", "10000"),
     count("min-replicas-to-write", "0").alias("min-slaves-to-write"),
     count("min-replicas-max-lag", "10").alias("min-slaves-max-lag"),
     row("replicaof", ValueKind::Words, "").alias("slaveof").unsupported(

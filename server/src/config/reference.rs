@@ -240,10 +240,12 @@ const NOTES: &[(&str, &str)] = &[
         "Times are collected in any case, for LATENCY HISTOGRAM, in powers of two: a percentile is up to twice what it was.",
     ),
     ("script-rollback-threshold", "holdfast's own. A higher `busy-reply-threshold` counts instead."),
+    ("replica-lag-max", "holdfast's own. A write waits at most so long for a shard's only replica."),
     (
-        "replica-lag-max",
-        "holdfast's own. A write waits at most so long for a replica that no longer answers.",
+        "slow-replica-wait",
+        "holdfast's own. A replica also gets two of its round trips, and the time that the other one took.",
     ),
+    ("last-replica-wait", "holdfast's own. A replica in sync gets `replica-lag-max` if that is longer."),
 ];
 
 const HEAD: &str = "\

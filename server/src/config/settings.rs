@@ -285,6 +285,10 @@ settings! {
     shutdown_timeout: u64 = "shutdown-timeout",
     /// Milliseconds that a replica may be behind before it is dropped from the in-sync set.
     replica_lag_max: u64 = "replica-lag-max",
+    /// Milliseconds that writes wait for a replica while another one in sync keeps up.
+    slow_replica_wait: u64 = "slow-replica-wait",
+    /// Milliseconds that writes wait for a second copy before a master with several replicas goes on alone.
+    last_replica_wait: u64 = "last-replica-wait",
     /// Replicas without which writes are refused.
     min_replicas_to_write: usize = "min-replicas-to-write",
     /// Seconds within which these replicas must have been heard.

@@ -66,6 +66,9 @@ impl Node {
                 | "cluster-require-full-coverage"
                 | "cluster-replica-validity-factor"
                 | "replica-lag-max"
+                | "slow-replica-wait"
+                | "last-replica-wait"
+                | "min-replicas-to-write"
                 | "unclean-failover"
                 | "write-ack" => {
                     if let Some(cluster) = &self.cluster {

@@ -6,7 +6,7 @@
 //!  +10 u8 1: the node has been in a metadata group, so an empty metadata/ is a loss; 0: not yet, or not known
 //!  +11 u8 1: the node has begun a log, so an empty wal/ is a loss; 0: not yet, or not known
 //!  +12 u16 images/ has images of at least this many slots; 0: not known
-//!  +14 2 bytes zero
+//!  +14 u8 1: all that the node has acknowledged is on its disk, whatever the boot id says; +15 1 byte zero
 //!  +16 20 bytes node id               +36 20 bytes shard id
 //!  +56 u64 incarnation                +64 16 bytes boot id of the machine when the log was last known to be complete;
 //!                                     all 0xff: the node stopped with everything on its disk
@@ -42,6 +42,7 @@ const VERSION: Range<usize> = MAGIC_AT.end..MAGIC_AT.end + 2;
 const IN_GROUP: usize = VERSION.end;
 const HAS_LOG: usize = IN_GROUP + 1;
 const IMAGED: Range<usize> = HAS_LOG + 1..HAS_LOG + 3;
+const SYNCED: usize = IMAGED.end;
 const NODE: Range<usize> = IMAGED.end + 2..IMAGED.end + 22;
 const SHARD: Range<usize> = NODE.end..NODE.end + 20;
 const INCARNATION: Range<usize> = SHARD.end..SHARD.end + 8;
@@ -91,6 +92,8 @@ pub struct Identity {
     pub in_group: bool,
     /// The node has begun a log. If `wal/` is empty nevertheless, the log is lost.
     pub has_log: bool,
+    /// All that the node has acknowledged is on its disk, so a power cut has taken none of it.
+    pub synced: bool,
     /// A lower bound for the images that exist.
     pub images: ImageTally,
 }
@@ -249,6 +252,7 @@ fn encode_header(identity: &Identity) -> [u8; HEADER_SIZE] {
     bytes[VERSION].copy_from_slice(&DATA_DIR_FORMAT_VERSION.to_le_bytes());
     bytes[IN_GROUP] = u8::from(identity.in_group);
     bytes[HAS_LOG] = u8::from(identity.has_log);
+    bytes[SYNCED] = u8::from(identity.synced);
     bytes[IMAGED].copy_from_slice(&identity.images.slots.to_le_bytes());
     bytes[FILE_SUM].copy_from_slice(&identity.images.file_sum.to_le_bytes());
     bytes[NODE].copy_from_slice(&identity.node.0);
@@ -306,6 +310,7 @@ fn decode_header(path: &Path, bytes: &[u8]) -> Result<Identity, DataDirError> {
         })),
         in_group: bytes[IN_GROUP] != 0,
         has_log: bytes[HAS_LOG] != 0,
+        synced: bytes[SYNCED] != 0,
         images: ImageTally {
             slots: u16::from_le_bytes(field(bytes, IMAGED)),
             file_sum: u64::from_le_bytes(field(bytes, FILE_SUM)),
@@ -364,6 +369,7 @@ mod tests {
             earlier: EarlierStarts::only(Incarnation(2)),
             in_group: false,
             has_log: false,
+            synced: false,
             images: ImageTally::default(),
         };
         let mut golden = b"HFNODE\0\0\x01\0\0\0\0\0\0\0".to_vec();
@@ -377,8 +383,9 @@ mod tests {
         assert_eq!(encode_header(&identity).as_slice(), golden);
         assert_eq!(decode_header(Path::new("node"), &golden).unwrap(), identity);
         let images = ImageTally { slots: 0x0102, file_sum: 0x0304 };
-        let incomplete = Identity { incomplete: true, in_group: true, has_log: true, images, ..identity };
-        golden[10..14].copy_from_slice(&[1, 1, 2, 1]);
+        let incomplete =
+            Identity { incomplete: true, in_group: true, has_log: true, synced: true, images, ..identity };
+        golden[10..15].copy_from_slice(&[1, 1, 2, 1, 1]);
         golden[220..222].copy_from_slice(&[4, 3]);
         golden[INCOMPLETE].copy_from_slice(&[1, 0, 0, 0]);
         let crc = crc32fast::hash(&golden[..CRC.start]);

@@ -76,6 +76,7 @@ pub struct DataDir {
     previous: Option<Identity>,
     boot: BootId,
     log_is_complete: AtomicBool,
+    acks_wait_for_sync: AtomicBool,
     /// `None` when the directory was opened read-only.
     lock: Option<files::File>,
 }
@@ -126,6 +127,7 @@ impl DataDir {
                 earlier: EarlierStarts::default(),
                 in_group: false,
                 has_log: false,
+                synced: false,
                 images: ImageTally::default(),
             },
         };
@@ -158,6 +160,7 @@ impl DataDir {
             changing: Mutex::default(),
             previous,
             boot,
+            acks_wait_for_sync: AtomicBool::new(identity.synced),
             log_is_complete: AtomicBool::new(previous.is_none() || was_stopped),
             lock: Some(lock),
         };
@@ -177,6 +180,7 @@ impl DataDir {
             changing: Mutex::default(),
             previous: Some(identity),
             boot: identity.boot,
+            acks_wait_for_sync: AtomicBool::new(identity.synced),
             log_is_complete: AtomicBool::new(false),
             lock: None,
         })
@@ -198,6 +202,7 @@ impl DataDir {
             changing: Mutex::default(),
             previous: Some(identity),
             boot: BootId(boot),
+            acks_wait_for_sync: AtomicBool::new(identity.synced),
             log_is_complete: AtomicBool::new(false),
             lock: Some(lock),
         })
@@ -262,7 +267,7 @@ impl DataDir {
         self.change(|identity| {
             (identity.node, identity.shard) = (node, shard);
             identity.incomplete = true;
-            identity.outdated = false;
+            (identity.outdated, identity.synced) = (false, false);
             if !is_trusted {
                 identity.boot = EMPTIED;
             }
@@ -307,7 +312,7 @@ impl DataDir {
             identity.earlier = identity.earlier.with(identity.incarnation).since(recorded);
             identity.incarnation = next;
             identity.outdated = !identity.incomplete;
-            identity.boot = BootId::default();
+            (identity.boot, identity.synced) = (BootId::default(), false);
         })
     }
 
@@ -424,7 +429,35 @@ impl DataDir {
     /// When the header cannot be written.
     pub fn mark_log_incomplete(&self) -> Result<(), DataDirError> {
         self.log_is_complete.store(false, Ordering::Release);
-        self.change(|identity| identity.boot = BootId::default())
+        self.change(|identity| (identity.boot, identity.synced) = (BootId::default(), false))
+    }
+
+    /// Whether this node may acknowledge only what is on its disk, because the header may have
+    /// [`Identity::synced`]. Read the position to acknowledge first.
+    pub fn acks_wait_for_sync(&self) -> bool {
+        self.acks_wait_for_sync.load(Ordering::SeqCst)
+    }
+
+    /// Sets [`Identity::synced`], if the log is complete. `sync` must put [`Self::acks_wait_for_sync`] in
+    /// force, and then sync the log. Calls of this and of [`Self::mark_unsynced`] must not overlap.
+    ///
+    /// # Errors
+    /// When `sync` fails, or the header cannot be written.
+    pub fn mark_synced<E: From<DataDirError>>(&self, sync: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
+        self.acks_wait_for_sync.store(true, Ordering::SeqCst);
+        let was_complete = self.is_log_complete();
+        sync()?;
+        Ok(self.change(|identity| identity.synced = was_complete && self.is_log_complete())?)
+    }
+
+    /// Clears [`Identity::synced`], and only then lets acknowledgements go ahead of the disk.
+    ///
+    /// # Errors
+    /// When the header cannot be written. Acknowledgements go on waiting for the disk.
+    pub fn mark_unsynced(&self) -> Result<(), DataDirError> {
+        self.change(|identity| identity.synced = false)?;
+        self.acks_wait_for_sync.store(false, Ordering::SeqCst);
+        Ok(())
     }
 
     /// Makes all image files with a number below `first` void, durably, whatever happens to them or to the

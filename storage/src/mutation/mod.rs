@@ -230,6 +230,21 @@ mutations! {
 }
 
 impl Mutation<'_> {
+    /// Whether applying it can take far longer than its own bytes suggest.
+    pub(crate) fn may_take_long(&self) -> bool {
+        match self {
+            Self::Copy { .. }
+            | Self::Deliver { .. }
+            | Self::GroupDelete { .. }
+            | Self::ConsumerDelete { .. } => true,
+            Self::ListPop { count, .. }
+            | Self::StreamTrim { count, .. }
+            | Self::IdempotencyExpired { count, .. } => *count > 10_000,
+            Self::SpliceString { offset, .. } => *offset > 16 << 20,
+            _ => false,
+        }
+    }
+
     /// Where a mutation of the database `here` moves or copies its value to.
     pub fn destination(&self, here: DatabaseId) -> Option<(DatabaseId, &[u8])> {
         match self {

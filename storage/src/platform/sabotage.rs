@@ -149,6 +149,10 @@ pub enum Switch {
     SlotsReplacedUnasked,
     /// A pop from a list of `at-least-once-keys` is like any other.
     PopsNotKeptInFlight,
+    /// A master with several replicas goes on alone without waiting for `last-replica-wait`.
+    LastReplicaDropped,
+    /// A replica leads before it has applied all records of its log.
+    PromotedBeforeApply,
 }
 
 /// Whether the rule is broken on this thread.

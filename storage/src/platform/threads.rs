@@ -125,3 +125,12 @@ pub fn sleep(time: Duration) {
     }
     thread::sleep(time);
 }
+
+/// How long a replica waits before it applies received records. Zero outside a simulated world.
+pub fn apply_delay() -> Duration {
+    #[cfg(feature = "simulation")]
+    if let Some(world) = super::simulation::world() {
+        return world.apply_delay();
+    }
+    Duration::ZERO
+}

@@ -6,8 +6,9 @@ use holdfast_ids::Lsn;
 
 use super::state::{Received, Store};
 use super::waiting_records::{Batch, WaitingRecords};
-use crate::log::format::RecordFault;
-use crate::log::{AppendError, whole_records};
+use crate::log::format::{RecordFault, view_checked_record};
+use crate::log::{AppendError, RecordKind, whole_records};
+use crate::mutation::decode_body;
 use crate::platform::threads;
 use crate::slots::ReplayError;
 use crate::slots::prefetch_batch::PrefetchBatch;
@@ -26,19 +27,35 @@ pub enum ReceiveError {
 /// How long received records wait for a slot's lock before they are queued, so that the log can accept
 /// further records. Hardly any command holds a slot for so long.
 const SLOT_TIMEOUT: Duration = Duration::from_millis(20);
+/// Applying more than this takes longer than the master's writers should wait.
+const QUICK_BYTES_MAX: usize = 512 << 10;
+
+/// Whether these verified records are applied within some milliseconds.
+fn are_quick(mut records: &[u8]) -> bool {
+    let mut are_quick = records.len() <= QUICK_BYTES_MAX && threads::apply_delay().is_zero();
+    while are_quick && !records.is_empty() {
+        let record = view_checked_record(records, Lsn::ZERO);
+        if record.header.kind == RecordKind::Mutations {
+            // Applying reports a body that cannot be read.
+            decode_body(record.body, |mutation| are_quick &= !mutation.may_take_long()).ok();
+        }
+        records = &records[record.bytes.len()..];
+    }
+    are_quick
+}
 
 impl Store {
     /// Takes whole records that the master sent and that continue the log: writes them to the log, then
     /// applies them. Returns the log's new end. When the last record's group continues in the master's next
-    /// piece, the records wait for it in memory, and the log's end does not move. When a command holds a slot
-    /// for long, the records wait for [`Self::apply_waiting`].
+    /// piece, the records wait for it in memory, and the log's end does not move. When applying may take
+    /// long, or a command holds a slot, the records wait for [`Self::apply_waiting`]. They can be
+    /// acknowledged.
     ///
     /// # Errors
     /// When the records do not continue the log or cannot be written; nothing was taken then. When they
     /// contradict the state; the node must then copy its data anew.
     pub fn append_received(&self, at: Lsn, bytes: &[u8]) -> Result<Lsn, ReceiveError> {
-        let is_full = self.receiving.lock().waiting.is_full();
-        if is_full {
+        if self.is_backlog_full() {
             self.apply_waiting()?;
         }
         let mut received = self.receiving.lock();
@@ -74,10 +91,15 @@ impl Store {
     }
 
     /// Whether even a short next piece may cause long work: the master has sent the first part of a group of
-    /// records, or records wait for a slot.
+    /// records, or too many records wait.
     pub fn may_take_long(&self) -> bool {
         let received = self.receiving.lock();
-        !received.open_group.start_and_bytes().1.is_empty() || !received.waiting.is_empty()
+        !received.open_group.start_and_bytes().1.is_empty() || received.waiting.is_full()
+    }
+
+    /// Whether so many records wait that [`Self::append_received`] would first apply them all.
+    pub fn is_backlog_full(&self) -> bool {
+        self.receiving.lock().waiting.is_full()
     }
 
     /// Drops the first part of a group of records, because the connection to its master has ended.
@@ -94,8 +116,10 @@ impl Store {
         waiting.announce(at);
         let end = self.log.append_from_master(at, bytes).inspect_err(|_| waiting.settle())?;
         threads::yield_in_simulation();
-        // Records are applied in the order of the log.
-        let applied = if waiting.is_empty() { self.apply(at, bytes, 0, SLOT_TIMEOUT) } else { Ok(0) };
+        // Records are applied in the order of the log. A full copy ends by the log's position, so it leaves
+        // nothing for later.
+        let applies_now = waiting.is_empty() && (!self.is_complete() || are_quick(bytes));
+        let applied = if applies_now { self.apply(at, bytes, 0, SLOT_TIMEOUT) } else { Ok(0) };
         let length = *applied.as_ref().unwrap_or(&0);
         if length < bytes.len() {
             // Queue the records even after an error: the log has them, and the slots do not.
@@ -106,13 +130,12 @@ impl Store {
         Ok(end)
     }
 
-    /// Whether received records are not in the slots yet: a command holds one of the slots, or the records
-    /// contradict the state.
+    /// Whether received records are not in the slots yet.
     pub fn has_waiting_records(&self) -> bool {
         !self.receiving.lock().waiting.is_empty()
     }
 
-    /// Applies the records that wait for a slot, as soon as the slot is free. Meanwhile further records from
+    /// Applies the waiting records, each as soon as its slot is free. Meanwhile further records from
     /// the master can be appended. Call this on a thread that may wait.
     ///
     /// # Errors
@@ -121,7 +144,7 @@ impl Store {
         let _applying = self.applying.lock();
         loop {
             let first = self.receiving.lock().waiting.first().cloned();
-            let Some(Batch { at, bytes, applied }) = first else { return Ok(()) };
+            let Some(Batch { at, bytes, applied, .. }) = first else { return Ok(()) };
             self.apply(at, &bytes, applied, Duration::MAX)?;
             self.receiving.lock().waiting.remove_first();
         }

@@ -1,6 +1,6 @@
-//! Records of the master that are in this node's log, and not in its slots yet: a client's command holds one
-//! of the slots for long. The log accepts further records meanwhile, so that the master does not wait for
-//! that command.
+//! Records of the master that are in this node's log, and not in its slots yet: applying them takes long, or
+//! a client's command holds one of the slots. The log accepts further records meanwhile, so that the master
+//! does not wait.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,8 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use holdfast_ids::Lsn;
 
+use crate::platform::clock;
+
 /// See [`WaitingRecords::bytes_max`].
 const BYTES_MAX: usize = 64 << 20;
+/// The log waits, too, when records have queued for longer than this before their turn. A promotion has to
+/// apply them all.
+const QUEUED_MS_MAX: u64 = 10_000;
 
 /// The LSN of the first record that is in the log but not applied to the slots. Any thread can read it
 /// without waiting for records that are being written or applied.
@@ -37,13 +42,16 @@ pub(super) struct Batch {
     pub(super) bytes: Arc<[u8]>,
     /// How many of the bytes are in the slots already.
     pub(super) applied: usize,
+    queued_at_ms: u64,
 }
 
 /// All waiting records, in the order of the log.
 pub(super) struct WaitingRecords {
     batches: VecDeque<Batch>,
     bytes: usize,
-    /// When more bytes than this are waiting, the log stops accepting records until some are applied.
+    /// How long the first batch has waited for the ones before it.
+    queued_ms: u64,
+    /// When more bytes than this wait behind the first batch, the log accepts nothing until some are applied.
     pub(super) bytes_max: usize,
     /// The start of the first batch or, without one, of the records that are being written or applied.
     pub(super) unapplied_from: UnappliedFrom,
@@ -52,7 +60,7 @@ pub(super) struct WaitingRecords {
 impl Default for WaitingRecords {
     fn default() -> Self {
         let unapplied_from = UnappliedFrom(Arc::new(AtomicU64::new(UnappliedFrom::NOWHERE.0)));
-        Self { batches: VecDeque::new(), bytes: 0, bytes_max: BYTES_MAX, unapplied_from }
+        Self { batches: VecDeque::new(), bytes: 0, queued_ms: 0, bytes_max: BYTES_MAX, unapplied_from }
     }
 }
 
@@ -63,7 +71,8 @@ impl WaitingRecords {
 
     /// Whether so many records wait that the log has to wait, too.
     pub(super) fn is_full(&self) -> bool {
-        self.bytes > self.bytes_max
+        self.bytes - self.first().map_or(0, |batch| batch.bytes.len()) > self.bytes_max
+            || self.queued_ms > QUEUED_MS_MAX
     }
 
     /// Call this before writing records to the log at `at`. Call [`Self::settle`] once they are applied or
@@ -81,7 +90,12 @@ impl WaitingRecords {
 
     pub(super) fn push(&mut self, at: Lsn, bytes: &[u8], applied: usize) {
         self.bytes += bytes.len();
-        self.batches.push_back(Batch { at, bytes: bytes.into(), applied });
+        self.batches.push_back(Batch {
+            at,
+            bytes: bytes.into(),
+            applied,
+            queued_at_ms: clock::monotonic_ms(),
+        });
     }
 
     /// The records that are applied next.
@@ -92,13 +106,15 @@ impl WaitingRecords {
     /// Removes the first batch, because the slots have all of it.
     pub(super) fn remove_first(&mut self) {
         self.bytes -= self.batches.pop_front().map_or(0, |batch| batch.bytes.len());
+        self.queued_ms =
+            self.first().map_or(0, |next| clock::monotonic_ms().saturating_sub(next.queued_at_ms));
         self.settle();
     }
 
     /// Drops all waiting records, because the slots are loaded anew.
     pub(super) fn clear(&mut self) {
         self.batches = VecDeque::new();
-        self.bytes = 0;
+        (self.bytes, self.queued_ms) = (0, 0);
         self.settle();
     }
 }

@@ -513,7 +513,14 @@ impl ClusterUnderTest {
 }
 
 fn is_known_to_redis(option: &str) -> bool {
-    let ours = ["--cluster-secret", "--cluster-lease-time", "--replica-lag-max", "--wal-", "--checkpoint-"];
+    let ours = [
+        "--cluster-secret",
+        "--cluster-lease-time",
+        "--replica-lag-max",
+        "--slow-replica-wait",
+        "--wal-",
+        "--checkpoint-",
+    ];
     !ours.iter().any(|ours| option.starts_with(ours))
 }
 

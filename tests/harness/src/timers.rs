@@ -15,16 +15,40 @@ pub const MEDIUM_NODE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The options of [`Timers::Long`], in ms. A killed master is still replaced within seconds, because its
 /// ports refuse connections; only its lease has to run out.
-pub const LONG_TIMERS: [&str; 6] =
-    ["--cluster-node-timeout", "60000", "--replica-lag-max", "60000", "--cluster-lease-time", "4000"];
+pub const LONG_TIMERS: [&str; 8] = [
+    "--cluster-node-timeout",
+    "60000",
+    "--replica-lag-max",
+    "60000",
+    "--cluster-lease-time",
+    "4000",
+    "--slow-replica-wait",
+    "60000",
+];
 
 /// The options of [`Timers::Medium`]. They override long timers.
-pub const MEDIUM_TIMERS: [&str; 6] =
-    ["--cluster-node-timeout", "10000", "--replica-lag-max", "10000", "--cluster-lease-time", "4000"];
+pub const MEDIUM_TIMERS: [&str; 8] = [
+    "--cluster-node-timeout",
+    "10000",
+    "--replica-lag-max",
+    "10000",
+    "--cluster-lease-time",
+    "4000",
+    "--slow-replica-wait",
+    "10000",
+];
 
 /// The options of [`Timers::Short`]. They override long timers.
-pub const SHORT_TIMERS: [&str; 6] =
-    ["--cluster-node-timeout", "2000", "--replica-lag-max", "2000", "--cluster-lease-time", "900"];
+pub const SHORT_TIMERS: [&str; 8] = [
+    "--cluster-node-timeout",
+    "2000",
+    "--replica-lag-max",
+    "2000",
+    "--cluster-lease-time",
+    "900",
+    "--slow-replica-wait",
+    "50",
+];
 
 /// How long the nodes of a cluster wait for each other.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,7 +57,7 @@ pub enum Timers {
     Long,
     /// For a test that waits until a node is given up, and does not care how long that takes.
     Medium,
-    /// [`SHORT_NODE_TIMEOUT`], with the default lease (0.9 s) and `replica-lag-max` (2 s).
+    /// [`SHORT_NODE_TIMEOUT`], with the default lease (0.9 s), and the default waits for replicas.
     Short,
 }
 

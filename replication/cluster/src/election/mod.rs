@@ -10,3 +10,5 @@ pub mod promotion;
 pub mod handover;
 /// `cluster-rebalance-masters`: spreads masters evenly over the machines again.
 pub(crate) mod rebalance;
+/// Whether this node stands still too often to be master.
+pub mod stalls;

@@ -44,6 +44,11 @@ pub struct LogReport {
     /// The node could lead: its log accepts records, no thread that serves clients hangs, and most voters
     /// answer it. Otherwise it wins no election.
     pub can_write: bool,
+    /// Every acknowledgement of this node has waited for its disk. So its log has them all, even if a power
+    /// cut has ended `trusted`.
+    pub synced: bool,
+    /// The node's process has often stood still lately.
+    pub stalls: bool,
 }
 
 impl LogReport {

@@ -7,7 +7,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 
 use holdfast_ids::{CommitLimit, Lsn, NodeId};
 
-use crate::in_sync::{Ack, OutOfSyncReason, ReplicaState, SetChange, WriteAck, next_set};
+use crate::in_sync::{Ack, LagLimits, OutOfSyncReason, ReplicaState, SetChange, WriteAck, next_set};
 
 /// What the commit rule depends on, besides the set and the members' acknowledgements.
 #[derive(Clone, Copy, Debug)]
@@ -122,11 +122,11 @@ impl InSyncKeeper {
 
     /// The change of the set to ask for now, if any. From here on [`Self::commit_limit`] takes it into
     /// account. The caller must put the new commit limit in force before it calls [`Self::may_ask`].
-    pub fn plan(&mut self, replicas: &[ReplicaState], lag_max_ms: u64) -> Option<SetChange> {
+    pub fn plan(&mut self, replicas: &[ReplicaState], limits: &LagLimits) -> Option<SetChange> {
         if !self.binds_elections() {
             return Some(SetChange::WriteAck(WriteAck::InSync));
         }
-        let change = next_set(&self.in_sync, &self.joining, replicas, lag_max_ms);
+        let change = next_set(&self.in_sync, &self.joining, replicas, limits);
         match &change {
             Some(SetChange::Shrink(to)) => self.may_be_alone |= to.len() == 1,
             Some(SetChange::Grow(to)) => self.joining.extend(to.difference(&self.in_sync)),
@@ -181,6 +181,7 @@ impl InSyncKeeper {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::in_sync::LIMITS;
     use crate::testing::node_id;
 
     fn set(members: &[u8]) -> BTreeSet<NodeId> {
@@ -203,7 +204,15 @@ mod tests {
     }
 
     fn replica(n: u8, lag_ms: u64, is_steady: bool) -> ReplicaState {
-        ReplicaState { node: node_id(n), lag_ms, is_steady, acked_lsn: Lsn(80) }
+        ReplicaState {
+            node: node_id(n),
+            lag_ms,
+            is_slow: false,
+            is_fit: is_steady,
+            no_failover: false,
+            is_steady,
+            acked_lsn: Lsn(80),
+        }
     }
 
     const NO_OTHERS: Lsn = Lsn(u64::MAX);
@@ -236,13 +245,13 @@ mod tests {
         // time.
         assert_eq!(rule(&keeper, true, false), nothing);
         let again = Some(SetChange::WriteAck(WriteAck::InSync));
-        assert_eq!(keeper.plan(&[replica(2, 0, true)], 1000), again);
+        assert_eq!(keeper.plan(&[replica(2, 0, true)], LIMITS), again);
         keeper.follow(&set(&[1, 2]), WriteAck::Local, 8);
         assert_eq!((rule(&keeper, true, false), keeper.plan_local()), (nothing, None));
-        assert_eq!(keeper.plan(&[replica(2, 0, true)], 1000), again);
+        assert_eq!(keeper.plan(&[replica(2, 0, true)], LIMITS), again);
         keeper.follow(&set(&[1, 2]), WriteAck::InSync, 9);
         assert_eq!(rule(&keeper, true, false), CommitLimit::Written { others: Lsn(80) });
-        assert_eq!(keeper.plan(&[replica(2, 0, true)], 1000), None);
+        assert_eq!(keeper.plan(&[replica(2, 0, true)], LIMITS), None);
     }
 
     #[test]
@@ -250,7 +259,7 @@ mod tests {
         let mut keeper = keeper(&[1]);
         let replicas = [replica(2, 0, true)];
         keeper.begin_epoch(Lsn(81));
-        let grow = keeper.plan(&replicas, 1000).unwrap();
+        let grow = keeper.plan(&replicas, LIMITS).unwrap();
         assert!(!keeper.may_ask(&grow, &replicas, Lsn(81)));
         keeper.begin_epoch(Lsn(80));
         assert!(keeper.may_ask(&grow, &replicas, Lsn(81)));
@@ -261,7 +270,7 @@ mod tests {
         let mut keeper = keeper(&[1]);
         let replicas = [replica(2, 0, true), ReplicaState { acked_lsn: Lsn(1), ..replica(3, 0, false) }];
         keeper.begin_epoch(Lsn(80));
-        let grow = keeper.plan(&replicas, 1000).unwrap();
+        let grow = keeper.plan(&replicas, LIMITS).unwrap();
         assert!(keeper.may_ask(&grow, &replicas, Lsn(81)));
     }
 
@@ -272,9 +281,9 @@ mod tests {
         // The replica's acknowledgement is always a moment old, and the master has acknowledged more writes
         // since.
         keeper.note_acknowledged(Lsn(90));
-        assert_eq!(keeper.plan(&replicas, 1000), None, "it is too slow to be waited for");
+        assert_eq!(keeper.plan(&replicas, LIMITS), None, "it is too slow to be waited for");
         replicas[0].lag_ms = 400;
-        let grow = keeper.plan(&replicas, 1000).unwrap();
+        let grow = keeper.plan(&replicas, LIMITS).unwrap();
         assert!(!keeper.may_ask(&grow, &replicas, Lsn(90)));
         assert_eq!(
             rule(&keeper, true, false),
@@ -282,14 +291,14 @@ mod tests {
             "nothing new is acknowledged"
         );
         (replicas[0].acked_lsn, replicas[0].lag_ms) = (Lsn(90), 900);
-        assert_eq!(keeper.plan(&replicas, 1000), Some(grow.clone()));
+        assert_eq!(keeper.plan(&replicas, LIMITS), Some(grow.clone()));
         assert!(keeper.may_ask(&grow, &replicas, Lsn(90)));
     }
 
     #[test]
     fn a_joining_replica_is_waited_for_but_does_not_count_as_a_second_member() {
         let mut keeper = keeper(&[1]);
-        assert_eq!(keeper.plan(&[replica(2, 0, true)], 1000), Some(SetChange::Grow(set(&[1, 2]))));
+        assert_eq!(keeper.plan(&[replica(2, 0, true)], LIMITS), Some(SetChange::Grow(set(&[1, 2]))));
         assert_eq!(rule(&keeper, true, false), CommitLimit::Durable { others: Lsn(80) });
         keeper.follow(&set(&[1, 2]), WriteAck::InSync, 8);
         assert_eq!(rule(&keeper, true, false), CommitLimit::Written { others: Lsn(80) });
@@ -298,32 +307,36 @@ mod tests {
     #[test]
     fn writes_wait_for_each_proposed_replica_until_the_generation_changes() {
         let mut keeper = keeper(&[1]);
-        keeper.plan(&[replica(2, 0, true)], 1000);
-        keeper.plan(&[replica(2, 0, false), replica(3, 0, true)], 1000);
+        keeper.plan(&[replica(2, 0, true)], LIMITS);
+        keeper.plan(&[replica(2, 0, false), replica(3, 0, true)], LIMITS);
         assert!(keeper.waits_for(node_id(2)) && keeper.waits_for(node_id(3)));
-        assert_eq!(keeper.plan(&[replica(2, 5000, false)], 1000), Some(SetChange::Confirm), "none is ready");
+        assert_eq!(
+            keeper.plan(&[replica(2, 5000, false)], LIMITS),
+            Some(SetChange::Confirm),
+            "none is ready"
+        );
         keeper.follow(&set(&[1]), WriteAck::InSync, 8);
         assert!(!keeper.waits_for(node_id(2)) && !keeper.waits_for(node_id(3)));
-        assert_eq!(keeper.plan(&[replica(2, 5000, false)], 1000), None);
+        assert_eq!(keeper.plan(&[replica(2, 5000, false)], LIMITS), None);
     }
 
     #[test]
     fn a_master_becomes_the_only_member_when_all_acknowledged_writes_are_durable() {
         let mut keeper = keeper(&[1, 2]);
         keeper.note_acknowledged(Lsn(80));
-        let alone = keeper.plan(&[replica(2, 1001, false)], 1000).unwrap();
+        let alone = keeper.plan(&[replica(2, 1001, false)], LIMITS).unwrap();
         assert_eq!(alone, SetChange::Shrink(set(&[1])));
         assert_eq!(rule(&keeper, true, false), CommitLimit::Durable { others: Lsn(80) });
         assert!(!keeper.may_ask(&alone, &[], Lsn(79)));
         assert!(keeper.may_ask(&alone, &[], Lsn(80)));
         // The replica has caught up while the proposal was on its way. Only a new generation shows that it
         // will not be applied.
-        assert_eq!(keeper.plan(&[replica(2, 0, true)], 1000), Some(SetChange::Confirm));
+        assert_eq!(keeper.plan(&[replica(2, 0, true)], LIMITS), Some(SetChange::Confirm));
         keeper.follow(&set(&[1, 2]), WriteAck::InSync, 8);
         assert_eq!(rule(&keeper, true, false), CommitLimit::Written { others: Lsn(80) });
         // While the set keeps another replica, writes do not wait for a disk.
         keeper.follow(&set(&[1, 2, 3]), WriteAck::InSync, 9);
-        let two = keeper.plan(&[replica(2, 1001, false)], 1000).unwrap();
+        let two = keeper.plan(&[replica(2, 1001, false)], LIMITS).unwrap();
         assert!(keeper.may_ask(&two, &[], Lsn(0)));
         assert_eq!(rule(&keeper, true, false), CommitLimit::Written { others: Lsn(80) });
     }
@@ -333,12 +346,12 @@ mod tests {
         let mut keeper = keeper(&[1]);
         keeper.note_acknowledged(Lsn(80));
         let mut replicas = [replica(2, 0, true)];
-        let grow = keeper.plan(&replicas, 1000).unwrap();
+        let grow = keeper.plan(&replicas, LIMITS).unwrap();
         assert!(keeper.may_ask(&grow, &replicas, Lsn(0)));
         // A write was synced, and acknowledged, before the new commit rule was in force.
         keeper.note_acknowledged(Lsn(90));
         assert!(!keeper.may_ask(&grow, &replicas, Lsn(90)));
-        assert_eq!(keeper.plan(&replicas, 1000), Some(grow.clone()), "it is waited for meanwhile");
+        assert_eq!(keeper.plan(&replicas, LIMITS), Some(grow.clone()), "it is waited for meanwhile");
         replicas[0].acked_lsn = Lsn(90);
         assert!(keeper.may_ask(&grow, &replicas, Lsn(90)));
     }

@@ -6,6 +6,8 @@
 pub mod keeper;
 /// Whether a replica lags, and whether it is steady enough to join the in-sync set.
 pub mod steadiness;
+/// Whether a replica is slow beside the other replicas.
+pub mod pace;
 
 use alloc::collections::BTreeSet;
 
@@ -37,16 +39,37 @@ impl Ack {
     }
 }
 
+/// How long a master waits for replicas.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct LagLimits {
+    /// `replica-lag-max`: a replica lags if it owes an acknowledgement for longer.
+    pub lag_max_ms: u64,
+    /// A replica that is disconnected for longer lags, even if it owes nothing.
+    pub away_max_ms: u64,
+    /// `slow-replica-wait`: a replica is slow if it stays behind another one for longer.
+    pub slow_wait_ms: u64,
+    /// `last-replica-wait`: how long writes wait for a second copy in a shard with several replicas.
+    pub last_wait_ms: u64,
+    /// `min-replicas-to-write`.
+    pub replicas_min: usize,
+}
+
 /// A replica as its master sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReplicaState {
     /// The replica.
     pub node: NodeId,
-    /// For how long it has owed an acknowledgement of records that the master has written; `u64::MAX` when it
-    /// leaves or has been away for too long.
+    /// For how long it has owed an acknowledgement of records that the master has written, or has been away
+    /// if that is too long; `u64::MAX` when it leaves.
     pub lag_ms: u64,
-    /// The replica could be promoted, has been streaming for a while, and cleared its last backlog in time.
+    /// It stays behind another replica ([`pace`]).
+    pub is_slow: bool,
+    /// The replica could be promoted, is streaming, is not slow, and cleared its last backlog in time.
+    pub is_fit: bool,
+    /// It has been fit for a while.
     pub is_steady: bool,
+    /// `cluster-replica-no-failover yes`.
+    pub no_failover: bool,
     /// Up to where it has acknowledged the log in the master's present epoch.
     pub acked_lsn: Lsn,
 }
@@ -136,27 +159,58 @@ pub enum SetChange {
 /// added. A ready replica may still lack acknowledged writes: under steady load it always does, until writes
 /// wait for it. A replica is ready if it is steady and lags by at most half of `lag_max_ms`. Replicas in
 /// `joining`, for which writes already wait, may lag by the full `lag_max_ms`, like members of the set.
+///
+/// Of several replicas one is dropped only while another one in the set keeps up, or after `last_wait_ms`. If
+/// all in the set are late, any fit replica is added first.
 pub fn next_set(
     current: &BTreeSet<NodeId>,
     joining: &BTreeSet<NodeId>,
     replicas: &[ReplicaState],
-    lag_max_ms: u64,
+    limits: &LagLimits,
 ) -> Option<SetChange> {
-    let mut smaller = current.clone();
-    for replica in replicas.iter().filter(|replica| replica.lag_ms > lag_max_ms) {
-        smaller.remove(&replica.node);
-    }
-    if smaller.len() < current.len() {
-        return Some(SetChange::Shrink(smaller));
-    }
-    let mut larger = current.clone();
-    let is_ready = |replica: &&ReplicaState| {
+    let LagLimits { lag_max_ms, last_wait_ms, .. } = *limits;
+    let is_late = |replica: &ReplicaState| replica.is_slow || replica.lag_ms > lag_max_ms;
+    let keeps_up = |replica: &ReplicaState| {
         let times = if joining.contains(&replica.node) { 1 } else { 2 };
-        replica.is_steady && replica.lag_ms.saturating_mul(times) <= lag_max_ms
+        replica.is_fit && replica.lag_ms.saturating_mul(times) <= lag_max_ms
     };
-    larger.extend(replicas.iter().filter(is_ready).map(|replica| replica.node));
-    (larger.len() > current.len()).then_some(SetChange::Grow(larger))
+    let grow = |is_urgent: bool| {
+        let ready = replicas.iter().filter(|replica| keeps_up(replica) && (is_urgent || replica.is_steady));
+        let larger: BTreeSet<NodeId> =
+            ready.map(|replica| replica.node).chain(current.iter().copied()).collect();
+        (larger.len() > current.len()).then_some(SetChange::Grow(larger))
+    };
+    let members = || replicas.iter().filter(|replica| current.contains(&replica.node));
+    let needs_all = replicas.len() > 1 && !members().any(keeps_up);
+    if needs_all
+        && members().all(is_late)
+        && let Some(change) = grow(true)
+    {
+        return Some(change);
+    }
+    let mut smaller = current.clone();
+    for replica in members() {
+        let is_given_up = replica.lag_ms > lag_max_ms.max(last_wait_ms);
+        // A hiccup must neither cause NOREPLICAS nor cost the only replica that could take over.
+        let others = || members().filter(|other| keeps_up(other));
+        let is_spare = others().count() >= limits.replicas_min
+            && others().any(|other| !other.no_failover || replica.no_failover);
+        if is_given_up || !needs_all && replica.lag_ms > lag_max_ms || replica.is_slow && is_spare {
+            smaller.remove(&replica.node);
+        }
+    }
+    if smaller.len() < current.len() { Some(SetChange::Shrink(smaller)) } else { grow(false) }
 }
+
+/// The limits in tests.
+#[cfg(test)]
+const LIMITS: &LagLimits = &LagLimits {
+    lag_max_ms: 1000,
+    away_max_ms: 3000,
+    slow_wait_ms: 50,
+    last_wait_ms: 10_000,
+    replicas_min: 1,
+};
 
 #[cfg(test)]
 mod tests {
@@ -188,13 +242,32 @@ mod tests {
         }
     }
 
+    fn set(members: &[u8]) -> BTreeSet<NodeId> {
+        members.iter().copied().map(node_id).collect()
+    }
+
+    fn replica(n: u8, lag_ms: u64, is_steady: bool) -> ReplicaState {
+        ReplicaState {
+            node: node_id(n),
+            lag_ms,
+            is_slow: false,
+            is_fit: true,
+            no_failover: false,
+            is_steady,
+            acked_lsn: Lsn(50),
+        }
+    }
+
+    fn slow(n: u8, lag_ms: u64) -> ReplicaState {
+        ReplicaState { is_slow: true, is_fit: false, ..replica(n, lag_ms, false) }
+    }
+
+    fn next(members: &[u8], replicas: &[ReplicaState]) -> Option<SetChange> {
+        next_set(&set(members), &set(&[]), replicas, LIMITS)
+    }
+
     #[test]
     fn a_dropped_replica_must_be_faster_to_be_added_again() {
-        let set = |members: &[u8]| -> BTreeSet<NodeId> { members.iter().copied().map(node_id).collect() };
-        let replica =
-            |n, lag_ms, is_steady| ReplicaState { node: node_id(n), lag_ms, is_steady, acked_lsn: Lsn(50) };
-        let next =
-            |members: &[u8], replicas: &[ReplicaState]| next_set(&set(members), &set(&[]), replicas, 1000);
         assert_eq!(next(&[1, 2], &[replica(2, 1000, true)]), None);
         assert_eq!(next(&[1, 2], &[replica(2, 1001, true)]), Some(SetChange::Shrink(set(&[1]))));
         assert_eq!(next(&[1], &[replica(2, 1001, true)]), None);
@@ -206,18 +279,39 @@ mod tests {
         assert_eq!(next(&[1], &[replica(2, 500, true)]), Some(SetChange::Grow(set(&[1, 2]))));
         assert_eq!(next(&[1], &[replica(2, 0, false)]), None);
         assert_eq!(next(&[1], &[replica(2, u64::MAX, true)]), None, "it is leaving");
-        let next_with_joining = |lag_ms| next_set(&set(&[1]), &set(&[2]), &[replica(2, lag_ms, true)], 1000);
+        let next_with_joining =
+            |lag_ms| next_set(&set(&[1]), &set(&[2]), &[replica(2, lag_ms, true)], LIMITS);
         assert_eq!(
             next_with_joining(1000),
             Some(SetChange::Grow(set(&[1, 2]))),
             "writes wait for it as for a member"
         );
         assert_eq!(next_with_joining(1001), None);
-        let two = [replica(2, 2000, false), replica(3, 0, true)];
+    }
+
+    #[test]
+    fn a_slow_replica_is_dropped_only_while_another_one_in_the_set_keeps_up() {
+        let beside = |other| next(&[1, 2, 3], &[slow(2, 60), other]);
+        assert_eq!(beside(replica(3, 0, true)), Some(SetChange::Shrink(set(&[1, 3]))));
+        assert_eq!(beside(replica(3, 501, true)), None);
+        assert_eq!(beside(ReplicaState { no_failover: true, ..replica(3, 0, true) }), None);
+        let needs_both = LagLimits { replicas_min: 2, ..*LIMITS };
         assert_eq!(
-            next(&[1, 2], &two),
-            Some(SetChange::Shrink(set(&[1]))),
-            "no replica is added while another one is dropped"
+            next_set(&set(&[1, 2, 3]), &set(&[]), &[slow(2, 60), replica(3, 0, true)], &needs_both),
+            None
         );
+        assert_eq!(beside(ReplicaState { is_fit: false, ..replica(3, 0, false) }), None);
+    }
+
+    #[test]
+    fn the_last_of_several_replicas_changes_places_or_is_waited_for_longer() {
+        let penalized = replica(3, 0, false);
+        assert_eq!(next(&[1, 2], &[replica(2, 0, true), penalized]), None);
+        for last in [slow(2, 60), replica(2, u64::MAX, true)] {
+            assert_eq!(next(&[1, 2], &[last, penalized]), Some(SetChange::Grow(set(&[1, 2, 3]))));
+            assert_eq!(next(&[1, 2, 3], &[last, penalized]), Some(SetChange::Shrink(set(&[1, 3]))));
+        }
+        let both_owe = |ms| next(&[1, 2, 3], &[replica(2, ms, true), replica(3, ms, true)]);
+        assert_eq!([10_000, 10_001].map(both_owe), [None, Some(SetChange::Shrink(set(&[1])))]);
     }
 }

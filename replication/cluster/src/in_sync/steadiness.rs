@@ -4,13 +4,12 @@ use alloc::collections::BTreeMap;
 
 use holdfast_ids::{Lsn, NodeId};
 
-use crate::in_sync::ReplicaState;
+use crate::in_sync::{LagLimits, ReplicaState};
 
 /// A replica may join the in-sync set when it has been streaming for this long, or longer if it has been
 /// dropped often.
 const STEADY_MS: u64 = 300;
-/// For a flapping replica `STEADY_MS` doubles at most this many times. Each drop makes writes wait for
-/// `replica-lag-max`.
+/// For a flapping replica `STEADY_MS` doubles at most this many times. Each drop makes writes wait.
 const STEADY_DOUBLED_MAX: u32 = 4;
 /// A drop is forgotten when the replica was not dropped again for this long.
 const DROPS_MS: u64 = 60_000;
@@ -28,16 +27,28 @@ pub struct ReplicaFacts {
     pub is_leaving: bool,
     /// For how long it has had no connection; `None` while it has one.
     pub away_ms: Option<u64>,
-    /// For how long it has been streaming with complete data; `None` while it is not.
+    /// For how long it has been streaming with complete data and without being slow; `None` while it does not
+    /// stream.
     pub streaming_ms: Option<u64>,
+    /// It stays behind another replica.
+    pub is_slow: bool,
     /// For how long it has owed an acknowledgement; 0 if it owes none.
     pub owes_ms: u64,
     /// How long its last outstanding acknowledgement took; `None` before the first on this connection.
     pub last_ack_took_ms: Option<u64>,
     /// The replica could win an election. If not, adding it to the set would not make the data safer.
     pub may_be_promoted: bool,
+    /// `cluster-replica-no-failover yes`.
+    pub no_failover: bool,
     /// Up to where it has acknowledged the log in the master's present epoch.
     pub acked_lsn: Lsn,
+}
+
+impl ReplicaFacts {
+    /// For how long it has owed an acknowledgement, or has had no connection.
+    pub fn missed_ms(&self) -> u64 {
+        self.owes_ms.max(self.away_ms.unwrap_or(0))
+    }
 }
 
 /// For each replica: how often it was dropped in a row, and when last. Voluntary departures do not count.
@@ -53,22 +64,30 @@ impl Drops {
     }
 
     /// Computes a replica's state. One that is away for over `away_max_ms` lags even if it owes nothing.
-    pub fn judge(&self, replica: &ReplicaFacts, lag_max_ms: u64, away_max_ms: u64) -> ReplicaState {
-        let ReplicaFacts { node, acked_lsn, .. } = *replica;
+    pub fn judge(&self, replica: &ReplicaFacts, limits: &LagLimits) -> ReplicaState {
+        let LagLimits { lag_max_ms, away_max_ms, .. } = *limits;
+        let ReplicaFacts { node, acked_lsn, is_slow, no_failover, .. } = *replica;
         let drops = self.0.get(&node).map_or(0, |(count, _)| *count);
         let steady_ms = STEADY_MS << drops.saturating_sub(2).min(STEADY_DOUBLED_MAX);
         let is_in_time = |ms| ms * ACK_SHARE_OF_LAG_MAX.1 <= lag_max_ms * ACK_SHARE_OF_LAG_MAX.0;
-        let is_steady = replica.may_be_promoted
-            && replica.streaming_ms >= Some(steady_ms)
+        let is_fit = replica.may_be_promoted
+            && replica.streaming_ms.is_some()
+            && !is_slow
             && replica.last_ack_took_ms.is_some_and(is_in_time);
-        let is_gone = replica.is_leaving || replica.away_ms > Some(away_max_ms);
-        ReplicaState { node, lag_ms: if is_gone { u64::MAX } else { replica.owes_ms }, is_steady, acked_lsn }
+        let is_steady = is_fit && replica.streaming_ms >= Some(steady_ms);
+        let lag_ms = match replica.away_ms {
+            _ if replica.is_leaving => u64::MAX,
+            Some(away_ms) if away_ms > away_max_ms => replica.missed_ms().max(lag_max_ms + 1),
+            _ => replica.owes_ms,
+        };
+        ReplicaState { node, lag_ms, is_slow, is_fit, is_steady, no_failover, acked_lsn }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::in_sync::LIMITS;
     use crate::testing::node_id;
 
     fn steady() -> ReplicaFacts {
@@ -77,17 +96,20 @@ mod tests {
             is_leaving: false,
             away_ms: None,
             streaming_ms: Some(STEADY_MS),
+            is_slow: false,
             owes_ms: 5,
             last_ack_took_ms: Some(750),
             may_be_promoted: true,
+            no_failover: false,
             acked_lsn: Lsn(80),
         }
     }
 
     #[test]
     fn a_replica_is_steady_when_it_streams_answers_in_time_and_could_win_an_election() {
-        let is_steady = |facts| Drops::default().judge(&facts, 1000, 3000).is_steady;
+        let is_steady = |facts| Drops::default().judge(&facts, LIMITS).is_steady;
         assert!(is_steady(steady()));
+        assert!(!is_steady(ReplicaFacts { is_slow: true, ..steady() }));
         assert!(!is_steady(ReplicaFacts { streaming_ms: Some(STEADY_MS - 1), ..steady() }));
         assert!(!is_steady(ReplicaFacts { last_ack_took_ms: Some(751), ..steady() }));
         assert!(!is_steady(ReplicaFacts { may_be_promoted: false, ..steady() }));
@@ -95,9 +117,9 @@ mod tests {
 
     #[test]
     fn a_replica_that_has_left_or_is_away_for_long_lags_although_it_owes_nothing() {
-        let lag_ms = |facts| Drops::default().judge(&facts, 1000, 3000).lag_ms;
+        let lag_ms = |facts| Drops::default().judge(&facts, LIMITS).lag_ms;
         assert_eq!(lag_ms(ReplicaFacts { away_ms: Some(3000), ..steady() }), 5);
-        assert_eq!(lag_ms(ReplicaFacts { away_ms: Some(3001), ..steady() }), u64::MAX);
+        assert_eq!(lag_ms(ReplicaFacts { away_ms: Some(3001), ..steady() }), 3001);
         assert_eq!(lag_ms(ReplicaFacts { is_leaving: true, ..steady() }), u64::MAX);
     }
 
@@ -107,7 +129,7 @@ mod tests {
         let mut needed_ms = |now_ms| {
             drops.note(node_id(2), now_ms);
             let facts = |ms| ReplicaFacts { streaming_ms: Some(ms), ..steady() };
-            (0..10_000).find(|ms| drops.judge(&facts(*ms), 1000, 3000).is_steady).unwrap()
+            (0..10_000).find(|ms| drops.judge(&facts(*ms), LIMITS).is_steady).unwrap()
         };
         assert_eq!([0, 1, 2, 3, 4, 5, 6].map(&mut needed_ms), [300, 300, 600, 1200, 2400, 4800, 4800]);
         assert_eq!(needed_ms(6 + DROPS_MS), 300);

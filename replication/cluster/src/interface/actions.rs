@@ -8,6 +8,7 @@ use core::fmt;
 use holdfast_ids::{ClusterId, Epoch, Incarnation, NodeId, ShardId, SlotRange};
 
 use super::requests::ProposalError;
+use crate::in_sync::LagLimits;
 use crate::registry::change::{Change, NodeRecord, Outcome};
 use crate::registry::slot_table::range_len;
 
@@ -95,12 +96,7 @@ pub enum Action {
     Found,
     /// Let the log stream plan the next change of the in-sync set. If there is one, pass in
     /// [`crate::Input::InSyncPlan`].
-    PlanInSyncSet {
-        /// A replica that owes an acknowledgement for longer is to be dropped.
-        lag_max_ms: u64,
-        /// A replica that is disconnected for longer is to be dropped, even if it owes nothing.
-        away_max_ms: u64,
-    },
+    PlanInSyncSet(LagLimits),
     /// Tell the master that this replica wants to be dropped from the in-sync set.
     AskToLeaveInSyncSet,
     /// Undo [`Work::CloseSlots`]. The slots of a node that does not lead stay closed.

@@ -71,6 +71,13 @@ pub enum Event {
         /// The replica that is to take over.
         to: NodeId,
     },
+    /// This node is a master that has stood still most of the time. It asks for a handover.
+    StandsStill {
+        /// The shard.
+        shard: ShardId,
+        /// The replica that is to take over.
+        to: NodeId,
+    },
     /// `cluster-rebalance-masters`: this node, the metadata leader, asks for the handover of a shard to
     /// another machine.
     RebalanceHandover {
@@ -163,6 +170,7 @@ impl Event {
             | Self::UncleanPromotion { .. }
             | Self::LeaseExpired
             | Self::CannotWriteLog { .. }
+            | Self::StandsStill { .. }
             | Self::MeetFailed { .. }
             | Self::HandoverFailed { .. }
             | Self::ForgottenWhileAway
@@ -225,6 +233,10 @@ impl fmt::Display for Event {
                     "This node cannot write its log: handing shard {shard} over to {to}, which is in sync"
                 )
             }
+            Self::StandsStill { shard, to } => write!(
+                f,
+                "This node has stood still for most of the last 20 s: handing shard {shard} over to {to}. Check this machine's CPU limit, steal time and swap"
+            ),
             Self::RebalanceHandover { shard, to } => write!(
                 f,
                 "cluster-rebalance-masters: handing shard {shard} over to {to}, so that no machine has more masters than it needs"

@@ -44,6 +44,12 @@ pub struct Settings {
     pub write_ack: WriteAck,
     /// `replica-lag-max`.
     pub replica_lag_max_ms: u64,
+    /// `slow-replica-wait`.
+    pub slow_replica_wait_ms: u64,
+    /// `last-replica-wait`.
+    pub last_replica_wait_ms: u64,
+    /// `min-replicas-to-write`.
+    pub replicas_min: usize,
     /// `cluster-rebalance-masters`. Only the setting of the metadata leader has an effect.
     pub rebalance_masters: bool,
     /// `cluster-rebalance-slots-delay`: for how long the cluster has to be healthy, and no other slots may
@@ -77,6 +83,9 @@ impl Default for Settings {
             replica_validity_factor: 10,
             write_ack: WriteAck::Local,
             replica_lag_max_ms: 2000,
+            slow_replica_wait_ms: 50,
+            last_replica_wait_ms: 10_000,
+            replicas_min: 0,
             rebalance_masters: false,
             rebalance_slots_after_ms: None,
             migration_barrier: None,
@@ -252,6 +261,8 @@ pub struct Outputs {
     /// Most voters do not answer this node. It should not lead the metadata group then, because it would
     /// notice no failure.
     pub is_cut_off: bool,
+    /// This node should take over the lead of the metadata group.
+    pub wants_lead: bool,
     /// The latest time for the next [`Input::Tick`].
     pub wake_at_ms: u64,
 }

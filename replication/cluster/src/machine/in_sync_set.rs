@@ -3,14 +3,14 @@
 //! change is proposed.
 
 use super::Cluster;
-use crate::in_sync::OutOfSyncReason;
 use crate::in_sync::keeper::InSyncChange;
+use crate::in_sync::{LagLimits, OutOfSyncReason};
 use crate::interface::Outputs;
 use crate::interface::actions::{Action, Work};
 use crate::interface::events::Event;
 use crate::registry::change::Change;
 
-/// A master drops a lagging replica only after it has held its lease without a break for this long, or for
+/// A master drops its last replica only after it has held its lease without a break for this long, or for
 /// `replica-lag-max` if that is shorter. A master that was cut off and got one lease in a brief reconnection
 /// must not qualify.
 const STEADY_LEASE_MS: u64 = 2000;
@@ -26,8 +26,13 @@ impl Cluster {
             && shard_config.master == self.me
             && shard_config.pending.is_none()
         {
-            let (lag_max_ms, away_max_ms) = (self.settings.replica_lag_max_ms, self.settings.node_timeout_ms);
-            out.actions.push(Action::PlanInSyncSet { lag_max_ms, away_max_ms });
+            out.actions.push(Action::PlanInSyncSet(LagLimits {
+                lag_max_ms: self.settings.replica_lag_max_ms,
+                away_max_ms: self.settings.node_timeout_ms,
+                slow_wait_ms: self.settings.slow_replica_wait_ms,
+                last_wait_ms: self.settings.last_replica_wait_ms,
+                replicas_min: self.settings.replicas_min,
+            }));
         }
     }
 
@@ -45,7 +50,7 @@ impl Cluster {
         // dropped them all, no replica could replace it.
         let has_lease = now_ms < self.lease_until_ms(now_ms);
         let steady_ms = self.settings.replica_lag_max_ms.min(STEADY_LEASE_MS);
-        let is_steady = now_ms - self.in_sync_set.without_lease_ms >= steady_ms;
+        let is_steady = to.len() > 1 || now_ms - self.in_sync_set.without_lease_ms >= steady_ms;
         if !from.difference(&to).all(|node| has_lease && (is_steady || why(node) == OutOfSyncReason::Left)) {
             return;
         }

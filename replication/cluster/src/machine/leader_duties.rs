@@ -110,7 +110,8 @@ impl Cluster {
 
     fn rebalance_masters(&mut self, now_ms: u64, out: &mut Outputs) {
         let mut rebalance = core::mem::take(&mut self.rebalance);
-        let is_healthy = |node| self.is_healthy(now_ms, node);
+        let stalls = |node| self.positions_of(now_ms, node).is_some_and(|at| at.stalls);
+        let is_healthy = |node| self.is_healthy(now_ms, node) && !stalls(node);
         let next = rebalance.step(&self.registry, is_healthy, now_ms, self.node_timeout_ms());
         self.rebalance = rebalance;
         if let Some(change) = next {
@@ -297,6 +298,7 @@ impl Cluster {
                 let has = |lacks: fn(&Peer) -> bool| !self.settings.compares_logs || !peer.is_some_and(lacks);
                 LogReport {
                     trusted: at.trusted && has(|peer| peer.lacks.is_some()),
+                    synced: at.synced && has(|peer| peer.lacks.is_some()),
                     whole: at.whole && has(|peer| peer.lacks_synced.is_some()),
                     ..at
                 }
@@ -385,7 +387,7 @@ fn distrust_older_master(election: &Election<'_>, members: &mut [MemberState]) {
         if log_of(member) < newest
             && let Some(positions) = &mut member.positions
         {
-            positions.trusted = false;
+            (positions.trusted, positions.synced) = (false, false);
         }
     }
 }

@@ -10,6 +10,7 @@ use holdfast_ids::{Epoch, NodeId, ShardId};
 use crate::election::handover::{ForcedFailover, MasterSide, ReplicaSide};
 use crate::election::lease::{self, Lease, VoterChange, WithheldLeases};
 use crate::election::rebalance::Rebalance;
+use crate::election::stalls::Stalls;
 use crate::gossip::failure_detector::Detector;
 use crate::gossip::message::{
     Body, Header, LogReport, Message, MessageCounts, NodeReport, SyncedLog, Whereabouts,
@@ -139,6 +140,7 @@ pub struct Cluster {
     /// At the last check this node was the master of slots and had a lease.
     had_lease: bool,
     ticked_ms: Option<u64>,
+    stalls: Stalls,
     sent: MessageCounts,
     received: MessageCounts,
     view: Arc<View>,
@@ -215,6 +217,7 @@ impl Cluster {
             starting_since_ms: None,
             had_lease: false,
             ticked_ms: None,
+            stalls: Stalls::default(),
             sent: MessageCounts::default(),
             received: MessageCounts::default(),
             routes_are_stale: true,
@@ -303,6 +306,7 @@ impl Cluster {
         self.step_users(now_ms, &mut out);
         out.lease_until_ms = self.lease_until_ms(now_ms);
         out.is_cut_off = self.is_cut_off(now_ms);
+        out.wants_lead = self.wants_lead();
         if self.is_copy {
             out.propose.clear();
             out.reconnect.clear();
@@ -366,9 +370,9 @@ impl Cluster {
     // ---- time ----
 
     fn on_tick(&mut self, now_ms: u64, out: &mut Outputs) {
-        let stood_still =
-            self.ticked_ms.is_some_and(|then| now_ms.saturating_sub(then) > self.node_timeout_ms() / 2);
-        self.ticked_ms = Some(now_ms);
+        let gap_ms = self.ticked_ms.replace(now_ms).map_or(0, |then| now_ms.saturating_sub(then));
+        let stood_still = gap_ms > self.node_timeout_ms() / 2;
+        self.stalls.on_tick(now_ms, gap_ms, TICK_MS);
         let registry = self.registry.clone();
         let detector = detector(&registry, self, now_ms);
         if stood_still {
@@ -401,6 +405,7 @@ impl Cluster {
         self.report_withheld_leases(now_ms, out);
         self.pass_on_reports(now_ms, out);
         self.do_leader_duties(now_ms, out);
+        self.hand_over_if_sick(now_ms, out);
         self.migrate_replica(now_ms, out);
         self.step_departures(now_ms, None, out);
         self.watch_membership(now_ms, out);

@@ -70,3 +70,26 @@ fn a_master_that_was_replaced_during_a_short_pause_serves_none_of_the_requests_t
     assert!(w.run_until(1000, World::all_ok).is_some());
     assert!(matches!(w.view(2).routes.owner(slot.first), gossip::view::Owner::MyMaster(_)));
 }
+
+/// The master of the first shard after `nodes` have stood still `times` times.
+fn master_after_stutters(nodes: &[u8], stands_ms: u64, runs_ms: u64, times: u64) -> u8 {
+    let mut w = with_default_timers(1);
+    let (shard, own) = w.registry(1).shard_of(node_id(1)).unwrap();
+    let (expected, from, to) = (own.expected(), own.in_sync.clone(), own.members().collect());
+    w.propose(1, Change::SetInSync { shard, expected, from, to });
+    for (is_frozen, ms) in (0..times).flat_map(|_| [(true, stands_ms), (false, runs_ms)]) {
+        nodes.iter().for_each(|n| w.freeze(*n, is_frozen));
+        w.run(ms);
+    }
+    w.run(1000);
+    w.master_of(1, 2)
+}
+
+#[test]
+fn a_master_hands_over_if_it_stands_still_most_of_the_time_and_its_replica_does_not() {
+    assert_eq!(master_after_stutters(&[1], 1000, 200, 20), 4);
+    assert_eq!(master_after_stutters(&[1], 200, 50, 100), 4);
+    assert_eq!(master_after_stutters(&[1], 2500, 500, 3), 1);
+    assert_eq!(master_after_stutters(&[1], 1000, 2000, 15), 1);
+    assert_eq!(master_after_stutters(&[1, 4], 1000, 200, 20), 1);
+}

@@ -11,6 +11,8 @@
 mod state;
 /// Calls the rules under test.
 mod rules;
+/// The rules that can be switched off.
+mod protections;
 /// The events that can happen.
 mod steps;
 /// The search through all states.
@@ -18,14 +20,24 @@ mod search;
 
 use std::time::Instant;
 
+use protections::Protection;
 use search::{Found, search};
 use state::{Budget, State};
-use steps::{Model, Protection, Step};
+use steps::{Model, Step};
 
 /// The limits of a search: the members, the newest epoch, and how often each kind of event may happen.
 const fn limits(members: u8, epochs: u8, budget: [u8; 5]) -> Model {
     let [writes, proposals, crashes, losses, handovers] = budget;
-    let budget = Budget { writes, proposals, crashes, losses, handovers, switches: 0, replacements: 0 };
+    let budget = Budget {
+        writes,
+        proposals,
+        crashes,
+        losses,
+        handovers,
+        switches: 0,
+        fsync_switches: 0,
+        replacements: 0,
+    };
     Model {
         members,
         epochs,
@@ -130,6 +142,20 @@ fn with_appendfsync_always_all_members_may_lose_power() {
 }
 
 #[test]
+fn a_log_counts_after_a_power_cut_only_if_every_acknowledgement_has_waited_for_its_sync() {
+    let mixed = |epochs, handovers, switches| {
+        let mut model = limits(2, epochs, [1, 0, 0, 1, handovers]);
+        model.budget.fsync_switches = switches;
+        model
+    };
+    assert_no_loss(mixed(2, 0, 3), usize::MAX);
+    assert_no_loss(mixed(3, 1, 1), usize::MAX);
+    assert_needed(Protection::SyncedBeforeMark, mixed(2, 0, 1));
+    assert_needed(Protection::MarkedAcksDurable, mixed(2, 0, 1));
+    assert_needed(Protection::MarkedSuccessorDurable, mixed(3, 1, 1));
+}
+
+#[test]
 fn what_is_acknowledged_after_a_change_to_in_sync_is_not_lost() {
     assert_no_loss(with_switches(limits(2, 2, [1, 2, 0, 0, 0])), usize::MAX);
 }
@@ -170,7 +196,7 @@ fn a_shard_answers_again_when_a_replica_dies_while_it_is_added() {
 }
 
 /// Searches within the limits that `HOLDFAST_MODEL` gives as `name=number`:
-/// `members epochs writes proposals crashes losses handovers switches replacements always unclean
+/// `members epochs writes proposals crashes losses handovers switches fsyncs replacements always unclean
 /// forces`. `states=` limits the number of states, and `without=` takes the name of a protection to switch
 /// off.
 #[test]
@@ -200,6 +226,7 @@ fn search_within_given_limits() {
         ..limits(small("members", 3), small("epochs", 3), budget)
     };
     model.budget.switches = small("switches", 0);
+    model.budget.fsync_switches = small("fsyncs", 0);
     model.budget.replacements = small("replacements", 0);
     let found = search_and_print(&model, number("states", usize::MAX));
     assert!(found.fault.is_none());

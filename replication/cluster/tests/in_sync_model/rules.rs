@@ -7,7 +7,7 @@ use holdfast_cluster::election::may_begin::may_begin_epoch;
 use holdfast_cluster::election::promotion::{Decision, Election, MemberState, Rules};
 use holdfast_cluster::gossip::message::LogReport;
 use holdfast_cluster::in_sync::keeper::{CommitTerms, InSyncKeeper};
-use holdfast_cluster::in_sync::{Ack, ReplicaState, SetChange, WriteAck};
+use holdfast_cluster::in_sync::{Ack, LagLimits, ReplicaState, SetChange, WriteAck};
 use holdfast_cluster::registry::shard_config::{self, ShardConfig};
 use holdfast_cluster::{Expected, Health, Refusal};
 use holdfast_ids::{CommitLimit, Epoch, LogPoint, Lsn, NodeId, ShardId};
@@ -167,7 +167,15 @@ impl MasterState {
 
     fn replica(&self, member: u8, lag_ms: u64, is_steady: bool) -> ReplicaState {
         let acked_lsn = Lsn(self.acked[usize::from(member)].into());
-        ReplicaState { node: id(member), lag_ms, is_steady, acked_lsn }
+        ReplicaState {
+            node: id(member),
+            lag_ms,
+            is_slow: !is_steady,
+            is_fit: is_steady,
+            no_failover: false,
+            is_steady,
+            acked_lsn,
+        }
     }
 
     /// The change that this master plans when `late` lags and `ready` streams steadily.
@@ -176,7 +184,8 @@ impl MasterState {
         let ready = ready.map(|member| self.replica(member, 0, true));
         let replicas: Vec<ReplicaState> = late.into_iter().chain(ready).collect();
         let mut keeper = self.keeper();
-        let change = if is_local { keeper.plan_local() } else { keeper.plan(&replicas, LAG_MAX_MS) };
+        let limits = LagLimits { lag_max_ms: LAG_MAX_MS, ..LagLimits::default() };
+        let change = if is_local { keeper.plan_local() } else { keeper.plan(&replicas, &limits) };
         self.keep(&keeper);
         change
     }
@@ -244,8 +253,9 @@ pub fn decide(
 
 /// Whether `node`, the master in `shard_config`, may begin its epoch without an election.
 pub fn may_begin(shard_config: &ModelConfig, members: u8, node: &Node) -> bool {
-    let Node { log, disk, trusted, whole, .. } = *node;
-    let own = ReportedPositions { epoch: log.epoch(), len: log.len(), disk, trusted, whole, is_old: false };
+    let Node { log, disk, trusted, synced, whole, .. } = *node;
+    let own =
+        ReportedPositions { epoch: log.epoch(), len: log.len(), disk, trusted, synced, whole, is_old: false };
     may_begin_epoch(SHARD, &shard_config.real_shard_config(members, false), &positions(&own, node.fence))
         .is_ok()
 }
@@ -261,6 +271,8 @@ fn positions(reported: &ReportedPositions, fence: u8) -> LogReport {
         outdated: false,
         damaged: false,
         trusted: reported.trusted,
+        synced: reported.synced,
+        stalls: false,
         stream_down_ms: 0,
         can_write: true,
     }

@@ -86,6 +86,8 @@ pub struct Node {
     pub disk: u8,
     /// Its log is sure to have everything that it ever acknowledged.
     pub trusted: bool,
+    /// Its directory says that every acknowledgement has waited for its disk.
+    pub synced: bool,
     /// It has the shard's whole data, not a copy that is half done.
     pub whole: bool,
     /// It is configured with `write-ack local`.
@@ -137,6 +139,7 @@ pub struct ReportedPositions {
     pub len: u8,
     pub disk: u8,
     pub trusted: bool,
+    pub synced: bool,
     pub whole: bool,
     /// The member has started again since it reported them.
     pub is_old: bool,
@@ -207,6 +210,8 @@ pub struct Budget {
     pub handovers: u8,
     /// Changes of a member's `write-ack`.
     pub switches: u8,
+    /// Changes of a member's `appendfsync`.
+    pub fsync_switches: u8,
     /// Members whose place an empty node takes by itself. They do not count as losses.
     pub replacements: u8,
 }

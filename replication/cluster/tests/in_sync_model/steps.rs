@@ -7,75 +7,9 @@ use holdfast_cluster::in_sync::{SetChange, WriteAck};
 use holdfast_cluster::{Obstacle, Refusal};
 use holdfast_ids::Epoch;
 
+use crate::protections::Protection;
 use crate::rules::{SHARD, change_shard_config, decide, id, may_begin, new_set};
 use crate::state::{Budget, Change, Log, MasterState, Node, Pending, ReportedPositions, Set, State, bit};
-
-/// What keeps acknowledged writes safe. When one protection is switched off, a write must get lost.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Protection {
-    /// A master whose log may have lost its end leads only after an election.
-    AskedFirst,
-    /// A replica that is added to the set has everything that was acknowledged, in earlier epochs, too.
-    AddedIsComplete,
-    /// A member that threw its data away is not trusted before it has all of it again.
-    DistrustEmptied,
-    /// After a handover only the old and the new master are in sync.
-    HandoverSet,
-    /// A proposal is void when the shard config has changed since, even if the same set has come back.
-    Generation,
-    /// Writes wait for a replica that the master has asked to add, until the shard config has changed.
-    WaitForProposed,
-    /// A master becomes the only member of the set only when everything it has acknowledged is on its disk.
-    LoneMasterDurable,
-    /// An election's winner that will be the only member of the set has its whole log on its disk.
-    SuccessorDurable,
-    /// A master that is the only member of the set still waits for its disk while a replica is only being
-    /// added.
-    JoinerNotCounted,
-    /// A promotion is void when a member has started again since it was proposed.
-    RestartVoidsPromotion,
-    /// No member is promoted while the old master may still serve.
-    Lease,
-    /// A member that has reported its positions accepts nothing from the old epoch.
-    Fence,
-    /// Writes wait for a replica that lags until the smaller set is committed.
-    ShrinkCommitted,
-    /// The master asks for the same set again when writes wait for a replica that may never be added.
-    Confirm,
-    /// A master acknowledges under `write-ack in-sync` only while the shard config says so.
-    WriteAckRecorded,
-    /// A master that has proposed `write-ack local` assumes that it may be recorded, until the shard config
-    /// changes.
-    LocalMayBeRecorded,
-    /// No empty node takes the place of a replica in the in-sync set.
-    InSyncNotReplaced,
-    /// No empty node takes the place of a master.
-    MasterNotReplaced,
-}
-
-impl Protection {
-    /// All protections.
-    pub const ALL: [Self; 18] = [
-        Self::AskedFirst,
-        Self::AddedIsComplete,
-        Self::DistrustEmptied,
-        Self::HandoverSet,
-        Self::Generation,
-        Self::WaitForProposed,
-        Self::LoneMasterDurable,
-        Self::SuccessorDurable,
-        Self::JoinerNotCounted,
-        Self::RestartVoidsPromotion,
-        Self::Lease,
-        Self::Fence,
-        Self::ShrinkCommitted,
-        Self::Confirm,
-        Self::WriteAckRecorded,
-        Self::LocalMayBeRecorded,
-        Self::InSyncNotReplaced,
-        Self::MasterNotReplaced,
-    ];
-}
 
 /// The configuration of a shard, and the limits of the search.
 #[derive(Clone, Copy, Debug)]
@@ -106,7 +40,7 @@ pub enum Step {
         master: u8,
     },
     Fsync(u8),
-    /// A master checks its replicas: one of them lags, or one has been steady.
+    /// A master checks its replicas: one of them lags, one has been steady, or both.
     CheckReplicas {
         master: u8,
         late: Option<u8>,
@@ -141,6 +75,8 @@ pub enum Step {
     AbortHandover,
     /// CONFIG SET write-ack: `local` instead of `in-sync`, or the other way round.
     SwitchWriteAck(u8),
+    /// CONFIG SET appendfsync: a member marks its log as synced, or takes the mark away.
+    SwitchFsync(u8),
 }
 
 fn need(condition: bool) -> Option<()> {
@@ -151,6 +87,9 @@ impl Model {
     /// The first state.
     pub fn start(&self) -> State {
         let mut state = State::new(self.members, self.budget);
+        state.nodes[..usize::from(self.members)]
+            .iter_mut()
+            .for_each(|node| node.synced = self.is_always_synced);
         if self.is_stalled {
             state.shard_config.in_sync = bit(0);
             let lead = state.nodes[0].lead.as_mut();
@@ -194,12 +133,15 @@ impl Model {
             steps.extend([RecordStart(n), DropData(n), Report(n), BeginHandover(n)]);
             steps.extend(self.forces.then_some(BeginElection(Some(n))));
             steps.extend((self.budget.switches > 0).then_some(SwitchWriteAck(n)));
+            steps.extend((self.budget.fsync_switches > 0).then_some(SwitchFsync(n)));
             steps.extend((self.budget.replacements > 0).then_some(Replace(n)));
             steps.push(CheckReplicas { master: n, late: None, ready: None });
             for other in all().filter(|other| *other != n) {
                 steps.push(Follow { node: n, master: other });
                 steps.push(CheckReplicas { master: n, late: Some(other), ready: None });
                 steps.push(CheckReplicas { master: n, late: None, ready: Some(other) });
+                let third = all().find(|third| ![n, other].contains(third));
+                steps.extend(third.map(|_| CheckReplicas { master: n, late: Some(other), ready: third }));
             }
         }
         steps
@@ -252,7 +194,12 @@ impl Model {
         lead.is_local &= !self.is_off(Protection::WriteAckRecorded);
         lead.may_be_local &=
             ![Protection::WriteAckRecorded, Protection::LocalMayBeRecorded].map(Some).contains(&self.without);
-        lead.committed(n, &state.nodes[usize::from(n)], self.is_always_synced)
+        let node = &state.nodes[usize::from(n)];
+        lead.committed(n, node, self.waits_for_sync(node))
+    }
+
+    fn waits_for_sync(&self, node: &Node) -> bool {
+        self.is_always_synced || node.synced && !self.is_off(Protection::MarkedAcksDurable)
     }
 
     fn answer_clients(&self, state: &mut State, n: u8) {
@@ -352,9 +299,9 @@ impl Model {
                 let node = s.node(n);
                 need(node.disk < node.log.len())?;
                 node.disk = node.log.len();
-                let disk = node.disk;
+                let (disk, waits_for_sync) = (node.disk, self.waits_for_sync(node));
                 for lead in s.nodes.iter_mut().filter_map(|node| node.lead.as_mut()) {
-                    if self.is_always_synced && lead.linked & bit(n) != 0 {
+                    if waits_for_sync && lead.linked & bit(n) != 0 {
                         lead.acked[usize::from(n)] = disk;
                     }
                 }
@@ -399,7 +346,7 @@ impl Model {
                 Self::disconnect(s, n);
                 let node = s.node(n);
                 node.log.truncate(0);
-                (node.disk, node.whole) = (0, false);
+                (node.disk, node.whole, node.synced) = (0, false, false);
                 node.trusted &= self.is_off(Protection::DistrustEmptied);
                 Some(())
             }
@@ -422,9 +369,14 @@ impl Model {
                 let master = s.nodes[usize::from(s.shard_config.master)];
                 let successor = s.nodes[usize::from(to)];
                 need(master.lead?.held == epoch && successor.whole && successor.log == master.log)?;
+                let is_safe = |node: Node| !node.synced || node.disk == node.log.len();
+                need(
+                    is_safe(master) && is_safe(successor) || self.is_off(Protection::MarkedSuccessorDurable),
+                )?;
                 s.propose(Change::Promote { winner: to, is_unclean: false })
             }
             Step::AbortHandover => self.change(s, |shard_config| shard_config.abort_handover(SHARD)),
+            Step::SwitchFsync(n) => self.switch_fsync(s, n),
             Step::SwitchWriteAck(n) => {
                 need(s.left.switches > 0)?;
                 s.left.switches -= 1;
@@ -442,6 +394,14 @@ impl Model {
                 Some(())
             }
         }
+    }
+
+    fn switch_fsync(&self, s: &mut State, n: u8) -> Option<()> {
+        s.left.fsync_switches = s.left.fsync_switches.checked_sub(1)?;
+        let node = s.node(n);
+        node.synced = !node.synced;
+        let is_durable = node.disk == node.log.len() || self.is_off(Protection::SyncedBeforeMark);
+        need(!node.synced || node.trusted && is_durable)
     }
 
     fn replace(&self, s: &mut State, n: u8) -> Option<()> {
@@ -487,7 +447,7 @@ impl Model {
             (node.disk, node.whole, node.fence) = (node.disk.min(node.log.len()), true, lead.epoch);
         }
         node.trusted |= node.log.len() >= acknowledged;
-        let acked = if self.is_always_synced { node.disk } else { node.log.len() };
+        let acked = if self.waits_for_sync(node) { node.disk } else { node.log.len() };
         if !is_linked {
             Self::disconnect(s, n);
         }
@@ -655,6 +615,7 @@ impl Model {
             len: node.log.len(),
             disk: if self.is_off(Protection::SuccessorDurable) { node.log.len() } else { node.disk },
             trusted: node.trusted,
+            synced: node.synced,
             whole: node.whole,
             is_old: false,
         };

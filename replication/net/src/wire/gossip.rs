@@ -45,6 +45,8 @@ struct LogReportDef {
     trusted: bool,
     stream_down_ms: u64,
     can_write: bool,
+    synced: bool,
+    stalls: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -289,6 +291,8 @@ mod tests {
                 whole: true,
                 outdated: false,
                 damaged: false,
+                synced: true,
+                stalls: false,
                 trusted: true,
                 stream_down_ms: 12,
                 can_write: false,

@@ -98,6 +98,8 @@ pub enum Message<'a> {
         durable: u64,
         /// End of what is applied to its slots.
         applied: u64,
+        /// The master must not count on more than `durable`, whatever its own `appendfsync` is.
+        waits_for_sync: bool,
     },
     /// The sender is alive.
     Heartbeat {
@@ -257,7 +259,7 @@ mod tests {
             Message::CopyBegins { epoch: 4, start_lsn: 9, history: vec![(1, 0)], resume_slot: 16383 },
             Message::Image { epoch: 4, bytes: vec![1; 300] },
             Message::CopyEnds { epoch: 4 },
-            Message::Ack { epoch: 4, written: u64::MAX, durable: 2, applied: 1 },
+            Message::Ack { epoch: 4, written: u64::MAX, durable: 2, applied: 1, waits_for_sync: true },
             Message::Heartbeat { epoch: 4, committed_lsn: 7 },
             Message::Refused { reason: "another shard".to_owned() },
             Message::AskLog {

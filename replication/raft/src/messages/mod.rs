@@ -157,6 +157,8 @@ pub enum Question {
     /// What has changed since the asker's registry. The answer comes when something has changed, or after a
     /// while.
     News(Having),
+    /// To the leader: whether the asker, whose last entry this is, may take over the lead now.
+    MayTakeOver(Option<openraft::LogId<u64>>),
 }
 
 /// A question with the group that it is meant for.
@@ -199,7 +201,7 @@ pub enum Answer {
         /// Index of its log entry.
         index: u64,
     },
-    /// To [`Question::MayStand`].
+    /// To [`Question::MayStand`] and [`Question::MayTakeOver`].
     MayStand(bool),
     /// To [`Question::Propose`]: the asked member does not lead. The change has no effect, now or later.
     NotLeader,

@@ -146,6 +146,7 @@ fn requests_and_answers_have_the_bytes_of_the_samples() {
         }),
         Question::Propose(change),
         Question::MayStand(Some(log_id(4))),
+        Question::MayTakeOver(Some(log_id(4))),
         Question::NewestRules,
         Question::WasForgotten { node: id(2), version: 9 },
     ];

@@ -35,18 +35,16 @@ impl Driver {
             Action::ResumeWrites { .. } => self.pass_on(RoleAction::Resume),
             Action::OpenSlots => self.pass_on(RoleAction::Reopen),
             Action::AskToLeaveInSyncSet => self.stream.member.leave_requested.notify_waiters(),
-            Action::PlanInSyncSet { lag_max_ms, away_max_ms } => {
+            Action::PlanInSyncSet(mut limits) => {
                 // Allow for slow disks: dropping the replica would gain nothing, because a write would still
                 // wait for this node's equally slow disk. A record may just miss one sync of the replica, and
                 // then has to wait for the next.
                 let log = self.store.log();
                 let waits_for_disks = log.fsync_policy() == FsyncPolicy::Always;
-                let lag_max_ms = lag_max_ms + if waits_for_disks { 3 * log.slow_sync_ms() } else { 0 };
-                return self
-                    .stream
-                    .replicas
-                    .plan_in_sync_change(lag_max_ms, away_max_ms)
-                    .map(Input::InSyncPlan);
+                let syncs_ms = if waits_for_disks { 3 * log.slow_sync_ms() } else { 0 };
+                limits.lag_max_ms += syncs_ms;
+                limits.slow_wait_ms += syncs_ms;
+                return self.stream.replicas.plan_in_sync_change(&limits).map(Input::InSyncPlan);
             }
             // No answer is needed: the core learns from the registry whether the slots have moved.
             Action::MoveSlots { slots, to } => {

@@ -174,6 +174,7 @@ impl Driver {
         }
         self.next_tick_ms = now_ms + TICK_MS;
         self.group.note_shard_syncs(self.store.log().slow_sync_ms());
+        self.stream.sync_mark.follow_policy(self.cluster.view());
         self.feed(Input::HoldsKeys(self.store.slots().key_count() > 0)).await;
         self.feed_positions().await;
         self.feed(Input::CanVote(self.can_vote())).await;
@@ -359,7 +360,12 @@ impl Driver {
             TaskResult::Done(job, done) => {
                 // Apply the registry first, so that a client's change is in force when it is answered.
                 self.catch_up().await;
+                let is_committed = matches!(done, Done::Decided(Ok(Outcome::Done)));
                 self.feed(Input::Done(job, done)).await;
+                if is_committed {
+                    // Writes wait for the second change when two replicas change places.
+                    self.feed_positions().await;
+                }
             }
             TaskResult::LookedUp(wanted, found) => self.on_looked_up(&wanted, found).await,
         }
@@ -391,9 +397,11 @@ impl Driver {
             lease_until_ms,
             users_known_until_ms,
             is_cut_off,
+            wants_lead,
             wake_at_ms,
         } = out;
         self.group.set_cut_off(is_cut_off);
+        self.group.set_wants_lead(wants_lead);
         self.next_tick_ms = self.next_tick_ms.min(wake_at_ms);
         self.status.set_lease_until(lease_until_ms);
         if let Some(view) = view {

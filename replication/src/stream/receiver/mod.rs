@@ -24,6 +24,9 @@ use super::member::{Fenced, ShardMember};
 use crate::status::Status;
 use crate::status::replication::{LinkState, MasterLink};
 
+/// Applies records in the background.
+mod applying;
+
 /// Pause between two attempts to reach the master: first and longest.
 const PAUSE_MS: u64 = 50;
 const PAUSE_MAX_MS: u64 = 1000;
@@ -132,7 +135,7 @@ impl LogReceiver {
         Self { stop, task: platform::spawn(task.run()) }
     }
 
-    /// Stops following. After this returns nothing from the master is applied any more.
+    /// Stops following. After this returns nothing from the master is logged any more. Applying may go on.
     pub async fn stop(self) {
         self.stop.send_replace(true);
         if let Err(error) = self.task.await {
@@ -155,7 +158,7 @@ struct FollowTask {
     target: FollowTarget,
     stopped: watch::Receiver<bool>,
     copy: Option<CopyIn>,
-    /// Applies records that wait for a slot locked by a long command. Meanwhile the log keeps growing.
+    /// Applies records that take long, or wait for a slot. Meanwhile the log keeps growing.
     applying: Option<Applying>,
     /// The error that was logged last. The same error is not logged again as a warning.
     last_logged: Option<String>,
@@ -169,14 +172,14 @@ struct FollowTask {
 struct Stopped;
 
 /// Work on another thread, which applies received records.
-type Applying = JoinHandle<Result<(), ReplayError>>;
+type Applying = JoinHandle<Result<Result<(), ReplayError>, JoinError>>;
 
 /// Waits until `work` ends. Never returns if it is `None`.
 async fn end_of(work: &mut Option<Applying>) -> Result<Result<(), ReplayError>, JoinError> {
     let Some(running) = work else { return std::future::pending().await };
     let applied = running.await;
     *work = None;
-    applied
+    applied?
 }
 
 impl FollowTask {
@@ -206,34 +209,8 @@ impl FollowTask {
             pause_ms = (pause_ms * 2).min(PAUSE_MAX_MS);
         }
         self.context.member.set_stream(false, platform::now_ms());
-        self.apply_rest().await;
-    }
-
-    /// Waits until all received records are applied, because this node may lead next. For the same reason a
-    /// mismatch discards nothing here: as master this node reloads its data (`role.rs`), and otherwise the
-    /// next master sends a full copy.
-    async fn apply_rest(&mut self) {
-        loop {
-            self.apply_waiting();
-            if self.applying.is_none() {
-                return;
-            }
-            let error = match end_of(&mut self.applying).await {
-                Ok(Ok(())) => continue,
-                Ok(Err(error)) => error.to_string(),
-                Err(error) => error.to_string(),
-            };
-            return tracing::error!(error, "records from the master could not be applied");
-        }
-    }
-
-    /// If received records wait for a slot, applies them on another thread.
-    fn apply_waiting(&mut self) {
-        let store = &self.context.member.store;
-        if self.applying.is_none() && store.has_waiting_records() {
-            let store = store.clone();
-            self.applying = Some(platform::spawn_blocking(move || store.apply_waiting()));
-        }
+        // Not awaited: the next master's writes would wait for it.
+        self.apply_waiting();
     }
 
     /// Discards the local data, because the master's records do not apply to them. The master then sends
@@ -432,6 +409,7 @@ impl FollowTask {
                 return Err(PeerError::Silent(silent_ms).into());
             }
             let (ack, now_ms) = (self.ack(), platform::now_ms());
+            let waits_for_sync = member.store.directory().acks_wait_for_sync();
             // Repeat an unchanged acknowledgement as a heartbeat.
             let is_due = now_ms.saturating_sub(last_sent_ms) >= heartbeat_ms;
             if !is_agreed {
@@ -439,11 +417,12 @@ impl FollowTask {
                     last_sent_ms = now_ms;
                     writer.send(&sign_of_life).await?;
                 }
-            } else if acknowledged != Some(ack) || is_due {
-                acknowledged = Some(ack);
+            } else if acknowledged != Some((ack, waits_for_sync)) || is_due {
+                acknowledged = Some((ack, waits_for_sync));
                 last_sent_ms = now_ms;
                 let [written, durable, applied] = ack;
-                let message = Message::Ack { epoch: self.target.epoch.0, written, durable, applied };
+                let message =
+                    Message::Ack { epoch: self.target.epoch.0, written, durable, applied, waits_for_sync };
                 writer.send(&message.encode()?).await?;
             }
         }
@@ -561,6 +540,7 @@ impl FollowTask {
             !self.store().slots().are_open_to_commands(),
             "only the master changes a replica's data"
         );
+        self.wait_for_backlog().await?;
         if self.context.member.store.must_writes_wait() {
             self.pause(CHECKPOINT_PAUSE_MS).await?;
         }

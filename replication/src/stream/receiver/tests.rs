@@ -33,7 +33,7 @@ async fn an_error_about_data_that_were_replaced_does_not_count_for_the_new_data(
         let slot = SlotId::new(1).unwrap();
         let gap =
             ReplayError::Gap { slot, known: SlotSequence::ZERO, found: SlotSequence(2), lsn: Lsn::ZERO };
-        task.applying = Some(platform::spawn_blocking(move || Err(gap)));
+        task.applying = Some(platform::spawn_blocking(move || Ok(Err(gap))));
         let replaced = match how {
             "truncated" => task.truncate_at(Lsn::ZERO).await,
             "thrown away" => task.start_over().await,

@@ -3,11 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use holdfast_cluster::in_sync::keeper::{CommitTerms, InSyncChange, InSyncKeeper};
+use holdfast_cluster::in_sync::pace::Pace;
 use holdfast_cluster::in_sync::steadiness::{Drops, ReplicaFacts};
-use holdfast_cluster::in_sync::{Ack, OutOfSyncReason, ReplicaState, SetChange, WriteAck};
+use holdfast_cluster::in_sync::{Ack, LagLimits, OutOfSyncReason, ReplicaState, SetChange, WriteAck};
 use holdfast_cluster::registry::shard_config::ShardConfig;
 use holdfast_ids::{CommitLimit, Lsn, NodeId};
 use holdfast_net::links::address_book::AddressBook;
@@ -16,11 +17,13 @@ use holdfast_net::platform::sabotage::{self, Switch};
 use holdfast_storage::log::FsyncPolicy;
 use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::store::{NeededByReplicas, Store};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::status::Status;
 use crate::status::replication::ReplicaInfo;
 
+/// Finds out, while writes wait, whom they wait for.
+mod waits;
 /// Status of the replicas and the in-sync set, for clients.
 mod status;
 
@@ -36,6 +39,8 @@ pub struct ReplicaProgress {
     pub durable: Lsn,
     /// The LSN up to which the replica has applied its log.
     pub applied: Lsn,
+    /// Writes must not count on more than `durable`.
+    pub waits_for_sync: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,7 +54,12 @@ enum Stage {
 struct Replica {
     stage: Stage,
     progress: ReplicaProgress,
+    /// How much of the written log counts as a copy ([`ReplicaProgress::waits_for_sync`]).
+    counted: Lsn,
+    pace: Pace,
     heard_ms: u64,
+    /// When this master first knew of the replica.
+    known_ms: u64,
     /// When the replica entered this stage.
     since_ms: u64,
     /// The LSN that the replica has yet to acknowledge, and since when it has been outstanding.
@@ -74,7 +84,10 @@ impl Replica {
         Self {
             stage,
             progress,
+            counted: Lsn::ZERO,
+            pace: Pace::default(),
             heard_ms: now_ms,
+            known_ms: now_ms,
             since_ms: now_ms,
             unacked: None,
             last_ack_took_ms: None,
@@ -90,7 +103,7 @@ impl Replica {
     }
 
     fn acked(&self) -> Ack {
-        Ack { written_lsn: self.progress.written, durable_lsn: self.progress.durable }
+        Ack { written_lsn: self.counted, durable_lsn: self.progress.durable }
     }
 }
 
@@ -122,6 +135,16 @@ struct State {
     /// Replicas that were dropped since this node became master, why, and when (wall clock, ms).
     absent: BTreeMap<NodeId, (OutOfSyncReason, u64)>,
     drops: Drops,
+    /// `slow-replica-wait` at the last plan.
+    slow_wait_ms: u64,
+    /// Writes wait for some replica, even if none is in the in-sync set: the shard has several, has had one
+    /// in sync, and `last-replica-wait` has not run out since.
+    keeps_two_copies: bool,
+    /// For how long writes have waited for each replica, and for this node's own log.
+    waited_ms: BTreeMap<NodeId, u64>,
+    waited_for_disk_ms: u64,
+    /// See [`Replicas::in_sync_flag`].
+    in_sync_flags: BTreeMap<NodeId, Arc<AtomicBool>>,
     next_connection: u64,
     /// The LSN from which each slot migration needs the log, by the migration's number.
     migrations_need: BTreeMap<u64, Lsn>,
@@ -147,7 +170,8 @@ pub struct Replicas {
     book: AddressBook,
     state: Mutex<State>,
     sync_requests: watch::Sender<()>,
-    drop_signals: Mutex<BTreeMap<NodeId, watch::Sender<()>>>,
+    /// Notified when a write may be waiting.
+    writes_wait: Notify,
 }
 
 impl Replicas {
@@ -163,12 +187,17 @@ impl Replicas {
             leaving: BTreeMap::new(),
             absent: BTreeMap::new(),
             drops: Drops::default(),
+            slow_wait_ms: u64::MAX,
+            keeps_two_copies: false,
+            waited_ms: BTreeMap::new(),
+            waited_for_disk_ms: 0,
+            in_sync_flags: BTreeMap::new(),
             next_connection: 0,
             migrations_need: BTreeMap::new(),
         };
-        let (sockets, sync_requests, drop_signals) = Default::default();
+        let (sockets, sync_requests, writes_wait) = Default::default();
         let this =
-            Self { sockets, store, status, book, state: Mutex::new(state), sync_requests, drop_signals };
+            Self { sockets, store, status, book, state: Mutex::new(state), sync_requests, writes_wait };
         this.update(&mut this.state.lock());
         Arc::new(this)
     }
@@ -199,24 +228,26 @@ impl Replicas {
             // A dropped replica has to stream steadily for a while again before it may rejoin the in-sync
             // set.
             if let Some(replica) = state.replicas.get_mut(&node) {
-                replica.since_ms = platform::now_ms();
-            }
-            if let (ReplicationRole::Master(_), Some(signal)) =
-                (state.role, self.drop_signals.lock().get(&node))
-            {
-                signal.send_replace(());
+                replica.pace.slow_at_ms = platform::now_ms();
             }
         }
-        self.drop_signals.lock().retain(|_, signal| !signal.is_closed());
+        state.in_sync_flags.retain(|node, flag| {
+            flag.store(in_sync.contains(node), Ordering::SeqCst);
+            Arc::strong_count(flag) > 1
+        });
+        state.waited_ms.retain(|node, _| members.contains(node));
+        state.keeps_two_copies = members.len() > 1 && (state.keeps_two_copies || in_sync.len() > 1);
         state.note_set_change(&dropped, &members, in_sync);
         state.keeper.follow(in_sync, *write_ack, *generation);
         state.members = members;
         self.update(&mut state);
     }
 
-    /// Changes when this master drops `node` from the in-sync set, before anything is committed without it.
-    pub fn drops_of(&self, node: NodeId) -> watch::Receiver<()> {
-        self.drop_signals.lock().entry(node).or_default().subscribe()
+    /// Whether `node` is in the in-sync set. The flag is cleared before anything is committed without it.
+    pub fn in_sync_flag(&self, node: NodeId) -> Arc<AtomicBool> {
+        let mut state = self.state.lock();
+        let is_in_sync = state.keeper.in_sync.contains(&node);
+        state.in_sync_flags.entry(node).or_insert_with(|| Arc::new(is_in_sync.into())).clone()
     }
 
     /// Asks every replica to sync the log up to its present end.
@@ -269,6 +300,16 @@ impl Replicas {
         acknowledged_lsn.max(self.store.log().positions().committed_lsn())
     }
 
+    /// Notes that the log up to `end` is sent to a replica now. Returns [`Self::acknowledged_lsn`].
+    pub fn on_send(&self, node: NodeId, end: Lsn) -> Lsn {
+        let mut state = self.state.lock();
+        if let Some(replica) = state.replicas.get_mut(&node) {
+            replica.pace.on_send(end, platform::now_ms());
+        }
+        self.writes_wait.notify_one();
+        state.keeper.acknowledged_lsn.max(self.store.log().positions().committed_lsn())
+    }
+
     /// Whether this node's lease lets it serve as master at this moment, so that no other node has led the
     /// shard since its epoch began.
     pub fn has_lease(&self) -> bool {
@@ -276,10 +317,9 @@ impl Replicas {
     }
 
     /// The change of the in-sync set to propose now, if any. From this call on, writes wait for a replica
-    /// that is to be added, until [`Replicas::set_members`] brings a newer generation of the shard config. A
-    /// replica that has been away for `away_ms_max` is dropped even if it has acknowledged everything. Under
-    /// `write-ack local` the set is not maintained, and the change records that in the shard config.
-    pub fn plan_in_sync_change(&self, lag_max_ms: u64, away_ms_max: u64) -> Option<InSyncChange> {
+    /// that is to be added, until [`Replicas::set_members`] brings a newer generation of the shard config.
+    /// Under `write-ack local` the set is not maintained, and the change records that in the shard config.
+    pub fn plan_in_sync_change(&self, limits: &LagLimits) -> Option<InSyncChange> {
         let mut state = self.state.lock();
         if !matches!(state.role, ReplicationRole::Master(_)) {
             return None;
@@ -291,11 +331,21 @@ impl Replicas {
         self.update(&mut state);
         let facts =
             state.members.iter().filter_map(|node| Some(self.facts(*node, state.replicas.get(node)?)));
-        let replicas: Vec<ReplicaState> =
-            facts.map(|facts| state.drops.judge(&facts, lag_max_ms, away_ms_max)).collect();
+        let is_wait_over = facts.clone().all(|facts| facts.missed_ms() >= limits.last_wait_ms);
+        let replicas: Vec<ReplicaState> = facts.map(|facts| state.drops.judge(&facts, limits)).collect();
+        if is_wait_over && state.keeper.in_sync.len() == 1 && std::mem::take(&mut state.keeps_two_copies) {
+            tracing::warn!(
+                waited_ms = limits.last_wait_ms,
+                "no replica has followed within last-replica-wait: this master goes on alone, and new writes are only on its disk"
+            );
+        }
+        state.slow_wait_ms = limits.slow_wait_ms;
         let positions = self.store.log().positions();
+        if positions.committed_lsn() < self.store.log().end().lsn {
+            self.writes_wait.notify_one();
+        }
         state.keeper.note_acknowledged(positions.committed_lsn());
-        let change = state.keeper.plan(&replicas, lag_max_ms);
+        let change = state.keeper.plan(&replicas, limits);
         // Enforce the plan's commit rule first, so that `may_ask` sees everything acknowledged under the old
         // rule.
         self.update(&mut state);
@@ -334,9 +384,11 @@ impl Replicas {
             node,
             is_leaving: replica.is_leaving(now_ms),
             away_ms: (replica.stage == Stage::Away).then_some(stage_ms),
-            streaming_ms: is_streaming.then_some(stage_ms),
+            streaming_ms: is_streaming.then(|| stage_ms.min(now_ms.saturating_sub(replica.pace.slow_at_ms))),
+            is_slow: replica.pace.is_slow() && !is_forgotten,
             owes_ms: replica.unacked.map_or(0, |(_, since_ms)| now_ms.saturating_sub(since_ms)),
             last_ack_took_ms: if is_forgotten { Some(0) } else { replica.last_ack_took_ms },
+            no_failover: self.status.view().node(node).is_some_and(|it| it.record.no_failover),
             may_be_promoted: self.status.may_be_promoted(node),
             acked_lsn: acked_lsn(replica, self.is_durable()),
         }
@@ -355,7 +407,7 @@ impl Replicas {
 
     fn begin_at(&self, node: NodeId, written: Lsn, truncates_at: Option<Lsn>) -> u64 {
         self.status.count_catch_up(|catch_ups| catch_ups.partial += 1);
-        let progress = ReplicaProgress { written, durable: Lsn::ZERO, applied: written };
+        let progress = ReplicaProgress { written, ..ReplicaProgress::default() };
         self.begin(node, Stage::Streaming, progress, truncates_at)
     }
 
@@ -387,19 +439,21 @@ impl Replicas {
         let unacked = before.and_then(|replica| replica.unacked);
         let completes_copy_at =
             before.and_then(|replica| replica.completes_copy_at).filter(|_| stage == Stage::Streaming);
-        let (heard_ms, since_ms) = (now_ms, now_ms);
-        let replica = Replica {
+        // Only its first acknowledgement says whether more of its log counts.
+        let counted = before.map_or(Lsn::ZERO, |replica| replica.counted.min(progress.written));
+        let mut replica = Replica {
             stage,
             progress,
-            heard_ms,
-            since_ms,
+            counted,
             unacked,
-            last_ack_took_ms: None,
             completes_copy_at,
             truncates_at,
             connection,
-            leaves_until_ms: 0,
+            known_ms: before.map_or(now_ms, |replica| replica.known_ms),
+            ..Replica::away(now_ms)
         };
+        // The answer to the master's first message shows how far away the replica is.
+        replica.pace.on_send(Lsn::ZERO, now_ms);
         state.replicas.insert(node, replica);
         self.update(&mut state);
         connection
@@ -407,7 +461,7 @@ impl Replicas {
 
     /// Notes an acknowledgement.
     pub fn on_ack(&self, node: NodeId, connection: u64, progress: ReplicaProgress) {
-        let end = self.store.log().positions().written_lsn();
+        let (end, is_durable) = (self.store.log().positions().written_lsn(), self.is_durable());
         self.change(node, connection, |replica| {
             replica.heard_ms = platform::now_ms();
             if replica.truncates_at.is_some_and(|lsn| progress.written > lsn) {
@@ -431,6 +485,9 @@ impl Replicas {
             }
             replica.completes_copy_at = replica.completes_copy_at.filter(|&end| progress.written < end);
             replica.progress = progress;
+            let synced = progress.durable.max(replica.counted).min(progress.written);
+            replica.counted = if progress.waits_for_sync { synced } else { progress.written };
+            replica.pace.on_ack(acked_lsn(replica, is_durable), replica.heard_ms);
         });
     }
 
@@ -486,7 +543,7 @@ impl Replicas {
     }
 
     fn is_durable(&self) -> bool {
-        self.store.log().fsync_policy() == FsyncPolicy::Always
+        self.store.log().fsync_policy() == FsyncPolicy::Always || self.store.directory().acks_wait_for_sync()
     }
 
     /// Derives the commit limit, the log retention and the replicas' status from the state.
@@ -567,7 +624,12 @@ impl Replicas {
                 let has_replicas = !state.members.is_empty();
                 let terms = CommitTerms { me, has_replicas, durable: self.is_durable() };
                 let acked = |node| state.replicas.get(&node).map(Replica::acked).unwrap_or_default();
-                let limit = state.keeper.commit_limit(&terms, acked);
+                let mut limit = state.keeper.commit_limit(&terms, acked);
+                if let CommitLimit::Durable { others } = &mut limit
+                    && let Some((_, acked)) = state.second_copy(terms.durable)
+                {
+                    *others = acked.min(*others);
+                }
                 (limit, matches!(limit, CommitLimit::Durable { .. }) && state.keeper.is_alone(me))
             }
         };
@@ -579,7 +641,7 @@ impl Replicas {
             }
             commit => commit,
         };
-        log.set_sync_at_once(by_disk);
+        log.set_sync_at_once(by_disk || self.store.directory().acks_wait_for_sync());
         let told = log.positions().set_commit_limit(commit);
         state.keeper.note_acknowledged(told);
     }
@@ -591,5 +653,5 @@ impl Replicas {
 }
 
 fn acked_lsn(replica: &Replica, is_durable: bool) -> Lsn {
-    if is_durable { replica.progress.durable } else { replica.progress.written }
+    replica.acked().at(is_durable)
 }

@@ -41,7 +41,7 @@ impl Replicas {
     /// Why a replica in its present state is not in sync.
     pub(super) fn out_of_sync_reason(&self, node: NodeId, replica: &Replica) -> OutOfSyncReason {
         let now_ms = platform::now_ms();
-        let is_durable = self.is_durable();
+        let is_durable = self.is_durable() || replica.progress.waits_for_sync;
         let target = replica.unacked.map(|(target, _)| target);
         if replica.is_leaving(now_ms) {
             return OutOfSyncReason::Left;
@@ -61,7 +61,7 @@ impl Replicas {
         let mut state = self.state.lock();
         self.note_unacked(&mut state);
         let waits = state.write_ack == WriteAck::InSync && matches!(state.role, ReplicationRole::Master(_));
-        let is_needed = |node: &NodeId| waits && state.keeper.waits_for(*node);
+        let is_needed = |node: &NodeId| waits && state.waits_for(*node, self.is_durable());
         let is_alone = |me| waits && !state.members.is_empty() && state.keeper.is_alone(me);
         let own = match state.role {
             ReplicationRole::Master(me) if self.is_durable() || is_alone(me) => Some(OwnPart::Disk),
@@ -74,7 +74,7 @@ impl Replicas {
             let replica = state.replicas.get(node);
             let in_sync = state.keeper.in_sync.contains(node);
             let since_ms =
-                |replica: &Replica| wall_ms.saturating_sub(now_ms.saturating_sub(replica.since_ms));
+                |replica: &Replica| wall_ms.saturating_sub(now_ms.saturating_sub(replica.known_ms));
             let now = || replica.map(|replica| (self.out_of_sync_reason(*node, replica), since_ms(replica)));
             let absent = state.absent.get(node).copied().or_else(now);
             ReplicaSync {
@@ -91,9 +91,14 @@ impl Replicas {
                 owes_ms: replica
                     .and_then(|replica| replica.unacked)
                     .map_or(0, |(_, ms)| now_ms.saturating_sub(ms)),
+                waited_ms: state.waited_ms.get(node).copied().unwrap_or(0),
                 absent: absent.filter(|_| !in_sync),
             }
         };
-        SyncState { own, replicas: state.members.iter().map(of).collect() }
+        SyncState {
+            own,
+            waited_for_disk_ms: state.waited_for_disk_ms,
+            replicas: state.members.iter().map(of).collect(),
+        }
     }
 }

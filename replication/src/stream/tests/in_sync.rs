@@ -1,6 +1,7 @@
 //! Which writes a master acknowledges while its in-sync set changes, and which changes it asks the metadata
 //! group for. The test plays the replicas.
 
+use holdfast_cluster::in_sync::LagLimits;
 use holdfast_cluster::registry::shard_config::ShardConfig;
 use holdfast_ids::SlotSequence;
 use holdfast_storage::slots::Slot;
@@ -11,12 +12,16 @@ const LAG_MAX_MS: u64 = 100;
 /// A replica that has streamed for this time may join the set.
 const STEADY_MS: u64 = 350;
 
+fn limits(lag_max_ms: u64, away_max_ms: u64) -> LagLimits {
+    LagLimits { lag_max_ms, away_max_ms, slow_wait_ms: 600_000, last_wait_ms: 600_000, replicas_min: 0 }
+}
+
 fn ids(numbers: &[u8]) -> BTreeSet<NodeId> {
     numbers.iter().map(|number| NodeId([*number; 20])).collect()
 }
 
 fn progress_at(written: Lsn) -> ReplicaProgress {
-    ReplicaProgress { written, durable: Lsn::ZERO, applied: written }
+    ReplicaProgress { written, applied: written, ..ReplicaProgress::default() }
 }
 
 /// The shard config of the shard that node 1 leads.
@@ -70,9 +75,9 @@ async fn at_the_start_of_an_epoch_no_replica_that_lacks_acknowledged_writes_join
     let connection = master.replicas.begin_streaming(late, Lsn(200));
     platform::sleep_ms(STEADY_MS).await;
     assert_eq!(master.committed(), Lsn::ZERO, "2 is waited for");
-    assert_eq!(master.replicas.plan_in_sync_change(60_000, 60_000), None);
+    assert_eq!(master.replicas.plan_in_sync_change(&limits(60_000, 60_000)), None);
     master.replicas.on_ack(late, connection, progress_at(master.end()));
-    let wanted = master.replicas.plan_in_sync_change(60_000, 60_000).expect("it has caught up");
+    let wanted = master.replicas.plan_in_sync_change(&limits(60_000, 60_000)).expect("it has caught up");
     assert_eq!((wanted.from, wanted.to), (ids(&[1, 2]), ids(&[1, 2, 3])));
 }
 
@@ -92,7 +97,8 @@ async fn acknowledgements_before_the_replica_truncated_its_log_are_ignored() {
 #[tokio::test(flavor = "current_thread")]
 async fn after_a_change_to_in_sync_nothing_is_acknowledged_before_the_shard_config_says_so() {
     let (master, _replica) = master_and_replica().await;
-    let wanted = || master.replicas.plan_in_sync_change(60_000, 60_000).map(|wanted| wanted.write_ack);
+    let wanted =
+        || master.replicas.plan_in_sync_change(&limits(60_000, 60_000)).map(|wanted| wanted.write_ack);
     wait_until("the replica has everything", || master.committed() == master.end()).await;
     master.replicas.set_write_ack(WriteAck::Local);
     assert_eq!(wanted(), Some(Some(WriteAck::Local)), "any member may lead from then on");
@@ -116,9 +122,9 @@ async fn a_disconnected_replica_is_dropped_from_the_set_without_any_write() {
     let connection = master.replicas.begin_streaming(replica, master.end());
     master.replicas.on_ack(replica, connection, progress_at(master.end()));
     master.replicas.on_disconnect(replica, connection);
-    assert_eq!(master.replicas.plan_in_sync_change(60_000, 200), None);
+    assert_eq!(master.replicas.plan_in_sync_change(&limits(60_000, 200)), None);
     wait_until("the set without it is asked for", || {
-        master.replicas.plan_in_sync_change(60_000, 200).is_some_and(|wanted| wanted.to == ids(&[1]))
+        master.replicas.plan_in_sync_change(&limits(60_000, 200)).is_some_and(|wanted| wanted.to == ids(&[1]))
     })
     .await;
 }
@@ -128,8 +134,9 @@ async fn a_write_does_not_wait_for_ever_for_a_replica_that_died_while_joining_th
     let master = master_of(&[2], &[1]).await;
     let replica = NodeId([2; 20]);
     let connection = master.replicas.begin_streaming(replica, master.end());
+    master.replicas.on_ack(replica, connection, progress_at(master.end()));
     platform::sleep_ms(STEADY_MS).await;
-    let wanted = master.replicas.plan_in_sync_change(LAG_MAX_MS, 60_000).expect("it has caught up");
+    let wanted = master.replicas.plan_in_sync_change(&limits(LAG_MAX_MS, 60_000)).expect("it has caught up");
     assert_eq!(wanted.to, ids(&[1, 2]));
     // The outcome of the change is not known, and the replica has disconnected.
     master.replicas.on_disconnect(replica, connection);
@@ -138,7 +145,7 @@ async fn a_write_does_not_wait_for_ever_for_a_replica_that_died_while_joining_th
     assert!(master.committed() < master.end(), "it may be in the set");
     let wanted = master
         .replicas
-        .plan_in_sync_change(LAG_MAX_MS, 60_000)
+        .plan_in_sync_change(&limits(LAG_MAX_MS, 60_000))
         .expect("the same set again, so that it is known");
     assert_eq!((wanted.from, wanted.to), (ids(&[1]), ids(&[1])));
     master.replicas.set_members(ids(&[2]), &shard_config(&[1], 2));
@@ -158,7 +165,7 @@ async fn a_master_asks_to_be_alone_in_sync_only_when_all_acknowledged_writes_are
     master.replicas.on_disconnect(replica, connection);
     master.set("key", "waits");
     wait_until("it asks to be alone", || {
-        let wanted = master.replicas.plan_in_sync_change(LAG_MAX_MS, 60_000);
+        let wanted = master.replicas.plan_in_sync_change(&limits(LAG_MAX_MS, 60_000));
         assert!(
             wanted.is_none() || master.durable() >= acknowledged,
             "it would vouch for what a power cut takes"
@@ -219,12 +226,12 @@ async fn a_leaving_replica_is_dropped_as_soon_as_the_masters_disk_has_all_acknow
     let (master, replica) = master_and_replica().await;
     let acknowledged = master.end();
     assert_eq!(
-        (master.committed(), master.replicas.plan_in_sync_change(60_000, 60_000)),
+        (master.committed(), master.replicas.plan_in_sync_change(&limits(60_000, 60_000))),
         (acknowledged, None)
     );
     replica.member.leave_requested.notify_waiters();
     wait_until("the master asks for the set without it", || {
-        let wanted = master.replicas.plan_in_sync_change(60_000, 60_000);
+        let wanted = master.replicas.plan_in_sync_change(&limits(60_000, 60_000));
         assert!(wanted.is_none() || master.durable() >= acknowledged);
         wanted.is_some_and(|wanted| wanted.to == ids(&[1]))
     })
@@ -418,4 +425,36 @@ async fn a_replica_that_began_empty_is_too_stale_for_an_election_until_it_has_ca
     assert_eq!(down_ms(), 0, "a log that may only lack its end");
     directory.reset_identity(identity.node, identity.shard).unwrap();
     assert_eq!(down_ms(), u64::MAX);
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_master_that_has_lost_its_in_sync_replicas_waits_for_any_replica_and_then_goes_on_alone() {
+    let (master, replica) = (master_of(&[2, 3], &[1, 2]).await, NodeId([3; 20]));
+    master.replicas.set_members(ids(&[2, 3]), &shard_config(&[1], 2));
+    let write_waits = || {
+        master.set("key", "value");
+        master.store.log().sync().unwrap();
+        master.committed() < master.end()
+    };
+    assert_eq!(master.replicas.plan_in_sync_change(&limits(0, 0)), None);
+    assert!(write_waits());
+    let connection = master.replicas.begin_streaming(replica, master.end());
+    master.replicas.on_ack(replica, connection, progress_at(master.end()));
+    assert_eq!(master.committed(), master.end());
+    master.replicas.on_disconnect(replica, connection);
+    assert!(write_waits());
+    master.replicas.plan_in_sync_change(&LagLimits::default());
+    assert!(!write_waits());
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_replica_whose_log_is_marked_as_synced_counts_only_with_what_is_on_its_disk() {
+    let (master, replica) = (master_of(&[2], &[1, 2]).await, NodeId([2; 20]));
+    master.fill(0..10);
+    let connection = master.replicas.begin_streaming(replica, master.end());
+    let unsynced = ReplicaProgress { waits_for_sync: true, ..progress_at(master.end()) };
+    master.replicas.on_ack(replica, connection, unsynced);
+    assert_eq!(master.committed(), Lsn::ZERO);
+    master.replicas.on_ack(replica, connection, ReplicaProgress { durable: master.end(), ..unsynced });
+    assert_eq!(master.committed(), master.end());
 }

@@ -311,7 +311,7 @@ async fn the_log_since_a_full_copy_began_is_kept_until_the_replica_has_it() {
     let connection = master.replicas.begin_copying(replica, start);
     master.fill(0..3000);
     // All images have arrived. The log that was written meanwhile follows.
-    let progress_at = |written| ReplicaProgress { written, durable: Lsn::ZERO, applied: written };
+    let progress_at = |written| ReplicaProgress { written, applied: written, ..ReplicaProgress::default() };
     master.replicas.on_ack(replica, connection, progress_at(Lsn::ZERO));
     master.replicas.on_ack(replica, connection, progress_at(start));
     master.store.checkpoint().unwrap();
@@ -386,7 +386,7 @@ async fn acknowledgements_of_another_epoch_are_ignored() {
     connection.writer.send(&follow.encode().unwrap()).await.unwrap();
     assert!(matches!(next(&mut connection).await, Some(Message::Heartbeat { epoch: 3, .. })));
     for (epoch, counted) in [(2, 0), (4, 0), (3, 900)] {
-        let ack = Message::Ack { epoch, written: 900, durable: 900, applied: 900 };
+        let ack = Message::Ack { epoch, written: 900, durable: 900, applied: 900, waits_for_sync: false };
         connection.writer.send(&ack.encode().unwrap()).await.unwrap();
         wait_until("it is counted", || master.status.replicas()[0].written_lsn >= Lsn(counted)).await;
         // During this time an acknowledgement of another epoch must not be counted.
@@ -469,7 +469,7 @@ async fn a_waiting_write_keeps_the_stricter_rule_after_write_ack_local() {
     let shard_config = ShardConfig::new(master.id, Epoch(1));
     let shard_config = ShardConfig { in_sync: members, generation: 1, ..shard_config };
     master.replicas.set_members(BTreeSet::from([replica]), &shard_config);
-    let progress_at = |written| ReplicaProgress { written, durable: Lsn::ZERO, applied: written };
+    let progress_at = |written| ReplicaProgress { written, applied: written, ..ReplicaProgress::default() };
     let connection = master.replicas.begin_streaming(replica, Lsn::ZERO);
     let committed = || master.store.log().positions().committed_lsn();
     master.store.slots().open_to_commands();

@@ -6,12 +6,13 @@ use std::collections::VecDeque;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use bytes::{Buf, Bytes};
 use holdfast_net::wire::body;
 use holdfast_net::wire::frame::FrameKind;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 use super::messages::{CREDIT_BYTES, HEADER_BYTES, Kind, Message, WINDOW_BYTES};
 use crate::client::clients::ClientInfo;
@@ -26,15 +27,14 @@ pub struct Outbox {
     /// The buffer of the last frame that was sent, kept for reuse.
     spare: RefCell<Vec<u8>>,
     filled: Notify,
-    /// On the master: changes when the other member leaves the in-sync set. The link takes no data after
-    /// that, because the member may be silent, and a pop whose reply is not sent can be undone.
-    drops: Option<watch::Receiver<()>>,
+    /// On the master: whether the other member is in the in-sync set.
+    in_sync: Option<Arc<AtomicBool>>,
 }
 
 impl Outbox {
-    /// An outbox that takes no data once `drops` has changed.
-    pub fn until(drops: watch::Receiver<()>) -> Self {
-        Self { drops: Some(drops), ..Self::default() }
+    /// The master's outbox for a member.
+    pub fn of_master(in_sync: Arc<AtomicBool>) -> Self {
+        Self { in_sync: Some(in_sync), ..Self::default() }
     }
 
     /// Queues a message.
@@ -83,6 +83,8 @@ pub struct Channel {
     pub client: Arc<ClientInfo>,
     /// [`Kind::ReadAhead`] has arrived.
     pub may_read_ahead: Cell<bool>,
+    /// [`Kind::Probe`] has arrived, and is not answered yet.
+    pub is_probed: Cell<bool>,
     number: u64,
     outbox: Rc<Outbox>,
     state: RefCell<State>,
@@ -136,6 +138,11 @@ struct State {
     /// Bytes that may be sent.
     credit: usize,
     is_widened: bool,
+    /// The end of the released output when the unanswered [`Kind::Probe`] was sent, and when the last
+    /// answered one was.
+    probing: Option<u64>,
+    probed: u64,
+    probing_ms: u64,
     last: Option<Last>,
     waiting: Option<Waker>,
 }
@@ -157,9 +164,25 @@ impl Channel {
     /// The channel with this number, on the link of `outbox`.
     pub fn new(number: u64, outbox: Rc<Outbox>, client: Arc<ClientInfo>) -> Rc<Self> {
         let received = Received::default();
-        let state =
-            State { received, taken: 0, credit: CREDIT_BYTES, is_widened: false, last: None, waiting: None };
-        Rc::new(Self { client, may_read_ahead: Cell::new(false), number, outbox, state: RefCell::new(state) })
+        let state = State {
+            received,
+            taken: 0,
+            credit: CREDIT_BYTES,
+            is_widened: false,
+            probing: None,
+            probed: 0,
+            probing_ms: 0,
+            last: None,
+            waiting: None,
+        };
+        Rc::new(Self {
+            client,
+            may_read_ahead: Cell::new(false),
+            is_probed: Cell::new(false),
+            number,
+            outbox,
+            state: RefCell::new(state),
+        })
     }
 
     /// Its number on its link.
@@ -200,10 +223,26 @@ impl Channel {
         state.wake();
     }
 
+    /// [`Kind::Probe`] has come back.
+    pub fn on_probe(&self) {
+        let mut state = self.state.borrow_mut();
+        state.probed = state.probing.take().unwrap_or(state.probed);
+        state.wake();
+    }
+
+    /// Notes that `ms` have passed. Returns for about how long a [`Kind::Probe`] has been unanswered.
+    pub fn age_probe(&self, ms: u64) -> Option<u64> {
+        let mut state = self.state.borrow_mut();
+        state.probing_ms += ms;
+        state.probing.map(|_| state.probing_ms)
+    }
+
     /// Records that no more data will arrive. `Last::Return` is never overwritten, so a returned session
     /// survives a later failure of the link.
     pub fn on_last(&self, last: Last) {
         let mut state = self.state.borrow_mut();
+        // The client may have given up. The probe is repeated, so that its session notices that first.
+        state.probing = state.probing.and(Some(state.probed));
         if !matches!(state.last, Some(Last::Return(_))) {
             state.last = Some(last);
         }
@@ -272,10 +311,30 @@ impl Channel {
         [&in_frame[..], copied.make_contiguous()].concat()
     }
 
+    /// How much of the output up to `released` has to wait for a sign of life from the member. `pops` are the
+    /// positions of the replies with popped elements, ascending. A pop whose reply is not sent can be undone;
+    /// one that goes to a silent member may be lost. A member in sync has just acknowledged the pop. Any
+    /// other is asked.
+    pub fn held_for_probe(&self, mut pops: impl Iterator<Item = u64>, released: u64) -> usize {
+        let mut state = self.state.borrow_mut();
+        let is_out = || self.outbox.in_sync.as_ref().is_some_and(|flag| !flag.load(Ordering::SeqCst));
+        let first = pops.find(|start| *start >= state.probed).filter(|start| *start < released && is_out());
+        let Some(first) = first else { return 0 };
+        if state.probing.is_none() {
+            (state.probing, state.probing_ms) = (Some(released), 0);
+            self.send(Kind::Probe, &[]);
+        }
+        (released - first) as usize
+    }
+
     /// Ready with the number of bytes that may be sent, when there are any.
     pub fn poll_credit(&self, context: &Context<'_>) -> Poll<usize> {
         let mut state = self.state.borrow_mut();
-        if state.credit > 0 { Poll::Ready(state.credit) } else { state.wait(context) }
+        if state.credit > 0 && state.probing.is_none() {
+            Poll::Ready(state.credit)
+        } else {
+            state.wait(context)
+        }
     }
 
     /// Sends as much of `bytes` as the other side has room for, and returns how much that was.
@@ -284,8 +343,7 @@ impl Channel {
     /// `WouldBlock` when it has no room, and `BrokenPipe` when the bytes would not reach the client.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         let mut state = self.state.borrow_mut();
-        let is_dropped = self.outbox.drops.as_ref().is_some_and(|drops| drops.has_changed().unwrap_or(false));
-        if is_dropped || state.last == Some(Last::Close) {
+        if state.last == Some(Last::Close) {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
         let count = bytes.len().min(state.credit);

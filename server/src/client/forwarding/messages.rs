@@ -63,6 +63,8 @@ pub enum Kind {
     Ticket = 15,
     /// To a master, from any node: the body is a `Fate` and a `Ticket`.
     Fate = 16,
+    /// From the master, which holds popped elements back until the member has sent this back.
+    Probe = 17,
 }
 
 /// One message.
@@ -89,7 +91,7 @@ impl<'a> Message<'a> {
     /// Takes the first message off a frame's body. `None`: it is cut short, or of an unknown kind.
     pub fn read(frame: &mut &'a [u8]) -> Option<Self> {
         use Kind::*;
-        const KINDS: [Kind; 16] = [
+        const KINDS: [Kind; 17] = [
             Open,
             Data,
             Credit,
@@ -106,6 +108,7 @@ impl<'a> Message<'a> {
             Closing,
             Ticket,
             Fate,
+            Probe,
         ];
         let (number, rest) = frame.split_first()?;
         let kind = *KINDS.get(usize::from(*number).checked_sub(1)?)?;

@@ -167,7 +167,18 @@ async fn forward(
         has_told_of_close: false,
         sent_last: None,
     };
-    let killed_or_sent = poll_fn(|context| requests.poll_send(context));
+    let killed_or_sent = poll_fn(|context| {
+        let killed = requests.poll_send(context);
+        // After the client's input, so that the master first learns if the client has left.
+        if killed.is_pending() && channel.is_probed.take() {
+            if requests.is_over {
+                // After a recall only the end of the channel can tell that.
+                return Poll::Ready(());
+            }
+            channel.send(Kind::Probe, &[]);
+        }
+        killed
+    });
     let returned = tokio::select! {
         biased;
         returned = send_replies(outlet, channel) => returned?,

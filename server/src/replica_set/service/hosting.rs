@@ -40,13 +40,8 @@ pub async fn host(worker: Rc<Worker>, connection: BusConnection) {
             return tracing::warn!(%error, %member, "a link that forwards clients could not be registered");
         }
     };
-    let mut drops = cluster.drops_of(member);
-    let link = Rc::new(Link::with(Outbox::until(drops.clone())));
-    let why = tokio::select! {
-        biased;
-        Ok(()) = drops.changed() => "it has left the in-sync set".to_owned(),
-        why = link.run(node, connection, |message, _| on_message(&worker, &link, message)) => why,
-    };
+    let link = Rc::new(Link::with(Outbox::of_master(cluster.in_sync_flag(member))));
+    let why = link.run(node, connection, |message, _| on_message(&worker, &link, message)).await;
     let channels = link.channels.take();
     for channel in channels.values() {
         channel.on_last(Last::Close);
@@ -91,7 +86,8 @@ fn on_message(worker: &Rc<Worker>, link: &Rc<Link>, message: Message<'_>) -> Res
             tokio::task::spawn_local(hold_jobs(node.clone(), channel));
         }
         (Kind::Closing, Some(channel)) => drop(tokio::task::spawn_local(end_transaction(channel))),
-        (Kind::End | Kind::Recall | Kind::Close | Kind::Stopping | Kind::Closing, None) => {}
+        (Kind::Probe, Some(channel)) => channel.on_probe(),
+        (Kind::End | Kind::Recall | Kind::Close | Kind::Stopping | Kind::Closing | Kind::Probe, None) => {}
         (Kind::LoadedScript | Kind::EvaluatedScript, _) => {
             // An earlier SCRIPT FLUSH in the log must not remove this script later.
             scripting::stored::refresh(node);

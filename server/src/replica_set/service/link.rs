@@ -90,6 +90,13 @@ impl Link {
         if self.channels.borrow().is_empty() {
             return true;
         }
+        // Only this master can undo a pop that it holds, so it does not wait until the member is given up.
+        let probe_ms_max = node.config.snapshot().replica_lag_max.max(2 * ALIVE_PERIOD_MS);
+        for channel in self.channels.borrow().values() {
+            if channel.age_probe(ALIVE_PERIOD_MS) >= Some(probe_ms_max) {
+                channel.client.kill();
+            }
+        }
         self.outbox.put(Message { kind: Kind::Alive, channel: 0, body: &[] });
         // Count periods, not elapsed time, so that a stall of this worker counts as only one period.
         self.silent_ms.set(self.silent_ms.get() + ALIVE_PERIOD_MS);

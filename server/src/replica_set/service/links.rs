@@ -145,6 +145,13 @@ impl Links {
                     link.channel_of(message).inspect(|channel| channel.client.recall(|_| true));
                     return Ok(());
                 }
+                Kind::Probe => {
+                    if let Some(channel) = link.channel_of(message) {
+                        channel.is_probed.set(true);
+                        channel.client.wake.send();
+                    }
+                    return Ok(());
+                }
                 Kind::ReadAhead => {
                     if let Some(channel) = link.channel_of(message) {
                         channel.may_read_ahead.set(true);

@@ -74,6 +74,8 @@ pub struct Output {
     pub unpublished_bytes: usize,
     /// The pops that are undone if the connection ends now, each with the beginning of its reply.
     pops: VecDeque<(Position, Pop)>,
+    /// A released reply with a pop waits for a sign of life from the member that forwards the client.
+    awaits_member: bool,
     /// Where each unsent reply with elements in flight ends. Their tickets are in the client's receipts.
     ticket_ends: VecDeque<Position>,
     /// When the newest of all these pops was made, wall clock, ms; 0 for a client that was blocked.
@@ -137,9 +139,9 @@ impl Output {
         }
     }
 
-    /// If a reply with popped elements waits for the log: `at_ms` of the newest [`Self::carry`].
+    /// If a reply with popped elements is held back: `at_ms` of the newest [`Self::carry`].
     pub fn held_pop_ms(&self) -> Option<u64> {
-        let is_held = self.pops.back().is_some_and(|(start, _)| *start >= self.open)
+        let is_held = self.pops.back().is_some_and(|(start, _)| *start >= self.open || self.awaits_member)
             || self.ticket_ends.back().is_some_and(|end| *end > self.open);
         is_held.then_some(self.popped_at_ms)
     }
@@ -312,7 +314,14 @@ impl Outlet {
 
     fn send_open(&self, sent_already: usize) -> usize {
         let mut output = self.output.borrow_mut();
-        let count = output.send(sent_already, |bytes| self.stream.try_write(bytes));
+        let held = match &self.stream {
+            ToClient::Socket(_) => 0,
+            ToClient::Forwarded(channel) => {
+                channel.held_for_probe(output.pops.iter().map(|(start, _)| start.0), output.open.0)
+            }
+        };
+        output.awaits_member = held > 0;
+        let count = output.send(sent_already, |bytes| self.stream.try_write(&bytes[..bytes.len() - held]));
         self.info.output_buffer_bytes.store(output.pending(), Ordering::Relaxed);
         let sent = output.sent;
         while output.pops.pop_front_if(|(start, _)| *start < sent).is_some() {}

@@ -43,6 +43,11 @@ pub trait World {
         Duration::ZERO
     }
 
+    /// How long the running node waits before it applies records from its master.
+    fn apply_delay(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Whether the threads of the running node that serve clients hang.
     fn workers_hang(&self) -> bool {
         false

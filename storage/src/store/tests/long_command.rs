@@ -256,6 +256,7 @@ fn three_copies_of_360_mb_in_one_transaction_survive_a_restart_and_reach_a_repli
         within = !whole_records(&bytes).1;
         at = next;
     }
+    replica.apply_waiting().unwrap();
     assert_eq!((replica.log().end().lsn, replica.digest()), (end, master.digest()));
     drop((replica, bytes, scratch));
     let digest = master.digest();

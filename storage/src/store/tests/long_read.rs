@@ -84,6 +84,21 @@ fn a_long_read_on_a_replica_does_not_hold_up_its_masters_log() {
 }
 
 #[test]
+fn a_long_record_is_in_the_log_before_it_is_applied() {
+    let shard = Shard::new();
+    shard.replica.mark_complete().unwrap();
+    shard.set("short", "value");
+    shard.send();
+    assert!(shard.are_equal());
+    let before = shard.replica.applied_lsn();
+    shard.set("long", &"x".repeat(600 << 10));
+    shard.send();
+    assert_eq!(shard.replica.applied_lsn(), before);
+    shard.replica.apply_all().unwrap();
+    assert!(shard.are_equal());
+}
+
+#[test]
 fn records_that_wait_for_a_slot_go_with_the_end_of_the_log_that_is_truncated() {
     let shard = Shard::new();
     shard.set("read", "old");
@@ -100,8 +115,10 @@ fn records_that_wait_for_a_slot_go_with_the_end_of_the_log_that_is_truncated() {
 fn the_log_waits_when_too_much_of_it_waits_for_a_slot() {
     let shard = Shard::new();
     shard.replica.receiving.lock().waiting.bytes_max = 100;
-    shard.set("read", &"x".repeat(100));
-    assert!(shard.send_during_read("read", TIMEOUT));
+    for _ in 0..2 {
+        shard.set("read", &"x".repeat(100));
+        assert!(shard.send_during_read("read", TIMEOUT));
+    }
     shard.set("other", "new");
     assert!(!shard.send_during_read("read", Duration::from_millis(300)), "the memory has no bound");
     assert!(shard.are_equal());

@@ -37,6 +37,7 @@ impl Simulation {
                 None => format!("{}, {timeout:?} after the last fault: {missing}", Finding::NotWhole),
             });
         }
+        self.world.two_copies.borrow_mut().note_whole(self.layout, self.elapsed());
         note(format_args!("CHECK whole again after {:?}", self.elapsed() - begin));
         Ok(())
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 /// The names of all faults of clusters, as [`super::faults::Fault::name`] returns them.
-pub const FAULTS: [&str; 33] = [
+pub const FAULTS: [&str; 35] = [
     "kill",
     "kill-shard",
     "kill-all",
@@ -18,6 +18,8 @@ pub const FAULTS: [&str; 33] = [
     "flicker",
     "slow-links",
     "slow-sync",
+    "stutter",
+    "slow-apply",
     "sync-error",
     "disk-full",
     "clock-jump",
@@ -72,7 +74,7 @@ const EFFECTS: [(&str, &str); 26] = [
 ];
 
 /// What the simulation itself counts, besides faults and effects.
-pub const CHECKS: [&str; 18] = [
+pub const CHECKS: [&str; 19] = [
     "digests-compared",
     "full-replays",
     "moments-restored",
@@ -91,6 +93,7 @@ pub const CHECKS: [&str; 18] = [
     "members-used",
     "served-in-gray-failure",
     "slow-failovers",
+    "second-copies",
 ];
 
 /// The counts that must be non-zero over all runs of replica sets. There are too few such runs to require

@@ -43,6 +43,10 @@ pub enum Fault {
     SlowLinks(usize, Duration),
     /// The syncs of a node take this long.
     SlowSync(usize, Duration),
+    /// A node stands still for the first time and runs for the second one, again and again; in ms.
+    Stutter(usize, u64, u64),
+    /// A node logs its master's records at once, and applies them up to this much later.
+    SlowApply(usize, Duration),
     /// The syncs of a node fail. Afterwards the node is restarted.
     SyncError(usize),
     /// The disk of a node is full after some more bytes.
@@ -94,6 +98,8 @@ impl Fault {
             Self::Flicker(_) => "flicker",
             Self::SlowLinks(..) => "slow-links",
             Self::SlowSync(..) => "slow-sync",
+            Self::Stutter(..) => "stutter",
+            Self::SlowApply(..) => "slow-apply",
             Self::SyncError(_) => "sync-error",
             Self::DiskFull(_) => "disk-full",
             Self::ClockJump(..) => "clock-jump",
@@ -147,6 +153,8 @@ impl Fault {
             | Self::Flicker(node)
             | Self::SlowLinks(node, _)
             | Self::SlowSync(node, _)
+            | Self::Stutter(node, ..)
+            | Self::SlowApply(node, _)
             | Self::SyncError(node)
             | Self::DiskFull(node)
             | Self::ClockJump(node, _)
@@ -236,9 +244,14 @@ pub fn plan(
         };
         planned.push(Planned { fault, begin, end: begin + Duration::from_millis(lasts) });
     }
-    if let [Planned { fault: Fault::GrayFailing(_, how), begin, end }] = &mut planned[..] {
+    if let [Planned { fault: Fault::GrayFailing(node, how), begin, end }] = &mut planned[..] {
         // Nothing else goes wrong, so it can be checked that all slots are served again.
-        *end = *begin + how.served_after();
+        *end = *begin + how.served_after(*node, layout);
+    } else if let Some(fault) = pick_sickness(&mut rng.clone().fork(), layout)
+        && planned.iter().all(|other| may_overlap(&other.fault, &fault, layout))
+    {
+        let end = planned.iter().map(|other| other.end).max().unwrap_or_default();
+        planned.push(Planned { fault, begin: Duration::ZERO, end });
     }
     // Add work that nodes do on threads of their own, so that faults hit it, too.
     for _ in 0..rng.usize(..3) {
@@ -256,6 +269,16 @@ pub fn plan(
         }
     }
     planned
+}
+
+/// In one round of three, a node is sick while the other faults happen.
+fn pick_sickness(rng: &mut fastrand::Rng, layout: Layout) -> Option<Fault> {
+    let (node, millis) = (rng.usize(..layout.nodes()), rng.u64(20..1200));
+    match rng.u32(..6) {
+        0 => Some(Fault::Stutter(node, millis, rng.u64(20..300))),
+        1 => Some(Fault::SlowApply(node, Duration::from_millis(millis))),
+        _ => None,
+    }
 }
 
 fn pick(rng: &mut fastrand::Rng, kind: u64, layout: Layout, shards: &[(usize, Vec<usize>)]) -> Fault {
@@ -402,6 +425,10 @@ impl Simulation {
         if is_on {
             self.coverage.add(fault.name(), 1);
         }
+        if fault.changes_membership() || matches!(fault, Fault::Copy(..)) {
+            // The layout does not tell the members of a shard until the cluster is whole again.
+            self.world.two_copies.take();
+        }
         match fault {
             Fault::Kill(nodes) if is_on => {
                 nodes
@@ -451,6 +478,13 @@ impl Simulation {
             Fault::SlowSync(node, delay) => {
                 let faults = Faults { sync_delay: *delay, ..Faults::default() };
                 self.set_disk_faults(*node, is_on.then_some(faults));
+            }
+            Fault::Stutter(node, stands, runs) => {
+                self.nodes[*node].stutter.set(is_on.then_some((*stands, *runs)));
+            }
+            Fault::SlowApply(node, delay) => {
+                let delay = if is_on { *delay } else { Duration::ZERO };
+                self.world.apply_delays.borrow_mut().insert(*node, delay);
             }
             Fault::SyncError(node) => {
                 let faults = Faults { sync_error: Some(SYNC_ERROR), ..Faults::default() };

@@ -76,6 +76,8 @@ pub enum Finding {
     FalseOk,
     /// Both regions took writes, and neither said so.
     NoAlarm,
+    /// A master with several replicas has acknowledged a write alone, before `last-replica-wait` was over.
+    OneCopy,
 }
 
 impl Finding {
@@ -116,6 +118,7 @@ impl Finding {
             Self::LastCopy => "the last copy of writes is gone",
             Self::FalseOk => "a standby's OK is false",
             Self::NoAlarm => "two regions take writes without an alarm",
+            Self::OneCopy => "a write was acknowledged on one copy",
         }
     }
 

@@ -13,6 +13,8 @@ pub mod coverage;
 pub mod layout;
 /// Slow disks, long links and busy processors, for a whole run.
 pub mod conditions;
+/// Checks that three members keep two copies.
+pub mod two_copies;
 /// Clock, random numbers and tasks of the simulated nodes.
 pub mod world;
 /// A connection that speaks RESP.

@@ -38,6 +38,8 @@ pub struct NodeHost {
     paused: Cell<bool>,
     /// The node gets no CPU until this time.
     pub starved_until: Cell<Option<Duration>>,
+    /// If it stutters: for how long it stands still, and for how long it then runs, in ms.
+    pub stutter: Cell<Option<(u64, u64)>>,
     waker: RefCell<Option<Waker>>,
     /// Whether it was started, and has neither ended nor been killed.
     up: Cell<bool>,
@@ -56,6 +58,7 @@ impl NodeHost {
             options: RefCell::new(options.to_vec()),
             paused: Cell::new(false),
             starved_until: Cell::new(None),
+            stutter: Cell::new(None),
             waker: RefCell::new(None),
             up: Cell::new(false),
             ended: RefCell::default(),

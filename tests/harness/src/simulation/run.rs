@@ -208,6 +208,11 @@ impl Simulation {
         self.sim.step().expect("hosts tell of their end by themselves");
         self.world.take_early_byte().inspect(|finding| panic!("{finding}"));
         assert!(!has_panicked(), "something panicked in the simulation");
+        match self.world.two_copies.borrow_mut().check(self.sim.elapsed()) {
+            Ok(0) => {}
+            Ok(checked) => self.coverage.add("second-copies", checked),
+            Err(finding) => panic!("{finding}"),
+        }
         if self.elapsed().as_millis().is_multiple_of(COMPARED_MS) {
             let watched = std::mem::take(&mut self.watched);
             self.check_equal_positions(&watched).unwrap_or_else(|finding| panic!("{finding}"));
@@ -236,6 +241,11 @@ impl Simulation {
         let (now, is_busy) = (self.sim.elapsed(), !self.conditions.pause.is_zero());
         for node in &self.nodes {
             node.end_starving(now);
+            if let Some((stands, runs)) = node.stutter.get()
+                && (now.as_millis() as u64).is_multiple_of(stands + runs)
+            {
+                node.starved_until.set(Some(now + Duration::from_millis(stands)));
+            }
             if is_busy && node.starved_until.get().is_none() && self.rng.u64(..STARVED_EVERY_MS) == 0 {
                 node.starved_until.set(Some(now + self.conditions.pause.mul_f64(self.rng.f64())));
             }

@@ -74,6 +74,7 @@ impl Simulation {
         self.start_all();
         self.form();
         self.run_for(SETTLING);
+        self.world.two_copies.borrow_mut().note_whole(self.layout, self.elapsed());
         note(format_args!("CHECK formed and settled"));
     }
 

@@ -14,6 +14,7 @@ use holdfast_storage::platform::simulation::{Task, World};
 use super::findings::Finding;
 use super::running_node::{current_node, store_of};
 use super::trace::Trace;
+use super::two_copies::TwoCopies;
 use crate::history::Served;
 
 /// 2026-01-01, µs since 1970.
@@ -54,6 +55,10 @@ pub struct SimulatedWorld {
     /// node changes its role, and bytes that were released before may still leave then.
     committed: RefCell<BTreeMap<usize, Lsn>>,
     early_byte: RefCell<Option<String>>,
+    /// How long each node waits before it applies records from its master.
+    pub apply_delays: RefCell<BTreeMap<usize, Duration>>,
+    /// The check that three members keep two copies.
+    pub two_copies: RefCell<TwoCopies>,
 }
 
 impl SimulatedWorld {
@@ -68,7 +73,20 @@ impl SimulatedWorld {
         let (held, served) = (RefCell::default(), RefCell::default());
         let (slow, hung, blocked_count) = (RefCell::default(), RefCell::default(), Cell::default());
         let (rng, committed, early_byte) = (RefCell::new(rng), RefCell::default(), RefCell::default());
-        Rc::new(Self { trace, rng, clocks, held, served, slow, hung, blocked_count, committed, early_byte })
+        Rc::new(Self {
+            trace,
+            rng,
+            clocks,
+            held,
+            served,
+            slow,
+            hung,
+            blocked_count,
+            committed,
+            early_byte,
+            apply_delays: RefCell::default(),
+            two_copies: RefCell::default(),
+        })
     }
 
     /// Describes a byte that has left a node too early, if one has.
@@ -123,6 +141,7 @@ impl SimulatedWorld {
     /// A node's process has ended: forgets the replies that it had not sent, and that it hung.
     pub fn end_process(&self, node: usize) {
         self.set_workers_hang(node, false);
+        self.two_copies.borrow_mut().end_process(node);
         self.committed.borrow_mut().remove(&node);
         self.held.borrow_mut().retain(|(of, _), _| *of != node);
     }
@@ -182,6 +201,10 @@ impl World for SimulatedWorld {
         Duration::from_micros(self.rng.borrow_mut().u64(..=longest_us))
     }
 
+    fn apply_delay(&self) -> Duration {
+        current_node().and_then(|node| self.apply_delays.borrow().get(&node).copied()).unwrap_or_default()
+    }
+
     fn workers_hang(&self) -> bool {
         current_node().is_some_and(|node| self.has_hung_workers(node))
     }
@@ -201,6 +224,7 @@ impl World for SimulatedWorld {
         let Some((node, committed)) = current_node().map(|node| (node, self.committed_at(node))) else {
             return;
         };
+        self.two_copies.borrow_mut().note_reply(node, lsn);
         if lsn > committed {
             let what = format!("{}: n{node} sent one of LSN {lsn}, at {committed}", Finding::EarlyByte);
             self.early_byte.replace(Some(what));

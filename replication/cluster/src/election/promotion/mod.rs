@@ -177,11 +177,11 @@ impl Election<'_> {
     }
 
     /// Whether the freshest in-sync member that has answered has every acknowledged write that still exists.
-    /// If an answering in-sync member has a trusted log, it has all these writes, and the election does not
-    /// wait for failed members. Otherwise each member may have lost the end of its log, and the election
-    /// waits for all of them.
+    /// If an answering in-sync member has a trusted or synced log, it has all these writes, and the election
+    /// does not wait for failed members. Otherwise each member may have lost the end of its log, and the
+    /// election waits for all of them.
     fn has_every_write(&self, members: &[MemberState]) -> bool {
-        let is_trusted = |s: &MemberState| self.answer(s).is_some_and(|at| at.trusted);
+        let is_trusted = |s: &MemberState| self.answer(s).is_some_and(|at| at.trusted || at.synced);
         self.all_in_sync(members, |s| self.answer(s).is_some())
             || self.in_sync(members).any(is_trusted)
                 && self.all_in_sync(members, |s| s.health == Health::Failed || self.reported(s).is_some())
@@ -231,14 +231,15 @@ impl Election<'_> {
 
     fn is_lost(&self, member: &MemberState) -> bool {
         match self.answer(member) {
-            Some(positions) => !positions.trusted,
+            Some(positions) => !positions.trusted && !positions.synced,
             None => member.health == Health::Failed || self.reported(member).is_some_and(|at| !at.whole),
         }
     }
 
     fn decide_forced(&self, members: &[MemberState], candidate: NodeId) -> Decision {
         let member = members.iter().find(|s| s.node == candidate);
-        let is_sure = |at: LogReport| at.trusted || self.shard_config.write_ack == WriteAck::Local;
+        let is_sure =
+            |at: LogReport| at.trusted || at.synced || self.shard_config.write_ack == WriteAck::Local;
         let wins = |s: &MemberState| self.answer(s).is_some_and(is_sure) && self.keeps_write_ack(candidate);
         // The candidate's data need not be complete: the operator has said that there is nothing better.
         let wins_with_loss = |s: &MemberState| {

@@ -36,6 +36,8 @@ fn answered(n: u8, lsn: u64) -> MemberState {
         whole: true,
         outdated: false,
         damaged: false,
+        synced: false,
+        stalls: false,
         trusted: true,
         stream_down_ms: 0,
         can_write: true,

@@ -180,6 +180,8 @@ impl World {
             whole: node.positions.whole,
             outdated: false,
             damaged: false,
+            synced: false,
+            stalls: false,
             trusted: node.positions.trusted,
             stream_down_ms,
             can_write: !node.disk_is_full,

@@ -92,6 +92,7 @@ impl Simulation {
         match scripted {
             ScriptedScenario::SetVocabulary => return self.converse_under_faults(),
             ScriptedScenario::SetFork => return self.fork_history(),
+            ScriptedScenario::SetBacklog => return self.promote_with_backlog(),
             _ => {}
         }
         let trouble = match scripted {

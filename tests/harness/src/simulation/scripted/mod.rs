@@ -21,6 +21,8 @@ mod moving;
 mod people;
 /// Scenarios in which disks are lost, and empty nodes join by themselves.
 mod lost_disks;
+/// Scenarios in which replicas stand still, or apply slowly.
+mod sick_members;
 
 /// What happens to a cluster in a directed run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -58,6 +60,8 @@ pub enum ScriptedScenario {
     LeftAloneWithoutData,
     /// A master hands over while the third member lags. Then the two members that have everything die.
     HandOverOfThree,
+    /// Both replicas of a master stand still for seconds. Then the one that has left the in-sync set goes on.
+    BothReplicasPaused,
     /// As [`Self::IsolatedMaster`], with many registers in each slot, so that a read passes the uncommitted
     /// changes of other registers.
     IsolatedHashTags,
@@ -140,12 +144,14 @@ pub enum ScriptedScenario {
     SetFork,
     /// As [`Self::LostDisks`], in a replica set with a witness.
     SetLostDisks,
+    /// The master of a replica set dies while its replicas have not applied an acknowledged write.
+    SetBacklog,
     /// A source and its standby, with random faults and remedies on either side.
     TwoRegions,
 }
 
 /// All scenarios.
-pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 46] = [
+pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 48] = [
     ScriptedScenario::IsolatedMaster,
     ScriptedScenario::PatientClients,
     ScriptedScenario::LoneMaster,
@@ -158,6 +164,7 @@ pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 46] = [
     ScriptedScenario::ReplicaDiesWhileJoining,
     ScriptedScenario::LeftAloneWithoutData,
     ScriptedScenario::HandOverOfThree,
+    ScriptedScenario::BothReplicasPaused,
     ScriptedScenario::IsolatedApplications,
     ScriptedScenario::IsolatedHashTags,
     ScriptedScenario::PowerCutInScripts,
@@ -191,6 +198,7 @@ pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 46] = [
     ScriptedScenario::SetVocabulary,
     ScriptedScenario::SetFork,
     ScriptedScenario::SetLostDisks,
+    ScriptedScenario::SetBacklog,
     ScriptedScenario::TwoRegions,
 ];
 
@@ -201,10 +209,13 @@ impl ScriptedScenario {
             Self::Laggard
             | Self::ReplicaDiesWhileJoining
             | Self::LeftAloneWithoutData
+            | Self::BothReplicasPaused
             | Self::HandOverOfThree => Layout::Triples,
-            Self::SetHandovers | Self::SetUpgrade | Self::SetInterruptedLinks | Self::SetVocabulary => {
-                Layout::ThreeCopies
-            }
+            Self::SetHandovers
+            | Self::SetUpgrade
+            | Self::SetInterruptedLinks
+            | Self::SetVocabulary
+            | Self::SetBacklog => Layout::ThreeCopies,
             Self::SetHandoversWithWitness | Self::SetFailovers | Self::SetFork | Self::SetLostDisks => {
                 Layout::TwoCopiesAndWitness
             }
@@ -234,6 +245,10 @@ impl Simulation {
             || matches!(scripted, ScriptedScenario::ArchivedMigrations | ScriptedScenario::ArchivedFailover)
         {
             self.archive = Some(Archive::begin(may_lose));
+        }
+        if matches!(scripted, ScriptedScenario::LeftAloneWithoutData | ScriptedScenario::HandOverOfThree) {
+            // These need a member that lags and is still in the in-sync set.
+            self.nodes.iter().for_each(|node| node.add_option("slow-replica-wait", "60000"));
         }
         self.begin();
         if self.archive.is_some() {
@@ -303,6 +318,7 @@ impl Simulation {
             ScriptedScenario::Laggard
                 | ScriptedScenario::LeftAloneWithoutData
                 | ScriptedScenario::HandOverOfThree
+                | ScriptedScenario::BothReplicasPaused
         ) {
             // Two members of the shard will die, and a majority of the voters has to stay. So take the shard
             // with the fewest voters.
@@ -335,10 +351,12 @@ impl Simulation {
             | ScriptedScenario::SetVocabulary
             | ScriptedScenario::SetFork
             | ScriptedScenario::SetLostDisks
+            | ScriptedScenario::SetBacklog
             | ScriptedScenario::TwoRegions => {
                 unreachable!("it has been played above")
             }
             ScriptedScenario::LostDisks => self.lose_disks()?,
+            ScriptedScenario::BothReplicasPaused => self.pause_both_replicas(third, replica)?,
             ScriptedScenario::ArchivedLoss => {
                 self.ask(master, "CONFIG SET write-ack local")?;
                 self.set_isolated_from_nodes(master, true);

@@ -128,7 +128,7 @@ impl Simulation {
     /// Makes the workers of a master hang until the deadline by which its slots must be served again.
     pub(super) fn hang(&mut self, master: usize) -> Result<(), String> {
         self.set_gray_failure(master, &GrayFailure::WorkersHang, true);
-        self.run_for(GrayFailure::WorkersHang.served_after());
+        self.run_for(GrayFailure::WorkersHang.served_after(master, self.layout));
         self.check_served()?;
         self.set_gray_failure(master, &GrayFailure::WorkersHang, false);
         Ok(())

@@ -1,0 +1,104 @@
+//! Whether a replica is slow beside the other replicas. It is slow if it stays behind the fastest one for
+//! `slow-replica-wait`, plus two of its own shortest round trips, plus the time that the fastest one needed.
+//! So neither distance nor a record that keeps all replicas busy makes it slow.
+
+use holdfast_ids::Lsn;
+
+/// The time between two comparisons. Comparisons are counted, not time: while the master itself stands still,
+/// acknowledgements wait in its sockets.
+pub const STEP_MS: u64 = 10;
+/// Assumed until a round trip is measured: to another continent.
+const UNKNOWN_TRIP_MS: u64 = 250;
+
+/// The pace of a replica on one connection.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Pace {
+    /// The end of the chunk whose round trip is being measured, and when it was sent.
+    probe: Option<(Lsn, u64)>,
+    /// Not an average, which a sick replica would raise until it seems well.
+    shortest_trip_ms: Option<u64>,
+    /// The latest round trip.
+    pub last_trip_ms: u64,
+    /// A position that another replica has reached first, and the ms that this one has left to reach it.
+    behind: Option<(Lsn, u64)>,
+    /// When it was last slow.
+    pub slow_at_ms: u64,
+}
+
+impl Pace {
+    /// Notes that the log up to `end` is sent now.
+    pub fn on_send(&mut self, end: Lsn, now_ms: u64) {
+        self.probe.get_or_insert((end, now_ms));
+    }
+
+    /// Notes an acknowledgement.
+    pub fn on_ack(&mut self, acked: Lsn, now_ms: u64) {
+        if let Some((_, sent_ms)) = self.probe.take_if(|(end, _)| *end <= acked) {
+            self.last_trip_ms = now_ms.saturating_sub(sent_ms);
+            self.shortest_trip_ms = Some(self.last_trip_ms.min(self.shortest_trip_ms.unwrap_or(u64::MAX)));
+        }
+        if self.behind.take_if(|(lsn, _)| *lsn <= acked).is_some_and(|(_, left_ms)| left_ms == 0) {
+            self.slow_at_ms = now_ms;
+        }
+    }
+
+    /// Compares the replica with the fastest one, which has reached `lead`. Call it every [`STEP_MS`] while
+    /// [`Self::is_undecided`]. `wait_ms` is `None` if the connection has closed.
+    pub fn step(&mut self, acked: Lsn, lead: Lsn, wait_ms: Option<u64>) {
+        let trip_ms = self.shortest_trip_ms.unwrap_or(UNKNOWN_TRIP_MS);
+        self.behind = match (self.behind, wait_ms) {
+            _ if acked >= lead => None,
+            (_, None) => Some((lead, 0)),
+            (Some((lsn, left_ms)), _) => Some((lsn, left_ms.saturating_sub(STEP_MS))),
+            (None, Some(wait_ms)) => Some((lead, wait_ms.saturating_add(2 * trip_ms))),
+        };
+    }
+
+    /// Whether it is behind, and still has time.
+    pub fn is_undecided(&self) -> bool {
+        self.behind.is_some() && !self.is_slow()
+    }
+
+    /// Whether it is behind, and its time is up.
+    pub fn is_slow(&self) -> bool {
+        matches!(self.behind, Some((_, 0)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// For how long a replica with these round trips may stay behind.
+    fn allowed_ms(trips_ms: &[u64], wait_ms: Option<u64>) -> Option<u64> {
+        let mut pace = Pace::default();
+        for trip_ms in trips_ms {
+            pace.on_send(Lsn(1), 0);
+            pace.on_ack(Lsn(1), *trip_ms);
+        }
+        (0..100).map(|steps| steps * STEP_MS).find(|_| {
+            pace.step(Lsn(1), Lsn(2), wait_ms);
+            pace.is_slow()
+        })
+    }
+
+    #[test]
+    fn a_far_replica_gets_more_time_a_stuttering_one_does_not_and_a_closed_connection_gets_none() {
+        assert_eq!(allowed_ms(&[0], Some(50)), Some(50));
+        assert_eq!(allowed_ms(&[60, 70], Some(50)), Some(170));
+        assert_eq!(allowed_ms(&[200, 0, 200, 200], Some(50)), Some(50));
+        assert_eq!(allowed_ms(&[], Some(50)), Some(550));
+        assert_eq!(allowed_ms(&[60], None), Some(0));
+    }
+
+    #[test]
+    fn a_replica_that_is_always_a_little_behind_is_not_slow() {
+        let mut pace = Pace::default();
+        for lsn in 0..100 {
+            pace.on_send(Lsn(lsn), 0);
+            pace.on_ack(Lsn(lsn), 0);
+            pace.step(Lsn(lsn), Lsn(lsn + 3), Some(50));
+            assert!(pace.is_undecided());
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Finds out, while writes wait, whom they wait for, and whether that replica is slow. The core's ticks are
+//! too rare for that. Nothing runs here while nothing is written.
+
+use holdfast_cluster::in_sync::WriteAck;
+use holdfast_cluster::in_sync::pace::{Pace, STEP_MS};
+use holdfast_ids::{Lsn, NodeId};
+use holdfast_net::platform;
+use tokio::sync::Notify;
+
+use super::{Replicas, ReplicationRole, Stage, State, acked_lsn};
+
+impl State {
+    /// The replica outside the in-sync set that writes wait for, and how far it is. It is the freshest one.
+    pub(super) fn second_copy(&self, is_durable: bool) -> Option<(NodeId, Lsn)> {
+        let is_alone = matches!(self.role, ReplicationRole::Master(me) if self.keeper.is_alone(me));
+        let candidates = self.replicas.iter().filter(|_| self.keeps_two_copies && is_alone);
+        candidates.map(|(node, replica)| (*node, acked_lsn(replica, is_durable))).max_by_key(|(_, lsn)| *lsn)
+    }
+
+    /// Whether writes wait for this replica.
+    pub(super) fn waits_for(&self, node: NodeId, is_durable: bool) -> bool {
+        self.write_ack == WriteAck::InSync
+            && (self.keeper.waits_for(node)
+                || self.second_copy(is_durable).is_some_and(|(copy, _)| copy == node))
+    }
+}
+
+impl Replicas {
+    /// Runs as long as the node does. Notifies `plan` when the in-sync set may have to change.
+    pub async fn watch_pace(&self, plan: &Notify) {
+        let log = self.store.log();
+        let waiting_at = || Some(log.positions().committed_lsn()).filter(|lsn| *lsn < log.end().lsn);
+        loop {
+            self.writes_wait.notified().await;
+            loop {
+                let (before, began_ms) = (waiting_at(), platform::now_ms());
+                platform::sleep_ms(STEP_MS).await;
+                let (now, mut state) = (waiting_at(), self.state.lock());
+                if !matches!(state.role, ReplicationRole::Master(_)) {
+                    break;
+                }
+                if let Some(committed) = now.filter(|_| now == before) {
+                    // A much longer step was this node's own pause.
+                    self.count_wait(&mut state, committed, (platform::now_ms() - began_ms).min(2 * STEP_MS));
+                }
+                if self.compare(&mut state) {
+                    plan.notify_one();
+                }
+                if now.is_none() && !state.replicas.values().any(|replica| replica.pace.is_undecided()) {
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Counts `ms` for all that keep the commit at `committed`.
+    fn count_wait(&self, state: &mut State, committed: Lsn, ms: u64) {
+        let (positions, is_durable) = (self.store.log().positions(), self.is_durable());
+        let is_written = positions.written_lsn() > committed;
+        let late = state.replicas.iter().filter(|(node, replica)| {
+            is_written && acked_lsn(replica, is_durable) <= committed && state.waits_for(**node, is_durable)
+        });
+        let late: Vec<NodeId> = late.map(|(node, _)| *node).collect();
+        if (late.is_empty() || is_durable) && positions.durable_lsn() <= committed {
+            state.waited_for_disk_ms += ms;
+        }
+        late.into_iter().for_each(|node| *state.waited_ms.entry(node).or_default() += ms);
+    }
+
+    /// Compares each replica with the fastest one. Returns whether writes wait for a slow one.
+    fn compare(&self, state: &mut State) -> bool {
+        let is_durable = self.is_durable();
+        let streaming = state.replicas.iter().filter(|(_, replica)| replica.stage == Stage::Streaming);
+        // The time of a replica outside the set may be its own pause.
+        let took_ms =
+            |node, pace: &Pace| if state.keeper.in_sync.contains(node) { pace.last_trip_ms } else { 0 };
+        let fastest = streaming
+            .map(|(node, replica)| (acked_lsn(replica, is_durable), took_ms(node, &replica.pace)))
+            .max();
+        let (mut lead, took_ms) = fastest.unwrap_or_default();
+        if is_durable {
+            // A replica holds nothing up while this node's own disk is behind, too.
+            lead = lead.min(self.store.log().positions().durable_lsn());
+        }
+        let (wait_ms, mut is_held_up) = (state.slow_wait_ms.saturating_add(took_ms), false);
+        if state.write_ack == WriteAck::Local || state.members.len() < 2 {
+            lead = Lsn::ZERO;
+        }
+        for (node, replica) in &mut state.replicas {
+            let is_closed = replica.stage == Stage::Away && replica.connection > 0;
+            replica.pace.step(acked_lsn(replica, is_durable), lead, (!is_closed).then_some(wait_ms));
+            is_held_up |= replica.pace.is_slow() && state.keeper.waits_for(*node);
+        }
+        is_held_up
+    }
+}

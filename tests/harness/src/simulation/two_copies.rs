@@ -1,0 +1,93 @@
+//! Checks that a shard with three or more members keeps two copies of what it acknowledges. The check sees
+//! only the ends of the logs and the bytes that leave for clients, not the master's view of its replicas.
+//!
+//! A master may go on alone if it was started after the cluster was last whole, or if no new write was
+//! acknowledged for `last-replica-wait`. Its shard is then not checked until the cluster is whole again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use holdfast_ids::Lsn;
+
+use super::findings::Finding;
+use super::layout::Layout;
+use super::running_node::store_of;
+
+/// The default of `last-replica-wait`, less a margin for a fast clock.
+const SHORTEST_WAIT: Duration = Duration::from_secs(9);
+
+struct Shard {
+    /// The highest LSN that each member's log has reached. A copy counts even if a fault destroys it later.
+    logged: BTreeMap<usize, Lsn>,
+    /// The members that must not go on alone.
+    bound: BTreeSet<usize>,
+    /// A moment, and the end of the longest log at that moment.
+    mark: (Duration, Lsn),
+    /// A write that was logged after this moment has been acknowledged.
+    followed_at: Duration,
+}
+
+/// The state of the check. By default it checks no shard.
+#[derive(Default)]
+pub struct TwoCopies {
+    shards: BTreeMap<usize, Shard>,
+    /// The highest LSN that each node's replies have depended on in this step.
+    replies: BTreeMap<usize, Lsn>,
+}
+
+impl TwoCopies {
+    /// Notes that all nodes are in their shards and in sync.
+    pub fn note_whole(&mut self, layout: Layout, now: Duration) {
+        for home in 0..layout.shards() {
+            let has_data = |node: &usize| layout.home(*node) == home && !layout.is_witness(*node);
+            let members: BTreeSet<usize> = (0..layout.nodes()).filter(has_data).collect();
+            if members.len() >= 3 && layout != Layout::TwoRegions {
+                let logged = members.iter().map(|node| (*node, Lsn::ZERO)).collect();
+                let new = Shard { logged, bound: BTreeSet::new(), mark: (now, Lsn::ZERO), followed_at: now };
+                self.shards.entry(home).or_insert(new).bound = members;
+            }
+        }
+    }
+
+    /// Notes that a node's process has ended.
+    pub fn end_process(&mut self, node: usize) {
+        for shard in self.shards.values_mut() {
+            shard.bound.remove(&node);
+        }
+    }
+
+    /// Notes that a reply that depends on `lsn` has left a node.
+    pub fn note_reply(&mut self, node: usize, lsn: Lsn) {
+        self.replies.entry(node).and_modify(|known| *known = lsn.max(*known)).or_insert(lsn);
+    }
+
+    /// Checks the replies of one step. Returns the number of nodes whose replies needed a second copy.
+    ///
+    /// # Errors
+    /// Which node has acknowledged a write that no other member had.
+    pub fn check(&mut self, now: Duration) -> Result<u64, String> {
+        let (replies, mut checked) = (std::mem::take(&mut self.replies), 0);
+        for Shard { logged, bound, mark, followed_at } in self.shards.values_mut() {
+            for (node, end) in logged.iter_mut() {
+                if let Some(store) = store_of(*node) {
+                    *end = store.log().positions().written_lsn().max(*end);
+                }
+            }
+            let waited = now - *followed_at;
+            if waited >= SHORTEST_WAIT {
+                bound.clear();
+            }
+            for (node, lsn) in replies.iter().filter(|(node, _)| logged.contains_key(*node)) {
+                if bound.contains(node) && !logged.iter().any(|(other, end)| other != node && end >= lsn) {
+                    return Err(format!("{}: n{node}, LSN {lsn}, after {waited:?}", Finding::OneCopy));
+                }
+                checked += u64::from(bound.contains(node));
+                if *lsn > mark.1 {
+                    *followed_at = mark.0;
+                    *mark = (now, logged.values().copied().fold(*lsn, Ord::max));
+                }
+            }
+        }
+        Ok(checked)
+    }
+}
