@@ -9,6 +9,8 @@ mod costs;
 mod shapes;
 /// Rows about a master that fails or hands over.
 mod failures;
+/// Rows about a member that stutters or stops.
+mod sick_members;
 
 use anyhow::Result;
 
@@ -24,6 +26,8 @@ const ROWS: &[(&str, Measure)] = &[
     ("loss", failures::loss),
     ("failover", failures::killed_master),
     ("handover", failures::handover),
+    ("sick-replica", sick_members::sick_replica),
+    ("sick-master", sick_members::sick_master),
     ("requests", costs::requests),
     ("jobs", costs::jobs),
     ("shapes", shapes::shapes),
