@@ -274,6 +274,70 @@ tests:
       - expr: group by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 45s
         exp_samples: [{labels: '{alertname="HoldfastCannotVote"}', value: 1}]
+  - name: each scrape meets another short absence
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_serves{job="holdfast", instance="a"}', values: 1x99}
+      - {series: 'holdfast_write_waits_for{job="holdfast", instance="a", what="own_disk"}', values: 1x99}
+      - {series: 'holdfast_replica_in_sync{job="holdfast", instance="a", id="b"}', values: 0x99}
+      - {series: 'holdfast_replica_in_sync{job="holdfast", instance="a", id="c"}', values: 1x99}
+      - {series: 'holdfast_replica_absent_seconds{job="holdfast", instance="a", id="b"}', values: 4x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+  - name: one long absence
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_serves{job="holdfast", instance="a"}', values: 1x99}
+      - {series: 'holdfast_write_waits_for{job="holdfast", instance="a", what="own_disk"}', values: 1x99}
+      - {series: 'holdfast_replica_in_sync{job="holdfast", instance="a", id="b"}', values: 0x99}
+      - {series: 'holdfast_replica_absent_seconds{job="holdfast", instance="a", id="b"}', values: 0+5x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastReplicaOutOfSync"}', value: 1}]
+  - name: a master goes on alone
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_serves{job="holdfast", instance="a"}', values: 1x99}
+      - {series: 'holdfast_write_waits_for{job="holdfast", instance="a", what="own_disk"}', values: 1x99}
+      - {series: 'holdfast_replica_in_sync{job="holdfast", instance="a", id="b"}', values: 0x99}
+      - {series: 'holdfast_replica_in_sync{job="holdfast", instance="a", id="c"}', values: 0x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15s
+        exp_samples: [{labels: '{alertname="HoldfastMasterAlone"}', value: 1}]
+  - name: writes wait for a replica
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_waited_for_replica_seconds_total{job="holdfast", instance="a", id="b"}', values: 0+4x99}
+      - {series: 'holdfast_commit_wait_seconds_count{job="holdfast", instance="a"}', values: 0+100x99}
+      - {series: 'holdfast_commit_wait_seconds_bucket{job="holdfast", instance="a", le="0.135266"}', values: 0+96x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples: [{labels: '{alertname="HoldfastWritesWait"}', value: 1}]
+  - name: writes wait for the disk
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_waited_for_disk_seconds_total{job="holdfast", instance="a"}', values: 0+4x99}
+      - {series: 'holdfast_commit_wait_seconds_count{job="holdfast", instance="a"}', values: 0+100x99}
+      - {series: 'holdfast_commit_wait_seconds_bucket{job="holdfast", instance="a", le="0.135266"}', values: 0+96x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples: [{labels: '{alertname="HoldfastWritesWait"}', value: 1}]
+  - name: a healthy replica in a far zone
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_waited_for_replica_seconds_total{job="holdfast", instance="a", id="b"}', values: 0+4x99}
+      - {series: 'holdfast_commit_wait_seconds_count{job="holdfast", instance="a"}', values: 0+100x99}
+      - {series: 'holdfast_commit_wait_seconds_bucket{job="holdfast", instance="a", le="0.135266"}', values: 0+100x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples: []
   - name: a replica lags
     interval: 5s
     input_series:

@@ -163,15 +163,41 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot vote"
           runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastcannotvote
+      # With one replica every restart leaves the master alone. HoldfastNodeDown or HoldfastReplicaOutOfSync tells when that lasts.
+      - alert: HoldfastMasterAlone
+        expr: |
+          count by (job, instance) (holdfast_replica_in_sync) > 1
+          and on (job, instance) holdfast_serves == 1
+          and on (job, instance) holdfast_write_waits_for{what="own_disk"} == 1
+          unless on (job, instance) holdfast_replica_in_sync == 1
+        for: 10s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has no replica in sync: new writes have only one copy"
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastmasteralone
+      # Writes also wait for a healthy replica in a far zone. So some waits must be long.
+      - alert: HoldfastWritesWait
+        expr: |
+          (rate(holdfast_waited_for_replica_seconds_total[1m]) > 0.25 or rate(holdfast_waited_for_disk_seconds_total[1m]) > 0.25)
+          and on (job, instance) (
+            increase(holdfast_commit_wait_seconds_count[1m]) - ignoring (le) increase(holdfast_commit_wait_seconds_bucket{le="0.135266"}[1m]) > 3
+          )
+          unless on (job, instance) ALERTS{alertname=~"Holdfast(NodeHangs|DiskFull|DiskFailed|DiskSlow)"}
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Writes of {{ $labels.instance }} wait for {{ or $labels.address "its own disk" }}'
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastwriteswait
       - alert: HoldfastReplicaOutOfSync
         expr: |
           (
             holdfast_replica_in_sync == 0
+            unless holdfast_replica_absent_seconds < 10
             unless on (job, id) (max_over_time(holdfast_node_info[6h]) and on (job, instance) ALERTS{alertname=~"Holdfast(NodeDown|SecretsDiffer|NodeDoesNotServe|NodeHangs|DiskFull|DiskFailed)"})
             unless on (job, instance) holdfast_serves == 0
             unless on (job, instance) ALERTS{alertname=~"Holdfast(NodeHangs|DiskFull|DiskFailed)"}
           )
-        for: 40s
+        for: 30s
         labels: {severity: warning}
         annotations:
           summary: "Replica {{ or $labels.address $labels.instance }} is out of sync"

@@ -9,7 +9,7 @@ use anyhow::{Result, anyhow, ensure};
 use clap::Args;
 use holdfast_ids::Cause;
 use holdfast_protocol::node_line::Fields;
-use holdfast_server::health::report::{Node, NodeStats};
+use holdfast_server::health::report::{Node, NodeStats, POWER_CUT_PRICE};
 use holdfast_server::health::state::{self, Answer, ClusterState, NoAnswer};
 use holdfast_server::health::{memory_limit, safety, standby, summary};
 
@@ -145,6 +145,14 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
     }
     text.extend(summary::addresses(cluster).iter().map(|(kind, all)| format!("{kind:8} {all}\n")));
     text += &format!("copies   {}\n", summary::copies(cluster));
+    for node in &cluster.nodes {
+        if let Some(wait) = &node.present_wait {
+            text += &format!("{} {}: {wait}\n", painter.paint("warning ", Colour::Yellow), node.address);
+        }
+        if wide && let Some(waits) = &node.past_waits {
+            text += &format!("waited   {}: {waits}\n", node.address);
+        }
+    }
     text.extend(memory(&cluster.nodes).map(|memory| format!("memory   {memory}\n")));
     text.extend(
         memory_warning(&cluster.nodes)
@@ -208,12 +216,20 @@ fn ways_out(cluster: &ClusterState) -> String {
     let waits = |node: &&Node| node.state == state::OUT_OF_SYNC && !has_successor(node) && !is_behind(node);
     let line = |node: &Node| {
         let address = &node.address;
-        format!(
-            "{address} lacks its shard's newest writes: start its master. If the master's data are lost for good:\n  holdfast cluster accept-loss \
-             {address}\n"
-        )
+        let was_in_sync = |other: &Node| other.master == node.master && other.after_power_cut.is_some();
+        let choice = match cluster.nodes.iter().any(was_in_sync) {
+            true => format!("may lack its shard's newest writes: start its master, or {POWER_CUT_PRICE}"),
+            false => {
+                "lacks its shard's newest writes: start its master. If the master's data are lost for good"
+                    .to_owned()
+            }
+        };
+        format!("{address} {choice}:\n  holdfast cluster accept-loss {address}\n")
     };
-    cluster.nodes.iter().filter(waits).map(line).collect()
+    // The replicas of a shard are adjacent. Name only one of those with equal logs.
+    let mut waiting: Vec<&Node> = cluster.nodes.iter().filter(waits).collect();
+    waiting.dedup_by(|a, b| a.master == b.master);
+    waiting.into_iter().map(line).collect()
 }
 
 fn stats(nodes: &[Node]) -> impl Iterator<Item = (&Node, &NodeStats)> {
@@ -284,7 +300,7 @@ fn row(node: &Node, wide: bool) -> Vec<(String, Colour)> {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_server::health::report::{Problem, Shard};
+    use holdfast_server::health::report::{AfterPowerCut, Problem, Shard};
 
     use super::*;
 
@@ -386,6 +402,8 @@ mod tests {
         let shown = |nodes| text(&ClusterState { nodes, ..ClusterState::default() }, Painter::plain(), false);
         let command = "holdfast cluster accept-loss 10.0.0.1:7000\n";
         assert!(shown(vec![replica(state::OUT_OF_SYNC)]).ends_with(command));
+        let cut = || Node { after_power_cut: Some(AfterPowerCut::Unsynced), ..replica(state::OUT_OF_SYNC) };
+        assert_eq!(shown(vec![cut(), cut()]).matches(POWER_CUT_PRICE).count(), 1);
         let with_successor = vec![replica(state::OUT_OF_SYNC), replica(state::WILL_TAKE_OVER)];
         assert!(!shown(with_successor).contains(command));
         let fuller = Node { address: "other".into(), written_lsn: Some(1), ..replica(state::OUT_OF_SYNC) };

@@ -371,10 +371,18 @@ fn log(node: &Node, text: &mut String) {
     let own_report = view.and_then(|view| view.node(view.routes.me)?.liveness.positions);
     let is_outdated = own_report.is_some_and(|report| report.outdated);
     let fork_note = node.store.directory().fork_note();
+    let directory = node.store.directory();
+    let after_power_cut = match directory.identity() {
+        _ if directory.is_log_complete() || directory.is_log_new() || directory.is_same_boot() => "no",
+        identity if identity.incomplete || is_outdated || node.store.is_damaged() => "no",
+        identity if identity.synced => "synced",
+        _ => "unsynced",
+    };
     fields!(text,
         "log_health": health.name(),
         "log_failure": if let LogHealth::Poisoned(reason) = &health { reason.as_str() } else { "" },
         "log_may_lack_writes": u8::from(!node.store.directory().is_log_complete() || node.store.is_damaged() || is_outdated),
+        "log_after_power_cut": after_power_cut,
         "log_forked": u8::from(fork_note.is_some()),
         "log_fork_note": fork_note.unwrap_or_default().display(),
         "log_epoch": log.epoch(),

@@ -134,6 +134,7 @@ fn write_in_sync(
         None => vec!["who_leads".to_owned()],
     };
     field("write_waits_for", format_args!("{}", parts.join(",")));
+    field("waited_for_disk_ms", format_args!("{}", state.waited_for_disk_ms));
     for (index, replica) in state.replicas.iter().enumerate() {
         let (ip, port) = view
             .node(replica.node)
@@ -144,7 +145,7 @@ fn write_in_sync(
         field(
             &format!("sync_replica{index}"),
             format_args!(
-                "id={},ip={ip},port={port},in_sync={},link={},owes_bytes={},owes_ms={}{why}",
+                "id={},ip={ip},port={port},in_sync={},link={},owes_bytes={},owes_ms={},waited_ms={}{why}",
                 replica.node,
                 match (replica.in_sync, replica.waited_for) {
                     (true, _) => "yes",
@@ -154,6 +155,7 @@ fn write_in_sync(
                 link_name(replica.link),
                 replica.owes_bytes,
                 replica.owes_ms,
+                replica.waited_ms,
             ),
         );
     }

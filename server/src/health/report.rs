@@ -6,6 +6,8 @@ use serde::Serialize;
 
 /// State of a master that may not lead, because its directory may be older than what was acknowledged.
 pub const LACKS_WRITES: &str = "DOWN: may lack its shard's newest writes";
+/// What `accept-loss` costs when a member was in sync until a power cut.
+pub const POWER_CUT_PRICE: &str = "lose up to the last second of writes before the power cut";
 /// State of a replica in sync whose master is gone, and that is configured not to take over.
 pub const NOT_PROMOTED: &str = "master gone: MAY NOT TAKE OVER";
 /// State of a master that has fewer replicas than `min-replicas-to-write`.
@@ -76,6 +78,22 @@ pub struct Node {
     pub log_bytes: Option<u64>,
     /// What the writes of a master wait for.
     pub writes_wait_for: Option<String>,
+    /// The replica that has held up this master's writes for a second or more, as a sentence.
+    pub present_wait: Option<String>,
+    /// For how long each replica and the disk have held up this master's writes in all.
+    pub past_waits: Option<String>,
+    /// It was in sync until a power cut, and its shard has not confirmed its log since.
+    #[serde(skip)]
+    pub after_power_cut: Option<AfterPowerCut>,
+}
+
+/// What a power cut has left of the log of a member that was in sync.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AfterPowerCut {
+    /// Every acknowledged write, because each one waited for this member's fsync.
+    Synced,
+    /// The writes since its last fsync may be missing.
+    Unsynced,
 }
 
 /// A node's resources and load.

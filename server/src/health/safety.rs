@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use holdfast_ids::Cause;
 
 use super::report::{
-    ANOTHER_NODE, CUT_OFF, HANGS, LACKS_WRITES, NOT_PROMOTED, Node, Problem, Shard, TOO_FEW_REPLICAS,
-    human_bytes,
+    ANOTHER_NODE, AfterPowerCut, CUT_OFF, HANGS, LACKS_WRITES, NOT_PROMOTED, Node, POWER_CUT_PRICE, Problem,
+    Shard, TOO_FEW_REPLICAS, human_bytes,
 };
 use super::{placement, standby};
 use crate::platform::time::utc;
@@ -144,16 +144,7 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
         2 * voters().filter(|node| node.is_alive).count() > voters().count()
     };
     let remedy = match () {
-        () if node.state == LACKS_WRITES => {
-            // Name the member with the longest log, because `accept-loss` is refused for any other.
-            let replicas = nodes.iter().filter(|other| other.master.as_ref() == Some(&node.id));
-            let fullest = replicas.chain([node]).max_by_key(|member| member.written_lsn).unwrap_or(node);
-            let way_out = format!(
-                "start the nodes that have the newest writes; if their data are lost for good: holdfast cluster accept-loss {}",
-                fullest.address
-            );
-            return Some((node.state.clone(), way_out));
-        }
+        () if node.state == LACKS_WRITES => return Some((node.state.clone(), way_to_lead(node, nodes))),
         () if begins(ANOTHER_NODE) && nodes.iter().any(|new| new.is_alive && new.address == node.address) => {
             "nothing if the new member has cluster-auto-join; else, when it is in sync: holdfast cluster remove"
         }
@@ -210,6 +201,21 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
         () => "nothing if it was just started; else its log says why",
     };
     Some((node.state.clone(), remedy.to_owned()))
+}
+
+/// The remedy for a master that may lack its shard's newest writes.
+fn way_to_lead(master: &Node, nodes: &[Node]) -> String {
+    let members = || nodes.iter().filter(|node| node.master.as_ref() == Some(&master.id)).chain([master]);
+    if members().any(|node| node.after_power_cut == Some(AfterPowerCut::Synced) && !node.is_never_promoted) {
+        return "nothing: a member has synced every write, so the election ends by itself".to_owned();
+    }
+    let choice = match members().any(|node| node.after_power_cut.is_some()) {
+        true => format!("start the nodes that do not answer, or {POWER_CUT_PRICE}"),
+        false => "start the nodes that have the newest writes; if their data are lost for good".to_owned(),
+    };
+    // Name the member with the longest log, because `accept-loss` is refused for any other.
+    let fullest = members().max_by_key(|node| node.written_lsn).unwrap_or(master);
+    format!("{choice}: holdfast cluster accept-loss {}", fullest.address)
 }
 
 fn fork(node: &Node) -> Found {

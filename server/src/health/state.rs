@@ -9,10 +9,10 @@ use holdfast_protocol::node_line::{Fields, NodeLine, address_text, parse_parts};
 use serde::Serialize;
 
 use super::report::{
-    ANOTHER_NODE, Archive, CUT_OFF, HANGS, HANGS_FIELD, LACKS_WRITES, NOT_PROMOTED, Node, NodeStats,
-    OTHER_PASSWORD, Problem, ReplicaSet, Shard, Standby, TOO_FEW_REPLICAS,
+    ANOTHER_NODE, AfterPowerCut, Archive, CUT_OFF, HANGS, HANGS_FIELD, LACKS_WRITES, NOT_PROMOTED, Node,
+    NodeStats, OTHER_PASSWORD, Problem, ReplicaSet, Shard, Standby, TOO_FEW_REPLICAS,
 };
-use super::safety;
+use super::{safety, waits};
 use crate::platform;
 
 /// State of a replica that takes the place of its master.
@@ -283,8 +283,21 @@ fn node(
         writes_wait_for: own
             .filter(|_| !line.has("witness"))
             .and_then(|own| own.get("write_waits_for").cloned()),
+        present_wait: own.and_then(waits::present),
+        past_waits: own.and_then(waits::past),
+        after_power_cut: own.and_then(after_power_cut),
         stats: own.map(stats),
         ..Node::default()
+    }
+}
+
+fn after_power_cut(own: &Fields) -> Option<AfterPowerCut> {
+    match own.get("log_after_power_cut")?.as_str() {
+        // A master has no such field.
+        _ if own.get("in_sync").is_some_and(|in_sync| in_sync == "0") => None,
+        "synced" => Some(AfterPowerCut::Synced),
+        "unsynced" => Some(AfterPowerCut::Unsynced),
+        _ => None,
     }
 }
 
@@ -443,7 +456,9 @@ fn state_of_answering_node(
         return match get("in_sync") {
             Some("1") if !has_majority => ("master gone: NO MAJORITY".to_owned(), false),
             Some("1") if line.has("nofailover") => (NOT_PROMOTED.to_owned(), false),
-            Some("1") if !may_lack_writes => (WILL_TAKE_OVER.to_owned(), false),
+            Some("1") if !may_lack_writes || after_power_cut(own) == Some(AfterPowerCut::Synced) => {
+                (WILL_TAKE_OVER.to_owned(), false)
+            }
             _ => (OUT_OF_SYNC.to_owned(), false),
         };
     }
@@ -538,6 +553,21 @@ mod tests {
         let cluster = ClusterState::of(&Fields::new(), parse_nodes(NODES), answers);
         assert_eq!((cluster.down_reason, cluster.problems.len()), (None, 1));
         assert_eq!([&*cluster.nodes[0].state, &cluster.nodes[1].state], [CUT_OFF, "in sync"]);
+    }
+
+    #[test]
+    fn after_a_power_cut_a_loss_is_proposed_only_without_a_synced_member() {
+        let log = |kind: &str| format!("log_may_lack_writes:1 log_after_power_cut:{kind}");
+        assert_eq!(states(None, Some(&log("synced in_sync:1"))).1, WILL_TAKE_OVER);
+        assert_eq!(states(None, Some(&log("synced in_sync:0"))).1, OUT_OF_SYNC);
+        assert_eq!(states(None, Some(&log("unsynced in_sync:1"))).1, OUT_OF_SYNC);
+        let remedy = |kind: &str| {
+            let master = fields(&format!("{} cluster_down_reason:{}", log(kind), Cause::NoLease.name()));
+            let answers = vec![Ok(master), Err(NoAnswer::Silent)];
+            ClusterState::of(&Fields::new(), parse_nodes(NODES), answers).problems[1].remedy.concat()
+        };
+        assert!(remedy("synced").starts_with("nothing"));
+        assert!(remedy("unsynced").ends_with("power cut: holdfast cluster accept-loss 10.0.0.1:7000"));
     }
 
     #[test]

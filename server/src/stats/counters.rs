@@ -213,6 +213,8 @@ pub struct Stats {
     pub reads: Counter,
     /// How often replies were sent to a client.
     pub writes: Counter,
+    /// How long replies were held for replicas or the disk. Replies that are released together count once.
+    pub commit_waits: CommandStats,
     /// How fast some of the totals grow.
     pub rates: Rates,
     /// The thread of the worker that began first.
@@ -282,6 +284,12 @@ impl Stats {
             self.reads.add(1);
             self.input_bytes.add(bytes as u64);
         }
+    }
+
+    /// Counts a wait at the reply gate.
+    pub fn count_commit_wait(&self, nanoseconds: u64) {
+        self.commit_waits.nanoseconds.add(nanoseconds);
+        self.commit_waits.add_timed(DurationBucket::of(nanoseconds), 1);
     }
 
     /// Samples the command count of each duration bucket, `elapsed_ms` after the previous sample.
@@ -363,6 +371,7 @@ impl Stats {
         ];
         counters.into_iter().for_each(Counter::reset);
         self.errors.lock().clear();
+        self.commit_waits.reset();
         self.per_command.0.iter().for_each(CommandStats::reset);
     }
 }

@@ -19,6 +19,7 @@ use crate::admin::info;
 use crate::config::WriteAck;
 use crate::health::{report, safety, state};
 use crate::node::Node;
+use crate::platform;
 
 /// The error codes that are exported by name. The list is fixed, because a script could put a key or a value
 /// into an error code.
@@ -184,6 +185,10 @@ fn commands(all: &mut Families, node: &Node) {
         all.histogram("redis_commands_latencies_usec", "How long a command ran, without waiting for the log")
             .set_steps(&command, nanoseconds / 1e3, steps);
     }
+    let waits = &node.stats.commit_waits;
+    let steps = waits.steps().map(|(took, count)| (took.microseconds() as f64 / 1e6, count)).collect();
+    let family = all.histogram("holdfast_commit_wait_seconds", "Waits of replies for replicas or the disk");
+    family.set_steps(&[], waits.nanoseconds.get() as f64 / 1e9, steps);
     let (known, others): (Vec<_>, Vec<_>) = node
         .stats
         .errors()
@@ -311,6 +316,8 @@ fn replicas(all: &mut Families, view: &View, cluster: &Handle, write_ack: WriteA
         &[("what", "replicas")],
         sync.replicas.iter().filter(|replica| replica.waited_for).count() as u64,
     );
+    all.counter("holdfast_waited_for_disk_seconds", "Time for which this master's own disk held writes up")
+        .set(&[], sync.waited_for_disk_ms as f64 / 1e3);
     for replica in &sync.replicas {
         let Some(address) = view.node(replica.node).map(|node| node.record.address.shown()) else { continue };
         // Label by id, too: a member that was replaced but not forgotten has the same address as its
@@ -326,5 +333,15 @@ fn replicas(all: &mut Families, view: &View, cluster: &Handle, write_ack: WriteA
             .set(&labels, replica.owes_bytes);
         all.gauge("holdfast_replica_owes_seconds", "For how long it has owed the oldest of that")
             .set(&labels, replica.owes_ms as f64 / 1e3);
+        all.counter("holdfast_waited_for_replica_seconds", "Time for which a replica held writes up")
+            .set(&labels, replica.waited_ms as f64 / 1e3);
+        if write_ack != WriteAck::Local && (replica.in_sync || replica.absent.is_some()) {
+            let ms = replica.absent.map_or(0, |(_, since)| platform::wall_clock_ms().saturating_sub(since));
+            all.gauge(
+                "holdfast_replica_absent_seconds",
+                "Length of a replica's absence from the in-sync set",
+            )
+            .set(&labels, ms as f64 / 1e3);
+        }
     }
 }

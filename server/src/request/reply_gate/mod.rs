@@ -7,7 +7,7 @@
 /// One connection's output.
 mod output;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, LazyCell, RefCell};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::rc::{Rc, Weak};
@@ -20,12 +20,14 @@ use tokio::sync::Notify;
 
 use crate::client::key_event_queue::Publication;
 use crate::platform::sabotage::{self, Switch};
-use crate::platform::{BatchSender, probe, run_woken_here};
+use crate::platform::{BatchSender, monotonic_ns, probe, run_woken_here};
 
 pub use output::{Outlet, Output};
 
 struct HeldOutlet {
     lsn: Lsn,
+    /// When the outlet began to wait for `lsn` (monotonic, ns).
+    since_ns: u64,
     outlet: Rc<Outlet>,
 }
 
@@ -105,6 +107,8 @@ pub struct ReplyGate {
     spares: RefCell<Vec<Vec<u8>>>,
     /// See [`Self::take_writes`].
     writes: Cell<u64>,
+    /// See [`Self::take_longest_wait_ns`].
+    longest_wait_ns: Cell<Option<u64>>,
 }
 
 /// How many empty buffers are kept for the next turn, and how large such a buffer may be.
@@ -125,6 +129,7 @@ impl ReplyGate {
             era: Cell::default(),
             spares: RefCell::default(),
             writes: Cell::default(),
+            longest_wait_ns: Cell::default(),
         }
     }
 
@@ -246,8 +251,12 @@ impl ReplyGate {
             *self.submitted.borrow_mut() = submitted;
         }
         let mut held_outlets = self.held_outlets.borrow_mut();
+        // A turn reads the clock once, and only if it holds a reply or releases a held one.
+        let now_ns: LazyCell<u64> = LazyCell::new(monotonic_ns);
         while held_outlets.peek().is_some_and(|Reverse(first)| first.lsn <= reached) {
-            if let Some(Reverse(HeldOutlet { outlet, .. })) = held_outlets.pop() {
+            if let Some(Reverse(HeldOutlet { outlet, since_ns, .. })) = held_outlets.pop() {
+                let waited_ns = now_ns.saturating_sub(since_ns);
+                self.longest_wait_ns.set(self.longest_wait_ns.get().max(Some(waited_ns)));
                 outlet.output.borrow_mut().is_held = false;
                 due.extend(Some(outlet).filter(is_due));
             }
@@ -262,7 +271,7 @@ impl ReplyGate {
             let bytes = outlet.send(sent_in_batch.get(index).copied().unwrap_or(0));
             sent += bytes;
             self.writes.set(self.writes.get() + u64::from(bytes > 0));
-            self.hold_rest(&mut held_outlets, outlet);
+            self.hold_rest(&mut held_outlets, outlet, &now_ns);
         }
         sent
     }
@@ -270,6 +279,11 @@ impl ReplyGate {
     /// Returns the number of sends to clients since the last call, and resets it.
     pub fn take_writes(&self) -> u64 {
         self.writes.take()
+    }
+
+    /// Returns the longest wait of the held replies that were released since the last call, and resets it.
+    pub fn take_longest_wait_ns(&self) -> Option<u64> {
+        self.longest_wait_ns.take()
     }
 
     /// Sends the released bytes of all `due` outlets with one system call. Returns the number of bytes sent
@@ -302,7 +316,12 @@ impl ReplyGate {
 
     /// Called after an outlet's output was sent. Queues the outlet again if some of its replies are still
     /// held.
-    fn hold_rest(&self, held_outlets: &mut BinaryHeap<Reverse<HeldOutlet>>, outlet: Rc<Outlet>) {
+    fn hold_rest(
+        &self,
+        held_outlets: &mut BinaryHeap<Reverse<HeldOutlet>>,
+        outlet: Rc<Outlet>,
+        now_ns: &LazyCell<u64>,
+    ) {
         let mut output = outlet.output.borrow_mut();
         output.is_due = false;
         self.return_buffer(&mut output);
@@ -312,7 +331,7 @@ impl ReplyGate {
         {
             output.is_held = true;
             drop(output);
-            held_outlets.push(Reverse(HeldOutlet { lsn, outlet }));
+            held_outlets.push(Reverse(HeldOutlet { lsn, since_ns: **now_ns, outlet }));
         }
     }
 

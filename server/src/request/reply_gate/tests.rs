@@ -118,6 +118,22 @@ fn each_reply_leaves_when_its_own_lsn_is_committed() {
 }
 
 #[test]
+fn only_a_reply_that_was_held_is_measured() {
+    with_rig(|rig| {
+        let lsn = rig.write();
+        rig.reply(0, b"a", Lsn::ZERO);
+        rig.reply(1, b"b", lsn);
+        assert_eq!((rig.turn(Lsn::ZERO).0, rig.gate.take_longest_wait_ns()), (1, None));
+        let held_ns = monotonic_ns();
+        rig.turn(Lsn::ZERO);
+        let at_least_ns = monotonic_ns() - held_ns;
+        rig.turn(lsn);
+        assert!(rig.gate.take_longest_wait_ns() >= Some(at_least_ns));
+        assert_eq!(rig.gate.take_longest_wait_ns(), None);
+    });
+}
+
+#[test]
 fn messages_wait_for_their_lsn_and_keep_their_order() {
     with_rig(|rig| {
         let (first, second) = (rig.write(), rig.write());

@@ -1,0 +1,71 @@
+//! Names the replica or the disk that a master's writes wait for, from the master's INFO. A wait does not
+//! count as a problem, because healthy members on a busy machine cause waits, too.
+
+use holdfast_protocol::node_line::{Fields, address_text, parse_parts};
+
+/// Shorter waits are not shown.
+const SHOWN_MS_MIN: u64 = 1000;
+
+fn replicas(own: &Fields) -> impl Iterator<Item = Fields> {
+    own.iter().filter(|(name, _)| name.starts_with("sync_replica")).map(|(_, parts)| parse_parts(parts))
+}
+
+fn address(replica: &Fields) -> Option<String> {
+    Some(address_text(replica.get("ip")?, replica.get("port")?.parse().ok()?))
+}
+
+fn shown_seconds(fields: &Fields, name: &str) -> Option<u64> {
+    let ms: u64 = fields.get(name)?.parse().ok()?;
+    (ms >= SHOWN_MS_MIN).then_some(ms / 1000)
+}
+
+/// The replica for which writes wait now. Of several, the one that has been late for longest.
+pub fn present(own: &Fields) -> Option<String> {
+    let is = |fields: &Fields, name: &str, value: &str| fields.get(name).is_some_and(|it| it == value);
+    if is(own, "write_ack", "local") || is(own, "write_waits_for", "who_leads") {
+        return None;
+    }
+    let (seconds, late) = replicas(own)
+        .filter(|replica| !is(replica, "in_sync", "no"))
+        .filter_map(|replica| Some((shown_seconds(&replica, "owes_ms")?, replica)))
+        .max_by_key(|(seconds, _)| *seconds)?;
+    let in_sync = replicas(own).filter(|replica| is(replica, "in_sync", "yes")).count();
+    let last = if in_sync == 1 && is(&late, "in_sync", "yes") { ", the last replica in sync" } else { "" };
+    Some(format!("writes have waited {seconds} s for {}{last}", address(&late)?))
+}
+
+/// For how long each replica and the master's disk have held writes up in all.
+pub fn past(own: &Fields) -> Option<String> {
+    let of = |it: Fields| Some(format!("{} s for {}", shown_seconds(&it, "waited_ms")?, address(&it)?));
+    let disk = shown_seconds(own, "waited_for_disk_ms").map(|seconds| format!("{seconds} s for its disk"));
+    let all: Vec<String> = replicas(own).filter_map(of).chain(disk).collect();
+    (!all.is_empty()).then(|| all.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_protocol::node_line::parse_fields;
+
+    use super::*;
+
+    fn master(first: &str, second: &str) -> Fields {
+        parse_fields(&format!(
+            "sync_replica0:ip=a,port=1,{first}\r\nsync_replica1:ip=b,port=1,{second}\r\n\
+             waited_for_disk_ms:3000\r\n"
+        ))
+    }
+
+    #[test]
+    fn a_replica_is_named_when_writes_have_waited_a_second_for_it() {
+        let (late, out) = ("in_sync=yes,owes_ms=2500", "in_sync=no,owes_ms=9000");
+        assert_eq!(present(&master("in_sync=yes,owes_ms=999", out)), None);
+        assert_eq!(present(&master("in_sync=yes", late)).unwrap(), "writes have waited 2 s for b:1");
+        assert!(present(&master(late, out)).unwrap().ends_with("a:1, the last replica in sync"));
+    }
+
+    #[test]
+    fn past_waits_name_replicas_and_the_disk() {
+        assert_eq!(past(&master("waited_ms=20", "waited_ms=7000")).unwrap(), "7 s for b:1, 3 s for its disk");
+        assert_eq!(past(&Fields::new()), None);
+    }
+}
