@@ -219,7 +219,9 @@ fn cve_2025_67733_the_text_of_an_error_cannot_add_replies() {
 #[test]
 fn cve_2026_23631_a_full_copy_does_not_free_the_function_that_runs() {
     let suite = crate::suite("script_safety");
-    let cluster = ClusterUnderTest::formed(suite, "full_copy", &["--io-threads", "2"]);
+    // Otherwise the replica goes back to its master after 10 s, and gets the library again.
+    let options = ["--io-threads", "2", "--cluster-allow-replica-migration", "no"];
+    let cluster = ClusterUnderTest::formed(suite, "full_copy", &options);
     let shards = cluster.shards(0);
     let ((master, replica), other) = (shards[0], shards[1].0);
     let library = "#!lua name=endless
