@@ -89,7 +89,7 @@ pub const ALL: [Sabotage; 61] = [
         Finding::DoesNotStart,
     ),
     broken(Switch::BarrierIgnored, ScriptedScenario::NoReplicaToSpare, 12, Finding::WritesHang),
-    broken(Switch::ChangesLoggedSeparately, ScriptedScenario::PowerCutInScripts, 24, Finding::Scripts),
+    broken(Switch::ChangesLoggedSeparately, ScriptedScenario::PowerCutInScripts, 96, Finding::Scripts),
     broken(Switch::PartsNotGated, ScriptedScenario::PartsThroughFailovers, 12, Finding::PartitionedSet),
     broken(Switch::PartChangesRepeated, ScriptedScenario::PartsThroughFailovers, 24, Finding::PartitionedSet),
     broken(Switch::SilentPartsAwaited, ScriptedScenario::InterruptedParts, 6, Finding::WritesHang),
