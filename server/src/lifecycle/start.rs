@@ -50,7 +50,7 @@ const BUS_BACKLOG: i32 = 511;
 /// Entry point of `holdfast server`. `arguments` excludes the program and the subcommand.
 pub fn main(arguments: Vec<OsString>) -> ExitCode {
     panics::end_process_on_panic();
-    match run(arguments) {
+    let code = match run(arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // Report the error on the terminal for the operator, and in the log for later. `eprintln!` would
@@ -59,7 +59,9 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
             tracing::error!(%error, "the node does not start");
             ExitCode::FAILURE
         }
-    }
+    };
+    logging::flush();
+    code
 }
 
 /// The text of `holdfast server --help`.

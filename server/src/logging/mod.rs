@@ -5,11 +5,13 @@
 mod lines;
 /// Replaces ids of nodes and shards by names.
 pub mod names;
+/// Writes the lines on a thread of its own.
+mod output;
 
 use std::fs::File;
 use std::path::Path;
+use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
 
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
@@ -18,13 +20,12 @@ use tracing_subscriber::{Layer as _, Registry, reload};
 
 use crate::config::{Config, LogFormat, LogLevel};
 use lines::Lines;
-
-/// The target of audit lines. They are written at every `loglevel`, because a client could otherwise hide
-/// them by changing the level.
-pub const AUDIT: &str = "audit";
+pub use output::AUDIT;
+use output::Output;
 
 /// Changes the level. There is one log per process.
 static RELOAD: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
+static OUTPUT: OnceLock<Output> = OnceLock::new();
 
 /// openraft logs each message that it sends. These lines are left out, because holdfast logs the results
 /// itself.
@@ -45,33 +46,31 @@ fn filter(level: LogLevel) -> Targets {
 pub fn start(config: &Config) -> Result<(), String> {
     let to_file = !config.logfile.is_empty();
     let path = Path::new(&config.dir).join(&config.logfile);
-    let file = to_file.then(|| File::options().create(true).append(true).open(&path).map(Arc::new));
+    let file = to_file.then(|| File::options().create(true).append(true).open(&path));
     let file =
         file.transpose().map_err(|error| format!("cannot open logfile {}: {error}", path.display()))?;
-    let writer = move || -> Box<dyn std::io::Write> {
-        match &file {
-            Some(file) => Box::new(file.clone()),
-            None => Box::new(std::io::stdout()),
-        }
+    let sink: Box<dyn std::io::Write + Send> = match file {
+        Some(file) => Box::new(file),
+        None => Box::new(std::io::stdout()),
     };
+    let writer = Output::start(sink).map_err(|error| format!("cannot start logging: {error}"))?;
+    OUTPUT.set(writer.clone()).ok();
     let (filter, handle) = reload::Layer::new(filter(config.loglevel));
     // Logging can be started only once, so a second call keeps the first handle.
     RELOAD.set(handle).ok();
     set_format(config.log_format);
-    let output = || {
-        tracing_subscriber::fmt::layer()
-            .with_target(false)
-            .with_ansi(false)
-            // Otherwise tracing would report a failed write on standard error, and end the process when that
-            // is on the same full disk.
-            .log_internal_errors(false)
-            .with_writer(writer.clone())
-    };
+    let output =
+        || tracing_subscriber::fmt::layer().with_target(false).with_ansi(false).with_writer(writer.clone());
     let for_journal = !to_file && lines::go_to_journal();
     let json = output().json().map_event_format(|inner| Lines { inner, for_journal, is_json: true });
     let text = output().map_event_format(|inner| Lines { inner, for_journal, is_json: false });
     let set = tracing_subscriber::registry().with(filter).with(text.and_then(json)).try_init();
     set.map_err(|error| format!("cannot start logging: {error}"))
+}
+
+/// Waits until all lines are written. Call it before the process ends.
+pub fn flush() {
+    OUTPUT.get().inspect(|output| output.write_and_wait(&[]));
 }
 
 /// CONFIG SET log-format: changes the format of the running log.

@@ -1,0 +1,134 @@
+//! Writes the lines on a thread of its own, because the log may be on a slow disk, or go to a journal that
+//! has stopped reading. Whoever logs waits a moment for the line, so a crash usually loses none.
+
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::time::Duration;
+
+use holdfast_storage::platform::threads;
+use tracing::Metadata;
+use tracing_subscriber::fmt::MakeWriter;
+
+/// The target of audit lines. They are written at every `loglevel`, because a client could otherwise hide
+/// them by changing the level.
+pub const AUDIT: &str = "audit";
+
+/// After a line has taken longer than this, nobody waits until the queue is empty again.
+const WAIT_MAX: Duration = Duration::from_millis(50);
+/// Further lines are dropped, and counted.
+const QUEUED_LINES_MAX: usize = 4096;
+
+/// A line, and a sender that is dropped when the line is written.
+type Line = (Vec<u8>, SyncSender<()>);
+
+#[derive(Default)]
+struct Backlog {
+    is_late: AtomicBool,
+    dropped_lines: AtomicU64,
+}
+
+/// Takes one line with each `write`.
+#[derive(Clone)]
+pub struct Output {
+    queue: SyncSender<Line>,
+    backlog: Arc<Backlog>,
+    /// The line is waited for without a limit, and never dropped.
+    is_needed: bool,
+}
+
+impl Output {
+    /// Starts the thread that writes to `sink`.
+    ///
+    /// # Errors
+    /// When the system cannot start another thread.
+    pub fn start(sink: Box<dyn Write + Send>) -> io::Result<Self> {
+        let ((queue, lines), backlog) = (sync_channel(QUEUED_LINES_MAX), Arc::<Backlog>::default());
+        let output = Self { queue, backlog: backlog.clone(), is_needed: false };
+        threads::spawn("logging", move || write_lines(&lines, sink, &backlog)).map(|_| output)
+    }
+
+    /// Writes `line`, and waits until it and all earlier lines are out.
+    pub fn write_and_wait(&self, line: &[u8]) {
+        let (done, is_done) = sync_channel(0);
+        if self.queue.send((line.to_vec(), done)).is_ok() {
+            is_done.recv().ok();
+        }
+    }
+}
+
+fn write_lines(lines: &Receiver<Line>, mut sink: impl Write, backlog: &Backlog) {
+    while let Ok(first) = lines.recv() {
+        let mut is_written = false;
+        for (line, _done) in [first].into_iter().chain(lines.try_iter()) {
+            is_written = sink.write_all(&line).is_ok();
+            backlog.dropped_lines.fetch_add((!is_written).into(), Relaxed);
+        }
+        if is_written && let lines @ 1.. = backlog.dropped_lines.swap(0, Relaxed) {
+            tracing::warn!(
+                lines,
+                "earlier lines are missing here: this log was too slow, or could not be written"
+            );
+        }
+        backlog.is_late.store(false, Relaxed);
+    }
+}
+
+impl Write for Output {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let (done, is_done) = sync_channel(0);
+        if self.is_needed {
+            self.write_and_wait(line);
+        } else if self.queue.try_send((line.to_vec(), done)).is_err() {
+            self.backlog.dropped_lines.fetch_add(1, Relaxed);
+        } else if !self.backlog.is_late.load(Relaxed)
+            && is_done.recv_timeout(WAIT_MAX) == Err(RecvTimeoutError::Timeout)
+        {
+            self.backlog.is_late.store(true, Relaxed);
+        }
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl MakeWriter<'_> for Output {
+    type Writer = Self;
+
+    fn make_writer(&self) -> Self {
+        self.clone()
+    }
+
+    fn make_writer_for(&self, event: &Metadata<'_>) -> Self {
+        // A client must not hide its audit lines behind a flood. After a panic the process ends at once.
+        Self { is_needed: event.target() == AUDIT || std::thread::panicking(), ..self.clone() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_that_nobody_reads_stops_no_thread_and_loses_no_audit_line() {
+        let (reader, sink) = io::pipe().unwrap();
+        let output = Output::start(Box::new(sink)).unwrap();
+        let (flooded, is_flooded) = sync_channel(1);
+        std::thread::spawn(move || {
+            let backlog = output.backlog.clone();
+            tracing::subscriber::with_default(tracing_subscriber::fmt().with_writer(output).finish(), || {
+                (0..2 * QUEUED_LINES_MAX).for_each(|number| tracing::info!("{number:1000}"));
+                flooded.send(backlog.dropped_lines.load(Relaxed)).unwrap();
+                tracing::info!(target: AUDIT, "the audit line");
+            });
+        });
+        let dropped = is_flooded.recv_timeout(Duration::from_secs(60)).expect("logging has blocked") as usize;
+        let log = io::read_to_string(reader).unwrap();
+        assert!(dropped > 0 && log.ends_with("the audit line\n"));
+        assert_eq!(log.lines().count() + dropped, 2 * QUEUED_LINES_MAX + 1);
+    }
+}
