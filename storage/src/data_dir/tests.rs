@@ -222,3 +222,20 @@ fn a_start_that_follows_a_later_one_still_names_the_start_that_it_ends() {
     directory.follow_later_start(later).unwrap();
     assert_eq!(directory.identity().earlier, EarlierStarts::only(later));
 }
+
+#[test]
+fn a_directory_that_lacks_writes_does_not_count_as_synced() {
+    let losses: [fn(&DataDir) -> _; 3] = [
+        |it| it.follow_later_start(Incarnation(it.identity().incarnation.0 + 1)),
+        |it| it.reset_identity(it.identity().node, it.identity().shard),
+        DataDir::mark_log_incomplete,
+    ];
+    for lose in losses {
+        let place = tempfile::tempdir().unwrap();
+        let directory = DataDir::open_or_create(place.path(), None).unwrap();
+        directory.mark_synced(|| Ok::<_, DataDirError>(())).unwrap();
+        assert!(directory.identity().synced);
+        lose(&directory).unwrap();
+        assert!(!directory.identity().synced);
+    }
+}

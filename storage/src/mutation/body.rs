@@ -8,7 +8,7 @@ use super::msgpack::{ARRAY_32, BIN_8, Encoder, FIX_ARRAY, FIX_ARRAY_MAX, UINT_64
 
 /// The body is not an array of known mutations, though the record's CRC was right. A newer version wrote it,
 /// or there is a bug.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[error("mutation {index} of the record's body is not one this version knows: {reason}")]
 pub struct DecodeError {
     /// Number of mutations before the faulty one.

@@ -6,7 +6,7 @@ use crate::apply::ApplyError;
 use crate::mutation::DecodeError;
 
 /// A record of the log does not fit the slot's state. This is damage or a bug; heavy load cannot cause it.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum ReplayError {
     /// A record of the slot is missing.
     #[error(

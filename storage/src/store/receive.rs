@@ -9,7 +9,7 @@ use super::waiting_records::{Batch, WaitingRecords};
 use crate::log::format::{RecordFault, view_checked_record};
 use crate::log::{AppendError, RecordKind, whole_records};
 use crate::mutation::decode_body;
-use crate::platform::threads;
+use crate::platform::{clock, threads};
 use crate::slots::ReplayError;
 use crate::slots::prefetch_batch::PrefetchBatch;
 
@@ -123,10 +123,10 @@ impl Store {
         let length = *applied.as_ref().unwrap_or(&0);
         if length < bytes.len() {
             // Queue the records even after an error: the log has them, and the slots do not.
-            waiting.push(at, bytes, length);
+            waiting.push(at, bytes, length, clock::monotonic_ms());
         }
         waiting.settle();
-        applied?;
+        applied.inspect_err(|error| waiting.failure = Some(error.clone()))?;
         Ok(end)
     }
 
@@ -145,8 +145,12 @@ impl Store {
         loop {
             let first = self.receiving.lock().waiting.first().cloned();
             let Some(Batch { at, bytes, applied, .. }) = first else { return Ok(()) };
-            self.apply(at, &bytes, applied, Duration::MAX)?;
-            self.receiving.lock().waiting.remove_first();
+            if let Some(error) = &self.receiving.lock().waiting.failure {
+                return Err(error.clone());
+            }
+            self.apply(at, &bytes, applied, Duration::MAX)
+                .inspect_err(|error| self.receiving.lock().waiting.failure = Some(error.clone()))?;
+            self.receiving.lock().waiting.remove_first(clock::monotonic_ms());
         }
     }
 

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use holdfast_ids::Lsn;
 
-use crate::platform::clock;
+use crate::slots::ReplayError;
 
 /// See [`WaitingRecords::bytes_max`].
 const BYTES_MAX: usize = 64 << 20;
@@ -55,12 +55,22 @@ pub(super) struct WaitingRecords {
     pub(super) bytes_max: usize,
     /// The start of the first batch or, without one, of the records that are being written or applied.
     pub(super) unapplied_from: UnappliedFrom,
+    /// Why the first batch could not be applied. A part of a record may be in the slots, so it is not tried
+    /// again.
+    pub(super) failure: Option<ReplayError>,
 }
 
 impl Default for WaitingRecords {
     fn default() -> Self {
         let unapplied_from = UnappliedFrom(Arc::new(AtomicU64::new(UnappliedFrom::NOWHERE.0)));
-        Self { batches: VecDeque::new(), bytes: 0, queued_ms: 0, bytes_max: BYTES_MAX, unapplied_from }
+        Self {
+            batches: VecDeque::new(),
+            bytes: 0,
+            queued_ms: 0,
+            bytes_max: BYTES_MAX,
+            unapplied_from,
+            failure: None,
+        }
     }
 }
 
@@ -88,14 +98,9 @@ impl WaitingRecords {
         self.unapplied_from.set(self.first().map_or(UnappliedFrom::NOWHERE, |batch| batch.at));
     }
 
-    pub(super) fn push(&mut self, at: Lsn, bytes: &[u8], applied: usize) {
+    pub(super) fn push(&mut self, at: Lsn, bytes: &[u8], applied: usize, now_ms: u64) {
         self.bytes += bytes.len();
-        self.batches.push_back(Batch {
-            at,
-            bytes: bytes.into(),
-            applied,
-            queued_at_ms: clock::monotonic_ms(),
-        });
+        self.batches.push_back(Batch { at, bytes: bytes.into(), applied, queued_at_ms: now_ms });
     }
 
     /// The records that are applied next.
@@ -104,17 +109,33 @@ impl WaitingRecords {
     }
 
     /// Removes the first batch, because the slots have all of it.
-    pub(super) fn remove_first(&mut self) {
+    pub(super) fn remove_first(&mut self, now_ms: u64) {
         self.bytes -= self.batches.pop_front().map_or(0, |batch| batch.bytes.len());
-        self.queued_ms =
-            self.first().map_or(0, |next| clock::monotonic_ms().saturating_sub(next.queued_at_ms));
+        self.queued_ms = self.first().map_or(0, |next| now_ms.saturating_sub(next.queued_at_ms));
         self.settle();
     }
 
     /// Drops all waiting records, because the slots are loaded anew.
     pub(super) fn clear(&mut self) {
         self.batches = VecDeque::new();
-        (self.bytes, self.queued_ms) = (0, 0);
+        (self.bytes, self.queued_ms, self.failure) = (0, 0, None);
         self.settle();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_log_waits_for_a_queue_that_is_old_but_not_for_one_long_record() {
+        let mut waiting = WaitingRecords::default();
+        for (at, now_ms) in [(0, 0), (1, 0), (2, 60_000)] {
+            waiting.push(Lsn(at), b"x", 0, now_ms);
+        }
+        for is_full in [false, true, false] {
+            assert_eq!(waiting.is_full(), is_full);
+            waiting.remove_first(60_000);
+        }
     }
 }

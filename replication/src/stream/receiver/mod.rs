@@ -102,6 +102,8 @@ enum FollowError {
     Append(AppendError),
     #[error("the data do not fit the master's records ({0}): everything is copied")]
     DataMismatch(String),
+    #[error("this node's role has changed")]
+    Interrupted,
     #[error("the copy failed: {0}")]
     Copy(#[from] CopyInError),
     #[error(transparent)]
@@ -196,6 +198,9 @@ impl FollowTask {
             self.context.member.store.forget_open_group();
             if let Some(copy) = &mut self.copy {
                 copy.drop_partial_image();
+            }
+            if matches!(error, FollowError::Interrupted) {
+                break;
             }
             self.log_error(&error);
             if platform::now_ms().saturating_sub(began_ms) > PAUSE_MAX_MS {
@@ -566,7 +571,7 @@ impl FollowTask {
 
     async fn pause(&mut self, pause_ms: u64) -> Result<(), FollowError> {
         tokio::select! {
-            _ = self.stopped.wait_for(|stopped| *stopped) => Err(FollowError::Append(AppendError::NoSpace)),
+            _ = self.stopped.wait_for(|stopped| *stopped) => Err(FollowError::Interrupted),
             () = platform::sleep_ms(pause_ms) => Ok(()),
         }
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use holdfast_ids::{Lsn, SlotId};
 use tempfile::TempDir;
 
+use crate::mutation::{ListEnd, Mutation, SmallList};
 use crate::slots::Scratch;
 use crate::store::Store;
 use crate::store::testing::{open, set};
@@ -30,6 +31,16 @@ impl Shard {
 
     fn set(&self, key: &str, value: &str) {
         self.master.log().write_up_to(set(&self.master, key, value)).unwrap();
+    }
+
+    /// Writes one record for the slot of `{tag}`.
+    fn mutate(&self, mutations: &[Mutation<'_>]) {
+        let mut scratch = Scratch::default();
+        let mut slot = self.master.lock(&[SlotId::from_key(b"tag")], 1, &mut scratch);
+        for mutation in mutations {
+            slot.mutate(mutation);
+        }
+        self.master.log().write_up_to(slot.commit().unwrap()).unwrap();
     }
 
     /// Sends the replica what its log lacks.
@@ -91,11 +102,33 @@ fn a_long_record_is_in_the_log_before_it_is_applied() {
     shard.send();
     assert!(shard.are_equal());
     let before = shard.replica.applied_lsn();
-    shard.set("long", &"x".repeat(600 << 10));
+    shard.set("{tag}long", &"x".repeat(600 << 10));
     shard.send();
     assert_eq!(shard.replica.applied_lsn(), before);
     shard.replica.apply_all().unwrap();
     assert!(shard.are_equal());
+    shard.mutate(&[Mutation::Copy { from: b"{tag}long"[..].into(), to: b"{tag}copy"[..].into() }]);
+    shard.send();
+    assert!(shard.replica.has_waiting_records(), "a short record may be long work, too");
+}
+
+#[test]
+fn a_record_that_was_applied_in_part_is_not_applied_again() {
+    let (shard, other) = (Shard::new(), Shard::new());
+    shard.set("{tag}a", "value");
+    shard.send();
+    other.set("{tag}b", "value");
+    let values = SmallList::one(b"job"[..].into());
+    other.mutate(&[
+        Mutation::ListPush { key: b"{tag}list"[..].into(), end: ListEnd::Left, values },
+        Mutation::Rename { from: b"{tag}b"[..].into(), to: b"{tag}c"[..].into() },
+    ]);
+    let (from, mut bytes) = (shard.replica.log().end().lsn, Vec::new());
+    other.master.log().read_chunk(from, 1 << 20, &mut bytes).unwrap();
+    shard.replica.append_received(from, &bytes).unwrap_err();
+    let digest = shard.replica.digest();
+    shard.replica.apply_waiting().unwrap_err();
+    assert_eq!(shard.replica.digest(), digest);
 }
 
 #[test]

@@ -376,6 +376,8 @@ fn a_forced_candidate_whose_log_may_lack_its_end_wins_only_under_write_ack_local
         shard_config.write_ack = write_ack;
         let forced = Election { candidate: Some(node_id(2)), ..election(&shard_config) };
         assert_eq!(forced.decide(&rules(), &members) == Decision::Promote(node_id(2)), wins);
+        let synced = [dead(1), with(members[1], |p| p.synced = true)];
+        assert_eq!(forced.decide(&rules(), &synced), Decision::Promote(node_id(2)));
     }
 }
 
