@@ -137,8 +137,8 @@ struct State {
     drops: Drops,
     /// `slow-replica-wait` at the last plan.
     slow_wait_ms: u64,
-    /// Writes wait for some replica, even if none is in the in-sync set: the shard has several, has had one
-    /// in sync, and `last-replica-wait` has not run out since.
+    /// Writes wait for some replica, even if none is in the in-sync set: the shard has several, and
+    /// `last-replica-wait` has not run out since one was in sync, or since this node began to lead.
     keeps_two_copies: bool,
     /// For how long writes have waited for each replica, and for this node's own log.
     waited_ms: BTreeMap<NodeId, u64>,
@@ -236,7 +236,9 @@ impl Replicas {
             Arc::strong_count(flag) > 1
         });
         state.waited_ms.retain(|node, _| members.contains(node));
-        state.keeps_two_copies = members.len() > 1 && (state.keeps_two_copies || in_sync.len() > 1);
+        let is_master = matches!(state.role, ReplicationRole::Master(_));
+        state.keeps_two_copies =
+            members.len() > 1 && (state.keeps_two_copies || in_sync.len() > 1 || !is_master);
         state.note_set_change(&dropped, &members, in_sync);
         state.keeper.follow(in_sync, *write_ack, *generation);
         state.members = members;

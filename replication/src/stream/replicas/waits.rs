@@ -7,14 +7,16 @@ use holdfast_ids::{Lsn, NodeId};
 use holdfast_net::platform;
 use tokio::sync::Notify;
 
-use super::{Replicas, ReplicationRole, Stage, State, acked_lsn};
+use super::{Replica, Replicas, ReplicationRole, Stage, State, acked_lsn};
 
 impl State {
     /// The replica outside the in-sync set that writes wait for, and how far it is. It is the freshest one.
     pub(super) fn second_copy(&self, is_durable: bool) -> Option<(NodeId, Lsn)> {
         let is_alone = matches!(self.role, ReplicationRole::Master(me) if self.keeper.is_alone(me));
         let candidates = self.replicas.iter().filter(|_| self.keeps_two_copies && is_alone);
-        candidates.map(|(node, replica)| (*node, acked_lsn(replica, is_durable))).max_by_key(|(_, lsn)| *lsn)
+        // A log without complete data is no copy.
+        let copied = |it: &Replica| it.completes_copy_at.map_or(acked_lsn(it, is_durable), |_| Lsn::ZERO);
+        candidates.map(|(node, replica)| (*node, copied(replica))).max_by_key(|(_, lsn)| *lsn)
     }
 
     /// Whether writes wait for this replica.

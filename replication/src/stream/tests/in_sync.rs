@@ -458,3 +458,25 @@ async fn a_replica_whose_log_is_marked_as_synced_counts_only_with_what_is_on_its
     master.replicas.on_ack(replica, connection, ReplicaProgress { durable: master.end(), ..unsynced });
     assert_eq!(master.committed(), master.end());
 }
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_master_that_starts_alone_in_the_set_waits_for_a_replica_with_complete_data() {
+    let (master, replica) = (master_of(&[2, 3], &[1]).await, NodeId([2; 20]));
+    let connection = master.replicas.begin_copying(replica, master.end());
+    master.fill(0..5);
+    let middle = master.end();
+    master.fill(5..10);
+    master.store.log().sync().unwrap();
+    for acked in [Lsn::ZERO, middle, master.end()] {
+        assert_eq!(master.committed(), Lsn::ZERO);
+        master.replicas.on_ack(replica, connection, progress_at(acked));
+    }
+    assert_eq!(master.committed(), master.end());
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_replica_that_connects_again_has_applied_nothing_until_it_says_so() {
+    let (master, _replica) = master_and_replica().await;
+    master.replicas.begin_streaming(NodeId([2; 20]), master.end());
+    assert_eq!(master.status.replicas()[0].applied_lsn, Lsn::ZERO, "WAIT would count it");
+}
