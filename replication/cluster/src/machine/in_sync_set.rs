@@ -14,14 +14,23 @@ use crate::registry::change::Change;
 /// `replica-lag-max` if that is shorter. A master that was cut off and got one lease in a brief reconnection
 /// must not qualify.
 const STEADY_LEASE_MS: u64 = 2000;
+/// Only a replica that leaves has a higher lag.
+const ENDLESS_MS: u64 = u64::MAX - 1;
 
 impl Cluster {
     /// Asks the log stream to plan the next change, if this node may propose one.
     pub(super) fn keep_in_sync_set(&mut self, now_ms: u64, out: &mut Outputs) {
         let Some((_, shard_config)) = self.registry.shard_of(self.me) else { return };
-        if now_ms >= self.lease_until_ms(now_ms) && self.registry.serves_slots(self.me) {
-            self.in_sync_set.without_lease_ms = now_ms;
+        let lacks_lease = now_ms >= self.lease_until_ms(now_ms) && self.registry.serves_slots(self.me);
+        let (state, wait_ms) = (&mut self.in_sync_set, self.settings.last_replica_wait_ms);
+        let passed_ms = now_ms.saturating_sub(core::mem::replace(&mut state.checked_ms, now_ms));
+        if lacks_lease {
+            (state.without_lease_ms, state.outage_ms) = (now_ms, wait_ms.min(state.outage_ms + passed_ms));
+        } else {
+            state.outage_ms = wait_ms.min(state.outage_ms).saturating_sub(passed_ms);
         }
+        // No write has waited during an outage. The replica that ends it must get its time to catch up.
+        let last_wait_ms = if state.outage_ms > 0 { ENDLESS_MS } else { wait_ms };
         if self.in_sync_set.proposal.is_none()
             && shard_config.master == self.me
             && shard_config.pending.is_none()
@@ -30,7 +39,7 @@ impl Cluster {
                 lag_max_ms: self.settings.replica_lag_max_ms,
                 away_max_ms: self.settings.node_timeout_ms,
                 slow_wait_ms: self.settings.slow_replica_wait_ms,
-                last_wait_ms: self.settings.last_replica_wait_ms,
+                last_wait_ms,
                 replicas_min: self.settings.replicas_min,
             }));
         }
@@ -117,6 +126,20 @@ mod tests {
         assert!(!drops(master, 9000, |plan| _ = plan.from.insert(node_id(3))));
         assert!(drops(master, 9000, |_| {}));
         assert!(!plans(master, 9000) && !drops(master, 9000, |_| {}));
+    }
+
+    #[test]
+    fn the_wait_for_the_last_replica_does_not_run_out_during_an_outage() {
+        let master = &mut core(1);
+        for (voter, now_ms, may_end) in
+            [(1, 1000, true), (2, 60_000, false), (1, 69_999, false), (1, 70_000, true)]
+        {
+            Arc::make_mut(&mut master.registry).voters = [node_id(voter)].into();
+            let mut out = Outputs::default();
+            master.keep_in_sync_set(now_ms, &mut out);
+            let [Action::PlanInSyncSet(limits)] = &out.actions[..] else { panic!("no plan") };
+            assert_eq!(limits.last_wait_ms == 10_000, may_end, "at {now_ms}");
+        }
     }
 
     #[test]

@@ -115,6 +115,10 @@ pub struct InSyncSet {
     pub proposal: Option<Job>,
     /// When this node last was the master of slots without a lease.
     pub without_lease_ms: u64,
+    /// Time without a lease, up to `last-replica-wait`, less the time with one since.
+    pub outage_ms: u64,
+    /// When `outage_ms` was updated.
+    pub checked_ms: u64,
 }
 
 /// What a node remembers about automatic joins, its own and those of others.
