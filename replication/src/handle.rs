@@ -159,6 +159,11 @@ impl Handle {
         self.cluster.replicas.sync_state()
     }
 
+    /// How many replicas are in sync, or will be in a moment. One that is later than `lag_max_ms` will not.
+    pub fn expected_replicas(&self, lag_max_ms: u64) -> usize {
+        self.cluster.replicas.expected(lag_max_ms)
+    }
+
     /// How this master's replicas caught up with its log.
     pub fn catch_ups(&self) -> CatchUps {
         self.status.catch_ups()

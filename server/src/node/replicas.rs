@@ -73,6 +73,17 @@ impl Node {
         is_rule.then(|| (self.count_good_replicas(config), wanted))
     }
 
+    /// Whether a write would get NOREPLICAS now, but not in a moment: after a change of master, or while two
+    /// replicas change places in the in-sync set.
+    #[inline(never)]
+    pub fn expects_replicas(&self, config: &Config) -> bool {
+        let Some((peers, (good, wanted))) = self.cluster.as_ref().zip(self.good_replicas(config)) else {
+            return false;
+        };
+        let lag_max_ms = config.replica_lag_max.min(config.min_replicas_max_lag * 1000);
+        good < wanted && !self.is_replica() && peers.expected_replicas(lag_max_ms) >= wanted
+    }
+
     #[inline(never)]
     fn count_good_replicas(&self, config: &Config) -> usize {
         let Some(peers) = &self.cluster else { return 0 };

@@ -65,6 +65,7 @@ impl Needs {
         let RunScratch { slots, rng, ids, config, routes, .. } = scratch;
         let (handler, config) = (call.handler, config.load());
         let routed = check_route(node, session, call, ids, routes.as_ref())?;
+        wait_for_replicas(node, call, config)?;
         if config.maxmemory > 0 {
             make_room(node, std::slice::from_ref(call), config, slots, rng)?;
         }
@@ -242,11 +243,19 @@ pub(super) fn check_queued(
     config: &Config,
 ) -> Result<Routed, Stop> {
     let routed = check_route(node, session, call, ids, routes)?;
+    wait_for_replicas(node, call, config)?;
     if scripting::says_that_it_writes(node, call) {
         routed.confirm(node.may_write(config))?;
     }
     routed.confirm(check_writable(node, call.spec, config))?;
     Ok(routed)
+}
+
+/// Holds a write back while `min-replicas-to-write` is about to be met. A script could not wait once it runs.
+#[inline]
+fn wait_for_replicas(node: &Node, call: &Call<'_>, config: &Config) -> Result<(), Stop> {
+    let waits = config.min_replicas_to_write > 0 && call.may_write() && node.expects_replicas(config);
+    if waits { Err(Stop::TryAgain) } else { Ok(()) }
 }
 
 /// Bytes of the arguments of those commands that may write.

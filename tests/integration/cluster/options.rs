@@ -1,7 +1,7 @@
 //! Options that decide when a write is acknowledged or refused, changed at run time in a cluster of six real
 //! processes.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use holdfast_harness::client::Client;
 use holdfast_harness::cluster::{ClusterUnderTest, Suite};
@@ -93,4 +93,24 @@ fn timed_a_master_with_too_few_replicas_in_sync_refuses_writes_until_they_are_ba
     assert!(set("one is not two").to_string().contains("NOREPLICAS"));
     cluster.wait_until_whole();
     cluster.assert_equal_digests();
+}
+
+#[test]
+fn a_new_master_holds_writes_until_its_healthy_replica_follows() {
+    let cluster = ClusterUnderTest::formed(SUITE, "expected_replicas", &["--min-replicas-to-write", "1"]);
+    let first = cluster.master_of_slot(0, 0);
+    let (second, key) = (cluster.replica_of(first, first), cluster.key_served_by(first, "expected"));
+    let script = ["EVAL", "return redis.call('SET', KEYS[1], 'value')", "1", &key];
+    for (successor, write) in [(second, &["SET", &key, "value"][..]), (first, &script[..])] {
+        let (mut operator, mut writer) = (cluster.client(successor), cluster.client(successor));
+        operator.send(&["CLUSTER", "FAILOVER"]).unwrap();
+        // Without pauses, because the replica follows within milliseconds.
+        let began = Instant::now();
+        let mut replies = std::iter::repeat_with(|| writer.call(write));
+        let reply =
+            replies.find(|reply| !reply.to_string().contains("MOVED") || began.elapsed() > TIMEOUT).unwrap();
+        assert!(reply.is_ok(), "{reply}");
+        cluster.wait_until_replica(first + second - successor);
+        cluster.wait_until_whole();
+    }
 }

@@ -161,7 +161,7 @@ pub enum SetChange {
 /// `joining`, for which writes already wait, may lag by the full `lag_max_ms`, like members of the set.
 ///
 /// Of several replicas one is dropped only while another one in the set keeps up, or after `last_wait_ms`. If
-/// all in the set are late, any fit replica is added first.
+/// all in the set are late, or too few for `replicas_min`, any fit replica is added first.
 pub fn next_set(
     current: &BTreeSet<NodeId>,
     joining: &BTreeSet<NodeId>,
@@ -182,8 +182,8 @@ pub fn next_set(
     };
     let members = || replicas.iter().filter(|replica| current.contains(&replica.node));
     let needs_all = replicas.len() > 1 && !members().any(keeps_up);
-    if needs_all
-        && members().all(is_late)
+    let has_too_few = members().filter(|replica| replica.is_fit).count() < limits.replicas_min;
+    if (has_too_few || needs_all && members().all(is_late))
         && let Some(change) = grow(true)
     {
         return Some(change);
@@ -209,7 +209,7 @@ const LIMITS: &LagLimits = &LagLimits {
     away_max_ms: 3000,
     slow_wait_ms: 50,
     last_wait_ms: 10_000,
-    replicas_min: 1,
+    replicas_min: 0,
 };
 
 #[cfg(test)]
@@ -301,6 +301,15 @@ mod tests {
             None
         );
         assert_eq!(beside(ReplicaState { is_fit: false, ..replica(3, 0, false) }), None);
+    }
+
+    #[test]
+    fn a_replica_that_min_replicas_to_write_needs_has_no_penalty() {
+        let replicas = [ReplicaState { is_fit: false, ..replica(2, 0, false) }, replica(3, 0, false)];
+        let with = |replicas_min| {
+            next_set(&set(&[1, 2]), &set(&[]), &replicas, &LagLimits { replicas_min, ..*LIMITS })
+        };
+        assert_eq!([0, 1].map(with), [None, Some(SetChange::Grow(set(&[1, 2, 3])))]);
     }
 
     #[test]

@@ -3,12 +3,16 @@
 
 use std::collections::BTreeSet;
 
+use holdfast_cluster::gossip::view::Health;
 use holdfast_cluster::in_sync::{Condition, OutOfSyncReason, WriteAck, out_of_sync_reason};
 use holdfast_ids::NodeId;
 use holdfast_net::platform;
 
 use super::{Replica, Replicas, ReplicationRole, Stage, State, acked_lsn};
 use crate::status::replication::{LinkState, OwnPart, ReplicaSync, SyncState};
+
+/// A new master expects its healthy replicas to connect within this time.
+const CONNECT_MS_MAX: u64 = 3000;
 
 impl State {
     /// The registry has a new in-sync set. Remembers why each missing replica was dropped, for as long as it
@@ -54,6 +58,26 @@ impl Replicas {
             owes_sync_only: is_durable && target.is_some_and(|target| replica.progress.written >= target),
             silent_ms: now_ms.saturating_sub(replica.heard_ms),
         })
+    }
+
+    /// How many replicas are in sync, or will be in a moment: they keep up within `lag_max_ms`, or have yet to
+    /// connect to this new master.
+    pub fn expected(&self, lag_max_ms: u64) -> usize {
+        let (state, view, now_ms) = (self.state.lock(), self.status.view(), platform::now_ms());
+        let is_expected = |node: &&NodeId| match state.replicas.get(*node) {
+            _ if view.node(**node).is_none_or(|it| it.liveness.health != Health::Fine) => false,
+            None => true,
+            Some(replica) if replica.connection == 0 => now_ms < replica.known_ms + CONNECT_MS_MAX,
+            Some(replica) => {
+                let facts = self.facts(**node, replica);
+                let late_ms = facts.owes_ms.max(now_ms.saturating_sub(replica.heard_ms));
+                facts.may_be_promoted
+                    && !facts.is_leaving
+                    && facts.streaming_ms.is_some()
+                    && late_ms <= lag_max_ms
+            }
+        };
+        state.members.iter().filter(is_expected).count()
     }
 
     /// What a write waits for now, and each replica's state with respect to the in-sync set.

@@ -27,8 +27,6 @@ use crate::platform::sabotage::{self, Switch};
 /// If only this member cannot reach the master, it closes the port after this many ms. If no member reaches
 /// the master, it is declared failed before that.
 const SUSPECTED_MS_MAX: u64 = 2000;
-/// An elected master holds requests for at most this many ms while `min-replicas-to-write` is not met yet.
-const REPLICAS_MS_MAX: u64 = 3000;
 /// A recalled session that has not left after this many ms is closed: its client is not reading replies.
 const MOVE_MS_MAX: u64 = 10_000;
 /// A member that stops waits this long for its clients' last jobs, and as long again for their last replies.
@@ -194,9 +192,6 @@ fn change_target(
         {
             platform::spawn_in(opening, open_after_arrivals(node.clone(), epoch));
         }
-        _ if expects_replicas(node) => {
-            platform::spawn_in(opening, open_with_replicas(node.clone(), epoch));
-        }
         _ => arrivals.open(epoch),
     }
     if matches!(before, ServiceTarget::To(_, earlier) if earlier < epoch) {
@@ -249,26 +244,6 @@ async fn open_after_arrivals(node: Arc<Node>, epoch: Epoch) {
         );
     }
     arrivals.open(epoch);
-}
-
-/// Whether a write would get NOREPLICAS, although enough replicas answer and only have yet to follow.
-fn expects_replicas(node: &Node) -> bool {
-    let (Some(set), Some((good, wanted))) = (node.replica_set(), node.good_replicas(&node.config.snapshot()))
-    else {
-        return false;
-    };
-    let view = set.view();
-    let replicas = view.registry.shard_of(view.routes.me).into_iter().flat_map(|(_, own)| &own.replicas);
-    let healthy = replicas.filter_map(|id| view.node(*id)).filter(|it| it.liveness.health == Health::Fine);
-    good < wanted && healthy.count() >= wanted
-}
-
-async fn open_with_replicas(node: Arc<Node>, epoch: Epoch) {
-    let until_ms = platform::monotonic_ms() + REPLICAS_MS_MAX;
-    while expects_replicas(&node) && platform::monotonic_ms() < until_ms {
-        platform::sleep_ms(1).await;
-    }
-    node.service.arrivals.open(epoch);
 }
 
 /// Called when the member stops: closes `service-port`, and closes each client between two commands. So every
