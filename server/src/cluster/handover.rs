@@ -113,7 +113,13 @@ fn beginning(view: &View, target: Option<&(String, u16)>) -> Result<Change, Hand
     if target.is_some() && !view.replicas_of(shard_config.master).any(|node| is_meant(&node)) {
         return Err(HandoverError::NotAReplica);
     }
-    let positions = |id: NodeId| answering(id).filter(is_meant)?.liveness.positions;
+    let positions = |id: NodeId| {
+        let node = answering(id).filter(is_meant)?;
+        let (mut at, is_overdue) = (node.liveness.positions?, node.liveness.is_overdue(view.taken_ms));
+        at.stalls |= is_overdue;
+        // Writes would be held for seconds, for a replica that is known not to keep up.
+        (shard_config.counts_as_in_sync(id) || !is_overdue).then_some(at)
+    };
     handover_to_best_replica(&view.registry, shard_config.master, positions)
         .map_err(|_| HandoverError::NoSuccessor)
 }

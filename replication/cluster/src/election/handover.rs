@@ -56,8 +56,8 @@ pub fn may_fail_over(registry: &Registry, me: NodeId) -> Result<(ShardId, &Shard
 
 /// The change that begins a handover from the master `me`. The successor is a replica whose report in
 /// `positions` says that it can write and has all data. Members of the in-sync set come first, because they
-/// catch up soonest; among those the freshest is chosen. A replica outside the set is safe too, because it is
-/// promoted only after it has caught up.
+/// catch up soonest; among those one that does not stall, and then the one that has applied most. A replica
+/// outside the set is safe too, because it is promoted only after it has caught up.
 pub fn handover_to_best_replica(
     registry: &Registry,
     me: NodeId,
@@ -73,7 +73,7 @@ pub fn handover_to_best_replica(
     let freshness = |node: NodeId| {
         let at = positions(node).filter(|at| at.can_write)?;
         match at.shard == shard {
-            true => at.whole.then(|| at.freshness()),
+            true => at.whole.then(|| (!at.stalls, at.written.epoch, at.freshness().1, at.written.lsn)),
             // The replica has just come from another shard, and its gossip is stale. The master added it to
             // the in-sync set, so it has the data.
             false => shard_config.in_sync.contains(&node).then(Default::default),
@@ -406,6 +406,26 @@ mod tests {
         assert_eq!(to(&registry), Some(replica));
         registry.shards.get_mut(&shard_id(1)).unwrap().in_sync.clear();
         assert_eq!(to(&registry), None);
+    }
+
+    #[test]
+    fn a_handover_avoids_a_replica_that_stalls_or_has_a_backlog_although_its_report_is_newer() {
+        let at = |written, applied| {
+            let (written, applied_lsn) = (LogPoint { epoch: Epoch(1), lsn: Lsn(written) }, Lsn(applied));
+            LogReport {
+                shard: shard_id(1),
+                written,
+                applied_lsn,
+                whole: true,
+                can_write: true,
+                ..LogReport::default()
+            }
+        };
+        for sick in [at(200, 50), LogReport { stalls: true, ..at(200, 200) }] {
+            let positions = |node| Some(if node == node_id(3) { sick } else { at(100, 100) });
+            let handover = handover_to_best_replica(&cluster(1, 2), node_id(1), positions);
+            assert!(matches!(handover, Ok(Change::BeginHandover { to, .. }) if to == node_id(2)));
+        }
     }
 
     #[test]

@@ -50,6 +50,16 @@ pub struct Liveness {
     pub obstacle: Option<Obstacle>,
 }
 
+/// A healthy node on the same continent answers a ping within this time.
+const OVERDUE_MS: u64 = 200;
+
+impl Liveness {
+    /// Whether it may be standing still, although it is not suspected yet.
+    pub fn is_overdue(&self, now_ms: u64) -> bool {
+        self.ping_sent_ms > 0 && now_ms > self.ping_sent_ms + OVERDUE_MS
+    }
+}
+
 /// Why the cluster is down (`cluster_state:fail`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DownReason {

@@ -656,7 +656,13 @@ impl Cluster {
             out.events.push(Event::LeaseExpired);
         }
         self.report_serving(now_ms, down, out);
-        if !self.routes_are_stale && now_ms.saturating_sub(self.view.taken_ms) < VIEW_MS_MAX {
+        // FAILOVER chooses among the replicas by the view.
+        let replicas = registry.shard_of(self.me).map(|(_, own)| &own.replicas).filter(|all| all.len() > 1);
+        let is_current = replicas.into_iter().flatten().filter(|id| **id != self.me).all(|id| {
+            let shown = self.view.node(*id).is_some_and(|node| node.liveness.is_overdue(self.view.taken_ms));
+            shown == detector.liveness(&self.table, *id).is_overdue(now_ms)
+        });
+        if is_current && !self.routes_are_stale && now_ms.saturating_sub(self.view.taken_ms) < VIEW_MS_MAX {
             return;
         }
         let table = &self.table;

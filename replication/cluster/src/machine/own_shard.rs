@@ -55,7 +55,12 @@ impl Cluster {
             let begin = if self.cannot_write() {
                 election_when_log_fails(&registry, self.me, |node| self.positions_of_successor(now_ms, node))?
             } else {
-                handover_to_best_replica(&registry, self.me, |node| self.positions_if_healthy(now_ms, node))?
+                handover_to_best_replica(&registry, self.me, |node| {
+                    let mut at = self.positions_if_healthy(now_ms, node)?;
+                    at.stalls |=
+                        detector(&registry, self, now_ms).liveness(&self.table, node).is_overdue(now_ms);
+                    Some(at)
+                })?
             };
             self.propose(now_ms, begin, out);
             return Ok(());

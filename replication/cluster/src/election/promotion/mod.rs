@@ -219,7 +219,9 @@ impl Election<'_> {
 
     fn freshest(&self, of: &[(&MemberState, LogReport)]) -> Option<NodeId> {
         let is_new = |node: NodeId| node != self.shard_config.master;
-        let rank = |(s, at): &&(&MemberState, LogReport)| (Reverse(at.freshness()), is_new(s.node), s.node);
+        let rank = |(s, at): &&(&MemberState, LogReport)| {
+            (Reverse(at.freshness()), at.stalls, is_new(s.node), s.node)
+        };
         of.iter().min_by_key(rank).map(|(winner, _)| winner.node)
     }
 

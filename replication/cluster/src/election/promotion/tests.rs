@@ -101,6 +101,11 @@ fn winner(members: &[MemberState]) -> Option<NodeId> {
 fn the_highest_position_wins_and_the_lowest_id_among_equals() {
     assert_eq!(winner(&[dead(1), answered(2, 10), answered(3, 30), answered(4, 20)]), Some(node_id(3)));
     assert_eq!(winner(&[dead(1), answered(4, 30), answered(3, 30), answered(2, 10)]), Some(node_id(3)));
+    let sick = with(answered(2, 30), |p| p.stalls = true);
+    assert_eq!(
+        [29, 30].map(|lsn| winner(&[dead(1), sick, answered(3, lsn)])),
+        [2, 3].map(|n| Some(node_id(n)))
+    );
     let newer_history = with(answered(2, 5), |p| p.written.epoch = Epoch(6));
     assert_eq!(winner(&[dead(1), newer_history, answered(3, 30)]), Some(node_id(2)));
 }
