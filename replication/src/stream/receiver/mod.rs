@@ -396,6 +396,11 @@ impl FollowTask {
             }
             if let Some(body) = body {
                 self.context.status.stream_received_bytes.fetch_add(body.len() as u64, Ordering::Relaxed);
+                if !is_agreed {
+                    // The master measures the round trip, which must not include this node's preparations.
+                    // A broken connection fails the next write, too, and this message may say why it broke.
+                    writer.send(&sign_of_life).await.ok();
+                }
                 writer.send_until(self.on_message(&body), &sign_of_life, heartbeat_ms).await??;
                 is_agreed = true;
                 // The time that this node needed for the message does not count as the master's silence.

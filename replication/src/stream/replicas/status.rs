@@ -60,8 +60,8 @@ impl Replicas {
         })
     }
 
-    /// How many replicas are in sync, or will be in a moment: they keep up within `lag_max_ms`, or have yet to
-    /// connect to this new master.
+    /// How many replicas are in sync, or will be in a moment: they keep up within `lag_max_ms`, or have yet
+    /// to connect to this new master.
     pub fn expected(&self, lag_max_ms: u64) -> usize {
         let (state, view, now_ms) = (self.state.lock(), self.status.view(), platform::now_ms());
         let is_expected = |node: &&NodeId| match state.replicas.get(*node) {
