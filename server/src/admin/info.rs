@@ -394,6 +394,7 @@ fn log(node: &Node, text: &mut String) {
         "log_bytes": stats.bytes,
         "log_fsyncs": stats.fsyncs,
         "log_last_fsync_us": stats.last_fsync_us,
+        "log_running_fsync_ms": log.running_sync_ms(),
         "log_slow_fsync_ms": log.slow_sync_ms(),
         "log_checkpoint_lsn": node.store.checkpoint_stats().covered_lsn,
         "quarantined_folders": node.store.quarantined_folders().map_or_else(|error| error.to_string(), |folders| folders.join(" ")),

@@ -12,7 +12,7 @@ pub mod standby;
 /// Counts copies and spare machines, and finds the problems.
 pub mod safety;
 /// Names the replica or the disk that writes wait for.
-mod waits;
+pub mod waits;
 /// Finds out the state of each node.
 pub mod state;
 /// The state in a few lines.

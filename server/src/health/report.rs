@@ -7,7 +7,8 @@ use serde::Serialize;
 /// State of a master that may not lead, because its directory may be older than what was acknowledged.
 pub const LACKS_WRITES: &str = "DOWN: may lack its shard's newest writes";
 /// What `accept-loss` costs when a member was in sync until a power cut.
-pub const POWER_CUT_PRICE: &str = "lose up to the last second of writes before the power cut";
+pub const POWER_CUT_PRICE: &str =
+    "lose about a second of writes, more on slow disks, from before the power cut";
 /// State of a replica in sync whose master is gone, and that is configured not to take over.
 pub const NOT_PROMOTED: &str = "master gone: MAY NOT TAKE OVER";
 /// State of a master that has fewer replicas than `min-replicas-to-write`.
@@ -72,7 +73,7 @@ pub struct Node {
     pub written_lsn: Option<u64>,
     /// LSN up to which its log is on its disk.
     pub durable_lsn: Option<u64>,
-    /// Bytes of log that its master has and it does not have yet.
+    /// Bytes of log that its master has and it has not applied yet.
     pub behind_bytes: Option<u64>,
     /// Size of its log on the disk, bytes.
     pub log_bytes: Option<u64>,

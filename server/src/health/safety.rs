@@ -198,6 +198,12 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
             "start the nodes that do not answer; if most are lost for good: holdfast cluster recover (docs/operations/runbook/majority-lost.md)"
         }
         () if begins("master gone") || begins("DOWN") => "start the nodes that do not answer",
+        () if [Cause::Silent, Cause::Lag, Cause::Disk]
+            .iter()
+            .any(|why| begins(&format!("OUT OF SYNC: {}", why.name()))) =>
+        {
+            "it returns when it keeps up: check its processor, disk and network (docs/operations/runbook/slow.md)"
+        }
         () => "nothing if it was just started; else its log says why",
     };
     Some((node.state.clone(), remedy.to_owned()))

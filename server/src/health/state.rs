@@ -278,7 +278,9 @@ fn node(
         keys,
         written_lsn,
         durable_lsn: number("log_durable_lsn"),
-        behind_bytes: master_end.zip(written_lsn).map(|(end, written)| end.saturating_sub(written)),
+        behind_bytes: master_end
+            .zip(number("slave_repl_offset").or(written_lsn))
+            .map(|(end, applied)| end.saturating_sub(applied)),
         log_bytes: number("log_bytes"),
         writes_wait_for: own
             .filter(|_| !line.has("witness"))

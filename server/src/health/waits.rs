@@ -19,9 +19,25 @@ fn shown_seconds(fields: &Fields, name: &str) -> Option<u64> {
     (ms >= SHOWN_MS_MIN).then_some(ms / 1000)
 }
 
-/// The replica for which writes wait now. Of several, the one that has been late for longest.
+fn is(fields: &Fields, name: &str, value: &str) -> bool {
+    fields.get(name).is_some_and(|it| it == value)
+}
+
+/// The id of the only replica in sync, if the master has several.
+pub fn last_of_several(own: &Fields) -> Option<String> {
+    let mut in_sync = replicas(own).filter(|replica| is(replica, "in_sync", "yes"));
+    let id = in_sync.next()?.remove("id")?;
+    (in_sync.next().is_none() && replicas(own).count() > 1 && !is(own, "write_ack", "local")).then_some(id)
+}
+
+/// The disk or the replica for which writes wait now. Of several replicas, the one that has been late for
+/// longest.
 pub fn present(own: &Fields) -> Option<String> {
-    let is = |fields: &Fields, name: &str, value: &str| fields.get(name).is_some_and(|it| it == value);
+    if own.get("write_waits_for").is_some_and(|parts| parts.starts_with("own_disk"))
+        && let Some(seconds) = shown_seconds(own, "log_running_fsync_ms")
+    {
+        return Some(format!("writes have waited {seconds} s for its disk"));
+    }
     if is(own, "write_ack", "local") || is(own, "write_waits_for", "who_leads") {
         return None;
     }
@@ -61,6 +77,17 @@ mod tests {
         assert_eq!(present(&master("in_sync=yes,owes_ms=999", out)), None);
         assert_eq!(present(&master("in_sync=yes", late)).unwrap(), "writes have waited 2 s for b:1");
         assert!(present(&master(late, out)).unwrap().ends_with("a:1, the last replica in sync"));
+    }
+
+    #[test]
+    fn a_long_fsync_is_named_only_if_writes_wait_for_it() {
+        let of = |part| {
+            present(&parse_fields(&format!("write_waits_for:{part}\r\nlog_running_fsync_ms:3000\r\n")))
+        };
+        assert_eq!(
+            ["own_log", "own_disk"].map(of),
+            [None, Some("writes have waited 3 s for its disk".into())]
+        );
     }
 
     #[test]

@@ -112,6 +112,11 @@ impl Log {
         self.writing.running_ms().max(self.syncing.running_ms())
     }
 
+    /// For how long the present sync has been running, in ms; 0 without one.
+    pub fn running_sync_ms(&self) -> u64 {
+        self.syncing.running_ms()
+    }
+
     /// How long syncs take, in ms, if the last two were slow; else 0.
     pub fn slow_sync_ms(&self) -> u64 {
         self.commit.slow_sync_ms(self.syncing.running_ms())

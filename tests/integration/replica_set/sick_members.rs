@@ -10,6 +10,7 @@ use holdfast_test_support::wait::TIMEOUT;
 
 use super::SUITE;
 use super::one_redis::{dialogue, say, send, wait_for_blocked};
+use crate::tool::tool;
 
 const NEVER: [&str; 2] = ["--replica-lag-max", "3600000"];
 
@@ -37,6 +38,22 @@ fn each_replica_in_turn_stands_still_and_costs_neither_a_write_nor_a_connection(
         assert_eq!(say(&mut clients[sick], "GET count"), format!("{count}"));
     }
     assert!(!set.nodes[1].log().contains("goes on alone"));
+}
+
+#[test]
+fn operators_neither_promote_a_frozen_replica_nor_remove_the_healthy_one() {
+    let set = ReplicaSet::formed(SUITE, "operators", &NEVER);
+    make_impatient(&set, 0);
+    let (frozen, healthy) = (1, 2);
+    set.pause(frozen);
+    dialogue(&mut set.client(0), &[("SET key value", "OK")]);
+    let remove = format!("cluster remove {} --port {}", set.nodes[healthy].address(), set.nodes[0].port);
+    assert!(tool(&remove).unwrap_err().contains("is the last replica in sync"));
+    set.wait_until("the handover to be refused", TIMEOUT, || {
+        let failover = format!("FAILOVER TO 127.0.0.1 {} TIMEOUT 1", set.nodes[frozen].port);
+        Some(say(&mut set.client(0), &failover)).filter(|reply| !reply.contains("can take over now"))
+    });
+    set.resume(frozen);
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
+use holdfast_server::health::waits;
 
 use crate::client::named_node::NamedNode;
 use crate::client::nodes::{NodeClient, NodeLine};
@@ -42,6 +43,15 @@ pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
         false => "First give its slots away: holdfast cluster drain",
     };
     ensure!(leaving.slots.is_empty(), "{node} is a master that serves. {first}");
+    let master = lines.iter().find(|line| leaving.master.as_ref() == Some(&line.id) && !line.has("fail"));
+    if let Some(master) = master.filter(|_| !leaving.has("fail")) {
+        let fields = NodeClient::connect(&master.host, master.port, &cluster.login)?
+            .fields(&["INFO", "replication"])?;
+        ensure!(
+            waits::last_of_several(&fields).as_ref() != Some(&leaving.id),
+            "{node} is the last replica in sync, so it has the only second copy. Wait until another replica is in sync, or remove that one first"
+        );
+    }
     let unfenced_source = |line: &NodeLine| {
         let mut node = NodeClient::connect(&line.host, line.port, &cluster.login).ok()?;
         node.fields(&["INFO", "replication"]).ok()?.remove("standby_unfenced_source")

@@ -213,7 +213,7 @@ impl ReplyGate {
         if let Some(lsn) = newest
             && log.positions().written_lsn() < lsn
             // This worker also sends the records to the replicas, if they are few.
-            && let Err(error) = run_woken_here(|| log.submit(lsn))
+            && let Err(error) = run_woken_here(|| self.timed(|| log.submit(lsn)))
         {
             // On a full disk the log keeps what is pending and writes it when there is space, so the replies
             // wait. A poisoned log never writes again: the connections are closed without an answer, so that
@@ -279,6 +279,15 @@ impl ReplyGate {
     /// Returns the number of sends to clients since the last call, and resets it.
     pub fn take_writes(&self) -> u64 {
         self.writes.take()
+    }
+
+    /// Counts a write to the log as a wait if it blocks, as it does while a slow disk finishes a segment.
+    fn timed<R>(&self, write: impl FnOnce() -> R) -> R {
+        const BLOCKED_NS_MIN: u64 = 10_000_000;
+        let (began_ns, written) = (monotonic_ns(), write());
+        let blocked_ns = Some(monotonic_ns().saturating_sub(began_ns)).filter(|ns| *ns >= BLOCKED_NS_MIN);
+        self.longest_wait_ns.set(self.longest_wait_ns.get().max(blocked_ns));
+        written
     }
 
     /// Returns the longest wait of the held replies that were released since the last call, and resets it.

@@ -118,11 +118,15 @@ fn each_reply_leaves_when_its_own_lsn_is_committed() {
 }
 
 #[test]
-fn only_a_reply_that_was_held_is_measured() {
+fn only_a_held_reply_and_a_blocked_write_are_measured() {
     with_rig(|rig| {
         let lsn = rig.write();
         rig.reply(0, b"a", Lsn::ZERO);
         rig.reply(1, b"b", lsn);
+        assert_eq!(rig.turn(Lsn::ZERO).0, 1);
+        rig.gate.timed(|| std::thread::sleep(std::time::Duration::from_millis(20)));
+        assert!(rig.gate.take_longest_wait_ns() >= Some(20_000_000));
+        rig.reply(0, b"a", Lsn::ZERO);
         assert_eq!((rig.turn(Lsn::ZERO).0, rig.gate.take_longest_wait_ns()), (1, None));
         let held_ns = monotonic_ns();
         rig.turn(Lsn::ZERO);
