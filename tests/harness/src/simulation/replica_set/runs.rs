@@ -315,8 +315,9 @@ impl Simulation {
             ("jobs-handed-out", load.jobs.judge(&job_lists, trouble)),
             ("jobs-handed-out", load.consumers.judge(&queues, trouble)),
             ("messages-heard", load.messages.judge(trouble)),
-            ("keyless-reads", Ok(load.versions.checked.get())),
         ];
+        // On a slow network the faults of one run may interrupt every write of a version.
+        self.coverage.add("keyless-reads", load.versions.checked.get());
         let mut failures = Vec::new();
         for (name, verdict) in verdicts {
             note(format_args!("CHECK {name}: {verdict:?}"));
