@@ -25,12 +25,13 @@ pub struct Stalls {
 }
 
 impl Stalls {
-    /// Notes a tick that came `gap_ms` after the previous one, and was due after `period_ms`.
-    pub fn on_tick(&mut self, now_ms: u64, gap_ms: u64, period_ms: u64) {
+    /// Notes a tick that came `gap_ms` after the previous one, and was due after `period_ms`. A pause up to
+    /// `tolerated_ms` does not count.
+    pub fn on_tick(&mut self, now_ms: u64, gap_ms: u64, period_ms: u64, tolerated_ms: u64) {
         while self.pauses.pop_front_if(|(end_ms, _)| *end_ms + WINDOW_MS < now_ms).is_some() {}
         // On average a pause begins in the middle of a period.
         let pause_ms = gap_ms.saturating_sub(period_ms / 2);
-        if pause_ms > period_ms {
+        if pause_ms > period_ms.max(tolerated_ms) {
             self.pauses.push_back((now_ms, pause_ms.min(PAUSE_MS_MAX)));
         }
     }
@@ -72,7 +73,9 @@ mod tests {
     #[test]
     fn a_sick_node_waits_after_a_failed_handover_and_longer_after_one_that_succeeded() {
         let mut stalls = Stalls::default();
-        (0..4).for_each(|_| stalls.on_tick(0, PAUSE_MS_MAX, 100));
+        (0..4).for_each(|_| stalls.on_tick(0, PAUSE_MS_MAX, 100, PAUSE_MS_MAX));
+        assert!(!stalls.should_hand_over(0, true, false));
+        (0..4).for_each(|_| stalls.on_tick(0, PAUSE_MS_MAX, 100, 50));
         assert!(stalls.should_hand_over(0, true, false) && stalls.note_proposal(0));
         stalls.should_hand_over(1, true, true);
         assert!(!stalls.should_hand_over(2, true, false));

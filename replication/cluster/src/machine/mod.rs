@@ -372,7 +372,7 @@ impl Cluster {
     fn on_tick(&mut self, now_ms: u64, out: &mut Outputs) {
         let gap_ms = self.ticked_ms.replace(now_ms).map_or(0, |then| now_ms.saturating_sub(then));
         let stood_still = gap_ms > self.node_timeout_ms() / 2;
-        self.stalls.on_tick(now_ms, gap_ms, TICK_MS);
+        self.stalls.on_tick(now_ms, gap_ms, TICK_MS, self.settings.slow_replica_wait_ms);
         let registry = self.registry.clone();
         let detector = detector(&registry, self, now_ms);
         if stood_still {
