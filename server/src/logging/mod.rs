@@ -68,9 +68,9 @@ pub fn start(config: &Config) -> Result<(), String> {
     set.map_err(|error| format!("cannot start logging: {error}"))
 }
 
-/// Waits until all lines are written. Call it before the process ends.
+/// Waits a while until all lines are written. Call it before the process ends.
 pub fn flush() {
-    OUTPUT.get().inspect(|output| output.write_and_wait(&[]));
+    OUTPUT.get().inspect(|output| output.finish());
 }
 
 /// CONFIG SET log-format: changes the format of the running log.

@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
 use holdfast_storage::platform::threads;
-use tracing::Metadata;
+use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
 /// The target of audit lines. They are written at every `loglevel`, because a client could otherwise hide
@@ -18,6 +18,8 @@ pub const AUDIT: &str = "audit";
 
 /// After a line has taken longer than this, nobody waits until the queue is empty again.
 const WAIT_MAX: Duration = Duration::from_millis(50);
+/// How long the end of the process waits for the last lines.
+const FINISH_MAX: Duration = Duration::from_secs(5);
 /// Further lines are dropped, and counted.
 const QUEUED_LINES_MAX: usize = 4096;
 
@@ -50,11 +52,11 @@ impl Output {
         threads::spawn("logging", move || write_lines(&lines, sink, &backlog)).map(|_| output)
     }
 
-    /// Writes `line`, and waits until it and all earlier lines are out.
-    pub fn write_and_wait(&self, line: &[u8]) {
+    /// Waits a while until all lines are written.
+    pub fn finish(&self) {
         let (done, is_done) = sync_channel(0);
-        if self.queue.send((line.to_vec(), done)).is_ok() {
-            is_done.recv().ok();
+        if self.queue.try_send((Vec::new(), done)).is_ok() {
+            is_done.recv_timeout(FINISH_MAX).ok();
         }
     }
 }
@@ -80,7 +82,9 @@ impl Write for Output {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let (done, is_done) = sync_channel(0);
         if self.is_needed {
-            self.write_and_wait(line);
+            if self.queue.send((line.to_vec(), done)).is_ok() {
+                is_done.recv().ok();
+            }
         } else if self.queue.try_send((line.to_vec(), done)).is_err() {
             self.backlog.dropped_lines.fetch_add(1, Relaxed);
         } else if !self.backlog.is_late.load(Relaxed)
@@ -104,8 +108,10 @@ impl MakeWriter<'_> for Output {
     }
 
     fn make_writer_for(&self, event: &Metadata<'_>) -> Self {
-        // A client must not hide its audit lines behind a flood. After a panic the process ends at once.
-        Self { is_needed: event.target() == AUDIT || std::thread::panicking(), ..self.clone() }
+        // A client must not hide its audit lines behind a flood. Warnings are refusals, which any stranger can cause.
+        let is_audit = event.target() == AUDIT && *event.level() == Level::INFO;
+        // After a panic the process ends at once.
+        Self { is_needed: is_audit || std::thread::panicking(), ..self.clone() }
     }
 }
 
@@ -121,7 +127,7 @@ mod tests {
         std::thread::spawn(move || {
             let backlog = output.backlog.clone();
             tracing::subscriber::with_default(tracing_subscriber::fmt().with_writer(output).finish(), || {
-                (0..2 * QUEUED_LINES_MAX).for_each(|number| tracing::info!("{number:1000}"));
+                (0..2 * QUEUED_LINES_MAX).for_each(|number| tracing::warn!(target: AUDIT, "{number:1000}"));
                 flooded.send(backlog.dropped_lines.load(Relaxed)).unwrap();
                 tracing::info!(target: AUDIT, "the audit line");
             });
