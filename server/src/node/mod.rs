@@ -7,6 +7,8 @@ pub(crate) mod ports;
 mod memory;
 /// Records the cost of commands.
 mod costs;
+/// For how long writes have found too few replicas.
+mod shortage;
 /// Checks that a write may run, and counts replicas.
 mod replicas;
 /// Applies changed settings.
@@ -116,6 +118,7 @@ pub struct Node {
     pub service: ServiceState,
     /// What is to become of popped elements.
     pub deliveries: Arc<Deliveries>,
+    replica_shortage: Mutex<shortage::Shortage>,
     /// The users.
     pub users: Arc<Users>,
     /// Recent denials (ACL LOG).
@@ -206,6 +209,7 @@ impl Node {
         let node = Self {
             deliveries: Arc::new(Deliveries::new(&store)),
             shared_settings: Default::default(),
+            replica_shortage: Mutex::default(),
             is_sharded,
             command_logs: CommandLogs::default(),
             slot_costs: SlotCosts::default(),

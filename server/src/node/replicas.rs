@@ -9,6 +9,7 @@ use holdfast_storage::log::LogHealth;
 
 use super::Node;
 use crate::config::{Config, WriteAck};
+use crate::platform;
 
 /// What a replica must have done with a record before WAIT or WAITAOF counts it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -81,7 +82,10 @@ impl Node {
             return false;
         };
         let lag_max_ms = config.replica_lag_max.min(config.min_replicas_max_lag * 1000);
-        good < wanted && !self.is_replica() && peers.expected_replicas(lag_max_ms) >= wanted
+        good < wanted
+            && !self.is_replica()
+            && peers.expected_replicas(lag_max_ms) >= wanted
+            && self.replica_shortage.lock().is_brief(platform::monotonic_ms())
     }
 
     #[inline(never)]
