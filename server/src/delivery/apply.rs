@@ -32,30 +32,61 @@ pub fn may_write(node: &Node) -> bool {
         && !node.service.arrivals.are_awaited()
 }
 
+/// Runs `change` and logs what it did, if this node may change the slot now.
+fn change_slot(
+    node: &Node,
+    slot: SlotId,
+    scratch: &mut Scratch,
+    gives_up: &dyn Fn() -> bool,
+    change: impl FnOnce(&mut LockedSlots<'_>),
+) {
+    if !may_write(node) {
+        return;
+    }
+    let events = Recorder::new(&node.config.snapshot());
+    let (store, now_ms) = (&node.store, platform::wall_clock_ms());
+    let Some(mut data) = store.slots().lock_unless(&[slot], false, now_ms, store.log(), scratch, gives_up)
+    else {
+        return;
+    };
+    events.iter().for_each(|events| data.set_listener(events));
+    // The slot may have migrated away since the work was sorted.
+    let is_own =
+        node.cluster.as_ref().is_none_or(|cluster| matches!(cluster.view().routes.owner(slot), Owner::Me(_)));
+    if data.may_change() && is_own {
+        change(&mut data);
+    }
+    let has_changes = data.has_changes();
+    // After a failure the log keeps the error, and every write is answered with it.
+    if let Ok(lsn) = blocking::commit_and_serve(node, data, events.as_ref())
+        && has_changes
+        && let Err(error) = node.store.log().write_up_to(lsn)
+    {
+        tracing::warn!(%error, "popped elements are put back or settled in memory; their records wait for the log");
+    }
+}
+
+/// Returns how many elements are back, and whether the log has refused a change.
+fn undo(node: &Node, data: &mut LockedSlots<'_>, pop: &Pop) -> (usize, bool) {
+    data.begin(&[if pop.is_of_list() { b"lpush" } else { b"zadd" }]);
+    let count = data.undo(pop);
+    node.stats.undone_elements.add(count as u64);
+    (count, data.take_refusal().is_some())
+}
+
+/// Undoes a pop on a worker's thread. `false`: nothing has changed, and the elements are still the client's.
+pub fn undo_now(node: &Node, pop: &Pop) -> bool {
+    let (slot, mut count) = (SlotId::from_key(pop.key()), 0);
+    change_slot(node, slot, &mut Scratch::default(), &|| node.scripts.has_long_running(), |data| {
+        count = undo(node, data, pop).0
+    });
+    count > 0
+}
+
 impl SlotWork {
     /// Does the work. If that is not possible now, the work is pending again.
     pub fn apply(mut self, node: &Node, slot: SlotId, scratch: &mut Scratch) {
-        if may_write(node) {
-            let events = Recorder::new(&node.config.snapshot());
-            let mut data = node.store.lock(&[slot], platform::wall_clock_ms(), scratch);
-            events.iter().for_each(|events| data.set_listener(events));
-            // The slot may have migrated away since the work was sorted.
-            let is_own = node
-                .cluster
-                .as_ref()
-                .is_none_or(|cluster| matches!(cluster.view().routes.owner(slot), Owner::Me(_)));
-            if data.may_change() && is_own {
-                self.change(node, &mut data);
-            }
-            let has_changes = data.has_changes();
-            // After a failure the log keeps the error, and every write is answered with it.
-            if let Ok(lsn) = blocking::commit_and_serve(node, data, events.as_ref())
-                && has_changes
-                && let Err(error) = node.store.log().write_up_to(lsn)
-            {
-                tracing::warn!(%error, "popped elements are put back or settled in memory; their records wait for the log");
-            }
-        }
+        change_slot(node, slot, scratch, &|| false, |data| self.change(node, data));
         let Self { pops, received, returning } = self;
         node.deliveries.pending.lock().pops.extend(pops);
         node.deliveries.post(Fate::Received, received);
@@ -67,11 +98,7 @@ impl SlotWork {
         self.received.drain(..).for_each(|ticket| data.settle(&ticket));
         // The newest pop goes back first, so that the list has its old order.
         self.pops.sort_unstable_by_key(|pop| Reverse(pop.number()));
-        self.pops.retain(|pop| {
-            data.begin(&[if pop.is_of_list() { b"lpush" } else { b"zadd" }]);
-            node.stats.undone_elements.add(data.undo(pop) as u64);
-            data.take_refusal().is_some()
-        });
+        self.pops.retain(|pop| undo(node, data, pop).1);
         self.returning.sort_unstable_by_key(|ticket| Reverse((ticket.issuer, ticket.number)));
         self.returning.retain(|ticket| {
             data.begin(&[b"lpush"]);

@@ -25,6 +25,7 @@ use holdfast_ids::{DatabaseId, SlotId};
 use holdfast_storage::slots::Scratch;
 
 use self::apply::SlotWork;
+pub use self::apply::undo_now;
 use self::outboxes::Outboxes;
 use self::sweep::Sweeper;
 use crate::client::delivery::Fate;
@@ -104,6 +105,8 @@ fn sort_pending(
         let slot = SlotId::from_key(pop.key());
         if matches!(owner(slot), None | Some(Owner::Me(_))) {
             own.entry(slot).or_default().pops.push(pop);
+        } else {
+            tracing::warn!(%slot, "an unsent pop cannot be undone, because another node is master now: its elements may be lost. at-least-once-keys prevents that");
         }
     }
     for (fate, ticket) in notices {

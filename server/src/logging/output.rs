@@ -108,7 +108,8 @@ impl MakeWriter<'_> for Output {
     }
 
     fn make_writer_for(&self, event: &Metadata<'_>) -> Self {
-        // A client must not hide its audit lines behind a flood. Warnings are refusals, which any stranger can cause.
+        // A client must not hide its audit lines behind a flood. Warnings are refusals, which any stranger
+        // can cause.
         let is_audit = event.target() == AUDIT && *event.level() == Level::INFO;
         // After a panic the process ends at once.
         Self { is_needed: is_audit || std::thread::panicking(), ..self.clone() }

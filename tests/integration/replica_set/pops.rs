@@ -14,7 +14,7 @@ use super::one_redis::{assert_closed, dialogue, say, send, wait_for_blocked};
 /// Only a request or a close confirms a receipt.
 const GUARDED: [&str; 4] = ["--at-least-once-keys", "jobs*", "--at-least-once-confirm-time", "0"];
 
-fn await_reply(client: &mut Client, command: &str, expected: &str) {
+pub(super) fn await_reply(client: &mut Client, command: &str, expected: &str) {
     wait_for(command, TIMEOUT, || Some(say(client, command)).filter(|reply| reply != expected));
 }
 

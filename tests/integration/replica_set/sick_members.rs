@@ -10,6 +10,7 @@ use holdfast_test_support::wait::TIMEOUT;
 
 use super::SUITE;
 use super::one_redis::{dialogue, say, send, wait_for_blocked};
+use super::pops::await_reply;
 use crate::tool::tool;
 
 const NEVER: [&str; 2] = ["--replica-lag-max", "3600000"];
@@ -57,19 +58,40 @@ fn operators_neither_promote_a_frozen_replica_nor_remove_the_healthy_one() {
 }
 
 #[test]
+fn a_job_for_a_worker_of_a_frozen_member_goes_back_at_once_and_outlasts_a_handover() {
+    let set = ReplicaSet::formed(SUITE, "taken-back", &NEVER);
+    make_impatient(&set, 0);
+    let (mut producer, mut worker) = (set.service_client(0), set.service_client(1));
+    for hands_over in [false, true] {
+        send(&mut worker, "BRPOP jobs 0");
+        wait_for_blocked(&set, 0, 1);
+        set.pause(1);
+        dialogue(&mut producer, &[("LPUSH jobs one", "1")]);
+        await_reply(&mut producer, "LLEN jobs", "1");
+        if hands_over {
+            dialogue(&mut producer, &[("FAILOVER", "OK"), ("RPOP jobs", "one")]);
+        }
+        set.resume(1);
+        assert!(hands_over || worker.read().unwrap().flat() == "jobs one");
+    }
+}
+
+#[test]
 fn a_job_goes_to_a_member_outside_the_set_only_when_it_shows_that_it_lives() {
     let set = ReplicaSet::formed(SUITE, "probe", &NEVER);
     make_impatient(&set, 0);
     let (mut producer, mut worker) = (set.service_client(0), set.service_client(1));
     for fate in ["wakes", "gives up", "stays silent"] {
-        send(&mut worker, "BRPOP jobs 0");
+        // This pop runs after the member has stopped, and is not itself blocked.
+        worker.send_raw(b"BLMOVE jobs jobs LEFT LEFT 0\r\nRPOP jobs\r\n").unwrap();
         wait_for_blocked(&set, 0, 1);
         set.pause(1);
-        dialogue(&mut producer, &[("SET before 1", "OK"), ("LPUSH jobs one", "1"), ("SET after 1", "OK")]);
+        dialogue(&mut producer, &[("SET before 1", "OK"), ("LPUSH jobs one", "1")]);
+        await_reply(&mut producer, "LLEN jobs", "0");
         match fate {
             "wakes" => {
                 set.resume(1);
-                assert_eq!(worker.read().unwrap().flat(), "jobs one");
+                assert_eq!([(); 2].map(|()| worker.read().unwrap().flat()), ["one", "one"]);
                 continue;
             }
             "gives up" => {
@@ -79,9 +101,7 @@ fn a_job_goes_to_a_member_outside_the_set_only_when_it_shows_that_it_lives() {
             }
             _ => assert!(set.ask(0, &["CONFIG", "SET", "replica-lag-max", "3000"]).is_ok()),
         }
-        set.wait_until("the job to return", TIMEOUT, || {
-            Some(say(&mut producer, "LLEN jobs")).filter(|it| it != "1")
-        });
+        await_reply(&mut producer, "LLEN jobs", "1");
         dialogue(&mut producer, &[("DEL jobs", "1")]);
     }
     assert_eq!(info_number(set.nodes[0].address(), "elements_undone").unwrap(), 2);

@@ -29,6 +29,8 @@ pub struct Outbox {
     filled: Notify,
     /// On the master: whether the other member is in the in-sync set.
     in_sync: Option<Arc<AtomicBool>>,
+    /// A pop was taken back, and the member has answered no probe since.
+    is_silent: Cell<bool>,
 }
 
 impl Outbox {
@@ -142,7 +144,8 @@ struct State {
     /// answered one was.
     probing: Option<u64>,
     probed: u64,
-    probing_ms: u64,
+    /// For how long a pop has waited for that answer.
+    probing_ms: Option<u64>,
     last: Option<Last>,
     waiting: Option<Waker>,
 }
@@ -171,7 +174,7 @@ impl Channel {
             is_widened: false,
             probing: None,
             probed: 0,
-            probing_ms: 0,
+            probing_ms: None,
             last: None,
             waiting: None,
         };
@@ -225,16 +228,32 @@ impl Channel {
 
     /// [`Kind::Probe`] has come back.
     pub fn on_probe(&self) {
+        self.outbox.is_silent.set(false);
         let mut state = self.state.borrow_mut();
         state.probed = state.probing.take().unwrap_or(state.probed);
         state.wake();
     }
 
-    /// Notes that `ms` have passed. Returns for about how long a [`Kind::Probe`] has been unanswered.
+    /// Notes that `ms` have passed. Returns for about how long a pop has waited for a [`Kind::Probe`].
     pub fn age_probe(&self, ms: u64) -> Option<u64> {
         let mut state = self.state.borrow_mut();
-        state.probing_ms += ms;
-        state.probing.map(|_| state.probing_ms)
+        *state.probing_ms.as_mut()? += ms;
+        state.probing.and(state.probing_ms)
+    }
+
+    /// Notes that the pop that waited for a probe was taken back.
+    pub fn on_take_back(&self) {
+        self.state.borrow_mut().probing_ms = None;
+        self.outbox.is_silent.set(true);
+    }
+
+    /// Whether the member is outside the in-sync set, but seems to live.
+    pub fn only_lags(&self) -> bool {
+        self.is_out_of_sync() && !self.outbox.is_silent.get()
+    }
+
+    fn is_out_of_sync(&self) -> bool {
+        self.outbox.in_sync.as_ref().is_some_and(|flag| !flag.load(Ordering::SeqCst))
     }
 
     /// Records that no more data will arrive. `Last::Return` is never overwritten, so a returned session
@@ -317,11 +336,12 @@ impl Channel {
     /// other is asked.
     pub fn held_for_probe(&self, mut pops: impl Iterator<Item = u64>, released: u64) -> usize {
         let mut state = self.state.borrow_mut();
-        let is_out = || self.outbox.in_sync.as_ref().is_some_and(|flag| !flag.load(Ordering::SeqCst));
-        let first = pops.find(|start| *start >= state.probed).filter(|start| *start < released && is_out());
+        let first = pops
+            .find(|start| *start >= state.probed)
+            .filter(|start| *start < released && self.is_out_of_sync());
         let Some(first) = first else { return 0 };
         if state.probing.is_none() {
-            (state.probing, state.probing_ms) = (Some(released), 0);
+            (state.probing, state.probing_ms) = (Some(released), Some(0));
             self.send(Kind::Probe, &[]);
         }
         (released - first) as usize

@@ -25,7 +25,6 @@ use crate::client::forwarding::messages::{Carried, Start};
 use crate::client::session::{ReplyMode, Session};
 use crate::client::stream::{FromClient, ToClient};
 use crate::config::{CertificateUser, Config};
-use crate::platform::sabotage::{self, Switch};
 use crate::platform::{self, ClientStream};
 use crate::request::reply_gate::Outlet;
 use crate::request::{Delay, LaterReply};
@@ -36,6 +35,8 @@ mod unread;
 mod turn;
 /// Waits, and notices when the client disconnects.
 mod waiting;
+/// A blocked request, until its reply is on its way.
+mod blocked;
 /// Sends the psync stream to a psync replica.
 mod psync;
 /// Moves what a session observes: WATCH, CLIENT TRACKING and MONITOR.
@@ -336,45 +337,9 @@ impl Connection {
                         output.gate(point.lsn);
                     }
                 }
-                StopReason::Blocked(mut waiting, length) => {
-                    let waits = Box::pin(async move { (waiting.wait().await, waiting) });
-                    let (answer, waiting) = match self.while_connected(waits, true, false).await? {
-                        Ok(ended) => ended,
-                        Err(then) => return Ok(then),
-                    };
-                    match answer {
-                        Some(answer) => {
-                            self.unread.run(length);
-                            // Checked here once. The gate itself notices later truncations of the log.
-                            if self.worker.node.store.log().positions().has_dropped(answer.point) {
-                                return Err(disconnected());
-                            }
-                            waiting.count_error(&answer.bytes);
-                            if waiting.is_wanted {
-                                let mut output = self.outlet.output.borrow_mut();
-                                let start = output.bytes.len();
-                                output.bytes.extend_from_slice(&answer.bytes);
-                                if let Some(taken) = waiting.claim() {
-                                    output.carry(
-                                        start,
-                                        taken,
-                                        0,
-                                        &self.worker.node.deliveries,
-                                        &self.session.info,
-                                    );
-                                }
-                                let is_ungated = sabotage::is_on(Switch::BlockedClientsNotGated);
-                                output.gate(if is_ungated { Lsn::ZERO } else { answer.point.lsn });
-                                self.worker.gate.submit_first(&self.outlet);
-                            }
-                        }
-                        None => {
-                            self.session.queue_position = Some(waiting.queue_position());
-                            self.run_again(waiting.is_wanted);
-                            if self.session.info.session_epoch.is_recalled() {
-                                return Ok(Then::Leave);
-                            }
-                        }
+                StopReason::Blocked(waiting, length) => {
+                    if let Some(then) = self.wait_until_served(waiting, length).await? {
+                        return Ok(then);
                     }
                 }
                 StopReason::RetryAfter(released) => {

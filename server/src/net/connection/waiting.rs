@@ -100,7 +100,7 @@ impl Connection {
         Ok(())
     }
 
-    async fn wait_while(&mut self, must_wait: impl Fn(&Output) -> bool) -> io::Result<()> {
+    pub(super) async fn wait_while(&mut self, must_wait: impl Fn(&Output) -> bool) -> io::Result<()> {
         self.check_connected()?;
         self.outlet.output.borrow_mut().wake_when_sent = true;
         while must_wait(&self.outlet.output.borrow()) {

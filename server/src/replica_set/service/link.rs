@@ -93,7 +93,7 @@ impl Link {
         // Only this master can undo a pop that it holds, so it does not wait until the member is given up.
         let probe_ms_max = node.config.snapshot().replica_lag_max.max(2 * ALIVE_PERIOD_MS);
         for channel in self.channels.borrow().values() {
-            if channel.age_probe(ALIVE_PERIOD_MS) >= Some(probe_ms_max) {
+            if channel.age_probe(ALIVE_PERIOD_MS) >= Some(probe_ms_max) && !node.is_replica() {
                 channel.client.kill();
             }
         }

@@ -75,7 +75,7 @@ pub struct Output {
     /// The pops that are undone if the connection ends now, each with the beginning of its reply.
     pops: VecDeque<(Position, Pop)>,
     /// A released reply with a pop waits for a sign of life from the member that forwards the client.
-    awaits_member: bool,
+    pub awaits_member: bool,
     /// Where each unsent reply with elements in flight ends. Their tickets are in the client's receipts.
     ticket_ends: VecDeque<Position>,
     /// When the newest of all these pops was made, wall clock, ms; 0 for a client that was blocked.
@@ -137,6 +137,24 @@ impl Output {
         if !self.pops.is_empty() {
             self.pops.clear();
         }
+    }
+
+    /// Whether a pop's reply is unsent, so that the pop can be undone.
+    pub fn has_pops(&self) -> bool {
+        !self.pops.is_empty()
+    }
+
+    /// Drops the reply that [`Self::awaits_member`], if nothing but its `length` bytes is unsent, and `undo`
+    /// puts its elements back.
+    pub fn take_back_pop(&mut self, length: usize, undo: impl FnOnce(&Pop) -> bool) -> bool {
+        let is_alone = self.awaits_member && self.pending() == length && self.gates.is_empty();
+        let is_undone = is_alone && self.pops.pop_back_if(|(_, pop)| undo(pop)).is_some();
+        if is_undone {
+            self.discard();
+            self.probe.truncated(0);
+            (self.awaits_member, self.is_blocked) = (false, false);
+        }
+        is_undone
     }
 
     /// If a reply with popped elements is held back: `at_ms` of the newest [`Self::carry`].

@@ -1,0 +1,106 @@
+//! A blocked request, until its reply is on its way.
+//!
+//! The member that forwards the client may have stopped during the wait. Its elements then go back at once,
+//! and the request runs again when the member answers. So another worker gets the job, and a change of master
+//! does not lose it.
+
+use std::io;
+use std::rc::Rc;
+
+use holdfast_ids::Lsn;
+
+use super::{Connection, Then, disconnected};
+use crate::blocking::{Answer, BlockedRequest};
+use crate::client::delivery::Taken;
+use crate::client::forwarding::channel::Channel;
+use crate::client::stream::FromClient;
+use crate::platform::sabotage::{self, Switch};
+use crate::request::reply_gate::Output;
+use crate::{delivery, platform};
+
+/// Pause after a pop could not be undone, as during CLIENT PAUSE or a long script.
+const AGAIN_MS: u64 = 20;
+
+impl Connection {
+    /// Waits for the answer to a request of `length` bytes. `None`: go on with the unread requests, which may
+    /// begin with this one again.
+    pub(super) async fn wait_until_served(
+        &mut self,
+        mut waiting: Box<BlockedRequest>,
+        length: usize,
+    ) -> io::Result<Option<Then>> {
+        let waits = Box::pin(async move { (waiting.wait().await, waiting) });
+        let (answer, waiting) = match self.while_connected(waits, true, false).await? {
+            Ok(ended) => ended,
+            Err(then) => return Ok(Some(then)),
+        };
+        let position = Some(waiting.queue_position());
+        let Some(answer) = answer else {
+            self.session.queue_position = position;
+            self.run_again(waiting.is_wanted);
+            return Ok(self.session.info.session_epoch.is_recalled().then_some(Then::Leave));
+        };
+        let has_pop = self.reply(&answer, &waiting)?;
+        drop(waiting);
+        if let (true, FromClient::Forwarded(channel)) = (has_pop, &self.input)
+            && let channel = channel.clone()
+            && Box::pin(self.take_back_if_silent(channel, answer.bytes.len())).await?
+        {
+            self.session.queue_position = position;
+            let outlet = self.outlet.clone();
+            let answers = Box::pin(async move { outlet.stream.writable().await });
+            let ended = self.while_connected(answers, true, true).await?.err();
+            return Ok(ended.or(self.session.info.has_left().then_some(Then::Close)));
+        }
+        self.unread.run(length);
+        Ok(None)
+    }
+
+    /// Puts the answer in the output. Returns whether it has a pop that can be undone.
+    fn reply(&self, answer: &Answer, waiting: &BlockedRequest) -> io::Result<bool> {
+        // Checked here once. The gate itself notices later truncations of the log.
+        if self.worker.node.store.log().positions().has_dropped(answer.point) {
+            return Err(disconnected());
+        }
+        waiting.count_error(&answer.bytes);
+        if !waiting.is_wanted {
+            return Ok(false);
+        }
+        let mut output = self.outlet.output.borrow_mut();
+        let (start, taken) = (output.bytes.len(), waiting.claim());
+        let has_pop = matches!(taken, Some(Taken::Plain(_)));
+        output.bytes.extend_from_slice(&answer.bytes);
+        if let Some(taken) = taken {
+            output.carry(start, taken, 0, &self.worker.node.deliveries, &self.session.info);
+        }
+        let is_ungated = sabotage::is_on(Switch::BlockedClientsNotGated);
+        output.gate(if is_ungated { Lsn::ZERO } else { answer.point.lsn });
+        self.worker.gate.submit_first(&self.outlet);
+        Ok(has_pop)
+    }
+
+    /// Waits until a reply of `length` bytes is sent, or its member is late. Returns whether its pop is
+    /// undone.
+    async fn take_back_if_silent(&mut self, channel: Rc<Channel>, length: usize) -> io::Result<bool> {
+        // A member that is dropped while this pop waits has had its time.
+        let (gets_time, info) = (channel.only_lags(), self.session.info.clone());
+        self.submit();
+        self.wait_while(|it| it.has_pops() && !it.awaits_member && !info.session_epoch.is_recalled()).await?;
+        let is_held = |output: &Output| output.awaits_member && !info.session_epoch.is_recalled();
+        let mut wait_ms = gets_time.then(|| self.worker.node.config.snapshot().slow_replica_wait);
+        loop {
+            if let Some(ms) = wait_ms.replace(AGAIN_MS) {
+                platform::within_ms(ms, self.wait_while(is_held)).await.transpose()?;
+            }
+            let mut output = self.outlet.output.borrow_mut();
+            output.wake_when_sent = false;
+            if output.take_back_pop(length, |pop| delivery::undo_now(&self.worker.node, pop)) {
+                channel.on_take_back();
+                return Ok(true);
+            }
+            if !is_held(&output) {
+                return Ok(false);
+            }
+        }
+    }
+}
