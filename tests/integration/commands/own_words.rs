@@ -95,7 +95,9 @@ fn no_tracked_file_shares_eight_words_in_a_row_with_a_peers_documentation_of_com
         other => return cannot_run(format!("git does not list the tracked files: {other:?}")),
     };
     let mut shared = BTreeSet::new();
-    for name in names.split_terminator('\0') {
+    // In the copy of .ci/in-copy, git also lists the files that were added to the checkout since the run
+    // began.
+    for name in names.split_terminator('\0').filter(|name| repository.join(name).exists()) {
         let bytes = std::fs::read(repository.join(name)).unwrap_or_else(|error| panic!("{name}: {error}"));
         let ours = words(&String::from_utf8_lossy(&bytes));
         let found = ours.windows(RUN).filter(|run| runs.contains(run));
