@@ -36,6 +36,10 @@ fn timed_failover_hands_over_to_the_named_replica_and_can_be_aborted() {
     assert!(ask(0, &format!("{} TIMEOUT 100", to(slow))).contains("within the TIMEOUT"));
     let mut waiting = set.client(0);
     set.wait_until("the master to go on", TIMEOUT, || Some(ask(0, "SET other 1")).filter(|it| it != "OK"));
+    // That write has dropped it, and no handover begins to a silent replica that is out of sync.
+    set.resume(slow);
+    set.wait_until_settled();
+    set.pause(slow);
     waiting.send(&to(slow).split(' ').collect::<Vec<_>>()).expect("sent");
     set.wait_until("the second handover to begin", TIMEOUT, || {
         (set.nodes[0].log().matches("Holding writes").count() < 2).then(|| "no writes are held".into())
