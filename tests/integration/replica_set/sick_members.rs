@@ -95,6 +95,8 @@ fn a_job_goes_to_a_member_outside_the_set_only_when_it_shows_that_it_lives() {
                 continue;
             }
             "gives up" => {
+                // The worker's patience. One that closes within 50 ms of its pop counts as still reading.
+                std::thread::sleep(std::time::Duration::from_millis(200));
                 worker.disconnect();
                 set.resume(1);
                 worker = set.service_client(1);
