@@ -21,8 +21,8 @@ fn a_worker_sends_a_small_write_and_takes_its_acknowledgements_without_another_t
             client.send_raw(&requests).unwrap();
             lines.iter().for_each(|_| assert!(client.read().unwrap().integer() > 0));
         }
-        // Its timers wake that thread, too.
-        let (allowed, woken) = (300 + began.elapsed().as_millis() as u64 / 20, sleeps() - before);
+        // Its timers wake that thread, too. One compares the replicas every 10 ms.
+        let (allowed, woken) = (300 + began.elapsed().as_millis() as u64 / 6, sleeps() - before);
         assert!(
             woken < allowed,
             "{write_ack}: 1000 writes have woken the thread of the streams {woken} times"
