@@ -1,6 +1,5 @@
-//! Limits the total memory that one transaction or script may add. Their changes reach the log all at once,
-//! so until the last command is done all records stay in memory, and no key can be evicted. A transaction or
-//! script that exceeds the limit is rolled back.
+//! Limits the memory and the log that one transaction or script may add. Their changes reach the log all at once,
+//! so no key can be evicted until the last command is done. One that exceeds a limit is rolled back.
 
 use holdfast_ids::SlotId;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
@@ -11,8 +10,12 @@ use crate::call::Call;
 use crate::config::Config;
 use crate::node::Node;
 
-/// Most bytes of records, on top of the request's own size.
+/// Most bytes of records, on top of the request's own size and of [`DATA_TIMES`] times the node's data.
 const RECORD_BYTES_MAX: usize = 512 << 20;
+/// Enough to move or remove all data, one element at a time. A short element takes much more log than memory.
+const DATA_TIMES: u64 = 16;
+/// Without `maxmemory`, growth is counted only once the records are this long.
+const COUNTED_FROM_BYTES: usize = 1 << 20;
 /// Even above `maxmemory`, the commands may add `maxmemory / EXCESS_PART` bytes, plus `REQUEST_TIMES` times
 /// the request's size. So a transaction that began with enough memory is nearly never rolled back.
 const EXCESS_PART: u64 = 16;
@@ -29,7 +32,7 @@ impl GroupLimit {
     /// Checks whether the next command may run, given the uncommitted changes of the earlier ones.
     ///
     /// # Errors
-    /// OOM, and when the records take too much memory.
+    /// OOM, and when the records are too long.
     #[inline]
     pub fn check(
         self,
@@ -52,21 +55,19 @@ impl GroupLimit {
         spec: &CommandSpec,
         config: &Config,
     ) -> CommandResult {
-        let record_bytes = data.uncommitted_record_bytes();
-        if record_bytes > RECORD_BYTES_MAX + self.request_bytes {
-            let text = "ERR the changes of one transaction or script may take 512 MB, because they stay in memory until it is done";
-            return Err(CommandError::OwnLimit(text.into()));
+        let grown_bytes = data.uncommitted_growth_bytes();
+        if let Some(excess) =
+            data.uncommitted_record_bytes().checked_sub(RECORD_BYTES_MAX + self.request_bytes)
+        {
+            let only_adds =
+                config.maxmemory == 0 && grown_bytes > RECORD_BYTES_MAX / 2 && spec.has(Flag::DenyOom);
+            if only_adds || excess as u64 > DATA_TIMES * data.committed_memory_bytes() {
+                let text = "ERR the changes of one transaction or script may take 512 MB, unless they move or remove existing data";
+                return Err(CommandError::OwnLimit(text.into()));
+            }
         }
-        let request_bytes = (REQUEST_TIMES * self.request_bytes) as u64;
-        // Records can grow while the data do not: a rename may copy the whole value into a record. So the
-        // records have their own limit, the size of `maxmemory`.
-        let has_long_records = config.maxmemory > 0 && record_bytes as u64 > config.maxmemory + request_bytes;
-        // When they are appended to the log, the records are in memory twice.
-        let has_grown_too_much = || {
-            data.uncommitted_growth_bytes() as u64 > config.maxmemory / EXCESS_PART + request_bytes
-                && node.would_be_over_memory(config, 2 * record_bytes as u64)
-        };
-        match has_long_records || spec.has(Flag::DenyOom) && has_grown_too_much() {
+        let allowed = config.maxmemory / EXCESS_PART + (REQUEST_TIMES * self.request_bytes) as u64;
+        match spec.has(Flag::DenyOom) && grown_bytes as u64 > allowed && node.is_over_memory(config) {
             true => Err(CommandError::Oom),
             false => Ok(()),
         }
@@ -75,7 +76,9 @@ impl GroupLimit {
     /// Counts the memory of what a command has changed, so that the next command's check sees it.
     #[inline]
     pub fn count(self, data: &mut LockedSlots<'_>, call: &Call<'_>, config: &Config) {
-        if config.maxmemory > 0 && call.spec.has(Flag::Write) {
+        if call.spec.has(Flag::Write)
+            && (config.maxmemory > 0 || data.uncommitted_record_bytes() > COUNTED_FROM_BYTES)
+        {
             data.count_memory(call.keys().map(SlotId::from_key));
         }
     }

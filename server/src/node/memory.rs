@@ -9,13 +9,8 @@ impl Node {
     /// Whether data (as of now), the slots that hold them, and clients' buffers (as last measured) take more
     /// than `maxmemory`.
     pub fn is_over_memory(&self, config: &Config) -> bool {
-        self.would_be_over_memory(config, 0)
-    }
-
-    /// As [`Self::is_over_memory`], with this many bytes more.
-    pub fn would_be_over_memory(&self, config: &Config, more_bytes: u64) -> bool {
         let limit = config.maxmemory;
-        limit > 0 && self.all_memory_bytes() + more_bytes > limit
+        limit > 0 && self.all_memory_bytes() > limit
     }
 
     /// The memory that counts towards `maxmemory`, bytes.

@@ -1,19 +1,62 @@
 //! Appends records and writes them to the active segment.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use holdfast_ids::{Epoch, Lsn, NodeId, SlotId, SlotSequence};
 
-use super::error::AppendError;
+use super::error::{AppendError, ReadError};
 use super::format::{
-    MORE_FOLLOWS, RecordHeader, RecordKind, decode_record, encode_record, finish_crcs, group_length,
-    view_checked_record,
+    MORE_FOLLOWS, RecordHeader, RecordKind, RecordView, decode_record, encode_record, finish_crcs,
+    group_length, view_checked_record,
 };
 use super::health::{GOOD, POISONED};
+use super::long_group::LongGroup;
 use super::recovery::note_epoch;
 use super::state::Log;
-use super::writer::Writer;
+use super::writer::{PendingGroup, Writer};
+
+/// A copy of the records that were appended but not yet written.
+pub(crate) struct Unwritten<'l> {
+    log: &'l Log,
+    /// Where they begin.
+    pub(crate) from: Lsn,
+    long: Vec<PendingGroup>,
+    bytes: Vec<u8>,
+}
+
+impl Unwritten<'_> {
+    /// Calls `visit` with each record, in order.
+    ///
+    /// # Errors
+    /// When a long group cannot be read, and the first error of `visit`.
+    pub(crate) fn for_each<E: From<ReadError>>(
+        &self,
+        visit: &mut dyn FnMut(&RecordView<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let long = self.long.iter().map(|long| (&long.before[..], Some(&long.group)));
+        let unreadable = |error: io::Error| ReadError::File {
+            path: self.log.directory.clone(),
+            offset: 0,
+            what: error.to_string(),
+        };
+        let mut at = self.from;
+        for (mut rest, group) in long.chain([(&self.bytes[..], None)]) {
+            while !rest.is_empty() {
+                let record = view_checked_record(rest, at);
+                visit(&record)?;
+                (at, rest) = (record.end(), &rest[record.bytes.len()..]);
+            }
+            let Some(group) = group else { break };
+            for (index, lsn) in group.places(at) {
+                visit(&group.read(index, lsn, &mut Vec::new()).map_err(unreadable)?)?;
+            }
+            at = at.advance(group.len());
+        }
+        Ok(())
+    }
+}
 
 impl Log {
     /// Appends encoded records, which get the next LSNs. Returns the LSN after them. The caller must hold the
@@ -53,13 +96,14 @@ impl Log {
         Ok(pending.end())
     }
 
-    /// The written LSN, and a copy of the records that are appended but not yet written.
-    pub(crate) fn unwritten(&self) -> (Lsn, Vec<u8>) {
+    /// The records that are appended but not yet written.
+    pub(crate) fn unwritten(&self) -> Unwritten<'_> {
         // Take the writer lock: a batch that is being written is neither in `pending` nor below the written
         // LSN.
-        let _writer = self.writer.lock();
+        let writer = self.writer.lock();
         let pending = self.pending.lock();
-        (pending.start, pending.bytes.clone())
+        let long = pending.long.iter().cloned().collect();
+        Unwritten { log: self, from: writer.active.end_lsn, long, bytes: pending.bytes.clone() }
     }
 
     /// Writes all appended records, or at least those up to `lsn`.
@@ -83,43 +127,68 @@ impl Log {
             return Err(AppendError::Ended);
         }
         let _busy = self.writing.begin();
-        let mut batch = std::mem::take(&mut writer.spare_buffer);
-        let start = {
-            let mut pending = self.pending.lock();
-            let start = pending.start;
-            std::mem::swap(&mut batch, &mut pending.bytes);
-            pending.start = start.advance(batch.len() as u64);
-            start
-        };
-        debug_assert_eq!(start, writer.active.end_lsn, "a batch begins where the log ends");
-        let result = self.write_batch(&mut writer, &batch);
+        let result = self.write_appended(&mut writer);
         let written = writer.active.end_lsn;
         if let Err(error) = result {
-            // Put the unwritten records back into `pending`, ahead of those appended meanwhile.
-            let written_bytes = written.since(start) as usize;
-            let mut pending = self.pending.lock();
-            batch.drain(..written_bytes);
-            batch.extend_from_slice(&pending.bytes);
-            pending.bytes = batch;
-            pending.start = written;
-            drop(pending);
+            // Before the lock is released, or another thread could repeat a sync that has failed.
+            let refusal = self.handle_io_error("writing the log", &error);
             self.positions.set_written(written);
-            drop(writer);
-            return Err(self.handle_io_error("writing the log", &error));
+            return Err(refusal);
         }
         // Leave the full-disk state before the written position advances: a client that gets its reply may
         // send the next write at once, which must be accepted then.
         self.accept_writes_if_space();
         self.positions.set_written(written);
-        const KEPT_BYTES: usize = 1 << 20;
-        batch.clear();
-        batch.shrink_to(KEPT_BYTES);
-        writer.spare_buffer = batch;
         self.request_next_segment(&mut writer);
         self.request_write_out(&writer);
         drop(writer);
         self.commit.on_written();
         Ok(())
+    }
+
+    /// Writes all that has been appended so far. What cannot be written stays pending.
+    fn write_appended(&self, writer: &mut Writer) -> io::Result<()> {
+        const KEPT_BYTES: usize = 1 << 20;
+        let mut pending = self.pending.lock();
+        let end = pending.end();
+        while let Some(first) = pending.long.front_mut() {
+            if writer.active.end_lsn >= end {
+                return Ok(());
+            }
+            let (before, group) = (std::mem::take(&mut first.before), first.group.clone());
+            drop(pending);
+            self.write_or_put_back(writer, &before)?;
+            self.write_long(writer, &group)?;
+            self.pending.lock().long.pop_front();
+            // Closing its file takes long.
+            drop(group);
+            pending = self.pending.lock();
+        }
+        debug_assert_eq!(pending.start, writer.active.end_lsn, "a batch begins where the log ends");
+        pending.start = pending.end();
+        let mut batch = std::mem::replace(&mut pending.bytes, std::mem::take(&mut writer.spare_buffer));
+        drop(pending);
+        self.write_or_put_back(writer, &batch)?;
+        batch.clear();
+        batch.shrink_to(KEPT_BYTES);
+        writer.spare_buffer = batch;
+        Ok(())
+    }
+
+    /// After an error the unwritten records are pending again, ahead of those appended meanwhile.
+    fn write_or_put_back(&self, writer: &mut Writer, batch: &[u8]) -> io::Result<()> {
+        let start = writer.active.end_lsn;
+        self.write_batch(writer, batch).inspect_err(|_| {
+            let (written, pending) = (writer.active.end_lsn, &mut *self.pending.lock());
+            let later = match pending.long.front_mut() {
+                Some(first) => &mut first.before,
+                None => {
+                    pending.start = written;
+                    &mut pending.bytes
+                }
+            };
+            *later = [&batch[written.since(start) as usize..], later].concat();
+        })
     }
 
     /// Writes whole groups of records to the active segment, and to new segments when it is full. No segment
@@ -201,6 +270,28 @@ impl Log {
             pending.changes += changes;
             pending.end()
         };
+        self.write_received(end, newest)
+    }
+
+    /// As [`Self::append_from_master`], for one group whose records have been verified.
+    ///
+    /// # Errors
+    /// As [`Self::append_from_master`], but a full disk is none.
+    pub(crate) fn append_long_from_master(&self, at: Lsn, group: Arc<LongGroup>) -> Result<Lsn, AppendError> {
+        let (end, mut known) = (self.end().lsn, self.epoch());
+        if end != at {
+            return Err(AppendError::Gap { end, found: at });
+        }
+        for (header, _) in &group.records {
+            if header.epoch < known {
+                return Err(AppendError::OldEpoch { known, found: header.epoch });
+            }
+            known = header.epoch;
+        }
+        self.write_received(self.append_long(group)?.end, known)
+    }
+
+    fn write_received(&self, end: Lsn, newest: Epoch) -> Result<Lsn, AppendError> {
         self.epoch.fetch_max(newest.0, Ordering::AcqRel);
         match self.write_up_to(end) {
             Ok(()) | Err(AppendError::NoSpace | AppendError::Ended) => Ok(end),

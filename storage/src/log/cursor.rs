@@ -121,7 +121,7 @@ impl Cursor {
         read(log, self.lsn, max_bytes.min(room), &mut self.bytes)
             .inspect_err(|_| self.bytes.truncate(start))?;
         let mut new = &self.bytes[start..];
-        if start > 0 {
+        if self.is_in_group {
             // Only the rest of the open group is wanted: what follows may be the beginning of another long
             // one.
             new = &new[..group_length(new).unwrap_or(new.len())];

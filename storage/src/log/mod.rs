@@ -29,6 +29,8 @@ pub(crate) mod error;
 pub(crate) mod reserve;
 /// One segment file.
 pub(crate) mod segment;
+/// A group of records that waits in a temporary file.
+pub(crate) mod long_group;
 /// Files that the next run does not need.
 pub(crate) mod leftovers;
 /// Reads the records of one segment from its file.
@@ -55,6 +57,8 @@ mod health;
 mod durable_watermark;
 /// Switches from a full segment to the next one.
 mod rotate;
+/// Appends and writes long groups.
+mod append_long;
 /// Appends and writes records.
 mod append;
 /// Makes written records durable, on the log's own thread.

@@ -22,9 +22,10 @@ impl OperationTimer {
         RunningOperation(self)
     }
 
-    /// The running operation has finished a step, so its time begins again.
+    /// The running operation has finished a step, so its time begins again. Does nothing if none is running.
     pub(super) fn note_progress(&self) {
-        self.since_us.store(clock::monotonic_us().max(1), Ordering::Relaxed);
+        let again = |since_us| if since_us == 0 { 0 } else { clock::monotonic_us().max(1) };
+        self.since_us.update(Ordering::Relaxed, Ordering::Relaxed, again);
     }
 
     /// How long the current operation has been running, in ms; 0 when there is none.

@@ -85,7 +85,9 @@ impl Log {
         } else if from >= segment.end {
             return Err(ReadError::Beyond { end: segment.end, wanted: from });
         }
-        let Some(offsets) = offsets else {
+        // An index lacks the records beyond 4 GiB.
+        let is_indexed = u32::try_from(SEGMENT_HEADER_SIZE + segment.end.since(segment.start)).is_ok();
+        let Some(offsets) = offsets.filter(|_| is_indexed) else {
             return Ok((std::iter::once(from..segment.end).collect(), segment.end));
         };
         let starts = offsets.iter().map(|&at| segment.start.advance(u64::from(at) - SEGMENT_HEADER_SIZE));

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use holdfast_ids::{BootId, Epoch, LogPoint, Lsn, ShardId, TokenBase};
 
-use super::format::{CHUNK_SIZE_MAX, EpochHistory, SealBuffers};
+use super::format::{EpochHistory, SealBuffers};
 use super::operation_timer::OperationTimer;
 use super::positions::Positions;
 use super::reserve::Reserve;
@@ -28,7 +28,7 @@ pub struct LogConfig {
     pub boot: BootId,
     /// Size of a record in bytes beyond which a command's changes continue in another record.
     pub record_size: usize,
-    /// Groups of records up to this many bytes are read, and sent to replicas, in one piece.
+    /// Groups of records up to this many bytes are kept in memory, and are read and sent in one piece.
     pub group_size: usize,
     /// After a slow sync the log is synced now and then even if it is idle, so that [`Log::slow_sync_ms`]
     /// stays true.
@@ -42,8 +42,8 @@ impl Default for LogConfig {
             fsync: FsyncPolicy::default(),
             spare_segments: 2,
             boot: BootId::default(),
-            record_size: 64 << 20,
-            group_size: CHUNK_SIZE_MAX,
+            record_size: 2 << 20,
+            group_size: 4 << 20,
             measures_slow_disk: false,
         }
     }
@@ -156,6 +156,11 @@ impl Log {
         self.record_size
     }
 
+    /// See [`LogConfig::group_size`].
+    pub(crate) fn group_size(&self) -> usize {
+        self.group_size
+    }
+
     /// End of all appended records, written or not, and the log's epoch.
     pub fn end(&self) -> LogPoint {
         let lsn = self.pending.lock().end();
@@ -190,7 +195,7 @@ impl Log {
             fsyncs,
             last_fsync_us,
             slow_fsyncs: self.commit.slow_syncs(),
-            unwritten_bytes: pending.bytes.len() as u64,
+            unwritten_bytes: pending.end().since(writer.active.end_lsn),
             changes: pending.changes,
         }
     }

@@ -7,11 +7,22 @@ use std::sync::Arc;
 use holdfast_ids::{Lsn, ShardId};
 
 use super::format::{EpochHistory, SegmentHeader, Watermark};
+use super::long_group::LongGroup;
 use super::segment::{ActiveSegment, PreparedSegment, SealedSegment};
 use crate::platform::files::File;
 
+/// A long group that is appended and not yet written.
+#[derive(Clone)]
+pub(super) struct PendingGroup {
+    /// The unwritten records between the previous long group and this one.
+    pub(super) before: Vec<u8>,
+    pub(super) group: Arc<LongGroup>,
+}
+
 /// Records appended and not yet written.
 pub(super) struct Pending {
+    /// These precede `bytes`.
+    pub(super) long: VecDeque<PendingGroup>,
     pub(super) bytes: Vec<u8>,
     /// LSN of `bytes[0]`.
     pub(super) start: Lsn,
@@ -21,7 +32,7 @@ pub(super) struct Pending {
 
 impl Pending {
     pub(super) fn starting_at(start: Lsn) -> Self {
-        Self { bytes: Vec::new(), start, changes: 0 }
+        Self { long: VecDeque::new(), bytes: Vec::new(), start, changes: 0 }
     }
 
     /// Drops the records, and goes on at `start`.

@@ -173,10 +173,11 @@ fn set_string(key: &[u8], text: &[u8], expiry: Expiry, part_bytes: usize, each: 
     splice(key, first.len() as u64, rest, part_bytes, each);
 }
 
-fn splice(key: &[u8], mut offset: u64, bytes: &[u8], part_bytes: usize, each: Each<'_>) {
-    for piece in bytes.chunks(part_bytes) {
+/// Begins at the end, so that the string is allocated once, with its final length.
+fn splice(key: &[u8], offset: u64, bytes: &[u8], part_bytes: usize, each: Each<'_>) {
+    for (index, piece) in bytes.chunks(part_bytes).enumerate().rev() {
+        let offset = offset + (index * part_bytes) as u64;
         each(&Mutation::SpliceString { key: borrowed(key), offset, bytes: borrowed(piece) });
-        offset += piece.len() as u64;
     }
 }
 

@@ -3,10 +3,10 @@
 //!
 //! ```text
 //! in the source's slot:   ":leaves " number    Delete
-//! in the target's slot:   ":arrives " number   Restore, and further parts of the value   ":arrived"
+//! in the target's slot:   ":arrives " number   Restore or SetString, and further parts   ":arrived"
 //! ```
 //!
-//! The number is decimal, and unique in its group of records. A reader may ignore the marks, because each
+//! The number is decimal, and grows with each move in a group. ":arrives" begins a record. A reader may ignore the marks, because each
 //! slot's records are complete without them. So the recovery of a slot never needs another slot's log.
 
 use holdfast_ids::DatabaseId;
@@ -29,6 +29,9 @@ pub(super) enum Mark {
 }
 
 impl Mark {
+    /// See [`Self::arrival_in`].
+    pub(super) const BEGINNING_BYTES: usize = 48;
+
     /// The key whose deletion is this mark.
     pub(super) fn key(self) -> Vec<u8> {
         match self {
@@ -36,6 +39,14 @@ impl Mark {
             Self::Arrives(number) => format!(":arrives {number}").into_bytes(),
             Self::Arrived => b":arrived".into(),
         }
+    }
+
+    /// The number of the value that arrives at the start of a record's body. Only the first
+    /// [`Self::BEGINNING_BYTES`] are looked at, without decoding them: a wrong answer costs only time.
+    pub(super) fn arrival_in(body: &[u8]) -> Option<u64> {
+        let (word, beginning) = (b":arrives ", &body[..body.len().min(Self::BEGINNING_BYTES)]);
+        let after = beginning.windows(word.len()).position(|bytes| bytes == word)? + word.len();
+        str::from_utf8(beginning[after..].split(|byte| !byte.is_ascii_digit()).next()?).ok()?.parse().ok()
     }
 
     /// The mark that this mutation of this database is.
@@ -80,9 +91,10 @@ impl MovedValues {
                 self.taken.extend(slot.take_entry(database, key)?.map(|entry| (number, entry)));
                 Ok(Applied::ONE)
             }
-            (Some(Mark::Arrives(number)), Mutation::Restore { key, .. })
-                if let Some(entry) = self.taken.remove(&number) =>
-            {
+            (
+                Some(Mark::Arrives(number)),
+                Mutation::Restore { key, .. } | Mutation::SetString { key, .. },
+            ) if let Some(entry) = self.taken.remove(&number) => {
                 self.is_placed = true;
                 slot.put_entry(database, key, entry)
             }

@@ -5,7 +5,10 @@
 use holdfast_ids::{DatabaseId, Epoch, SlotId, SlotSequence};
 
 use super::writers::{self, WriterNumber};
-use crate::log::{MORE_FOLLOWS, RECORD_HEADER_SIZE, RecordHeader, RecordKind, finish_record};
+use crate::log::long_group::{LongGroup, RecordBytes, SpillFile};
+use crate::log::{
+    AppendError, Log, MORE_FOLLOWS, RECORD_HEADER_SIZE, RecordHeader, RecordKind, finish_record,
+};
 use crate::mutation::split::split_mutation;
 use crate::mutation::{BodyBuilder, Mutation};
 use crate::platform::sabotage::{self, Switch};
@@ -14,7 +17,7 @@ use crate::platform::sabotage::{self, Switch};
 /// record moves no bytes. The memory is reused from command to command.
 pub(crate) struct SlotRecords {
     /// Bodies of the records before the last one, in order.
-    full: Vec<Vec<u8>>,
+    full: Vec<RecordBytes>,
     last: BodyBuilder,
     /// The database of the last record's newest mutation.
     database: DatabaseId,
@@ -56,8 +59,7 @@ impl SlotRecords {
         self.put(database, mutation);
         if before.count > 0 && sabotage::is_on(Switch::ChangesLoggedSeparately) {
             self.undo_push(before);
-            self.full.push(self.last.take());
-            self.database = DatabaseId::ZERO;
+            self.end_record();
             return self.put(database, mutation);
         }
         if self.last.len() > record_size {
@@ -76,7 +78,35 @@ impl SlotRecords {
         let mut first = BodyBuilder::with_header_space(RECORD_HEADER_SIZE);
         first.push(&select);
         first.push(&note);
-        self.full.insert(0, first.take());
+        self.full.insert(0, RecordBytes::InMemory(first.take()));
+    }
+
+    /// Makes the next mutation begin a record. One must follow.
+    pub(crate) fn end_record(&mut self) {
+        if !self.last.is_empty() {
+            self.full.push(RecordBytes::InMemory(self.last.take()));
+            self.database = DatabaseId::ZERO;
+        }
+    }
+
+    /// Moves the records from memory to `file`, except for a short last one.
+    ///
+    /// # Errors
+    /// As [`Log::spill`]. The other records stay in memory.
+    pub(crate) fn spill(&mut self, log: &Log, file: &mut SpillFile) -> Result<(), AppendError> {
+        /// Each record takes 56 bytes of memory until it is written. All slots together keep 16 MiB at most.
+        const SPILLED_BYTES_MIN: usize = 1 << 10;
+        if !self.is_empty() && self.last.len() >= SPILLED_BYTES_MIN {
+            self.end_record();
+            self.select(DatabaseId::ZERO);
+        }
+        let first = self.full.partition_point(|record| matches!(record, RecordBytes::Spilled { .. }));
+        for record in &mut self.full[first..] {
+            if let Some(bytes) = record.in_memory() {
+                *record = log.spill(file, bytes)?;
+            }
+        }
+        Ok(())
     }
 
     fn put(&mut self, database: DatabaseId, mutation: &Mutation<'_>) {
@@ -103,16 +133,16 @@ impl SlotRecords {
 
     #[cold]
     fn push_split(&mut self, database: DatabaseId, mutation: &Mutation<'_>, record_size: usize) {
-        split_mutation(mutation, record_size.saturating_sub(RECORD_HEADER_SIZE), &mut |part| {
-            let before = self.savepoint();
-            self.put(database, part);
-            if self.last.len() > record_size && before.count > 0 {
-                self.undo_push(before);
-                self.full.push(self.last.take());
-                self.database = DatabaseId::ZERO;
-                self.put(database, part);
-            }
-        });
+        split(mutation, record_size, &mut |part| self.push_part(database, part, record_size));
+    }
+
+    /// As [`Self::push`], for a mutation that is not to be divided any further.
+    pub(crate) fn push_part(&mut self, database: DatabaseId, part: &Mutation<'_>, record_size: usize) {
+        let select = Mutation::Database { database };
+        if self.last.len() + select.bytes_max() + part.bytes_max() > record_size {
+            self.end_record();
+        }
+        self.put(database, part);
     }
 
     /// Whether there are no changes.
@@ -144,16 +174,35 @@ impl SlotRecords {
         left: &mut usize,
     ) {
         let last = self.last.finish_with_header_space();
-        for record in self.full.iter_mut().map(Vec::as_mut_slice).chain([last]) {
+        for record in self.full.iter_mut().filter_map(RecordBytes::in_memory).chain([last]) {
             *left -= 1;
             *sequence = sequence.next();
             finish_record(record, &header(slot, *sequence, stamp, *left > 0));
         }
     }
 
+    /// As [`Self::finish`], when records were spilled. They all go into `group`.
+    pub(crate) fn finish_into(
+        &mut self,
+        group: &mut LongGroup,
+        slot: SlotId,
+        sequence: &mut SlotSequence,
+        stamp: Stamp,
+        left: &mut usize,
+    ) {
+        self.end_record();
+        for record in std::mem::take(&mut self.full) {
+            *left -= 1;
+            *sequence = sequence.next();
+            group.records.push((header(slot, *sequence, stamp, *left > 0), record));
+        }
+        // The slot counts as changed until `clear`.
+        self.select(DatabaseId::ZERO);
+    }
+
     /// The finished records, after [`Self::finish`].
     pub(crate) fn finished(&mut self) -> impl Iterator<Item = &mut [u8]> {
-        self.full.iter_mut().map(Vec::as_mut_slice).chain([self.last.finished()])
+        self.full.iter_mut().filter_map(RecordBytes::in_memory).chain([self.last.finished()])
     }
 
     /// Removes all records. Keeps a bounded amount of memory for the next command.
@@ -169,6 +218,11 @@ impl SlotRecords {
             *self = Self::default();
         }
     }
+}
+
+/// Calls `each` with the parts of a mutation that is too long for a record of this size.
+pub(crate) fn split(mutation: &Mutation<'_>, record_size: usize, each: &mut dyn FnMut(&Mutation<'_>)) {
+    split_mutation(mutation, record_size.saturating_sub(RECORD_HEADER_SIZE), each);
 }
 
 fn header(slot: SlotId, sequence: SlotSequence, stamp: Stamp, more_follow: bool) -> RecordHeader {

@@ -32,6 +32,14 @@ pub enum ReplayError {
         /// Which mutation, and the decoder's message.
         source: DecodeError,
     },
+    /// The temporary file of a long group cannot be read.
+    #[error("the record at LSN {lsn} cannot be read from its temporary file: {why}")]
+    Unreadable {
+        /// Where the record begins.
+        lsn: Lsn,
+        /// The operating system's message.
+        why: String,
+    },
     /// A mutation contradicts the state.
     #[error("slot {slot}, LSN {lsn}: {source}")]
     Apply {

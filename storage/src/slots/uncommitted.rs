@@ -6,6 +6,7 @@ use holdfast_ids::{DatabaseId, SlotId};
 
 use super::slot::Slot;
 use super::writers::WriterNumber;
+use crate::log::long_group::SpillFile;
 use crate::platform::locks::{MappedMutexGuard, Mutex, MutexGuard};
 
 /// Records up to this many bytes are accepted without a look at the disk: the log has a reserve for them.
@@ -26,6 +27,8 @@ pub enum Refusal {
 pub(super) struct Uncommitted {
     /// Upper bound for the bytes of the uncommitted records.
     pub(super) record_bytes: usize,
+    /// Set once the records have become too long for memory: their file, and `record_bytes` at the last spill.
+    pub(super) spilled: Option<Box<(SpillFile, usize)>>,
     /// Bytes of records for which there is space.
     pub(super) room_bytes: usize,
     /// By how many bytes the data have grown, as of the last `LockedSlots::count_memory`.
@@ -60,6 +63,7 @@ impl Default for Uncommitted {
     fn default() -> Self {
         Self {
             record_bytes: 0,
+            spilled: None,
             room_bytes: UNCHECKED_BYTES,
             grown_bytes: 0,
             writer: WriterNumber::default(),
@@ -69,11 +73,6 @@ impl Default for Uncommitted {
 }
 
 impl Uncommitted {
-    #[inline]
-    pub(super) fn add_record(&mut self, bytes: usize) {
-        self.record_bytes += bytes;
-    }
-
     /// The keys that were added to the database. Only the first call walks the `held` slots. From then on
     /// [`Self::before_change`] and [`Self::after_change`] keep the result right.
     pub(super) fn added_keys<'s>(

@@ -90,7 +90,7 @@ impl StoreError {
             ) => Some(Damage::Images),
             Self::Log(OpenError::Visitor { source, .. }) => match source.downcast_ref::<ReplayError>() {
                 // An undecodable record need not be damage: a newer version may have written it.
-                None | Some(ReplayError::Body { .. }) => None,
+                None | Some(ReplayError::Body { .. } | ReplayError::Unreadable { .. }) => None,
                 Some(ReplayError::Gap { .. } | ReplayError::Apply { .. }) => Some(Damage::Images),
             },
             _ => None,

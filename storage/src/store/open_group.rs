@@ -1,42 +1,41 @@
 //! The first records of a group that a master sends in several pieces, because the group is too long for one
-//! piece. They are kept in memory until the group is complete, because the log takes only whole groups.
+//! piece. They wait in a temporary file until the group is complete, because the log takes only whole groups.
 
 use holdfast_ids::Lsn;
 
-/// Whole records from `start` on, whose group continues in the next piece. Empty when no group is open.
-#[derive(Default)]
+use crate::log::format::decode_record;
+use crate::log::long_group::LongGroup;
+use crate::log::{AppendError, Log, LogHealth};
+
+/// Verified records whose group continues in the next piece.
 pub(super) struct OpenGroup {
-    start: Lsn,
-    bytes: Vec<u8>,
+    pub(super) start: Lsn,
+    pub(super) end: Lsn,
+    pub(super) group: LongGroup,
 }
 
 impl OpenGroup {
-    /// Whether a group is open and its next piece begins at `at`.
-    pub(super) fn continues_at(&self, at: Lsn) -> bool {
-        !self.bytes.is_empty() && self.start.advance(self.bytes.len() as u64) == at
+    /// A group that begins at `start`, without records yet.
+    pub(super) fn new(start: Lsn) -> Self {
+        Self { start, end: start, group: LongGroup::default() }
     }
 
-    /// Adds a piece; it opens a group when none is open.
-    pub(super) fn push(&mut self, at: Lsn, bytes: &[u8]) {
-        if self.bytes.is_empty() {
-            self.start = at;
+    /// Adds the next records, all or none.
+    ///
+    /// # Errors
+    /// When one is damaged, or the disk does not take them.
+    pub(super) fn push(&mut self, log: &Log, mut bytes: &[u8]) -> Result<(), AppendError> {
+        if log.health() == LogHealth::NoSpace {
+            return Err(AppendError::NoSpace);
         }
-        self.bytes.extend_from_slice(bytes);
-    }
-
-    /// Removes the newest piece, which begins at `at`.
-    pub(super) fn remove_last_piece(&mut self, at: Lsn) {
-        self.bytes.truncate(at.since(self.start) as usize);
-    }
-
-    /// Where the group begins, and its bytes so far.
-    pub(super) fn start_and_bytes(&self) -> (Lsn, &[u8]) {
-        (self.start, &self.bytes)
-    }
-
-    /// Closes the group and drops its bytes. The master will then resend this group from its beginning, or
-    /// send a different group.
-    pub(super) fn clear(&mut self) {
-        self.bytes = Vec::new();
+        let (mut lsn, mut added) = (self.end, Vec::new());
+        while !bytes.is_empty() {
+            let record = decode_record(bytes, lsn).map_err(|fault| AppendError::Damaged { lsn, fault })?;
+            added.push((record.header, log.spill(&mut self.group.file, record.bytes)?));
+            (lsn, bytes) = (record.end(), &bytes[record.bytes.len()..]);
+        }
+        self.end = lsn;
+        self.group.records.append(&mut added);
+        Ok(())
     }
 }

@@ -1,13 +1,15 @@
 //! Takes the records that a master sends: writes them to the log, then applies them to the slots.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_ids::Lsn;
 
+use super::open_group::OpenGroup;
 use super::state::{Received, Store};
-use super::waiting_records::{Batch, WaitingRecords};
-use crate::log::format::{RecordFault, view_checked_record};
-use crate::log::{AppendError, RecordKind, whole_records};
+use super::waiting_records::{Batch, Unapplied, WaitingRecords};
+use crate::log::format::view_checked_record;
+use crate::log::{AppendError, RecordKind, group_length, whole_records};
 use crate::mutation::decode_body;
 use crate::platform::{clock, threads};
 use crate::slots::ReplayError;
@@ -47,7 +49,7 @@ fn are_quick(mut records: &[u8]) -> bool {
 impl Store {
     /// Takes whole records that the master sent and that continue the log: writes them to the log, then
     /// applies them. Returns the log's new end. When the last record's group continues in the master's next
-    /// piece, the records wait for it in memory, and the log's end does not move. When applying may take
+    /// piece, the records wait for it in a file, and the log's end does not move. When applying may take
     /// long, or a command holds a slot, the records wait for [`Self::apply_waiting`]. They can be
     /// acknowledged.
     ///
@@ -60,41 +62,48 @@ impl Store {
         }
         let mut received = self.receiving.lock();
         let Received { open_group: open, waiting } = &mut *received;
-        let goes_on = open.continues_at(at);
-        if !goes_on {
-            open.clear();
-        }
-        let (length, ends_group) = whole_records(bytes);
-        if ends_group && !goes_on {
+        open.take_if(|open| open.end != at);
+        if open.is_none() && whole_records(bytes).1 {
             return self.append_groups(at, bytes, waiting);
         }
         let end = self.log.end().lsn;
-        if !goes_on && at != end {
+        if open.is_none() && at != end {
             return Err(AppendError::Gap { end, found: at }.into());
         }
-        if length < bytes.len() {
-            let fault = RecordFault::Short(length);
-            return Err(AppendError::Damaged { lsn: at.advance(length as u64), fault }.into());
+        let closing = group_length(bytes);
+        let (own, later) = bytes.split_at(closing.unwrap_or(bytes.len()));
+        open.get_or_insert_with(|| OpenGroup::new(at)).push(&self.log, own)?;
+        let Some(whole) = open.take_if(|_| closing.is_some()) else { return Ok(end) };
+        let end = self.append_long_group(whole, waiting)?;
+        if later.is_empty() { Ok(end) } else { self.append_groups(end, later, waiting) }
+    }
+
+    fn append_long_group(
+        &self,
+        OpenGroup { start, group, .. }: OpenGroup,
+        waiting: &mut WaitingRecords,
+    ) -> Result<Lsn, ReceiveError> {
+        let group = Arc::new(group);
+        waiting.announce(start);
+        let end = self.log.append_long_from_master(start, group.clone()).inspect_err(|_| waiting.settle())?;
+        threads::yield_in_simulation();
+        // As in `append_groups`.
+        let applies_now = waiting.is_empty() && !self.is_complete();
+        let applied =
+            if applies_now { self.slots.apply_long_group(&group, start, SLOT_TIMEOUT) } else { Ok(false) };
+        if !matches!(applied, Ok(true)) {
+            waiting.push(start, Unapplied::Long(group), clock::monotonic_ms());
         }
-        open.push(at, bytes);
-        if !ends_group {
-            return Ok(end);
-        }
-        let (start, group) = open.start_and_bytes();
-        let appended = self.append_groups(start, group, waiting);
-        match &appended {
-            // The caller will try the same piece again.
-            Err(ReceiveError::Append(AppendError::NoSpace)) => open.remove_last_piece(at),
-            _ => open.clear(),
-        }
-        appended
+        waiting.settle();
+        applied.inspect_err(|error| waiting.failure = Some(error.clone()))?;
+        Ok(end)
     }
 
     /// Whether even a short next piece may cause long work: the master has sent the first part of a group of
     /// records, or too many records wait.
     pub fn may_take_long(&self) -> bool {
         let received = self.receiving.lock();
-        !received.open_group.start_and_bytes().1.is_empty() || received.waiting.is_full()
+        received.open_group.is_some() || received.waiting.is_full()
     }
 
     /// Whether so many records wait that [`Self::append_received`] would first apply them all.
@@ -104,7 +113,7 @@ impl Store {
 
     /// Drops the first part of a group of records, because the connection to its master has ended.
     pub fn forget_open_group(&self) {
-        self.receiving.lock().open_group.clear();
+        self.receiving.lock().open_group = None;
     }
 
     fn append_groups(
@@ -123,7 +132,7 @@ impl Store {
         let length = *applied.as_ref().unwrap_or(&0);
         if length < bytes.len() {
             // Queue the records even after an error: the log has them, and the slots do not.
-            waiting.push(at, bytes, length, clock::monotonic_ms());
+            waiting.push(at, Unapplied::InMemory(bytes.into(), length), clock::monotonic_ms());
         }
         waiting.settle();
         applied.inspect_err(|error| waiting.failure = Some(error.clone()))?;
@@ -144,12 +153,17 @@ impl Store {
         let _applying = self.applying.lock();
         loop {
             let first = self.receiving.lock().waiting.first().cloned();
-            let Some(Batch { at, bytes, applied, .. }) = first else { return Ok(()) };
+            let Some(Batch { at, records, .. }) = first else { return Ok(()) };
             if let Some(error) = &self.receiving.lock().waiting.failure {
                 return Err(error.clone());
             }
-            self.apply(at, &bytes, applied, Duration::MAX)
-                .inspect_err(|error| self.receiving.lock().waiting.failure = Some(error.clone()))?;
+            let applied = match &records {
+                Unapplied::InMemory(bytes, applied) => {
+                    self.apply(at, bytes, *applied, Duration::MAX).map(drop)
+                }
+                Unapplied::Long(group) => self.slots.apply_long_group(group, at, Duration::MAX).map(drop),
+            };
+            applied.inspect_err(|error| self.receiving.lock().waiting.failure = Some(error.clone()))?;
             self.receiving.lock().waiting.remove_first(clock::monotonic_ms());
         }
     }

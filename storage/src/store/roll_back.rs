@@ -15,7 +15,6 @@ use super::truncate::RebuildError;
 use crate::checkpoint::image_format::{Entry, ImageStamp};
 use crate::checkpoint::load::{ImageVisitor, load_one};
 use crate::checkpoint::slot_images::load_entry;
-use crate::log::format::view_checked_record;
 use crate::log::{ReadError, RecordKind, RecordView};
 use crate::node_state::ImageOf;
 use crate::platform::locks::Mutex;
@@ -69,8 +68,9 @@ impl Store {
     }
 
     fn load_again(&self, slots: &mut BTreeMap<SlotId, &mut Slot>, from: Lsn) -> Result<(), RebuildError> {
+        // All are emptied first, or a value that has moved between them would be in memory twice.
+        slots.values_mut().for_each(|slot| slot.begin_load(SlotSequence::ZERO, Lsn::ZERO));
         for (&id, slot) in slots.iter_mut() {
-            slot.begin_load(SlotSequence::ZERO, Lsn::ZERO);
             self.load_image(id, &LoadsSlot(Mutex::new(slot)))?;
         }
         let ids: Vec<SlotId> = slots.keys().copied().collect();
@@ -108,19 +108,13 @@ impl Store {
         };
         // Read buffered records from memory. Writing them out first could fail: a full disk is one of the
         // reasons for rolling back.
-        let (mut lsn, unwritten) = self.log.unwritten();
+        let unwritten = self.log.unwritten();
         let mut from = from.max(self.manifest().covered_lsn());
-        while let Err(error) = self.log.for_each_record_of(is_wanted, from..lsn, &mut visit) {
+        while let Err(error) = self.log.for_each_record_of(is_wanted, from..unwritten.from, &mut visit) {
             let RebuildError::Read(ReadError::TooOld { first, .. }) = error else { return Err(error) };
             from = first;
         }
-        let mut rest = &unwritten[..];
-        while !rest.is_empty() {
-            let record = view_checked_record(rest, lsn);
-            visit(&record)?;
-            (lsn, rest) = (record.end(), &rest[record.bytes.len()..]);
-        }
-        Ok(())
+        unwritten.for_each(&mut visit)
     }
 }
 

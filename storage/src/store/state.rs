@@ -77,7 +77,7 @@ pub(super) struct CheckpointPause {
 #[derive(Default)]
 pub(super) struct Received {
     /// The beginning of a group of records. It is not in the log yet either.
-    pub(super) open_group: OpenGroup,
+    pub(super) open_group: Option<OpenGroup>,
     /// Records that are in the log, and wait for a slot.
     pub(super) waiting: WaitingRecords,
 }

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use holdfast_ids::Lsn;
 
+use crate::log::long_group::LongGroup;
 use crate::slots::ReplayError;
 
 /// See [`WaitingRecords::bytes_max`].
@@ -34,14 +35,21 @@ impl UnappliedFrom {
     }
 }
 
+/// The records of a [`Batch`].
+#[derive(Clone)]
+pub(super) enum Unapplied {
+    /// With the number of bytes that are in the slots already.
+    InMemory(Arc<[u8]>, usize),
+    Long(Arc<LongGroup>),
+}
+
 /// Records that were received together.
 #[derive(Clone)]
 pub(super) struct Batch {
     /// Where they begin in the log. They end with the end of a group.
     pub(super) at: Lsn,
-    pub(super) bytes: Arc<[u8]>,
-    /// How many of the bytes are in the slots already.
-    pub(super) applied: usize,
+    pub(super) records: Unapplied,
+    length: usize,
     queued_at_ms: u64,
 }
 
@@ -81,7 +89,7 @@ impl WaitingRecords {
 
     /// Whether so many records wait that the log has to wait, too.
     pub(super) fn is_full(&self) -> bool {
-        self.bytes - self.first().map_or(0, |batch| batch.bytes.len()) > self.bytes_max
+        self.bytes - self.first().map_or(0, |batch| batch.length) > self.bytes_max
             || self.queued_ms > QUEUED_MS_MAX
     }
 
@@ -98,9 +106,13 @@ impl WaitingRecords {
         self.unapplied_from.set(self.first().map_or(UnappliedFrom::NOWHERE, |batch| batch.at));
     }
 
-    pub(super) fn push(&mut self, at: Lsn, bytes: &[u8], applied: usize, now_ms: u64) {
-        self.bytes += bytes.len();
-        self.batches.push_back(Batch { at, bytes: bytes.into(), applied, queued_at_ms: now_ms });
+    pub(super) fn push(&mut self, at: Lsn, records: Unapplied, now_ms: u64) {
+        let length = match &records {
+            Unapplied::InMemory(bytes, _) => bytes.len(),
+            Unapplied::Long(group) => group.len() as usize,
+        };
+        self.bytes += length;
+        self.batches.push_back(Batch { at, records, length, queued_at_ms: now_ms });
     }
 
     /// The records that are applied next.
@@ -110,7 +122,7 @@ impl WaitingRecords {
 
     /// Removes the first batch, because the slots have all of it.
     pub(super) fn remove_first(&mut self, now_ms: u64) {
-        self.bytes -= self.batches.pop_front().map_or(0, |batch| batch.bytes.len());
+        self.bytes -= self.batches.pop_front().map_or(0, |batch| batch.length);
         self.queued_ms = self.first().map_or(0, |next| now_ms.saturating_sub(next.queued_at_ms));
         self.settle();
     }
@@ -131,7 +143,7 @@ mod tests {
     fn the_log_waits_for_a_queue_that_is_old_but_not_for_one_long_record() {
         let mut waiting = WaitingRecords::default();
         for (at, now_ms) in [(0, 0), (1, 0), (2, 60_000)] {
-            waiting.push(Lsn(at), b"x", 0, now_ms);
+            waiting.push(Lsn(at), Unapplied::InMemory([0].into(), 0), now_ms);
         }
         for is_full in [false, true, false] {
             assert_eq!(waiting.is_full(), is_full);

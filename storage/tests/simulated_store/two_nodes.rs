@@ -333,6 +333,7 @@ impl Pair {
         let new_changes = new_changes.into_iter().filter(|change| change.end <= end);
         self.members[1 - self.master].changes.extend(new_changes);
         taken?;
+        replica.apply_waiting()?;
         if !whole_records(&bytes).1 {
             self.within_group_at = Some(to);
             self.counts.open_groups += 1;

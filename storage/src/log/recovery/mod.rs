@@ -14,7 +14,7 @@ use holdfast_ids::{BootId, LogPoint, Lsn, ShardId};
 use super::error::{OpenError, VisitError};
 use super::format::{
     EpochHistory, HeaderFault, MORE_FOLLOWS, RecordFault, RecordKind, RecordView, SEGMENT_HEADER_SIZE,
-    SegmentHeader, Watermark, view_checked_record,
+    SegmentHeader, Watermark, decode_record, view_checked_record,
 };
 use super::segment::{lsn_of_name, offset_of};
 use super::segment_scan::{FoundSegment, SegmentScan, end_of_valid_records, read_seal};
@@ -245,7 +245,7 @@ fn read_records(
                         covered::note_lost_epoch(&mut found.history, &record, damage.take());
                     }
                     note_epoch(&mut found.history, &record);
-                    group.add(&record, from, segment, visitor)?;
+                    group.add(&record, from, &found.segments, visitor)?;
                     (end, records) = (record.end(), records + 1);
                     last_header = Some(record.header);
                 }
@@ -418,32 +418,52 @@ pub(crate) fn note_epoch(history: &mut EpochHistory, record: &RecordView<'_>) {
 struct GroupBuffer {
     /// LSN at which the open group begins.
     since: Option<Lsn>,
-    held: Vec<(Lsn, Vec<u8>)>,
+    /// LSN and length of each record.
+    held: Vec<(Lsn, usize)>,
+    /// The first of these records. The others are read a second time.
+    bytes: Vec<u8>,
 }
 
 impl GroupBuffer {
+    const BYTES_MAX: u64 = 4 << 20;
+
     fn add(
         &mut self,
         record: &RecordView<'_>,
         from: Lsn,
-        segment: &FoundSegment,
+        segments: &[FoundSegment],
         visitor: &mut dyn RecordVisitor,
     ) -> Result<(), OpenError> {
-        let fail = |lsn: Lsn, source: VisitError| OpenError::Visitor {
-            path: segment.path.clone(),
-            offset: segment.offset_of(lsn),
-            source,
+        let segment_of = |lsn: Lsn| &segments[segment_with(segments, lsn)];
+        let fail = |lsn: Lsn, source: VisitError| {
+            let segment = segment_of(lsn);
+            OpenError::Visitor { path: segment.path.clone(), offset: segment.offset_of(lsn), source }
         };
         if record.header.flags & MORE_FOLLOWS != 0 {
-            self.since.get_or_insert(record.lsn);
-            self.held.push((record.lsn, record.bytes.to_vec()));
+            if record.end().since(*self.since.get_or_insert(record.lsn)) <= Self::BYTES_MAX {
+                self.bytes.extend_from_slice(record.bytes);
+            }
+            self.held.push((record.lsn, record.bytes.len()));
             return Ok(());
         }
-        self.since = None;
-        for (lsn, bytes) in self.held.drain(..) {
-            if lsn >= from {
-                visitor.record(&view_checked_record(&bytes, lsn)).map_err(|source| fail(lsn, source))?;
+        if let Some(since) = self.since.take() {
+            let mut again = Vec::new();
+            for (lsn, length) in self.held.drain(..).filter(|(lsn, _)| *lsn >= from) {
+                let offset = lsn.since(since) as usize;
+                let earlier = if offset < self.bytes.len() {
+                    view_checked_record(&self.bytes[offset..], lsn)
+                } else {
+                    let segment = segment_of(lsn);
+                    again.resize(length, 0);
+                    segment
+                        .file
+                        .read_exact_at(&mut again, segment.offset_of(lsn))
+                        .map_err(io_error(&segment.path))?;
+                    decode_record(&again, lsn).map_err(|fault| fail(lsn, fault.into()))?
+                };
+                visitor.record(&earlier).map_err(|source| fail(lsn, source))?;
             }
+            self.bytes.clear();
         }
         if record.lsn >= from {
             visitor.record(record).map_err(|source| fail(record.lsn, source))

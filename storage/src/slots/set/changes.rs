@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
@@ -10,6 +11,7 @@ use smallvec::SmallVec;
 use super::{FIRST_SLOTS, HeldSlots, KEPT_BYTES_OF_REST, LockedSlots, Refusal, Uncommitted};
 use crate::apply::{Applied, ApplyError, apply};
 use crate::keyspace::Keyspace;
+use crate::log::long_group::LongGroup;
 use crate::log::{AppendError, Log, LogHealth};
 use crate::mutation::Mutation;
 use crate::slots::notes::TokenNote;
@@ -57,7 +59,18 @@ impl LockedSlots<'_> {
         mutation: &Mutation<'_>,
         change: impl FnOnce(&mut Keyspace) -> Result<Applied, ApplyError>,
     ) -> Applied {
-        match self.try_mutate_by(position, mutation, change) {
+        self.change_by::<true>(position, mutation, change)
+    }
+
+    /// As [`Self::mutate_by`]. Unless it `RECORDS`, the caller has had the change admitted, and has recorded it.
+    #[inline]
+    pub(super) fn change_by<const RECORDS: bool>(
+        &mut self,
+        position: usize,
+        mutation: &Mutation<'_>,
+        change: impl FnOnce(&mut Keyspace) -> Result<Applied, ApplyError>,
+    ) -> Applied {
+        match self.try_mutate_by::<RECORDS>(position, mutation, change) {
             Ok(applied) => {
                 // Not for mutations from another node, whose records have these effects already.
                 if self.held[position].slot.may_have_watchers() && applied.changed > 0 {
@@ -77,7 +90,7 @@ impl LockedSlots<'_> {
         mutation: &Mutation<'_>,
     ) -> Result<Applied, ApplyError> {
         let position = self.position(id).expect("a command touches only the slots it holds");
-        self.try_mutate_by(position, mutation, |keys| apply(keys, mutation))
+        self.try_mutate_by::<true>(position, mutation, |keys| apply(keys, mutation))
     }
 
     /// Whether changes with this many bytes of records may be made. If not, the command is refused.
@@ -93,14 +106,14 @@ impl LockedSlots<'_> {
         self.refused.is_none() && self.has_room_for(bytes)
     }
 
-    fn try_mutate_by(
+    fn try_mutate_by<const RECORDS: bool>(
         &mut self,
         position: usize,
         mutation: &Mutation<'_>,
         change: impl FnOnce(&mut Keyspace) -> Result<Applied, ApplyError>,
     ) -> Result<Applied, ApplyError> {
         let bytes = mutation.bytes_max();
-        if !self.admits(bytes) {
+        if RECORDS && !self.admits(bytes) {
             return Ok(Applied::default());
         }
         let held = &mut self.held[position];
@@ -115,8 +128,9 @@ impl LockedSlots<'_> {
         self.scratch.uncommitted.after_change(held.id, &held.slot);
         if applied.changed > 0 {
             (self.has_changes, self.may_refuse) = (true, false);
-            self.scratch.uncommitted.add_record(bytes);
-            self.scratch.records[position].push(self.database, mutation, self.log.record_size());
+            if RECORDS {
+                self.scratch.record(self.log, (position, self.database), mutation, bytes);
+            }
             if self.database.is_selectable() && !held.slot.migration_phase.is_hidden() {
                 self.slots.observer().inspect(|observer| observer.changed(held.id, mutation));
             }
@@ -275,7 +289,7 @@ impl LockedSlots<'_> {
                 let length = record.len() as u64;
                 self.log.append(record).map(|end| Lsn(end.0 - length)..end)
             }
-            records => append_group(self.log, held, records, stamp),
+            records => append_group(self.log, held, records, stamp, &mut self.scratch.uncommitted),
         };
         // After a failed append these changes are never committed. No reply may show them, so replies wait
         // for an LSN that is never reached.
@@ -330,11 +344,19 @@ fn append_group(
     held: &mut HeldSlots<'_>,
     records: &mut [SlotRecords],
     stamp: Stamp,
+    uncommitted: &mut Uncommitted,
 ) -> Result<Range<Lsn>, AppendError> {
     let mut changed: SmallVec<[_; 16]> =
         held.iter_mut().zip(records).filter(|(_, records)| !records.is_empty()).collect();
     changed.sort_unstable_by_key(|(held, _)| held.id);
     let mut left: usize = changed.iter().map(|(_, records)| records.count()).sum();
+    if let Some(spilled) = uncommitted.spilled.take() {
+        let mut group = LongGroup { file: spilled.0, records: Vec::with_capacity(left) };
+        for (held, records) in &mut changed {
+            records.finish_into(&mut group, held.id, &mut held.slot.sequence, stamp, &mut left);
+        }
+        return log.append_long(Arc::new(group));
+    }
     for (held, records) in &mut changed {
         records.finish(held.id, &mut held.slot.sequence, stamp, &mut left);
     }

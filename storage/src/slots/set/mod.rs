@@ -6,6 +6,8 @@ mod held;
 mod locking;
 /// Whether the log's disk has space for a change.
 mod room;
+/// Adds mutations to a command's records.
+mod recording;
 /// How a command changes its slots.
 mod changes;
 /// Pops whose elements may come back.

@@ -8,9 +8,10 @@ use smallvec::SmallVec;
 
 use super::held::{Held, HeldSlots, WaitPolicy};
 use crate::log::format::view_checked_record;
-use crate::log::{MORE_FOLLOWS, RecordKind, RecordView};
+use crate::log::long_group::LongGroup;
+use crate::log::{MORE_FOLLOWS, RECORD_HEADER_SIZE, RecordKind, RecordView};
 use crate::platform::sabotage::{self, Switch};
-use crate::slots::moved_values::{MARKED_BYTES_MIN, MovedValues};
+use crate::slots::moved_values::{MARKED_BYTES_MIN, Mark, MovedValues};
 use crate::slots::stripes::Stripe;
 use crate::slots::{ReplayError, Slots};
 
@@ -43,60 +44,123 @@ impl Slots {
             let apply = |record: RecordView<'_>| self.apply_record(&record).map(|_| record.bytes.len());
             return group_at(records, lsn).map(apply).sum::<Result<_, _>>().map(Some);
         }
-        let policy = WaitPolicy { attempt: timeout, gives_up: &|| true };
         let (mut ids, mut length, mut longest) = (SmallVec::<[SlotId; 16]>::new(), 0, 0);
         for record in group_at(records, lsn) {
             length += record.bytes.len();
             longest = longest.max(record.bytes.len());
             ids.extend((record.header.kind == RecordKind::Mutations).then_some(record.header.slot));
         }
+        let mut mutations = group_at(records, lsn).filter(|it| it.header.kind == RecordKind::Mutations);
+        let is_applied = self.under_locks(&mut ids, timeout, |held| {
+            if held.len() == 1 || longest < MARKED_BYTES_MIN / 2 {
+                return mutations.try_for_each(|record| {
+                    let position = position_of(held, &record);
+                    held[position].slot.apply_record(&record, self.observer()).map(drop)
+                });
+            }
+            let marked = mutations.map(|record| (record.header.slot, Mark::arrival_in(record.body), record));
+            let mut moved = MovedValues::default();
+            in_order_of_moves(marked.collect())
+                .try_for_each(|record| self.apply_moving(held, &mut moved, &record))
+        })?;
+        Ok(is_applied.then_some(length))
+    }
+
+    /// As [`Self::apply_group`], with one record at a time in memory. Returns whether the group was applied.
+    ///
+    /// # Errors
+    /// As [`Self::apply_record`], and when the group's file cannot be read.
+    pub(crate) fn apply_long_group(
+        &self,
+        group: &LongGroup,
+        first: Lsn,
+        timeout: Duration,
+    ) -> Result<bool, ReplayError> {
+        let unreadable =
+            |lsn| move |error: std::io::Error| ReplayError::Unreadable { lsn, why: error.to_string() };
+        let (mut marked, mut bytes) = (Vec::with_capacity(group.records.len()), Vec::new());
+        for ((index, lsn), (header, stored)) in group.places(first).zip(&group.records) {
+            bytes.resize(stored.len().min(RECORD_HEADER_SIZE + Mark::BEGINNING_BYTES), 0);
+            group.read_beginning(index, &mut bytes).map_err(unreadable(lsn))?;
+            let arrival = Mark::arrival_in(&bytes[RECORD_HEADER_SIZE..]);
+            marked.extend((header.kind == RecordKind::Mutations).then_some((
+                header.slot,
+                arrival,
+                (index, lsn),
+            )));
+        }
+        self.under_locks(&mut marked.iter().map(|(id, ..)| *id).collect(), timeout, |held| {
+            let mut moved = MovedValues::default();
+            in_order_of_moves(marked).try_for_each(|(index, lsn)| {
+                bytes.clear();
+                self.apply_moving(
+                    held,
+                    &mut moved,
+                    &group.read(index, lsn, &mut bytes).map_err(unreadable(lsn))?,
+                )
+            })
+        })
+    }
+
+    /// Runs `apply` under the locks of these slots. Returns `false` if one was not free within `timeout`.
+    #[inline]
+    fn under_locks(
+        &self,
+        ids: &mut SmallVec<[SlotId; 16]>,
+        timeout: Duration,
+        apply: impl FnOnce(&mut HeldSlots<'_>) -> Result<(), ReplayError>,
+    ) -> Result<bool, ReplayError> {
+        let policy = WaitPolicy { attempt: timeout, gives_up: &|| true };
         ids.sort_unstable();
         ids.dedup();
         let locked = match ids[..] {
-            [] => return Ok(Some(length)),
+            [] => return Ok(true),
             [id] => Held::lock_in_stripe(self, id, Stripe::REPLICATION, &policy)
                 .map(|(held, stripe)| (stripe, HeldSlots::of(held))),
             _ => (self.multi_slot_lock.try_read_for(timeout))
-                .and_then(|shared| Some((shared, HeldSlots::lock_unless(self, &ids, &policy)?))),
+                .and_then(|shared| Some((shared, HeldSlots::lock_unless(self, ids, &policy)?))),
         };
-        let Some((_shared, mut held)) = locked else { return Ok(None) };
-        let mut mutations = group_at(records, lsn).filter(|it| it.header.kind == RecordKind::Mutations);
-        let applied = match held.len() > 1 && longest >= MARKED_BYTES_MIN / 2 {
-            true => self.apply_moving_values(&mut held, mutations),
-            false => mutations.try_for_each(|record| {
-                let position = position_of(&held, &record);
-                held[position].slot.apply_record(&record, self.observer()).map(drop)
-            }),
-        };
+        let Some((_shared, mut held)) = locked else { return Ok(false) };
+        let applied = apply(&mut held);
         let together = self.totals.change_together(held.len());
         held.iter_mut().for_each(|held| self.update_totals(held.id, &mut held.slot));
         drop(together);
         self.observer().inspect(|observer| observer.changes_reported());
-        applied.map(|()| Some(length))
+        applied.map(|()| true)
     }
 
-    /// Applies records that may have [moved values](crate::slots::moved_values). The slots with the fewest
-    /// bytes come first. So a value is built again only if its source's own records are at least as long.
+    /// Applies a record that may have [moved values](crate::slots::moved_values).
     #[inline(never)]
-    fn apply_moving_values<'r>(
+    fn apply_moving(
         &self,
         held: &mut HeldSlots<'_>,
-        records: impl Iterator<Item = RecordView<'r>>,
+        moved: &mut MovedValues,
+        record: &RecordView<'_>,
     ) -> Result<(), ReplayError> {
-        let mut records: Vec<_> = records.map(|record| (position_of(held, &record), record)).collect();
-        let mut bytes = vec![0; held.len()];
-        records.iter().for_each(|(position, record)| bytes[*position] += record.bytes.len());
-        // Stable, because a slot's records must keep their order.
-        records.sort_by_key(|(position, _)| (bytes[*position], *position));
-        let mut moved = MovedValues::default();
-        records.iter().try_for_each(|(position, record)| {
-            let slot = &mut held[*position].slot;
-            slot.apply_record_by(record, self.observer(), |slot, database, mutation| {
-                moved.apply(slot, database, mutation)
-            })
-            .map(drop)
+        let position = position_of(held, record);
+        let slot = &mut held[position].slot;
+        slot.apply_record_by(record, self.observer(), |slot, database, mutation| {
+            moved.apply(slot, database, mutation)
         })
+        .map(drop)
     }
+}
+
+/// Orders a group's records so that each value leaves its slot before it arrives in the next, however often it
+/// moves. A record comes with its slot and with the number of the value that arrives in it. The records of a
+/// slot keep their order.
+#[inline(never)]
+fn in_order_of_moves<R>(mut records: Vec<(SlotId, Option<u64>, R)>) -> impl Iterator<Item = R> {
+    records.sort_by_key(|(id, ..)| *id);
+    for of_slot in records.chunk_by_mut(|one, next| one.0 == next.0) {
+        let mut latest = None;
+        for (_, arrival, _) in of_slot {
+            latest = latest.max(*arrival);
+            *arrival = latest;
+        }
+    }
+    records.sort_by_key(|(_, latest, _)| *latest);
+    records.into_iter().map(|(.., record)| record)
 }
 
 fn position_of(held: &HeldSlots<'_>, record: &RecordView<'_>) -> usize {

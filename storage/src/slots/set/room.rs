@@ -26,7 +26,13 @@ impl LockedSlots<'_> {
             return true;
         }
         let wanted = self.scratch.uncommitted.record_bytes + bytes;
-        let found = [wanted + STEP_BYTES, wanted].into_iter().find(|&all| self.log.has_space_for(all as u64));
+        // Long records are on the disk twice while the log takes them from their temporary file.
+        let spilled = self.scratch.uncommitted.spilled.as_ref().map_or(0, |spilled| spilled.0.len());
+        let to_spill =
+            |all: usize| if all > self.log.group_size() { (all as u64).saturating_sub(spilled) } else { 0 };
+        let found = [wanted + STEP_BYTES, wanted]
+            .into_iter()
+            .find(|&all| self.log.has_space_for(all as u64 + to_spill(all)));
         match found {
             Some(bytes) => self.scratch.uncommitted.room_bytes = bytes,
             None => self.refused = Some(Refusal::NoSpace),
@@ -53,9 +59,14 @@ impl LockedSlots<'_> {
         }
     }
 
-    /// Upper bound for the bytes of the uncommitted records. They stay in memory until the commit.
+    /// Upper bound for the bytes of the uncommitted records.
     pub fn uncommitted_record_bytes(&self) -> usize {
         self.scratch.uncommitted.record_bytes
+    }
+
+    /// Bytes of memory that the node's data have without the uncommitted changes.
+    pub fn committed_memory_bytes(&self) -> u64 {
+        self.slots.memory_bytes().saturating_add_signed(-self.scratch.uncommitted.grown_bytes)
     }
 
     /// By how many bytes the uncommitted changes have made the data grow, as far as [`Self::count_memory`]

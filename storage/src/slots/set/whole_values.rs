@@ -3,11 +3,12 @@
 use holdfast_ids::DatabaseId;
 
 use super::LockedSlots;
-use crate::apply::{Applied, apply};
-use crate::mutation::Mutation;
-use crate::slots::entries::{delete_or_take, deletion, restoring};
+use crate::apply::Applied;
+use crate::keyspace::Keyspace;
+use crate::mutation::{Expiry, Mutation};
+use crate::slots::entries::{delete_or_take, deletion};
 use crate::slots::moved_values::{MARKED_BYTES_MIN, Mark};
-use crate::types::ValueRef;
+use crate::types::{StringRef, Value, ValueRef, value_format};
 
 impl LockedSlots<'_> {
     /// Moves `key`, which must exist, with its expiry to another database, and replaces what it held there.
@@ -25,34 +26,64 @@ impl LockedSlots<'_> {
             self.mutate(&Mutation::Rename { from: from.into(), to: to.into() });
             return;
         }
-        let Some(restoring) = self.restoring(from, to) else { return };
-        let deleting = deletion(from);
-        if !self.admits(deleting.bytes_max() + restoring.bytes_max()) {
+        let Some(value) = self.keyspace(from).peek(from, self.now_ms) else { return };
+        let (bytes, expiry) = (value_format::encoded_len(value) as usize, self.expiry_of(from));
+        // A short string is rebuilt as quickly as it is read from the record.
+        let is_marked = bytes
+            >= if matches!(value, ValueRef::String(_)) { self.log.record_size() } else { MARKED_BYTES_MIN };
+        if !self.admits(from.len() + to.len() + bytes) {
             return;
         }
-        // A string is rebuilt as quickly as it is read from the record.
-        let is_marked = restoring.bytes_max() >= MARKED_BYTES_MIN
-            && !matches!(self.keyspace(from).peek(from, 0), Some(ValueRef::String(_)));
-        // This grows with each change, so no other value of the group has this number.
+        // This grows with each change, so the values of a group are numbered in the order of their moves.
         let number = self.uncommitted_record_bytes() as u64;
         let mark = |data: &mut Self, position: usize, mark: Mark| {
             if is_marked {
-                let (key, size) = (mark.key(), data.log.record_size());
-                data.scratch.records[position].push(DatabaseId::SYSTEM, &deletion(&key), size);
+                let records = &mut data.scratch.records[position];
+                if let Mark::Arrives(_) = mark {
+                    records.end_record();
+                }
+                records.push(DatabaseId::SYSTEM, &deletion(&mark.key()), data.log.record_size());
             }
         };
         let (mut moving, is_copied) = (None, self.held[source].slot.is_being_copied());
+        let copy = self.keyspace(from).peek(from, 0).filter(|_| is_copied).map(value_format::copy);
+        // The change is admitted as a whole.
+        self.may_refuse = false;
         mark(self, source, Mark::Leaves(number));
-        self.mutate_by(source, &deleting, |keys| Ok(delete_or_take(keys, from, is_copied, &mut moving)));
-        mark(self, target, Mark::Arrives(number));
-        self.mutate_by(target, &restoring, |keys| match moving {
-            Some(entry) => {
-                keys.put_renamed(entry, to);
-                Ok(Applied::ONE)
-            }
-            None => apply(keys, &restoring),
+        self.mutate_by(source, &deletion(from), |keys| {
+            Ok(delete_or_take(keys, from, is_copied, &mut moving))
         });
+        mark(self, target, Mark::Arrives(number));
+        match moving {
+            Some(entry) => {
+                self.scratch.record_value(self.log, (target, self.database), to, entry.value(), expiry);
+                self.put_recorded(to, expiry, |keys| keys.put_renamed(entry, to));
+            }
+            None => self.put_value(to, copy.expect("only a copy of the slot keeps an entry"), expiry),
+        }
         mark(self, target, Mark::Arrived);
+    }
+
+    /// Gives `key` this value, whatever it held before. That has the effect of [`Mutation::Restore`], but the
+    /// value is logged in parts and is not copied. A collection other than a stream must not be empty.
+    pub fn put_value(&mut self, key: &[u8], value: Value, expiry: Expiry) {
+        if self.admits(key.len() + value_format::encoded_len(value.as_ref()) as usize) {
+            let place = (self.position_of_key(key), self.database);
+            self.scratch.record_value(self.log, place, key, value.as_ref(), expiry);
+            self.put_recorded(key, expiry, |keys| keys.put_value(key, value, expiry));
+        }
+    }
+
+    /// Lets `put` replace the value of `key` by one that is in the records already.
+    fn put_recorded(&mut self, key: &[u8], expiry: Expiry, put: impl FnOnce(&mut Keyspace)) {
+        // Copies, watchers and listeners do not look at the value.
+        let mut any = Vec::new();
+        value_format::encode(ValueRef::String(StringRef::Int(0)), &mut any);
+        let restoring = Mutation::Restore { key: key.into(), value: any.into(), expiry };
+        self.change_by::<false>(self.position_of_key(key), &restoring, |keys| {
+            put(keys);
+            Ok(Applied::ONE)
+        });
     }
 
     /// Copies the value of `from`, with its expiry, to the key `to` of a database, and replaces what that
@@ -60,9 +91,10 @@ impl LockedSlots<'_> {
     pub fn copy_value(&mut self, from: &[u8], database: DatabaseId, to: &[u8]) {
         if database == self.database && self.position_of_key(from) == self.position_of_key(to) {
             self.mutate(&Mutation::Copy { from: from.into(), to: to.into() });
-        } else if let Some(restoring) = self.restoring(from, to) {
+        } else if let Some(value) = self.keyspace(from).peek(from, self.now_ms).map(value_format::copy) {
+            let expiry = self.expiry_of(from);
             let here = std::mem::replace(&mut self.database, database);
-            self.mutate(&restoring);
+            self.put_value(to, value, expiry);
             self.database = here;
         }
     }
@@ -78,8 +110,7 @@ impl LockedSlots<'_> {
         self.make_pops_final(key);
     }
 
-    /// The mutation that gives `to` the value and the expiry of `from`. `None`: there is no such value.
-    fn restoring<'k>(&self, from: &[u8], to: &'k [u8]) -> Option<Mutation<'k>> {
-        Some(restoring(to, self.keyspace(from).peek(from, self.now_ms)?, self.expiry_ms(from)))
+    fn expiry_of(&self, key: &[u8]) -> Expiry {
+        self.expiry_ms(key).map_or(Expiry::Clear, Expiry::At)
     }
 }

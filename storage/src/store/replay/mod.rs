@@ -26,6 +26,9 @@ const GROUP_SLOTS: usize = 128;
 const GROUPS: usize = SLOT_COUNT as usize / GROUP_SLOTS;
 /// A batch is applied when it has this many bytes: some fifty small records of each slot.
 const BATCH_BYTES: usize = 512 << 10;
+/// A batch is also applied when this much log has added nothing to it. It may delete a large value, whose memory
+/// the following records need.
+const IDLE_BYTES: u64 = 4 << 20;
 /// The most records of the next slot that are prefetched while a slot's records are applied.
 const PREFETCHED_RECORDS: usize = 64;
 /// The most batches that may wait for one thread.
@@ -150,10 +153,22 @@ impl Replay<'_> {
                 let records = Vec::with_capacity(batch.records.len());
                 let next = Batch { bytes: Vec::with_capacity(BATCH_BYTES), records, bytes_max: BATCH_BYTES };
                 let complete = std::mem::replace(batch, next);
+                self.hand_on_older(Lsn(record.lsn.0.saturating_sub(IDLE_BYTES)));
                 self.hand_on(group, complete);
             }
         }
         !self.outcome.has_failed.load(Ordering::Relaxed)
+    }
+
+    /// Hands on the incomplete batches whose last record begins before `lsn`.
+    fn hand_on_older(&mut self, lsn: Lsn) {
+        for group in 0..GROUPS {
+            if self.filling[group].records.last().is_some_and(|(.., last)| *last < lsn) {
+                let next = Batch { bytes_max: BATCH_BYTES, ..Batch::default() };
+                let batch = std::mem::replace(&mut self.filling[group], next);
+                self.hand_on(group, batch);
+            }
+        }
     }
 
     fn hand_on(&self, group: usize, batch: Batch) {
@@ -169,12 +184,7 @@ impl Replay<'_> {
     /// # Errors
     /// The earliest record that could not be applied, and why.
     pub(crate) fn close(&mut self) -> Result<(), (Lsn, ReplayError)> {
-        for group in 0..GROUPS {
-            let batch = std::mem::take(&mut self.filling[group]);
-            if !batch.records.is_empty() {
-                self.hand_on(group, batch);
-            }
-        }
+        self.hand_on_older(Lsn(u64::MAX));
         for Worker { thread, batches } in std::mem::take(&mut self.workers) {
             drop(batches);
             thread.join().unwrap_or_else(|panic| resume_unwind(panic));

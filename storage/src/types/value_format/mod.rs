@@ -179,6 +179,52 @@ pub fn encode(value: ValueRef<'_>, out: &mut Vec<u8>) {
     Writer(out).value(value);
 }
 
+/// Calls `each` with values of about `part_bytes` bytes, each with the next items of `value`. The first is for
+/// `Mutation::Restore`, and the others for `Mutation::RestoreMore`. An item is never divided.
+pub fn encode_in_parts(value: ValueRef<'_>, part_bytes: usize, each: &mut dyn FnMut(&[u8])) {
+    let mut part = PartWriter::like(value);
+    let mut add = |write: &dyn Fn(&mut PartWriter)| {
+        write(&mut part);
+        if part.len() >= part_bytes {
+            part.take().inspect(|bytes| each(bytes));
+        }
+    };
+    match value {
+        ValueRef::String(text) if text.is_empty() => add(&|part| part.text(&[])),
+        ValueRef::String(text) => {
+            text.bytes(&mut itoa::Buffer::new())
+                .chunks(part_bytes.max(1))
+                .for_each(|piece| add(&|part| part.text(piece)));
+        }
+        ValueRef::Hash(hash) => {
+            hash.iter().for_each(|(field, value)| add(&|part| part.field(hash, field, value)))
+        }
+        ValueRef::List(list) => list.iter().for_each(|element| add(&|part| part.item(&[element]))),
+        ValueRef::Set(set) => set.iter().for_each(|member| add(&|part| part.item(&[&member]))),
+        ValueRef::SortedSet(set) => {
+            set.iter_from(0).for_each(|(member, score)| add(&|part| part.scored(member, score)))
+        }
+        ValueRef::Stream(stream) => stream.items(|item| add(&|part| part.item(&[item]))),
+    }
+    part.take().inspect(|bytes| each(bytes));
+}
+
+/// A copy of a value. It needs hardly any memory besides its own.
+pub fn copy(value: ValueRef<'_>) -> Value {
+    const PART_BYTES: usize = 256 << 10;
+    match value {
+        ValueRef::String(text) => return Value::string(text.bytes(&mut itoa::Buffer::new())),
+        ValueRef::List(list) => return Value::List(list.copy()),
+        ValueRef::Hash(_) | ValueRef::Set(_) | ValueRef::SortedSet(_) | ValueRef::Stream(_) => {}
+    }
+    let mut copy = None;
+    encode_in_parts(value, PART_BYTES, &mut |part| {
+        let longer = copy.take().map_or_else(|| decode(part), |begun| append_part(begun, part));
+        copy = Some(longer.expect("the part was just encoded"));
+    });
+    copy.expect("a value has at least one part")
+}
+
 /// Splits a large value into several, each with some of its items. [`append_part`] puts them together again.
 pub(crate) struct PartWriter {
     kind: Kind,

@@ -1,0 +1,150 @@
+//! A group of records that is too long to be kept in memory. The log takes only whole groups, so until a
+//! command has ended, or its last piece has reached a replica, its records wait in a temporary file.
+
+use std::io;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use holdfast_ids::Lsn;
+
+use super::format::{RecordHeader, RecordView, finish_crcs, finish_record, view_checked_record};
+use super::segment::NEW_SUFFIX;
+use crate::platform::files::{self, File};
+
+/// The bytes of one record. Its header may still be blank.
+pub(crate) enum RecordBytes {
+    InMemory(Vec<u8>),
+    /// In a [`SpillFile`]. Without `crc`, bytes that the disk has changed would become a valid record.
+    Spilled {
+        offset: u64,
+        length: u32,
+        crc: u32,
+    },
+}
+
+impl RecordBytes {
+    pub(crate) fn len(&self) -> usize {
+        match self {
+            Self::InMemory(bytes) => bytes.len(),
+            Self::Spilled { length, .. } => *length as usize,
+        }
+    }
+
+    pub(crate) fn in_memory(&mut self) -> Option<&mut [u8]> {
+        match self {
+            Self::InMemory(bytes) => Some(bytes),
+            Self::Spilled { .. } => None,
+        }
+    }
+}
+
+/// The temporary file. It is created at its first use and has no name, so it is gone when it is dropped.
+#[derive(Default)]
+pub(crate) struct SpillFile {
+    file: Option<File>,
+    length: u64,
+}
+
+impl SpillFile {
+    /// Bytes that it takes on the disk.
+    pub(crate) fn len(&self) -> u64 {
+        self.length
+    }
+
+    /// Writes a record to the file, which is in the log's `directory`.
+    pub(super) fn push(&mut self, directory: &Path, record: &[u8]) -> io::Result<RecordBytes> {
+        static NUMBER: AtomicU64 = AtomicU64::new(0);
+        let file = match &mut self.file {
+            Some(file) => file,
+            none => {
+                // After a crash between these calls, the next start removes a file with this suffix.
+                let path =
+                    directory.join(format!("spill-{}{NEW_SUFFIX}", NUMBER.fetch_add(1, Ordering::Relaxed)));
+                let file = files::create_new_private(&path)?;
+                files::remove_file(&path)?;
+                none.insert(file)
+            }
+        };
+        let offset = self.length;
+        file.write_all_at(record, offset)?;
+        self.length += record.len() as u64;
+        Ok(RecordBytes::Spilled { offset, length: record.len() as u32, crc: crc32fast::hash(record) })
+    }
+}
+
+/// The records of one group.
+#[derive(Default)]
+pub(crate) struct LongGroup {
+    pub(crate) file: SpillFile,
+    pub(crate) records: Vec<(RecordHeader, RecordBytes)>,
+}
+
+impl LongGroup {
+    /// Bytes that it takes in the log. This walks the records.
+    pub(crate) fn len(&self) -> u64 {
+        self.records.iter().map(|(_, bytes)| bytes.len() as u64).sum()
+    }
+
+    /// The index and the LSN of each record, if the group begins at `first`.
+    pub(crate) fn places(&self, first: Lsn) -> impl Iterator<Item = (usize, Lsn)> {
+        let lengths = self.records.iter().map(|(_, bytes)| bytes.len() as u64);
+        lengths.scan(first, |at, length| Some(std::mem::replace(at, at.advance(length)))).enumerate()
+    }
+
+    /// Fills `out` with the first bytes of a record, unchecked. The record must be at least so long.
+    pub(crate) fn read_beginning(&self, index: usize, out: &mut [u8]) -> io::Result<()> {
+        match &self.records[index].1 {
+            RecordBytes::InMemory(bytes) => out.copy_from_slice(&bytes[..out.len()]),
+            RecordBytes::Spilled { offset, .. } => {
+                self.file.file.as_ref().expect("a record was spilled").read_exact_at(out, *offset)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Appends a record to `out`, as the log has it at `lsn`.
+    pub(crate) fn read<'o>(
+        &self,
+        index: usize,
+        lsn: Lsn,
+        out: &'o mut Vec<u8>,
+    ) -> io::Result<RecordView<'o>> {
+        let ((header, bytes), start) = (&self.records[index], out.len());
+        out.resize(start + bytes.len(), 0);
+        let record = &mut out[start..];
+        self.read_beginning(index, record)?;
+        if matches!(bytes, RecordBytes::Spilled { crc, .. } if *crc != crc32fast::hash(record)) {
+            return Err(io::Error::other(format!(
+                "the record for LSN {lsn} has changed in its temporary file"
+            )));
+        }
+        finish_record(record, header);
+        finish_crcs(record, lsn);
+        Ok(view_checked_record(record, lsn))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_ids::{Epoch, SlotId, SlotSequence};
+
+    use super::*;
+    use crate::log::format::{RecordKind, decode_record};
+
+    #[test]
+    fn a_spilled_record_leaves_no_file_and_is_refused_if_the_disk_has_changed_it() {
+        let (temp, mut group) = (tempfile::tempdir().unwrap(), LongGroup::default());
+        let (kind, slot, sequence) = (RecordKind::Mutations, SlotId::default(), SlotSequence(1));
+        let header = RecordHeader { kind, flags: 0, slot, epoch: Epoch(1), sequence, wall_clock_ms: 1 };
+        let bytes = group.file.push(temp.path(), &[7; 100]).unwrap();
+        group.records.push((header, bytes));
+        assert_eq!(files::list(temp.path()).unwrap(), [""; 0]);
+        let mut out = Vec::new();
+        assert_eq!(
+            decode_record(group.read(0, Lsn(5), &mut out).unwrap().bytes, Lsn(5)).unwrap().header,
+            header
+        );
+        group.file.file.as_ref().unwrap().write_all_at(&[8], 99).unwrap();
+        assert!(group.read(0, Lsn(5), &mut out).is_err());
+    }
+}

@@ -1,0 +1,95 @@
+//! Adds mutations to a command's records, and keeps long records out of memory.
+
+use holdfast_ids::DatabaseId;
+
+use super::Scratch;
+use crate::log::{Log, RECORD_HEADER_SIZE};
+use crate::mutation::{Expiry, Mutation};
+use crate::slots::records::split;
+use crate::types::{ValueRef, value_format};
+
+/// The held slot, by its position, and the database that a mutation changes.
+pub(super) type Place = (usize, DatabaseId);
+
+impl Scratch {
+    /// Adds a mutation, which takes at most `bytes`.
+    #[inline]
+    pub(super) fn record(
+        &mut self,
+        log: &Log,
+        (position, database): Place,
+        mutation: &Mutation<'_>,
+        bytes: usize,
+    ) {
+        if self.uncommitted.record_bytes + bytes + RECORD_HEADER_SIZE >= log.record_size() {
+            return self.record_in_long(log, (position, database), mutation, bytes);
+        }
+        self.uncommitted.record_bytes += bytes;
+        self.records[position].push(database, mutation, log.record_size());
+    }
+
+    #[cold]
+    fn record_in_long(
+        &mut self,
+        log: &Log,
+        (position, database): Place,
+        mutation: &Mutation<'_>,
+        bytes: usize,
+    ) {
+        let mut add = |part: &Mutation<'_>| {
+            self.uncommitted.record_bytes += part.bytes_max();
+            self.records[position].push_part(database, part, log.record_size());
+            self.spill_if_due(log);
+        };
+        if bytes + RECORD_HEADER_SIZE < log.record_size() {
+            add(mutation)
+        } else {
+            split(mutation, log.record_size(), &mut add)
+        }
+    }
+
+    fn spill_if_due(&mut self, log: &Log) {
+        let (bytes, spilled) = (self.uncommitted.record_bytes, &mut self.uncommitted.spilled);
+        if bytes <= spilled.as_ref().map_or(0, |spilled| spilled.1) + log.group_size() {
+            return;
+        }
+        let (file, spilled_at) = &mut **spilled.get_or_insert_default();
+        *spilled_at = bytes;
+        if self.records.iter_mut().try_for_each(|records| records.spill(log, file)).is_err() {
+            // The log has reported it. The records stay in memory, and the next command looks at the disk again.
+            self.uncommitted.room_bytes = 0;
+        }
+    }
+
+    /// Adds the mutations that give `key` this value, without a copy of all of it in memory.
+    pub(super) fn record_value(
+        &mut self,
+        log: &Log,
+        place: Place,
+        key: &[u8],
+        value: ValueRef<'_>,
+        expiry: Expiry,
+    ) {
+        // Every part repeats the key.
+        let part_bytes = (log.record_size() / 2).max(key.len());
+        let mut record = |mutation: &Mutation<'_>| self.record(log, place, mutation, mutation.bytes_max());
+        if let ValueRef::String(text) = value
+            && text.len() > part_bytes
+        {
+            let mut digits = itoa::Buffer::new();
+            return record(&Mutation::SetString {
+                key: key.into(),
+                value: text.bytes(&mut digits).into(),
+                expiry,
+            });
+        }
+        let mut is_first = true;
+        value_format::encode_in_parts(value, part_bytes, &mut |part| {
+            let (key, value) = (key.into(), part.into());
+            record(&match std::mem::take(&mut is_first) {
+                true => Mutation::Restore { key, value, expiry },
+                false => Mutation::RestoreMore { key, value },
+            });
+        });
+    }
+}
