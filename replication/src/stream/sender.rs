@@ -471,7 +471,8 @@ impl Stream {
                 if !std::mem::take(&mut is_first_chunk) || written.since(at) > WORKER_BYTES_MAX {
                     platform::on_own_thread().await;
                 }
-                match self.read(&mut cursor, written).await {
+                let was_in_group = cursor.is_in_group();
+                match self.read(&mut cursor, written, writer).await {
                     // Repaired only once: if it still cannot be read after that, there is another problem.
                     Err(SendError::Read(fault @ ReadError::File { .. })) if repaired != Some(at) => {
                         self.sender.repair(at, fault).await?;
@@ -481,6 +482,9 @@ impl Stream {
                     read => read?,
                 }
                 debug_assert!(cursor.lsn() <= written, "a replica gets only what its master has written");
+                if was_in_group || cursor.is_in_group() {
+                    self.sender.replicas.on_send_piece(self.peer, at..cursor.lsn());
+                }
                 let committed_lsn = self.sender.replicas.on_send(self.peer, cursor.lsn()).0;
                 let (epoch, bytes) = (self.mastership.epoch.0, Cow::Borrowed(cursor.records().bytes));
                 self.send(writer, &Message::Chunk { epoch, at: at.0, committed_lsn, bytes }).await?;
@@ -500,15 +504,21 @@ impl Stream {
         }
     }
 
-    async fn read(&self, cursor: &mut Cursor, written: Lsn) -> Result<(), SendError> {
-        if written.since(cursor.lsn()) <= NEAR_BYTES {
+    async fn read(&self, cursor: &mut Cursor, written: Lsn, writer: &mut Writer) -> Result<(), SendError> {
+        if written.since(cursor.lsn()) <= NEAR_BYTES && !self.log().is_writing_long_group() {
             return Ok(cursor.read(self.log(), written, CHUNK_BYTES).map(drop)?);
         }
         let (log, mut moved) = (self.sender.member.store.log().clone(), std::mem::take(cursor));
         let work = move || (moved.read(&log, written, CHUNK_BYTES).map(drop), moved);
+        let mut reading = std::pin::pin!(platform::spawn_blocking(work));
+        let done = loop {
+            match platform::within_ms(self.sender.node_timeout_ms / 5 + 1, &mut reading).await {
+                Some(done) => break done,
+                None => self.heartbeat(writer).await?,
+            }
+        };
         let read;
-        (read, *cursor) =
-            platform::spawn_blocking(work).await.map_err(|error| SendError::Image(error.to_string()))?;
+        (read, *cursor) = done.map_err(|error| SendError::Image(error.to_string()))?;
         Ok(read?)
     }
 

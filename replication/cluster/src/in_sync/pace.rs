@@ -9,6 +9,8 @@ use holdfast_ids::Lsn;
 pub const STEP_MS: u64 = 10;
 /// Assumed until a round trip is measured: to another continent.
 const UNKNOWN_TRIP_MS: u64 = 250;
+/// A replica may be this slow to store a long group of records: 10 MB a second.
+const SLOWEST_BYTES_PER_MS: u64 = 10_000;
 
 /// The pace of a replica on one connection.
 #[derive(Clone, Copy, Default, Debug)]
@@ -21,6 +23,8 @@ pub struct Pace {
     pub last_trip_ms: u64,
     /// A position that another replica has reached first, and the ms that this one has left to reach it.
     behind: Option<(Lsn, u64)>,
+    /// How far a long group has been sent, and the time until which the replica need not acknowledge it.
+    grace: Option<(Lsn, u64)>,
     /// When it was last slow.
     pub slow_at_ms: u64,
 }
@@ -31,8 +35,21 @@ impl Pace {
         self.probe.get_or_insert((end, now_ms));
     }
 
+    /// Notes that a piece of a long group is sent now. A replica can acknowledge only the whole group, so each
+    /// piece gives it time. One that has stopped gets no more pieces than its socket holds.
+    pub fn on_send_piece(&mut self, piece: core::ops::Range<Lsn>, now_ms: u64) {
+        let more_ms = piece.end.since(piece.start) / SLOWEST_BYTES_PER_MS;
+        self.grace = Some((piece.end, self.grace_until_ms().max(now_ms) + more_ms));
+    }
+
+    /// Until this time the replica is not late, because of a long group; 0 without one.
+    pub fn grace_until_ms(&self) -> u64 {
+        self.grace.map_or(0, |(_, until_ms)| until_ms)
+    }
+
     /// Notes an acknowledgement.
     pub fn on_ack(&mut self, acked: Lsn, now_ms: u64) {
+        self.grace.take_if(|(end, _)| *end <= acked);
         if let Some((_, sent_ms)) = self.probe.take_if(|(end, _)| *end <= acked) {
             self.last_trip_ms = now_ms.saturating_sub(sent_ms);
             self.shortest_trip_ms = Some(self.last_trip_ms.min(self.shortest_trip_ms.unwrap_or(u64::MAX)));

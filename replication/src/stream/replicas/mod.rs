@@ -312,6 +312,13 @@ impl Replicas {
         state.keeper.acknowledged_lsn.max(self.store.log().positions().committed_lsn())
     }
 
+    /// See [`Pace::on_send_piece`].
+    pub fn on_send_piece(&self, node: NodeId, piece: std::ops::Range<Lsn>) {
+        if let Some(replica) = self.state.lock().replicas.get_mut(&node) {
+            replica.pace.on_send_piece(piece, platform::now_ms());
+        }
+    }
+
     /// Whether this node's lease lets it serve as master at this moment, so that no other node has led the
     /// shard since its epoch began.
     pub fn has_lease(&self) -> bool {
@@ -603,6 +610,9 @@ impl Replicas {
         let (end, is_durable) = (self.store.log().positions().written_lsn(), self.is_durable());
         for replica in state.replicas.values_mut() {
             let acked = acked_lsn(replica, is_durable);
+            if let Some((_, since_ms)) = replica.unacked.as_mut().filter(|_| replica.stage != Stage::Away) {
+                *since_ms = replica.pace.grace_until_ms().min(now_ms).max(*since_ms);
+            }
             if acked >= end {
                 (replica.unacked, replica.last_ack_took_ms) = (None, Some(0));
             } else if replica.unacked.is_none_or(|(target, _)| acked >= target) {

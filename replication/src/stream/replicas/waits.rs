@@ -90,6 +90,8 @@ impl Replicas {
         }
         for (node, replica) in &mut state.replicas {
             let is_closed = replica.stage == Stage::Away && replica.connection > 0;
+            let wait_ms =
+                wait_ms.saturating_add(replica.pace.grace_until_ms().saturating_sub(platform::now_ms()));
             replica.pace.step(acked_lsn(replica, is_durable), lead, (!is_closed).then_some(wait_ms));
             is_held_up |= replica.pace.is_slow() && state.keeper.waits_for(*node);
         }
