@@ -282,8 +282,9 @@ impl LogChunk {
         while at < name.end {
             let record =
                 decode_record(chunk.from(at), at).map_err(|fault| wrong(format!("LSN {at}: {fault}")))?;
-            let is_open = record.end() == name.end && record.header.flags & MORE_FOLLOWS != 0;
-            if record.header.epoch != name.epoch || is_open {
+            let continues = record.header.flags & MORE_FOLLOWS != 0;
+            let fits = if name.is_open { continues } else { !continues || record.end() < name.end };
+            if record.header.epoch != name.epoch || !fits {
                 return Err(wrong(format!("the record at LSN {at} is not what the name says")));
             }
             (at, newest_ms) = (record.end(), newest_ms.max(record.header.wall_clock_ms));

@@ -11,6 +11,7 @@
 //!
 //! cluster   the cluster's id; of a node without a cluster, the id of its shard
 //! timeline  when it began, ms since 1970, or one more than the timeline before; of a backup with `backup-` before it
+//! ms        of a log object that ends inside a long group of records, with `-open` after it
 //! pass      when the pass for that index began, ms since 1970, and six random digits
 //! from      the images lack only records from this LSN on
 //! end       they have no record beyond this LSN; epoch is that of the record before it
@@ -32,6 +33,8 @@ pub struct TimelineId {
     pub is_backup: bool,
 }
 
+/// See [`LogName::is_open`].
+const OPEN: &str = "-open";
 /// Prefix of the name of a backup's timeline.
 const BACKUP: &str = "backup-";
 /// A pass's number is its time in ms multiplied by this constant, plus a random number below it.
@@ -48,6 +51,8 @@ pub struct LogName {
     pub end: Lsn,
     /// The latest time of its records, ms since 1970.
     pub newest_ms: u64,
+    /// It is a piece of one long group of records, which continues in the next chunk.
+    pub is_open: bool,
 }
 
 /// The name of an index.
@@ -102,8 +107,12 @@ impl TimelineId {
     pub fn name(&self, object: Object) -> String {
         let folder = self.folder();
         match object {
-            Object::Log(LogName { epoch, first, end, newest_ms }) => {
-                format!("{folder}/log/{:020}-{:020}-{:020}-{newest_ms:013}.lz4", epoch.0, first.0, end.0)
+            Object::Log(LogName { epoch, first, end, newest_ms, is_open }) => {
+                let open = if is_open { OPEN } else { "" };
+                format!(
+                    "{folder}/log/{:020}-{:020}-{:020}-{newest_ms:013}{open}.lz4",
+                    epoch.0, first.0, end.0
+                )
             }
             Object::Index(IndexName { end, from, epoch, at_ms }) => {
                 format!("{folder}/index/{:020}-{:020}-{:020}-{at_ms:013}", end.0, from.0, epoch.0)
@@ -124,12 +133,20 @@ pub fn parse(name: &str) -> Option<(TimelineId, Object)> {
     let (cluster, (shard, number), object) = match name.split('/').collect::<Vec<_>>()[..] {
         [cluster, "complete", rest] => (cluster, rest.split_once('-')?, Object::Complete),
         [cluster, shard, number, "log", rest] => {
+            let rest = rest.strip_suffix(".lz4")?;
+            let is_open = rest.ends_with(OPEN);
             let [epoch, first, end, newest_ms] =
-                numbers(rest.strip_suffix(".lz4")?).filter(|[_, first, end, _]| first < end)?;
+                numbers(rest.strip_suffix(OPEN).unwrap_or(rest)).filter(|[_, first, end, _]| first < end)?;
             (
                 cluster,
                 (shard, number),
-                Object::Log(LogName { epoch: Epoch(epoch), first: Lsn(first), end: Lsn(end), newest_ms }),
+                Object::Log(LogName {
+                    epoch: Epoch(epoch),
+                    first: Lsn(first),
+                    end: Lsn(end),
+                    newest_ms,
+                    is_open,
+                }),
             )
         }
         [cluster, shard, number, "index", rest] => {
@@ -186,7 +203,14 @@ mod tests {
         let id =
             TimelineId { cluster: ClusterId([1; 20]), shard: ShardId([2; 20]), number: 3, is_backup: false };
         let objects = [
-            Object::Log(LogName { epoch: Epoch(4), first: Lsn(5), end: Lsn(6), newest_ms: 7 }),
+            Object::Log(LogName {
+                epoch: Epoch(4),
+                first: Lsn(5),
+                end: Lsn(6),
+                newest_ms: 7,
+                is_open: false,
+            }),
+            Object::Log(LogName { epoch: Epoch(4), first: Lsn(5), end: Lsn(6), newest_ms: 7, is_open: true }),
             Object::Index(IndexName { end: Lsn(9), from: Lsn(8), epoch: Epoch(4), at_ms: 7 }),
             Object::Images(Lsn(8), 10, 11),
             Object::Complete,

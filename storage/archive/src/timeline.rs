@@ -199,6 +199,8 @@ impl Timeline {
                 chunks.push(Chunk { name, first, end: name.end });
             }
         }
+        // A group counts once its last piece is there.
+        while chunks.pop_if(|last| last.name.is_open).is_some() {}
         self.chunks = chunks;
         let fits = |index: &&IndexName| match self.epoch_before(index.end) {
             Some(epoch) => epoch == index.epoch,
@@ -226,7 +228,7 @@ impl Timeline {
 
     /// Whether it has records that a newer epoch has replaced.
     pub fn has_lost_records(&self) -> bool {
-        self.logs.iter().any(|name| self.epoch_before(name.end) != Some(name.epoch))
+        self.logs.iter().any(|name| !name.is_open && self.epoch_before(name.end) != Some(name.epoch))
     }
 
     /// Where its log begins.

@@ -12,7 +12,7 @@ use holdfast_storage::log::{RecordHeader, RecordKind, encode_record};
 
 use crate::checksums::write_crc;
 
-const LOG: LogName = LogName { epoch: Epoch(1), first: Lsn(0), end: Lsn(40), newest_ms: 9 };
+const LOG: LogName = LogName { epoch: Epoch(1), first: Lsn(0), end: Lsn(40), newest_ms: 9, is_open: false };
 
 /// Reads the input as a listing, and as each kind of object.
 pub fn objects(input: &[u8]) {

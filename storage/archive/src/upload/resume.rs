@@ -123,6 +123,7 @@ pub(super) fn begin(
         has_outdated_images: false,
         weight: 0,
         round: None,
+        open_end: None,
         next_round_ms: 0,
         complete,
         has_news: true,

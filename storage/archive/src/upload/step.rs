@@ -81,6 +81,8 @@ pub(super) struct Leading {
     /// The log's era in which this state is valid.
     pub(super) era: u64,
     pub(super) archived: Lsn,
+    /// How far the long group that begins at `archived` has been uploaded.
+    pub(super) open_end: Option<Lsn>,
     pub(super) index: Option<(IndexName, Index)>,
     /// The index's objects contain images that the index does not use.
     pub(super) has_outdated_images: bool,
@@ -219,9 +221,14 @@ impl Step<'_> {
         let is_due = is_wanted || safe.0.saturating_sub(leading.archived.0) >= OBJECT_BYTES as u64;
         if is_due {
             self.check_claim(leading)?;
-            if let Some(name) = self.upload_chunk(leading, leading.archived, safe)? {
+            if let Some(name) =
+                self.upload_chunk(leading, leading.open_end.unwrap_or(leading.archived), safe)?
+            {
                 let bytes = name.end.since(name.first);
-                (leading.archived, self.progress.archived) = (name.end, Some(name.end));
+                leading.open_end = name.is_open.then_some(name.end);
+                if !name.is_open {
+                    (leading.archived, self.progress.archived) = (name.end, Some(name.end));
+                }
                 leading.weight += bytes.max(CHUNK_WEIGHT_MIN);
                 self.progress.log_bytes += bytes;
                 let known_ms = name.newest_ms.min(clock::wall_clock_ms()).saturating_sub(1);
@@ -250,18 +257,18 @@ impl Step<'_> {
             .map(|(_, start)| *start)
             .find(|start| *start > first)
             .map_or(safe, |start| start.min(safe));
-        let records = match cursor.read_groups(log, limit, OBJECT_BYTES, usize::MAX) {
+        let records = match cursor.read(log, limit, OBJECT_BYTES) {
             _ if !self.can_continue(leading) => return Ok(None),
             read => read.map_err(node_error)?,
         };
         let epoch = view_checked_record(records.bytes, first).header.epoch;
-        let (mut name, mut is_in_group) = (LogName { epoch, first, end: first, newest_ms: 0 }, false);
+        let mut name = LogName { epoch, first, end: first, newest_ms: 0, is_open: false };
         for record in records.iter() {
-            if !is_in_group && record.header.wall_clock_ms.saturating_add(DISORDER_MS_MAX) < name.newest_ms {
+            if !name.is_open && record.header.wall_clock_ms.saturating_add(DISORDER_MS_MAX) < name.newest_ms {
                 break;
             }
             (name.newest_ms, name.end) = (name.newest_ms.max(record.header.wall_clock_ms), record.end());
-            is_in_group = record.header.flags & MORE_FOLLOWS != 0;
+            name.is_open = record.header.flags & MORE_FOLLOWS != 0;
         }
         history.retain(|(_, start)| *start < first);
         let bytes =
