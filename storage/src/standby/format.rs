@@ -12,7 +12,8 @@
 //! :standby needs           hash at the source: a standby's cluster id → Needs
 //! :standby progress        string at the standby: Progress
 //! :standby slots           hash at the standby: slot, as a decimal number → SlotState
-//! :standby staged SLOT ID  list at the standby: pieces of steps that are applied later, all at once
+//! :standby staged SLOT ID  list at the standby: pieces of steps that are applied later, all at once;
+//!                          each is its length u32 and an LZ4 block
 //! :standby replaced        only in the log, in any slot: the flush that follows is not a client's
 //! ```
 

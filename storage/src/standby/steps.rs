@@ -258,18 +258,11 @@ fn apply_within(
             }
             Step::Stage => {
                 let (key, piece) = staged()?;
-                let values = SmallList::one(piece.into());
+                let values = SmallList::one(lz4_flex::block::compress_prepend_size(piece).into());
                 note(data, &Mutation::ListPush { key: key.into(), end: ListEnd::Right, values });
             }
             Step::Unstage if depth == UNSTAGE_DEPTH_MAX => return Err(UnknownFormat.into()),
-            Step::Unstage => {
-                let (key, mut all) = (staged()?.0, Vec::new());
-                if let Some(ValueRef::List(pieces)) = data.notes(SlotId::default()).peek(&key, 0) {
-                    pieces.iter().for_each(|piece| all.extend_from_slice(piece));
-                }
-                delete(data, &key);
-                differing.extend(apply_within(data, &all, depth + 1)?);
-            }
+            Step::Unstage => differing.extend(unstage(data, &staged()?.0, depth + 1)?),
             Step::Discard => delete(data, &staged()?.0),
             Step::SetSlot => {
                 decode::<SlotState>(bytes)?;
@@ -283,6 +276,32 @@ fn apply_within(
         }
     }
     Ok(differing)
+}
+
+/// Applies the steps that are staged in the list `key`. Each piece is removed first, so that a large value is not
+/// in memory twice.
+fn unstage(data: &mut LockedSlots<'_>, key: &[u8], depth: usize) -> Result<Vec<SlotId>, StepError> {
+    let (mut steps, mut differing) = (Vec::new(), Vec::new());
+    let count = if let Some(ValueRef::List(pieces)) = data.notes(SlotId::default()).peek(key, 0) {
+        pieces.len()
+    } else {
+        0
+    };
+    for _ in 0..count {
+        let Some(ValueRef::List(pieces)) = data.notes(SlotId::default()).peek(key, 0) else {
+            return Err(UnknownFormat.into());
+        };
+        let piece = pieces.get(0).and_then(|piece| lz4_flex::block::decompress_size_prepended(piece).ok());
+        steps.append(&mut piece.ok_or(UnknownFormat)?);
+        note(data, &Mutation::ListPop { key: key.into(), end: ListEnd::Left, count: 1 });
+        // A piece may end inside a step.
+        let mut rest = &steps[..];
+        while take_item(&mut rest).is_ok() {}
+        let whole = steps.len() - rest.len();
+        differing.extend(apply_within(data, &steps[..whole], depth)?);
+        steps.drain(..whole);
+    }
+    if steps.is_empty() { Ok(differing) } else { Err(UnknownFormat.into()) }
 }
 
 /// What a record of a migration says about its slot.

@@ -25,8 +25,9 @@ use crate::{platform, scripting};
 
 /// Upper bound for the fencing tokens of a role, which leaves them room to grow without overflow.
 const TOKENS_MAX: i64 = 1 << 62;
-/// A standby may exceed `maxmemory` by this fraction of it. Its source may be just at the same limit.
-const MEMORY_MARGIN: u64 = 4;
+/// A standby may hold this many times `maxmemory`. Its source may be just at the same limit when it copies a key,
+/// and a value that is renamed is staged beside the old one.
+const MEMORY_TIMES: u64 = 2;
 /// Every fencing token is above this, because it includes the time. A lower number is a client's own.
 const TOKENS_MIN: i64 = 1 << 44;
 
@@ -235,7 +236,7 @@ pub fn apply(
     // The service must still be able to store its report, and to make room.
     if steps::add_data(batch)
         && limit > 0
-        && node.store.slots().memory_bytes() > limit.saturating_add(limit / MEMORY_MARGIN)
+        && node.store.slots().memory_bytes() > limit.saturating_mul(MEMORY_TIMES)
     {
         return Err(text("OOM The standby's keys do not fit into its maxmemory: raise it"));
     }
